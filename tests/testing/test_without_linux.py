@@ -14,8 +14,12 @@ from unisono import blocking
 pytestmark = pytest.mark.long
 
 TESTS = """
-import asyncio, pytest, unisono
+import asyncio, celery, pytest, unisono
 from unisono import blocking
+
+PRODUCTION = "unisono://production.invalid:7401?credentials=/etc/shop.pem"
+app = celery.Celery(broker=PRODUCTION, backend=PRODUCTION)
+app.conf.broker_transport = "unisono.contrib.celery:Transport"
 
 def use(cluster):
     with cluster.lock("visit"):
@@ -29,6 +33,12 @@ async def visit(connection):
 def test_store(unisono_store):
     assert use(unisono_store.connect_blocking()) == 1
     assert asyncio.run(visit(unisono.connect())) == 2
+
+@pytest.mark.parametrize("turn", range(2))
+def test_celery_starts_empty(unisono_store, turn):
+    assert app.send_task("mail", task_id="first").state == "PENDING"
+    app.backend.mark_as_done("first", turn)
+    assert unisono_store.connect_blocking().open("celery/queue/celery", blocking.Queue).count() == 1
 
 def test_embedded():
     assert asyncio.run(visit(unisono.embedded("shop", data_dir="data"))) == 1

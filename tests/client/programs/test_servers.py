@@ -210,12 +210,12 @@ def test_lock_in_a_fastapi_dependency_is_refused_or_fences(framework_site: Site)
     site = framework_site
     section = LOCK_GUIDE.read_text().partition("### Locks in dependencies")[2]
     code = section.partition("```python")[2].partition("```")[0]
-    (site.host.directory / "manual.py").write_text(f"from unisono import blocking{code}")
+    (site.host.directory / "manual.py").write_text(f"import unisono{code}")
     site.start_uvicorn("--app-dir", str(SHOP), "dependencies:app")
     assert re.match(r"UsageError.*\.open", site.get("/block"))
-    assert site.get("/handle?lose=1").startswith("LeaseLost")
-    with ThreadPoolExecutor(8) as pool:
-        assert sorted(pool.map(site.get, ["/handle"] * 200)) == [*range(1, 201)]
+    assert site.get("/lost").startswith("LeaseLost")
+    with ThreadPoolExecutor(120) as pool:  # more than FastAPI has threads
+        assert sorted(pool.map(site.get, ["/manual", "/endpoint"] * 100)) == [*range(1, 201)]
 
 
 @pytest.mark.long

@@ -86,8 +86,8 @@ class FencedBlock:
         name = self.fence.token if self.fence.lock is None else self.fence.lock
         return UsageError(
             f"the `with` block of lock {name!r} continues in another thread or task, as in a "
-            "FastAPI `def` dependency, and so cannot fence its writes: call lock.acquire() and "
-            "lock.release() instead, and write through the handles from lock.open()"
+            "FastAPI `def` dependency, and so cannot fence its writes: take the lock in the "
+            "endpoint or in an `async def` dependency, and pass on the handles from lock.open()"
         )
 
 

@@ -7,7 +7,7 @@ from fastapi import Depends, FastAPI
 from fastapi.responses import JSONResponse
 from manual import locked_accounts
 
-from unisono import UnisonoError, blocking
+from unisono import UnisonoError, blocking, connect
 
 cluster = blocking.connect()
 app = FastAPI()
@@ -19,15 +19,35 @@ def in_a_block():
         yield cluster.open("accounts", blocking.Dict)
 
 
+def without_waiting():
+    lock = cluster.lock("accounts")
+    assert lock.acquire(wait=False)
+    try:
+        yield lock.open("accounts", blocking.Dict)
+    finally:
+        lock.release()
+
+
 @app.get("/block")
-def deposit_in_a_block(accounts: Annotated[Any, Depends(in_a_block)]):
-    return deposit(accounts)
+def reset(accounts: Annotated[Any, Depends(in_a_block)]):
+    accounts.set("ann", -1)
 
 
-@app.get("/handle")
-def deposit(accounts: Annotated[Any, Depends(partial(locked_accounts, cluster))], lose=False):
-    balance = accounts.get("ann", 0) + 1
-    if lose:
-        cluster.admin.break_lock("accounts", force=True)
-    accounts.set("ann", balance)
+@app.get("/lost")
+def reset_too_late(accounts: Annotated[Any, Depends(without_waiting)]):
+    cluster.admin.break_lock("accounts", force=True)
+    accounts.set("ann", -1)
+
+
+@app.get("/manual")
+async def deposit(accounts: Annotated[Any, Depends(partial(locked_accounts, connect()))]):
+    await accounts.set("ann", balance := await accounts.get("ann", 0) + 1)
+    return balance
+
+
+@app.get("/endpoint")
+def deposit_in_a_thread():
+    with cluster.lock("accounts"):
+        accounts = cluster.open("accounts", blocking.Dict)
+        accounts.set("ann", balance := accounts.get("ann", 0) + 1)
     return balance
