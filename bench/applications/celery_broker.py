@@ -1,0 +1,167 @@
+"""Measure Celery on three members, and on a Redis primary with two replicas."""
+
+import argparse
+import os
+import signal
+import statistics
+import subprocess
+import sys
+import time
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final
+
+from bench.applications.fleet import DATA
+from bench.applications.systems import ROOT, Lab, Process, Servers
+from bench.growth.rig import OTHERS
+from bench.jobs import prepare_process
+from bench.objects import Programs, read_line
+from bench.processes import cpu_seconds
+from unisono import blocking
+
+APP: Final = "bench.applications.celery_app"
+WORKERS: Final = 2
+CONCURRENCY: Final = 4
+CALLERS: Final = 4
+LOADS: Final = {"groups of 100": 100, "one at a time": 1}
+IDLE_SECONDS: Final = 20
+SETTLE_SECONDS: Final = 15
+"""Enough for the sessions of processes that have stopped writing to expire."""
+
+
+class Deployment:
+    """Prefork workers and callers, which prefer the servers' addresses in turn."""
+
+    def __init__(self, stack: ExitStack, servers: Servers, urls: list[str], *options: str) -> None:
+        self._stack, self._urls, self.servers = stack, urls, servers
+        worker = "celery", "-q", "-A", APP, "worker", f"-c{CONCURRENCY}", "-lERROR", *options
+        self.workers = [self._start(n, *worker, f"-nw{n}") for n in range(WORKERS)]
+        self.callers = [self._start(n, APP) for n in range(CALLERS)]
+        self.measure_rate(10, 1)
+
+    def _start(self, number: int, *command: str) -> Process:
+        url, pipe = self._urls[number % len(self._urls)], subprocess.PIPE
+        variables = {"BENCH_URL": url, "PYTHONPATH": f"{self.servers.library}:{ROOT}"}
+        started = subprocess.Popen(
+            [sys.executable, "-Wignore", "-m", *command],
+            env=os.environ | variables,
+            stdin=pipe,
+            stdout=pipe,
+            process_group=0,
+        )
+        self._stack.enter_context(started)
+        self._stack.callback(_kill_group, started.pid)
+        return started
+
+    def _read_cpu(self) -> dict[str, float]:
+        files = [Path(f"/proc/{x.pid}/task/{x.pid}/children") for x in self.workers]
+        roles = {
+            "servers": [each.pid for each in self.servers.processes],
+            "workers": [each.pid for each in self.workers],
+            "pools": [int(pid) for file in files for pid in file.read_text().split()],
+            "callers": [each.pid for each in self.callers],
+        }
+        return {role: sum(map(cpu_seconds, pids)) for role, pids in roles.items()}
+
+    def measure_rate(self, size: int, seconds: float) -> dict[str, float]:
+        """Return the tasks per second, and each role's CPU time per task."""
+        before, start = self._read_cpu(), time.monotonic()
+        count = sum(map(int, _ask(self.callers, f"{size} {seconds}")))
+        rate, after = count / (time.monotonic() - start), self._read_cpu()
+        return {"tasks/s": rate} | {f"µs {x}": (after[x] - before[x]) * 1e6 / count for x in after}
+
+    def measure_takeover(self, file: Path, number: int, patience: float) -> str:
+        """Send a signal to the worker that runs a task, and wait until the other one runs it."""
+        file.write_text("")
+        _ask(self.callers[:1], f"hang {file}")
+        _wait_for_lines(file, 1, patience)
+        os.killpg(int(file.read_text()), number)
+        seconds = _wait_for_lines(file, 2, patience)
+        return f"{seconds:.1f} s" if seconds < patience else f"more than {patience:.0f} s"
+
+
+def _ask(callers: list[Process], line: str) -> list[bytes]:
+    for caller in callers:
+        assert caller.stdin is not None
+        os.write(caller.stdin.fileno(), f"{line}\n".encode())
+    return [*map(read_line, callers)]
+
+
+def _kill_group(pid: int) -> None:
+    with suppress(ProcessLookupError):
+        os.killpg(pid, signal.SIGKILL)
+
+
+def _wait_for_lines(file: Path, count: int, patience: float) -> float:
+    start = time.monotonic()
+    while file.read_text().count("\n") < count and time.monotonic() < start + patience:
+        time.sleep(0.02)
+    return time.monotonic() - start
+
+
+def deploy(stack: ExitStack, product: str, options: argparse.Namespace, *flags: str) -> Deployment:
+    """Start a product's servers, and Celery on top of them."""
+    directory = Path(stack.enter_context(TemporaryDirectory(dir=options.data)))
+    lab = Lab(stack, directory, is_durable=True)
+    if product == "redis":
+        servers = lab.redis_servers(Programs(options.programs.resolve()))
+        return Deployment(stack, servers, [f"redis://127.0.0.1:{servers.addresses[0]}"], *flags)
+    servers = lab.members(tls=False)
+    return Deployment(stack, servers, [f"unisono://{each}" for each in servers.addresses], *flags)
+
+
+def report_rates(options: argparse.Namespace) -> None:
+    with ExitStack() as stack:
+        systems = {name: deploy(stack, name, options) for name in ("redis", "unisono")}
+        for load, size in LOADS.items():
+            turns = [
+                {name: each.measure_rate(size, options.seconds) for name, each in systems.items()}
+                for _ in range(options.repeats)
+            ]
+            ratios = sorted(x["unisono"]["tasks/s"] / x["redis"]["tasks/s"] for x in turns)
+            print(f"{load}: {statistics.median(ratios):.2f}x ({ratios[0]:.2f} to {ratios[-1]:.2f})")
+            for name, units in turns[0].items():
+                medians = {x: statistics.median(turn[name][x] for turn in turns) for x in units}
+                print(f"  {name:8}", *(f"{figure:6.0f} {unit}" for unit, figure in medians.items()))
+
+
+def report_takeover(options: argparse.Namespace) -> None:
+    cases = ("unisono", signal.SIGKILL), ("unisono", signal.SIGSTOP), ("redis", signal.SIGKILL)
+    for name, number in cases:
+        with ExitStack() as stack:
+            file = Path(stack.enter_context(TemporaryDirectory()), "runs")
+            outcome = deploy(stack, name, options).measure_takeover(file, number, options.patience)
+            print(f"{name}: after {number.name}, the task runs again in {outcome}", flush=True)
+
+
+def report_idle(options: argparse.Namespace) -> None:
+    for flags in ["--without-heartbeat"], []:
+        with ExitStack() as stack:
+            address = deploy(stack, "unisono", options, *flags).servers.addresses[0]
+            cluster, indexes = stack.enter_context(blocking.connect(address)), []
+            for seconds in SETTLE_SECONDS, IDLE_SECONDS:
+                time.sleep(seconds)
+                cluster.ready()
+                indexes.append(cluster._session.index)
+            count = indexes[1] - indexes[0]
+            print(f"{count} log entries in {IDLE_SECONDS} s with {WORKERS} idle workers", *flags)
+
+
+def main() -> None:
+    reports = {"rates": report_rates, "takeover": report_takeover, "idle": report_idle}
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--only", choices=reports, nargs="+", default=[*reports])
+    parser.add_argument("--seconds", type=float, default=4, help="length of one run")
+    parser.add_argument("--repeats", type=int, default=5)
+    parser.add_argument("--patience", type=float, default=120, help="seconds to wait for a takeover")
+    parser.add_argument("--data", type=Path, default=DATA, help="parent of the data directories")
+    parser.add_argument("--programs", type=Path, default=OTHERS, help="where Redis is unpacked")
+    options = parser.parse_args()
+    prepare_process()
+    for name in options.only:
+        reports[name](options)
+
+
+if __name__ == "__main__":
+    main()
