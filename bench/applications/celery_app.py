@@ -41,4 +41,6 @@ def send(size: int, seconds: float) -> int:
 
 if __name__ == "__main__":
     for first, second in map(str.split, sys.stdin):
-        print(hang.delay(second) if first == "hang" else send(int(first), float(second)), flush=True)
+        print(
+            hang.delay(second) if first == "hang" else send(int(first), float(second)), flush=True
+        )

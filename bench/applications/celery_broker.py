@@ -154,7 +154,9 @@ def main() -> None:
     parser.add_argument("--only", choices=reports, nargs="+", default=[*reports])
     parser.add_argument("--seconds", type=float, default=4, help="length of one run")
     parser.add_argument("--repeats", type=int, default=5)
-    parser.add_argument("--patience", type=float, default=120, help="seconds to wait for a takeover")
+    parser.add_argument(
+        "--patience", type=float, default=120, help="seconds to wait for a takeover"
+    )
     parser.add_argument("--data", type=Path, default=DATA, help="parent of the data directories")
     parser.add_argument("--programs", type=Path, default=OTHERS, help="where Redis is unpacked")
     options = parser.parse_args()
