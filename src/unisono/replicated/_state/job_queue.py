@@ -516,12 +516,14 @@ class QueueState(ObjectState):
         return True
 
     @command(level=3)
-    def release(self, ticket: int, delay_ms: int = 0) -> None:
+    def release(self, ticket: int, delay_ms: int = 0, error: bytes = b"") -> None:
         """Undo a reservation, as if its attempt had never begun."""
+        error = self._trim_error(error)
         validate_ttl(delay_ms, 0)
         if job := self._find_reserved(ticket):
             row = self._row(job)
-            self._requeue(job, row, row._replace(attempt=row.attempt - 1), delay_ms)
+            new = row._replace(attempt=row.attempt - 1, error=error or row.error)
+            self._requeue(job, row, new, delay_ms)
 
     @command(level=3)
     def fail(self, ticket: int, error: bytes, is_interrupted: bool) -> None:

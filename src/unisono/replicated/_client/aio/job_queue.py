@@ -232,7 +232,8 @@ class Queue(Generic[V]):
 
         Args:
             job: A job that `take` has returned, from any of its queues.
-            wait: Whether to wait for the commit. Otherwise, the outcome is not reported.
+            wait: Whether to wait for the commit. Otherwise, the outcome is not reported, and
+                acknowledgements in quick succession wait up to 50 ms to share a commit.
 
         Raises:
             LeaseLost: If the job has been taken over or deleted, or the connection is closed.
@@ -242,7 +243,7 @@ class Queue(Generic[V]):
         return _find_reservation(job).acknowledge(wait=wait)
 
     def release(
-        self, job: Job[V], *, delay: float | timedelta = 0, wait: bool = True
+        self, job: Job[V], *, delay: float | timedelta = 0, error: str = "", wait: bool = True
     ) -> Call[None]:
         """Return a job to its place in its queue, without counting the attempt.
 
@@ -251,13 +252,14 @@ class Queue(Generic[V]):
         Args:
             job: A job that `take` has returned, from any of its queues.
             delay: The time before the job is ready again, in seconds.
+            error: If given, the next consumer sees it as `Job.error`.
             wait: Whether to wait for the commit.
 
         Raises:
             CommitUnknown: If the cluster has not answered in time. The client keeps trying.
             UsageError: If the job is not from `take`, or `delay` is out of range.
         """
-        return _find_reservation(job).release(to_ms("delay", delay), wait=wait)
+        return _find_reservation(job).release(to_ms("delay", delay), str(error), wait=wait)
 
     async def purge(self, *, failed: bool = False) -> int:
         """Delete the jobs that are ready or delayed, and return their number.

@@ -279,16 +279,17 @@ class Reservation:
             reason = "it was discarded, or taken over after its deadline or lease had ended"
             raise LeaseLost(f"lost {self}, which may run again: {reason}")
 
-    def release(self, delay_ms: int, *, wait: bool) -> Call[None]:
+    def release(self, delay_ms: int, error: str, *, wait: bool) -> Call[None]:
         """Return the job to its queue. Raises CommitUnknown."""
+        reason = error.encode(errors="replace")[:JOB_ERROR_BYTES_MAX]
         if wait:
-            return self._release(delay_ms)
-        self.end("release", delay_ms)
+            return self._release(delay_ms, reason)
+        self.end("release", delay_ms, reason)
         return defer(_do_nothing)
 
-    async def _release(self, delay_ms: int) -> None:
+    async def _release(self, delay_ms: int, reason: bytes) -> None:
         with suppress(UsageError):  # closing the connection has returned it
-            await self._send("release", delay_ms)
+            await self._send("release", delay_ms, reason)
 
     def fail(self, error: BaseException, *, is_interrupted: bool) -> None:
         """End the attempt in the background."""
@@ -321,7 +322,9 @@ class Reservation:
         if self._is_open:
             consumer, lease = self._consumer, 0 if command == "finish" else self.shared.hold.lease
             arguments = self.ticket, *arguments
-            consumer.session.clean_up(KIND, consumer.name, command, arguments, lease=lease)
+            consumer.session.clean_up(
+                KIND, consumer.name, command, arguments, lease=lease, is_urgent=command != "finish"
+            )
         self._has_ended = True
         self.shared.leave(self.ticket)
 

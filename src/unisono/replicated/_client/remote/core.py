@@ -36,6 +36,8 @@ SWEEP_SECONDS_MAX: Final = 1.0
 """How long a call may stay queued after its caller has given up."""
 SWEEP_SECONDS_PER_CALL: Final = 5e-6
 """The pause between two searches for expired calls, which keeps their total cost linear."""
+DEFERRAL_SECONDS: Final = 0.05
+"""How long a deferred command waits for others with which it can share a commit."""
 _ADMIN: Final = "admin"
 """The kind of the queries that a member may answer without a majority, and may take long over."""
 
@@ -84,6 +86,8 @@ class ClientCore:
         self.timers: list[ClientTimer] = []
         self._unsent: deque[ClientQuery] = deque()
         self._clean_ups: deque[Command] = deque()
+        self._deferred: list[Command] = []
+        self._defers_until = -inf
         self._asked: dict[int, ClientQuery] = {}
         self._conditions: list[Condition] = []
         self._has_news = self._needs_session = False
@@ -118,6 +122,8 @@ class ClientCore:
 
     def submit(self, request: Command | ClientQuery | Condition) -> None:
         """Accept a call."""
+        if self._deferred and not (isinstance(request, ClientQuery) and request.waits):
+            self._submit_deferred()
         if self.is_closed:
             request.fail(UsageError(CLOSED))
             return
@@ -138,6 +144,21 @@ class ClientCore:
         else:
             self._conditions.append(request)
             self._needs_session |= request.needs_session
+
+    def defer(self, command: Command) -> None:
+        """Accept a clean-up command. One that closely follows another waits for the next call."""
+        if (now := self.now()) < self._defers_until and not self.is_closed:
+            self._deferred.append(command)
+            self._sweep_by(self._defers_until)
+        else:
+            self._defers_until = now + DEFERRAL_SECONDS
+            self.submit(command)
+
+    def _submit_deferred(self) -> None:
+        commands, self._deferred = self._deferred, []
+        self._defers_until = self.now() + DEFERRAL_SECONDS
+        for command in commands:
+            self.submit(command)
 
     def submit_gate(self, query: ClientQuery) -> None:
         """Accept a read that must not see the effects of later commands."""
@@ -189,6 +210,7 @@ class ClientCore:
         self.has_background_work = bool(
             keeper.due < inf
             or self._clean_ups
+            or self._deferred
             or self.timers
             or self.scout.channel.is_started
             or self._breaker.outage_seconds
@@ -252,6 +274,8 @@ class ClientCore:
 
     def _sweep(self, now: float) -> None:
         """Fail the calls that have run out of time, drop the finished ones, and fire timers."""
+        if self._deferred:
+            self._submit_deferred()
         self._check_conditions()
         problem, deadlines = "", []
         has_given_up = self._has_given_up(now)

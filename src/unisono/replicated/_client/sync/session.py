@@ -234,6 +234,7 @@ class Session(Driver):
         arguments: tuple[Any, ...] = (),
         *,
         lease: int,
+        is_urgent: bool = True,
     ) -> Completion:
         """Drive an unfenced command in the background until it commits or the session ends."""
         done, to = (
@@ -241,7 +242,10 @@ class Session(Driver):
             Destination(kind, encode_name(name), lease, (), CLEAN_UPS_PER_BATCH_MAX),
         )
         request = Command(done, inf, inf, None, to, command, *capture(arguments), is_clean_up=True)
-        self._submit(request)
+        if is_urgent:
+            self._submit(request)
+        else:
+            self.step(self.core.defer, request)
         return done
 
     def settle(self, done: Event, timeout: float | None = None) -> None:
