@@ -109,6 +109,8 @@ class Backend(KeyValueStoreBackend):
         self._ensure_not_eager()
         for _, meta in self.get_many([result.id], **options):
             result._maybe_set_cache(meta)
+            if meta["status"] in states.PROPAGATE_STATES and options.get("on_interval"):
+                options["on_interval"]()  # raises the cause of a ChordError, as with Redis
         return result.maybe_throw(propagate=propagate, callback=callback)
 
     def get_many(
@@ -143,10 +145,8 @@ class Backend(KeyValueStoreBackend):
         while pending:
             try:
                 if watch is None:
-                    prefix = next(iter(pending)) if len(pending) == 1 else self.task_keyprefix
-                    started = results.entries.watch(prefix)
-                    yield from results.get_many(pending).items()
-                    watch = started
+                    found, watch = self._read_and_watch([*pending])
+                    yield from found.items()
                 elif event := _wait_for_event(watch, min(due, end)):
                     if event.key in pending and (data := results.resolve(event.key, event.value)):
                         yield event.key, data
@@ -159,6 +159,17 @@ class Backend(KeyValueStoreBackend):
                     with suppress(blocking.Unavailable):  # it reads the states of a chain
                         on_interval()
                 due = time.monotonic() + interval
+
+    def _read_and_watch(self, keys: list[str]) -> tuple[dict[str, Any], Any]:
+        """Return the values of some keys, and a watch that misses none of their later changes."""
+        results = self._results
+        if len(keys) > 1:
+            watch = results.entries.watch(self.task_keyprefix)
+            return results.get_many(keys), watch
+        scan = results.entries.items(keys[0])  # it also returns the revision, which saves a read
+        key, stored = next(scan, ("", None))
+        data = key == keys[0] and results.resolve(key, stored)
+        return {key: data} if data else {}, results.entries.watch(keys[0], after=scan.revision)
 
     # -- chords ------------------------------------------------------------------------------------
 

@@ -19,6 +19,7 @@ from unisono.contrib._celery.routing import SUBSCRIBERS, Bindings, Broadcasts, b
 from unisono.contrib._celery.sources import FETCH_MAX, Fetched
 from unisono.contrib._celery.store import CeleryStore, persist_in_worker
 from unisono.contrib._chunks import CHUNK_BYTES
+from unisono.replicated._limits import RESERVATIONS_PER_LEASE_MAX
 
 HELD_MAX: Final = 1_000
 """The number of unacknowledged messages from which tasks with an ETA wait in the store instead.
@@ -39,6 +40,7 @@ class KombuChannel(virtual.Channel):
     def __init__(self, connection: Any, **options: Any) -> None:
         super().__init__(connection, **options)
         self._store: CeleryStore = connection.store
+        self._declared_in = self._store.cluster
         self._notify = connection.notify
         self._subscriptions = connection.subscriptions
         self._auto_deleted: dict[str, bool] = {}
@@ -105,6 +107,13 @@ class KombuChannel(virtual.Channel):
 
     # -- publishing --------------------------------------------------------------------------------
 
+    def prepare_message(self, *arguments: Any, **options: Any) -> Any:
+        """Return a message. If a test has replaced the store, make kombu declare queues again."""
+        if (cluster := self._store.cluster) is not self._declared_in:
+            self._declared_in = cluster
+            self.connection.client.declared_entities.clear()
+        return super().prepare_message(*arguments, **options)
+
     def basic_publish(self, message: Any, exchange: str, routing_key: str, **_: Any) -> None:
         """Return once a majority of the members has stored the message."""
         message["properties"]["delivery_info"].update(exchange=exchange, routing_key=routing_key)
@@ -160,9 +169,10 @@ class KombuChannel(virtual.Channel):
         """
         if self._held and self._lease != self._store.cluster.lease.id:
             raise ConnectionError("the lease has ended, so other workers get the reserved tasks")
-        if not (self._callbacks and self.qos.can_consume()):
+        room = min(RESERVATIONS_PER_LEASE_MAX - len(self._held), FETCH_MAX)
+        if not (self._callbacks and room > 0 and self.qos.can_consume()):
             return None
-        count = min(self.qos.can_consume_max_estimate() or FETCH_MAX, FETCH_MAX)
+        count = min(self.qos.can_consume_max_estimate() or room, room)
         if "can_consume" in vars(self.qos):  # `worker_disable_prefetch` has replaced it
             count = 1
         active = [x for name in self._callbacks for x in self._subscriptions.get(name, {}).values()]
@@ -198,7 +208,7 @@ class KombuChannel(virtual.Channel):
         raw = json.loads(head) | {"body": body}
         # A tag from the publisher would be shared by the copies in different queues.
         raw["properties"]["delivery_tag"] = str(next(self._delivery_tags))
-        if fetched.job is not None and fetched.job.attempt > 1:
+        if fetched.job is not None and fetched.job.error:
             raw["properties"]["delivery_info"]["redelivered"] = True
         return self.Message(raw, channel=self)
 
@@ -221,7 +231,10 @@ class KombuChannel(virtual.Channel):
     def basic_reject(self, delivery_tag: str, requeue: bool = False) -> None:
         """Delete a message, or return it to its queue."""
         if fetched := self._held.pop(delivery_tag, None):
-            (sources.release if requeue else sources.acknowledge)(self._store, fetched)
+            if requeue:
+                sources.release(self._store, fetched, error="its consumer has requeued it")
+            else:
+                sources.acknowledge(self._store, fetched)
         self.qos.ack(delivery_tag)
         self._notify()
 

@@ -40,10 +40,10 @@ def acknowledge(store: CeleryStore, message: Fetched) -> None:
         store.open_queue(message.queue).acknowledge(job, wait=False)
 
 
-def release(store: CeleryStore, message: Fetched, delay: float = 0) -> None:
+def release(store: CeleryStore, message: Fetched, delay: float = 0, error: str = "") -> None:
     """Return a message to its place in its own queue."""
     if message.job is not None:
-        store.open_queue(message.queue).release(message.job, delay=delay, wait=False)
+        store.open_queue(message.queue).release(message.job, delay=delay, error=error, wait=False)
 
 
 def load_jobs(store: CeleryStore, jobs: Iterable[blocking.Job[Any]]) -> list[Fetched]:

@@ -1,0 +1,319 @@
+"""The transport, the result backend and the scheduler, without worker processes."""
+
+import threading
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import pytest
+from celery import Celery, exceptions
+from celery.app.task import Context
+from kombu import Exchange, Queue
+from kombu.exceptions import OperationalError
+
+from tests.contrib.cluster import wait_until
+from unisono import blocking
+from unisono.contrib._celery import channel as channel_module
+from unisono.contrib._celery.routing import matches
+from unisono.contrib._celery.store import CeleryStore
+from unisono.contrib._common import close_connections, find_connection
+from unisono.contrib.celery import Backend, Scheduler
+from unisono.testing import Store
+
+pytestmark = pytest.mark.long
+
+LARGE = "x" * 1_200_000
+START = datetime(2030, 1, 1, tzinfo=UTC)
+
+
+@pytest.fixture
+def store(monkeypatch: pytest.MonkeyPatch) -> Iterator[Store]:
+    with Store() as store:
+        monkeypatch.setenv("UNISONO_URL", store.url)
+        yield store
+        close_connections()
+        wait_until(lambda: all(each.name != "unisono-celery" for each in threading.enumerate()))
+
+
+@pytest.fixture
+def app(store: Store) -> Iterator[Celery]:
+    with Celery(broker="unisono://", backend=Backend, set_as_current=False) as app:
+        yield app
+
+
+@pytest.fixture
+def channel(app: Celery) -> Iterator[Any]:
+    with app.connection() as connection:
+        yield connection.default_channel
+
+
+def pop_all(channel: Any, queue: str = "celery") -> list[Any]:
+    return [each.payload for each in iter(lambda: channel.basic_get(queue, no_ack=True), None)]
+
+
+def consume(channel: Any, *queues: Queue, **options: Any) -> list[Any]:
+    received: list[Any] = []
+    channel.Consumer([*queues], on_message=received.append, **options).consume()
+    return received
+
+
+def drain(channel: Any, count: int = 1, timeout: float = 60) -> None:
+    for _ in range(count):
+        channel.connection.client.drain_events(timeout=timeout)
+
+
+def count_keys(name: str) -> int:
+    return find_connection().open(f"celery/{name}", blocking.Dict).count()
+
+
+# -- the transport ---------------------------------------------------------------------------------
+
+
+def test_url_names_members_and_options(store: Store) -> None:
+    parsed = CeleryStore(f"unisono://{store.url}?lease=30", {"global_keyprefix": "shop/"})
+    assert parsed.cluster is find_connection(store.url, lease=30)
+    assert repr(parsed.open_queue("mail")) == "Queue('shop/celery/queue/mail')"
+    with pytest.raises(blocking.UsageError, match=r"got 'redis'$"):
+        CeleryStore("redis://:secret@host", {})
+
+
+def test_report_accepts_several_members(app: Celery) -> None:
+    app.conf.broker_url = app.conf.result_backend = "unisono://a:1,b:2"
+    assert "unisono://a:1,b:2" in app.bugreport()
+
+
+def test_topics_match_as_in_amqp() -> None:
+    keys = ["", "a", "ab", "a.b", "a.b.c", "b"]
+    for pattern, expected in {
+        "#": keys,
+        "a.#": ["a", "a.b", "a.b.c"],
+        "a.*": ["a.b"],
+        "#.b.#": ["a.b", "a.b.c", "b"],
+        "*": ["a", "ab", "b"],
+    }.items():
+        assert [key for key in keys if matches("topic", pattern, key)] == expected
+
+
+def test_copies_in_two_queues_are_independent(app: Celery, channel: Any) -> None:
+    """The publisher has declared nothing, and so depends on the stored bindings."""
+    for name in "xy":
+        Queue(name, Exchange("news", "topic"), "a.#")(channel).declare()
+    with app.connection() as other:
+        other.Producer().publish(1, exchange="news", routing_key="a")
+    first, second = map(channel.basic_get, "xy")
+    first.ack()
+    second.requeue()
+    assert "redelivered" not in second.delivery_info
+    assert channel.basic_get("y").delivery_info["redelivered"]
+    assert pop_all(channel, "x") == pop_all(channel, "y") == []
+
+
+def test_priority_zero_is_first(channel: Any) -> None:
+    for priority in 9, 0, 4:
+        channel.Producer().publish(priority, routing_key="celery", priority=priority)
+    assert pop_all(channel) == [0, 4, 9]
+
+
+def test_prefetch_limit_holds_and_closing_releases(app: Celery, channel: Any) -> None:
+    for number in range(5):
+        channel.Producer().publish(number, routing_key="celery")
+    with app.connection() as connection:
+        received = consume(own := connection.default_channel, Queue("celery"), prefetch_count=2)
+        drain(own, 2)
+        with pytest.raises(TimeoutError):
+            drain(own, timeout=0.05)
+        assert channel.client.llen("celery") == 3
+        received[0].ack()
+        drain(own)
+    assert pop_all(channel) == [1, 2, 3, 4]
+
+
+def test_acknowledgements_are_sent_without_a_later_call(store: Store, channel: Any) -> None:
+    for number in range(20):
+        channel.Producer().publish(number, routing_key="celery")
+    for message in [channel.basic_get("celery") for _ in range(20)]:
+        message.ack()
+    jobs = store.connect_blocking().open("celery/queue/celery", blocking.Queue)
+    wait_until(lambda: jobs.count() == 0)
+
+
+def test_lost_lease_is_a_connection_error(channel: Any) -> None:
+    channel.Producer().publish(1, routing_key="celery")
+    consume(channel, Queue("celery"), prefetch_count=1)
+    drain(channel)
+    find_connection().lease.revoke()
+    with pytest.raises(ConnectionError, match="lease has ended"):
+        drain(channel)
+    wait_until(lambda: channel.client.llen("celery"))
+    assert channel.basic_get("celery").delivery_info["redelivered"]
+
+
+def test_crowded_worker_leaves_countdowns_in_the_store(
+    store: Store, app: Celery, channel: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(channel_module, "HELD_MAX", 1)
+    for name, countdown in ("held", 900), ("returned", 900), ("due", None):
+        app.send_task(name, countdown=countdown)
+    received = consume(channel, Queue("celery"))
+    drain(channel, 3)
+    assert channel.client.llen("celery") == 1
+    for message in received:
+        message.ack()
+    store.advance(900)
+    drain(channel)
+    assert [each.headers["task"] for each in received] == ["held", "due", "returned"]
+
+
+def test_large_messages_leave_no_chunks(channel: Any) -> None:
+    for body in LARGE, LARGE, "small":
+        channel.Producer().publish(body, routing_key="celery")
+    channel.basic_get("celery").requeue()
+    assert channel.basic_get("celery", no_ack=True).payload == LARGE
+    assert channel.queue_purge("celery") == 2
+    assert count_keys("messages") == channel.client.llen("celery") == 0
+
+
+def test_temporary_queues_get_broadcasts_and_leave_nothing(store: Store, channel: Any) -> None:
+    exchange = Exchange("events", "fanout")
+    everything = consume(channel, Queue("all", exchange, auto_delete=True), no_ack=True)
+    some = consume(channel, Queue("some", exchange, "*.b", auto_delete=True), no_ack=True)
+    for body, key in (LARGE, "a.a"), ("second", "a.a"), ("third", "a.b"):
+        channel.Producer(exchange).publish(body, routing_key=key)
+    drain(channel, 4)
+    assert [each.payload for each in everything] == [LARGE, "second", "third"]
+    assert [each.payload for each in some] == ["third"]
+    store.advance(60)
+    assert (count_keys("exchange/events"), count_keys("bindings")) == (0, 1)
+
+
+def test_full_queue_refuses_a_task(app: Celery) -> None:
+    find_connection().open("celery/queue/celery", blocking.Queue).set_limits(0)
+    with pytest.raises(OperationalError, match="full"):
+        app.send_task("any")
+
+
+def test_pooled_producer_follows_the_fixture(
+    app: Celery, channel: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    queue = Queue("mail", Exchange("tasks", "topic"), "mail")
+    app.send_task("first", queue=queue)
+    with Store() as second:
+        monkeypatch.setenv("UNISONO_TEST_URL", second.url)
+        app.send_task("second", queue=queue)
+        assert channel.basic_get("mail", no_ack=True).headers["task"] == "second"
+        close_connections()
+
+
+# -- results ---------------------------------------------------------------------------------------
+
+
+def test_waiter_sees_every_state(app: Celery) -> None:
+    """Both changes happen between two reads, so polling would miss the first."""
+    seen = []
+
+    def on_message(meta: dict[str, Any]) -> None:
+        seen.append(meta["status"])
+        if meta["status"] == "STARTED":
+            app.backend.store_result("a", 50, "PROGRESS")
+            app.backend.mark_as_done("a", LARGE)
+
+    app.backend.mark_as_started("a")
+    assert app.AsyncResult("a").get(timeout=60, on_message=on_message) == LARGE
+    assert seen == ["STARTED", "PROGRESS", "SUCCESS"]
+
+
+def test_waiter_ignores_a_longer_id(app: Celery) -> None:
+    app.backend.mark_as_done("ab", 1)
+    with pytest.raises(exceptions.TimeoutError):
+        app.AsyncResult("a").get(timeout=0.05)
+
+
+def test_waiter_gets_the_cause_of_a_failed_chord(app: Celery) -> None:
+    def fail(_meta: object) -> None:
+        app.backend.mark_as_failure("header", KeyError())
+        app.backend.mark_as_failure("body", exceptions.ChordError())
+
+    app.backend.mark_as_started("body")
+    with pytest.raises(KeyError):
+        app.AsyncResult("body", parent=app.AsyncResult("header")).get(interval=60, on_message=fail)
+
+
+def test_success_is_final_until_it_expires(store: Store, app: Celery) -> None:
+    app.backend.mark_as_done("a", LARGE)
+    app.backend.mark_as_failure("a", ValueError())
+    assert app.AsyncResult("a").state == "SUCCESS"
+    store.advance(24 * 3600)
+    assert count_keys("results") == 0
+
+
+def finish_part(app: Celery, index: int) -> None:
+    request = Context(id=f"t{index}", group="g", group_index=index, chord=app.signature("body"))
+    app.backend.on_chord_part_return(request, "SUCCESS", index)
+
+
+def test_chord_counts_each_task_once(store: Store, app: Celery, channel: Any) -> None:
+    app.backend.set_chord_size("g", 3)
+    for index in 2, 2, 0, 2:
+        finish_part(app, index)
+    assert pop_all(channel) == []
+    for index in 1, 1, 0, 2:
+        finish_part(app, index)
+    assert [arguments for arguments, *_ in pop_all(channel)] == [[[0, 1, 2]]]
+    store.advance(600)
+    assert count_keys("chords") == 0
+
+
+def test_chord_survives_an_exit_before_its_callback(app: Celery, channel: Any) -> None:
+    def leave(*_arguments: object, **_options: object) -> None:
+        raise SystemExit
+
+    app.backend.set_chord_size("g", 1)
+    with pytest.MonkeyPatch.context() as patch, suppress(SystemExit):
+        patch.setattr(app, "send_task", leave)
+        finish_part(app, 0)
+    assert pop_all(channel) == []
+    finish_part(app, 0)
+    assert len(pop_all(channel)) == 1
+
+
+# -- beat ------------------------------------------------------------------------------------------
+
+
+def start_beat(app: Celery, seconds: float, **periods: float) -> Scheduler:
+    app.now = lambda: START + timedelta(seconds=seconds)
+    app.conf.beat_schedule = {x: {"task": x, "args": [x], "schedule": periods[x]} for x in periods}
+    scheduler = Scheduler(app)
+    scheduler.tick()
+    return scheduler
+
+
+def tick(channel: Any, seconds: float, *schedulers: Scheduler) -> list[str]:
+    for scheduler in schedulers:
+        scheduler.app.now = lambda: START + timedelta(seconds=seconds)
+        scheduler.tick()
+    return sorted(arguments[0] for arguments, *_ in pop_all(channel))
+
+
+def test_beats_send_each_run_once_across_a_deployment(app: Celery, channel: Any) -> None:
+    """A host with the old schedule starts last, and must not disturb the new entry."""
+    new = start_beat(app, 0, both=60, added=60)
+    old = start_beat(app, 30, both=60)
+    assert tick(channel, 60, old, new) == ["added", "both"]
+    assert tick(channel, 90, old, new) == []
+    assert tick(channel, 120, old) == ["both"]
+    assert tick(channel, 130, start_beat(app, 130, both=60, added=60)) == ["added"]
+
+
+def test_beat_ignores_a_run_in_the_future(app: Celery, channel: Any) -> None:
+    start_beat(app, 10**8, report=60)
+    assert tick(channel, 60, start_beat(app, 0, report=60)) == ["report"]
+
+
+def test_beat_repeats_a_refused_task(app: Celery, channel: Any) -> None:
+    scheduler = start_beat(app, 0, report=60)
+    jobs = find_connection().open("celery/queue/celery", blocking.Queue)
+    jobs.set_limits(0)
+    assert tick(channel, 60, scheduler) == []
+    jobs.set_limits()
+    assert tick(channel, 65, scheduler) == ["report"]

@@ -1,0 +1,191 @@
+"""Real workers of each pool, while workers and members stop."""
+
+import os
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+from celery import chord
+from kombu.exceptions import OperationalError
+
+from tests.contrib.celery_app import app, echo, gated
+from tests.contrib.cluster import Cluster, members, wait_until
+from unisono.contrib._common import close_connections
+from unisono.testing import Store
+
+pytestmark = pytest.mark.long
+
+POOLS = [
+    "prefork",
+    "gevent",
+    *(pytest.param(x, marks=pytest.mark.slow) for x in ("solo", "threads")),
+]
+LONGER_THAN_A_LEASE = 20
+
+
+class Site:
+    def __init__(self, stack: ExitStack, directory: Path, patch: pytest.MonkeyPatch) -> None:
+        self._stack, self._directory, self._patch = stack, directory, patch
+
+    def start_store(self) -> None:
+        self._use(self._stack.enter_context(Store()).url)
+
+    def start_members(self) -> Cluster:
+        cluster = self._stack.enter_context(members(3))
+        self._patch.setenv("UNISONO_CREDENTIALS", str(cluster.credentials))
+        self._use(f"tls://{','.join(cluster.tls)}")
+        return cluster
+
+    def _use(self, url: str) -> None:
+        self._patch.setenv("UNISONO_URL", url)
+        self._stack.callback(close_connections)
+
+    def start(self, name: str, *arguments: str) -> subprocess.Popen[bytes]:
+        command = [sys.executable, "-m", "celery", "-A", "tests.contrib.celery_app", *arguments]
+        command += ["-lINFO", f"-f{self._directory}/{name}"]
+        process = subprocess.Popen(command, cwd=Path(__file__).parents[2], process_group=0)
+        self._stack.enter_context(process)
+        self._stack.callback(self._kill, name, process.pid)
+        return process
+
+    def _kill(self, name: str, group: int) -> None:
+        print(self.read(name)[-5000:])
+        with suppress(ProcessLookupError):
+            os.killpg(group, signal.SIGKILL)
+
+    def start_worker(self, name: str, pool: str, *options: str) -> subprocess.Popen[bytes]:
+        worker = self.start(name, "worker", f"-n{name}@test", "-P", pool, "-c1", *options)
+        wait_until(lambda: "ready." in self.read(name))
+        return worker
+
+    def read(self, name: str) -> str:
+        return path.read_text() if (path := self._directory / name).exists() else ""
+
+    def task(self, name: str) -> Any:
+        return gated.si(str(self._directory), name)
+
+    def runs(self, name: str) -> list[int]:
+        return [*map(int, self.read(name).split())]
+
+    def open_gate(self) -> None:
+        (self._directory / "open").touch()
+
+
+@pytest.fixture
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
+    with ExitStack() as stack:
+        yield Site(stack, tmp_path, monkeypatch)
+    wait_until(lambda: all(each.name != "unisono-celery" for each in threading.enumerate()))
+
+
+def ask(worker: str, command: str) -> Any:
+    """Repeat the question, since gevent's worker subscribes after it reports that it is ready."""
+    inspect = app.control.inspect([f"{worker}@test"], timeout=5)
+    while (replies := getattr(inspect, command)()) is None:
+        pass
+    return replies[f"{worker}@test"]
+
+
+@pytest.mark.parametrize("pool", POOLS)
+def test_features_and_warm_shutdown(site: Site, pool: str) -> None:
+    site.start_store()
+    worker = site.start_worker("a", pool, "--task-events", "--without-mingle")
+    with app.connection() as connection:
+        events: list[Any] = []
+        receiver = app.events.Receiver(connection, {"task-succeeded": events.append})
+        with receiver.consumer_context(wakeup=False) as (listener, *_):
+            canvas = chord([echo.s(1).set(countdown=0.1), echo.s(2) | echo.s()], echo.s())
+            assert canvas.delay().get(timeout=60) == [1, 2]
+            while len(events) < 4:
+                listener.drain_events(timeout=60)
+    later = echo.apply_async([1], countdown=3600)
+    wait_until(lambda: ask("a", "scheduled"))
+    later.revoke()
+    assert ask("a", "revoked") == [later.id]
+
+    running = site.task("running").delay()
+    wait_until(lambda: site.runs("running"))
+    worker.terminate()
+    site.open_gate()
+    assert worker.wait() == 0
+    assert running.state == "SUCCESS"
+    assert app.control.purge() == 1, "only the countdown is left"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("pool", POOLS)
+def test_outage_loses_and_repeats_nothing(site: Site, pool: str) -> None:
+    cluster = site.start_members()
+    site.start_worker("a", pool)
+    header = [site.task("first") | site.task("next"), site.task("later").set(countdown=5)]
+    result = chord(header, site.task("body")).delay()
+    wait_until(lambda: site.runs("first"))
+    cluster.kill(0, 1, 2)
+    site.open_gate()
+    with pytest.raises(OperationalError):
+        echo.delay(0)
+    time.sleep(LONGER_THAN_A_LEASE)
+    for number in range(3):
+        cluster.start(number)
+    assert result.get(timeout=90) == "body"
+    cluster.kill(0)
+    assert echo.delay(1).get(timeout=90) == 1
+    assert ask("a", "ping")
+    assert [len(site.runs(name)) for name in ("first", "next", "later", "body")] == [1, 1, 1, 1]
+
+
+@pytest.mark.slow
+def test_task_moves_only_from_a_frozen_worker(site: Site) -> None:
+    site.start_store()
+    first = site.start_worker("a", "prefork")
+    results = [site.task(name).delay() for name in ("running", "prefetched")]
+    wait_until(lambda: site.runs("running") and ask("a", "reserved"))
+    second = site.start_worker("b", "prefork", "-c2")
+    time.sleep(LONGER_THAN_A_LEASE)
+    assert site.runs("running") == [first.pid]
+    os.killpg(first.pid, signal.SIGSTOP)
+    wait_until(lambda: site.runs("prefetched"))
+    os.killpg(first.pid, signal.SIGCONT)
+    wait_until(lambda: "lease has ended" in site.read("a"))
+    site.open_gate()
+    assert [each.get(timeout=60) for each in results] == ["running", "prefetched"]
+    second.terminate()
+    second.wait()
+    assert echo.delay(1).get(timeout=60) == 1
+    assert site.runs("prefetched") == [second.pid]
+
+
+@pytest.mark.slow
+def test_new_worker_learns_of_revoked_tasks(site: Site) -> None:
+    site.start_store()
+    site.start_worker("a", "solo")
+    app.control.revoke("doomed")
+    site.start_worker("b", "solo")
+    assert ask("b", "revoked") == ["doomed"]
+
+
+@pytest.mark.slow
+def test_large_values_and_groups(site: Site) -> None:
+    site.start_store()
+    site.start_worker("a", "prefork", "-c2", "--max-tasks-per-child=500")
+    text = "x" * 17_000_000
+    assert chord([echo.s(text), echo.s("")], echo.s()).delay().get(timeout=120) == [text, ""]
+    result = chord([echo.s(number) for number in range(2_500)], echo.s()).delay()
+    assert result.parent.get(timeout=300) == result.get(timeout=60) == [*range(2_500)]
+
+
+@pytest.mark.slow
+def test_beat_continues_on_another_host(site: Site) -> None:
+    site.start_store()
+    first = site.start("a", "beat")
+    wait_until(lambda: "Sending due task" in site.read("a"))
+    site.start("b", "beat")
+    first.kill()
+    wait_until(lambda: "Sending due task" in site.read("b") and app.control.purge())
