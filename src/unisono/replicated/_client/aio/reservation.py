@@ -6,6 +6,7 @@ import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import zip_longest
 from math import ceil, inf
 from typing import Any, Final, Generic, Protocol
 
@@ -118,19 +119,25 @@ class Consumer(Generic[V]):
 
         In an outage, return none before the time `end`, and raise Unavailable after it.
         """
+        session = self.session
         reservations: list[Reservation] = []
         try:
-            shared = await self._join(ticket := self.session.next_number())
-            reservations.append(Reservation(self, shared, ticket))
-            for _ in range(1, count or 1):
-                shared.add(ticket := self.session.next_number())
-                reservations.append(Reservation(self, shared, ticket))
-            rows = await self._reserve(reservations, deadline_ms, is_running=count is None)
-            self.has_backlog = len(rows) == len(reservations)
-            while len(reservations) > len(rows):
-                shared.leave(reservations.pop().ticket)
-            pairs = zip(reservations, rows, strict=True)
-            return [(job, each) for each, row in pairs if (job := await each.load(row))]
+            shared, tickets = self._shared, [session.next_number()]
+            if shared is None or not shared.join(tickets[0]):
+                hold = await session.hold()
+                shared = self._shared = SharedHold(session, self.name, hold, tickets[0])
+            reservations.append(Reservation(self, shared, tickets[0]))
+            if count is None:
+                row = await session.write(shared.destination, "reserve", (tickets[0], deadline_ms))
+                rows = [row] if row else []
+            else:
+                tickets += [session.next_number() for _ in range(1, count)]
+                for ticket in tickets[1:]:
+                    shared.add(ticket)
+                    reservations.append(Reservation(self, shared, ticket))
+                rows = await session.write(shared.destination, "take", (tickets, deadline_ms))
+            self.has_backlog = len(rows) == len(tickets)
+            return await _load_jobs(reservations, rows)
         except BaseException as error:
             self.has_backlog = False
             for each in reservations:
@@ -144,20 +151,21 @@ class Consumer(Generic[V]):
                 return []
             raise Unavailable(f"cannot reserve a job of queue {self.name!r}: {error}") from None
 
-    async def _join(self, ticket: int) -> SharedHold:
-        if (shared := self._shared) is None or not shared.join(ticket):
-            hold = await self.session.hold()
-            shared = self._shared = SharedHold(self.session, self.name, hold, ticket)
-        return shared
 
-    def _reserve(
-        self, reservations: list[Reservation], deadline_ms: int | None, *, is_running: bool
-    ) -> Call[Any]:
-        to, tickets = reservations[0].shared.destination, [each.ticket for each in reservations]
-        if is_running:
-            arguments = tickets[0], deadline_ms
-            return self.session.write(to, "reserve", arguments, lambda row: [row] if row else [])
-        return self.session.write(to, "take", (tickets, deadline_ms))
+async def _load_jobs(
+    reservations: list[Reservation], rows: list[Any]
+) -> list[tuple[Job[Any], Reservation]]:
+    """Pair the rows of a reply with their reservations, and drop those that have got none."""
+    taken = []
+    for each, row in zip_longest(reservations, rows):
+        if row is None:
+            each.shared.leave(each.ticket)
+            continue
+        if row[1] is None:
+            row[1] = await each.read_value()
+        if job := each.decode(row):
+            taken.append((job, each))
+    return taken
 
 
 class SharedHold:
@@ -245,12 +253,14 @@ class Reservation:
     def _is_open(self) -> bool:
         return not (self._has_ended or self.shared.hold.is_inherited)
 
-    async def load(self, row: list[Any]) -> Job[Any] | None:
+    def read_value(self) -> Call[Any]:
+        """Return a value that was too large for the reply, or None if the job is lost."""
+        arguments = self.shared.hold.lease, self.ticket
+        return self._consumer.session.read(KIND, self._consumer.name, "value", arguments)
+
+    def decode(self, row: list[Any]) -> Job[Any] | None:
         """Return the job, or end the reservation if the job is lost or cannot be decoded."""
         consumer, hold, self._job = self._consumer, self.shared.hold, row[0]
-        if row[1] is None:
-            arguments = hold.lease, self.ticket
-            row[1] = await consumer.session.read(KIND, consumer.name, "value", arguments)
         if row[1] is None or hold.loss:
             self.end("release")
             return None
@@ -265,31 +275,12 @@ class Reservation:
 
     def acknowledge(self, *, wait: bool = True) -> Call[None]:
         """Delete the job. Raises LeaseLost or CommitUnknown."""
-        if wait:
-            return self._acknowledge()
-        self.end("finish", self.shared.hold.lease, self._job)
-        return defer(_do_nothing)
-
-    async def _acknowledge(self) -> None:
-        try:
-            is_done = await self._send("finish", self.shared.hold.lease, self._job)
-        except UsageError as error:
-            raise LeaseLost(f"lost {self}, which may run again: {error}") from None
-        if is_done is False:
-            reason = "it was discarded, or taken over after its deadline or lease had ended"
-            raise LeaseLost(f"lost {self}, which may run again: {reason}")
+        return self._send("finish", (self.shared.hold.lease, self._job), wait)
 
     def release(self, delay_ms: int, error: str, *, wait: bool) -> Call[None]:
         """Return the job to its queue. Raises CommitUnknown."""
         reason = error.encode(errors="replace")[:JOB_ERROR_BYTES_MAX]
-        if wait:
-            return self._release(delay_ms, reason)
-        self.end("release", delay_ms, reason)
-        return defer(_do_nothing)
-
-    async def _release(self, delay_ms: int, reason: bytes) -> None:
-        with suppress(UsageError):  # closing the connection has returned it
-            await self._send("release", delay_ms, reason)
+        return self._send("release", (delay_ms, reason), wait)
 
     def fail(self, error: BaseException, *, is_interrupted: bool) -> None:
         """End the attempt in the background."""
@@ -299,23 +290,28 @@ class Reservation:
         else:
             self.end("fail", reason, is_interrupted)
 
-    async def _send(self, command: str, *arguments: object) -> Any:
+    def _send(self, command: str, arguments: tuple[object, ...], wait: bool) -> Call[None]:
+        if wait and self._is_open:
+            return self._commit(command, arguments)
+        self.end(command, *arguments)
+        return defer(_do_nothing)
+
+    async def _commit(self, command: str, arguments: tuple[object, ...]) -> None:
         """End the reservation with an idempotent command. If it fails, retry in the background."""
-        session, to, result = self._consumer.session, self._consumer.destination, None
+        session, to = self._consumer.session, self._consumer.destination
+        reason = "it was discarded, or taken over after its deadline or lease had ended"
         try:
-            if self._is_open:
-                result = await session.write(
-                    to, command, (self.ticket, *arguments), is_fenced=False
-                )
-                self._has_ended = True
-        except UsageError:
-            raise
+            is_done = await session.write(to, command, (self.ticket, *arguments), is_fenced=False)
+            self._has_ended = True
+        except UsageError as error:  # such as a closed connection, which has returned its jobs
+            is_done, reason = False, str(error)
         except UnisonoError as error:
             problem = f"the cluster has not confirmed the request to {command} {self}"
             raise CommitUnknown(f"{problem}: it may run again") from error
         finally:
             self.end(command, *arguments)
-        return result
+        if command == "finish" and not is_done:
+            raise LeaseLost(f"lost {self}, which may run again: {reason}")
 
     def end(self, command: str, *arguments: object) -> None:
         """End the reservation in the background. Only an acknowledgement outlives the lease."""
