@@ -112,6 +112,32 @@ def serves_a_signal_handler() -> None:
     cluster.barrier("both", 2).wait()
 
 
+def keeps_a_polled_socket_open() -> None:
+    """The leader times out and is replaced, and its socket fails, all before the hub runs."""
+    import socket
+    from tempfile import TemporaryDirectory
+
+    import gevent
+
+    def call(seconds: float) -> None:
+        with suppress(blocking.Unavailable), blocking.timeout(seconds):
+            keys.get(1)
+
+    def take_over() -> None:
+        listener.close()
+        gevent.monkey.get_original("time", "sleep")(0.05)
+        call(0.1)
+
+    gevent.setswitchinterval(10)
+    with TemporaryDirectory() as directory, socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(f"{directory}/s")
+        listener.listen()
+        keys = blocking.connect(f"unix:{directory}/s").open("keys", blocking.Dict)
+        call(0.05)
+        callers = [gevent.spawn(call, 0.02), gevent.spawn(take_over), gevent.spawn(call, 0.1)]
+        gevent.joinall(callers, raise_error=True)
+
+
 def transfers_large_values() -> None:
     files = cluster.open("files", blocking.Dict)
     files.set("a", data := os.urandom(900_000))

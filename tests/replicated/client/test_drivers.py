@@ -28,6 +28,7 @@ PROGRAMS = Path(__file__).with_name("blocking_programs.py")
         "shares_its_connection",
         "shares_its_connection gevent",
         "renews_while_computing gevent",
+        "keeps_a_polled_socket_open gevent",
         "survives_forks",
         "survives_forks gevent",
         "survives_interruptions",

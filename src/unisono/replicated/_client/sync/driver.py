@@ -154,6 +154,9 @@ class Driver(BaseDriver):
         """Those of the pollers, and those of each connection by its `id`."""
         self._leader: _Caller | None = None
         self._followers: dict[_Caller, None] = {}
+        self._polled: dict[_Caller, list[Wait]] = {}
+        """What each leader is polling, even if it has been replaced. Those sockets must stay open,
+        or gevent aborts the process."""
         self._front: _Poller | None = None
         self._back: _Poller | None = None
         self._keeper: object = None
@@ -234,7 +237,8 @@ class Driver(BaseDriver):
         self._read_at = self._core.now()
 
     def _discard(self, connection: PolledTransport) -> None:
-        polled = [wait.stream for each in (self._front, self._back) if each for wait in each.waits]
+        lists = [*self._polled.values(), self._back.waits if self._back else []]
+        polled = [wait.stream for waits in lists for wait in waits]
         if not any(each in polled for each in connection.opened):
             for stream in connection.opened:
                 stream.close()
@@ -305,6 +309,7 @@ class Driver(BaseDriver):
         with self._mutex:
             if self._core is not core:
                 return
+            self._polled.pop(caller, None)
             if self._leader is caller and self._front is not None:
                 self._front.waits, self._front.until = [], -inf
             if not caller.is_done:
@@ -322,7 +327,7 @@ class Driver(BaseDriver):
         if leader is None or leader.is_done or leader.owner == caller.owner or is_absent:
             self._front = front = self._front or _Poller(self._sockets[0], _find_cooperative)
             self._leader, self._led_at = caller, now
-            front.waits = _list_waits(self._core.channel)
+            front.waits = self._polled[caller] = _list_waits(self._core.channel)
             front.until = min(self._core.due, now + WAIT_SECONDS_MAX)
             return partial(front.wait, front.waits, front.until - now)
         wakeup = caller.wakeup = native.Wakeup()
@@ -334,6 +339,7 @@ class Driver(BaseDriver):
             forks.check()
         with self._mutex:
             self._followers.pop(caller, None)
+            self._polled.pop(caller, None)
             if self._leader is caller and self._front is not None:
                 self._leader, self._front.waits, self._front.until = None, [], -inf
             if self._leader is None:
@@ -396,7 +402,7 @@ class Driver(BaseDriver):
 
     def _release_sockets(self) -> None:
         """Close all sockets, if the caller is the last to use a closed client."""
-        if self._leader is None and self._keeper is None:
+        if self._leader is None and self._keeper is None and not self._polled:
             _close_all(self._sockets)
 
 
