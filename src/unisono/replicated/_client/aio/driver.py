@@ -71,7 +71,7 @@ class _LoopPoller:
         self.loop, self.context = loop, context_without_deadline()
         self.watched: dict[PolledTransport, tuple[Wait, Socket]] = {}
         self.due = inf
-        self.is_weak = self.is_alerted = False
+        self.is_weak = self.is_alerted = self.is_receiving = False
         self._driver, self._process = driver, forks.current()
         self._timer: asyncio.TimerHandle | None = None
 
@@ -135,7 +135,7 @@ class _LoopPoller:
 
 def _on_ready(poller: weakref.ref[_LoopPoller], transport: weakref.ref[PolledTransport]) -> None:
     if (watcher := poller()) and (ready := transport()):
-        watcher._driver.step(watcher._driver._on_ready, ready)
+        watcher._driver.step(watcher._driver._on_ready, watcher, ready)
 
 
 class _Standby:
@@ -246,7 +246,7 @@ class Driver(BaseDriver):
                 return None
             self.bind()
         future = CommandFuture(loop=loop)
-        return LoopWaiter(future, future.done)
+        return LoopWaiter(future, future.done, self._pollers.get(loop))
 
     def _call(self, request: Command | ClientQuery | Condition) -> Call[Any]:
         waiter: Any = request.waiter
@@ -255,7 +255,11 @@ class Driver(BaseDriver):
         if type(request) is ClientQuery and request.waits:
             withdraw = partial(self.step, self._core.withdraw, request)
             waiter.future.add_done_callback(lambda _: withdraw())
-        self._submit(request)
+        if waiter.poller and waiter.poller.is_alerted:
+            with self._mutex:
+                self._core.submit(request)
+        else:
+            self._submit(request)
         return waiter.future  # type: ignore[no-any-return]  # a coroutine by protocol
 
     def _call_without_loop(self, request: Command | ClientQuery | Condition) -> Call[Any]:
@@ -286,9 +290,6 @@ class Driver(BaseDriver):
             forks.check()
         with self._mutex:
             core, poller = self._core, self._pollers.get(_get_running_loop())
-            if poller and poller.is_alerted:
-                core.submit(request)
-                return
             others = core.backlog if isinstance(request, ClientQuery) else core.writer.queue
             is_crowded = others or core.writer.sent or core.writer.expects_crowd
             if poller and is_crowded and not isinstance(request, Condition):
@@ -383,8 +384,13 @@ class Driver(BaseDriver):
             if transport.wait.seconds < inf or self._is_unattended:
                 self._receive(transport)
 
-    def _on_ready(self, transport: PolledTransport) -> None:
-        if not (self._receive(transport) or transport.stream is None or transport.is_closed):
+    def _on_ready(self, poller: _LoopPoller, transport: PolledTransport) -> None:
+        try:
+            poller.is_receiving = True
+            has_event = self._receive(transport)
+        finally:
+            poller.is_receiving = False
+        if not (has_event or transport.stream is None or transport.is_closed):
             transport.channel.on_input(b"")  # a part of a TLS record also shows that it is alive
 
     def _receive(self, transport: PolledTransport) -> bool:

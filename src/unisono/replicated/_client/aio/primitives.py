@@ -29,10 +29,12 @@ class LoopWaiter(Struct, eq=False):
 
     future: asyncio.Future[Any]
     done: Callable[[], bool]
+    poller: Any
+    """The driver's watch on that loop, if any. Asking asyncio for the loop takes a system call."""
 
     def set_result(self, result: Any) -> None:
         """Complete the call."""
-        if self.future.get_loop() is asyncio._get_running_loop():
+        if self.poller and self.poller.is_receiving:
             self.future.set_result(result)
         else:
             self._pass_on(self.future.set_result, result)

@@ -223,8 +223,10 @@ class Session(Driver):
                 )
                 raise UsageError(f"{problem}: use unfenced()")
         arguments, size = capture(arguments)
-        waiter, limits = self._create_waiter(), self._find_limits(timeout, waits)
-        return self._call(Command(waiter, *limits, convert, to, command, arguments, size))
+        waiter, (deadline, patience) = self._create_waiter(), self._find_limits(timeout, waits)
+        return self._call(
+            Command(waiter, deadline, patience, convert, to, command, arguments, size)
+        )
 
     def clean_up(
         self,
