@@ -107,6 +107,8 @@ def test_copies_in_two_queues_are_independent(app: Celery, channel: Any) -> None
     assert "redelivered" not in second.delivery_info
     assert channel.basic_get("y").delivery_info["redelivered"]
     assert pop_all(channel, "x") == pop_all(channel, "y") == []
+    channel.queue_delete("x")
+    assert channel.list_bindings() == [("y", "news", "a.#")]
 
 
 def test_priority_zero_is_first(channel: Any) -> None:
@@ -185,6 +187,18 @@ def test_temporary_queues_get_broadcasts_and_leave_nothing(store: Store, channel
     assert [each.payload for each in some] == ["third"]
     store.advance(60)
     assert (count_keys("exchange/events"), count_keys("bindings")) == (0, 1)
+
+
+def test_subscription_starts_once_a_full_store_has_room(channel: Any) -> None:
+    bindings = find_connection().open("celery/bindings", blocking.Dict)
+    bindings.set_limits(0)
+    exchange = Exchange("events", "fanout")
+    consume(channel, Queue("all", exchange, auto_delete=True), no_ack=True)
+    bindings.set_limits()
+    channel.poll()
+    wait_until(bindings.count)
+    channel.Producer(exchange).publish(1)
+    drain(channel)
 
 
 def test_full_queue_refuses_a_task(app: Celery) -> None:

@@ -17,6 +17,8 @@ from unisono.contrib._celery.store import CeleryStore, persist_in_worker
 from unisono.contrib._chunks import LargeValues
 
 _INTERVAL_SECONDS: Final = 0.5
+_CALLBACK_SHARE_MAX: Final = 0.1
+"""The part of a wait that `on_interval` may take."""
 
 
 class Backend(KeyValueStoreBackend):
@@ -154,11 +156,12 @@ class Backend(KeyValueStoreBackend):
                 watch = None
             if pending and time.monotonic() >= end:
                 raise exceptions.TimeoutError("The operation timed out.")
-            if pending and time.monotonic() >= due:
+            if pending and (start := time.monotonic()) >= due:
                 if on_interval is not None:
                     with suppress(blocking.Unavailable):  # it reads the states of a chain
                         on_interval()
-                due = time.monotonic() + interval
+                # For a chord, that is one read per task, which would slow the workers down.
+                due = start + interval + (time.monotonic() - start) / _CALLBACK_SHARE_MAX
 
     def _read_and_watch(self, keys: list[str]) -> tuple[dict[str, Any], Any]:
         """Return the values of some keys, and a watch that misses none of their later changes."""

@@ -84,6 +84,10 @@ class KombuChannel(virtual.Channel):
             pattern = "" if self.typeof(exchange).type == "fanout" else routing_key
             Bindings(self._store).remove(exchange, queue, pattern)
 
+    def list_bindings(self) -> list[tuple[str, str, str]]:
+        """Return the rows of `celery list bindings`."""
+        return Bindings(self._store).list_all()
+
     def queue_delete(self, queue: str, if_empty: bool = False, **_: Any) -> None:
         """Delete a queue with its bindings and messages."""
         self._auto_deleted.pop(queue, None)
@@ -91,7 +95,9 @@ class KombuChannel(virtual.Channel):
             for source in self._subscriptions.pop(queue).values():
                 source.stop()
         elif not (if_empty and self._size(queue)):
-            Bindings(self._store).remove_queue(queue)
+            for name, exchange, pattern in self.list_bindings():
+                if name == queue:
+                    Bindings(self._store).remove(exchange, queue, pattern)
             self._purge(queue)
             if not self._store.open_queue(queue).count():  # a reserved message may have chunks
                 self._store.cluster.delete(f"{self._store.prefix}queue/{queue}")

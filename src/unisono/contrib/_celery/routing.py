@@ -9,7 +9,7 @@ written once, however many subscribers there are.
 import json
 import logging
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import takewhile
 from typing import Final
 from uuid import uuid4
@@ -59,11 +59,10 @@ class Bindings:
         """Delete a binding."""
         self._kinds.delete(json.dumps([exchange, queue, pattern]))
 
-    def remove_queue(self, queue: str) -> None:
-        """Delete all bindings of a queue."""
-        for key, *_ in self._kinds.entries():
-            if json.loads(key)[1] == queue:
-                self._kinds.delete(key)
+    def list_all(self) -> list[tuple[str, str, str]]:
+        """Return the queue, the exchange and the pattern of each lasting queue's bindings."""
+        rows = [json.loads(entry.key) for entry in self._kinds.entries()]
+        return [(queue, name, pattern) for name, queue, pattern in rows if queue != SUBSCRIBERS]
 
     def route(self, exchange: str, routing_key: str) -> set[str]:
         """Return the queues that get a message."""
@@ -97,11 +96,19 @@ class Broadcasts:
         self._prefix = ".".join(takewhile(lambda x: x not in ("*", "#"), pattern.split(".")))
         self._values = store.open_values(f"exchange/{exchange}")
         self._watch = self._values.entries.watch(self._prefix)
+        self._bindings, self._is_bound = Bindings(store), False
         with _unless_full(exchange):
-            Bindings(store).add(exchange, SUBSCRIBERS, "", "fanout")
+            self._bind()
+
+    def _bind(self) -> None:
+        if not self._is_bound:
+            self._bindings.add(self._exchange, SUBSCRIBERS, "", "fanout")
+            self._is_bound = True
 
     def receive(self, seconds: float) -> bytes | None:
         """Wait for the next change, and return its message if it has one. Raises Unavailable."""
+        with suppress(blocking.QuotaExceeded):
+            self._bind()
         try:
             with blocking.timeout(seconds):
                 _, key, stored, _ = next(self._watch)
