@@ -1,0 +1,1 @@
+"""Runs pretalx under gunicorn and Celery while its store and its workers fail."""

@@ -1,0 +1,147 @@
+"""Use pretalx while its store and workers fail, and exit with 1 if anything confirmed is lost.
+
+OUTPUT gets the logs, report.json, and samples.jsonl with the resources of each program. To see the
+checks fail, pass `--early-acks --faults kill_worker forget_sessions`.
+"""
+
+import json
+import signal
+import statistics
+import sys
+import time
+from argparse import ArgumentParser, Namespace
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from itertools import cycle
+from pathlib import Path
+from threading import Event
+from typing import Any
+
+from tests.contrib.cluster import wait_until
+from tests.contrib.pretalx_trial.deployment import FAULTS, ROOT, STORES, Deployment, install
+from tests.contrib.pretalx_trial.visitors import Visitors
+
+_SAMPLE_SECONDS = 5
+_FAULT_SECONDS_MAX = 120
+
+
+def parse_options() -> Namespace:
+    parser = ArgumentParser(description=__doc__)
+    add = parser.add_argument
+    add("output", type=Path, help="a directory that does not exist yet")
+    add("--seconds", type=float, default=120, help="the duration; each fault occurs at least once")
+    add("--store", choices=STORES, default="unisono")
+    add("--faults", nargs="*", choices=[*FAULTS, "forget_sessions"], default=FAULTS)
+    add("--pause", type=float, default=5, help="the seconds between faults")
+    add("--rate", type=float, default=1, help="the mails per second")
+    add("--drain", type=float, default=240, help="the seconds after which a task counts as lost")
+    add("--early-acks", action="store_true", help="use Celery's default instead of acks_late")
+    add("--environment", type=Path, default=ROOT / "build/pretalx", help="created if it is missing")
+    add("--python", default="python3.13", help="the interpreter for a new environment")
+    options = parser.parse_args()
+    options.output, options.environment = options.output.resolve(), options.environment.resolve()
+    return options
+
+
+def visit(visitors: Visitors, steps: int, rate: float, stop: Event) -> None:
+    for number in range(1, steps + 1):
+        due = time.monotonic() + 1 / rate
+        visitors.take_step(number)
+        if stop.wait(due - time.monotonic()):
+            return
+
+
+def sample(deployment: Deployment, path: Path, stop: Event) -> dict[str, Any]:
+    """Record the resources of each program, and return their first, highest and last values."""
+    start, summary = time.monotonic(), dict[str, Any]()
+    with path.open("w", buffering=1) as file:
+        while not stop.wait(_SAMPLE_SECONDS):
+            for program in deployment.programs:
+                if usage := program.measure():
+                    name, seconds = program.directory.name, round(time.monotonic() - start)
+                    print(json.dumps({"seconds": seconds, "program": name, **usage}), file=file)
+                    del usage["pid"]
+                    for key, value in usage.items():
+                        first, peak, _ = summary.setdefault(name, {}).get(key, [value] * 3)
+                        summary[name][key] = first, max(peak, value), value
+    return summary
+
+
+def inject_faults(deployment: Deployment, options: Namespace) -> Counter[str]:
+    end, counts = time.monotonic() + options.seconds, Counter[str]()
+    for fault in cycle(options.faults):
+        time.sleep(options.pause)
+        if fault in counts and time.monotonic() >= end:
+            break
+        print(time.strftime("%X"), fault, file=sys.stderr)
+        getattr(deployment, fault)()
+        counts[fault] += 1
+    time.sleep(max(0, end - time.monotonic()))
+    return counts
+
+
+def check(deployment: Deployment, visitors: Visitors, seconds: float) -> dict[str, Any]:
+    """Wait for the outstanding tasks, and compare what has happened with what was confirmed."""
+    statuses, durations = zip(*visitors.requests, strict=True)
+    end, mails, delivered = time.monotonic() + seconds, visitors.mails, deployment.deliveries
+    while (visitors.pending_results or mails.keys() - {*delivered}) and time.monotonic() < end:
+        visitors.poll_result()
+        time.sleep(0.5)
+    logged_out = {each for each in visitors.logins if not visitors.is_logged_in(each)}
+    delays = [delivered[each][0] - at for each, at in mails.items() if each in delivered]
+    exited = [each for each in deployment.programs if each.process.poll() is not None]
+    return {
+        "confirmed": {
+            "logins": len(visitors.logins),
+            "mails": len(mails),
+            "results": visitors.results + len(visitors.pending_results),
+        },
+        "lost": {
+            "logins": sorted(visitors.lost_logins | logged_out),
+            "mails": sorted(mails.keys() - {*delivered}),
+            "results": visitors.pending_results,
+            "programs": [each.directory.name for each in exited],
+        },
+        "repeated_mails": sum(len(times) - 1 for times in delivered.values()),
+        "mail_seconds_max": round(max(delays, default=0), 1),
+        "statuses": Counter(statuses),
+        "request_seconds_median": round(statistics.median(durations), 3),
+        "request_seconds_max": round(max(durations), 1),
+    }
+
+
+def run(options: Namespace) -> dict[str, Any]:
+    seconds_max = options.seconds + len(options.faults) * (options.pause + _FAULT_SECONDS_MAX)
+    steps, stop = int(options.rate * seconds_max), Event()
+    with ExitStack() as stack:
+        deployment = Deployment(stack, options, steps)
+        wait_until(lambda: Visitors(deployment.address).request("/orga/login/").status)
+        visitors = Visitors(deployment.address)
+        with ThreadPoolExecutor() as pool:
+            load = pool.submit(visit, visitors, steps, options.rate, stop)
+            usage = pool.submit(sample, deployment, options.output / "samples.jsonl", stop)
+            try:
+                faults = inject_faults(deployment, options)
+            finally:
+                stop.set()
+                load.result()
+        report = check(deployment, visitors, options.drain)
+    return report | {"faults": faults, "first_peak_last": usage.result()}
+
+
+def main() -> int:
+    options = parse_options()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # stop the programs too
+    options.output.mkdir(mode=0o700, parents=True)
+    if not (options.environment / "bin/gunicorn").exists():
+        install(options.environment, options.python)
+    report = run(options)
+    (options.output / "report.json").write_text(json.dumps(report, indent=2))
+    for name, value in report.items():
+        print(f"{name}: {json.dumps(value)}")
+    return int(any(report["lost"].values()) or not all(report["confirmed"].values()))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,92 @@
+"""Three durable servers of either product."""
+
+import subprocess
+import sys
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+from tests.contrib.cluster import wait_until
+from tests.contrib.pretalx_trial.processes import HOST, Program, free_ports
+from unisono import blocking
+
+
+class Unisono:
+    """Members with default settings, which serve clients over TLS."""
+
+    def __init__(self, stack: ExitStack, directory: Path) -> None:
+        addresses = [f"{HOST}:{port}" for port in free_ports(6)]
+        peers, self._served = addresses[:3], addresses[3:]
+        unisono, key = [sys.executable, "-m", "unisono"], directory / "cluster.key"
+        self.servers = []
+        for number, peer in enumerate(peers):
+            home = directory / f"member{number}"
+            command = [*unisono, "member", "--listen", peer, "--peers", *peers, "--key-file", key]
+            command += ["--serve", self._served[number], "--data-dir", home / "data"]
+            self.servers.append(Program(stack, home, command))
+            wait_until(key.exists)
+        self._admin, client = directory / "admin.pem", directory / "pretalx.pem"
+        issue = [*unisono, "auth", "credentials", "--key-file", key, "--output"]
+        for arguments in [self._admin, "admin", "--admin"], [client, "pretalx"]:
+            subprocess.run([*issue, *arguments], check=True, stdout=subprocess.DEVNULL)
+        url = f"tls://{','.join(self._served)}"
+        self.variables = {"UNISONO_URL": url, "UNISONO_CREDENTIALS": str(client)}
+
+    def find_primary(self) -> Program | None:
+        """Return the primary if all servers work."""
+        primary = None
+        with suppress(blocking.Unavailable):
+            for server, address in zip(self.servers, self._served, strict=True):
+                with blocking.connect(f"tls://{address}", credentials=self._admin) as client:
+                    status = client.admin.store_status()
+                if not status.is_available or status.missing_voters:
+                    return None
+                if (status.member, status.primary) in [(x.id, x.name) for x in status.members]:
+                    primary = server
+            return primary
+        return None
+
+    def forget_sessions(self) -> None:
+        with blocking.connect(self.variables["UNISONO_URL"], credentials=self._admin) as client:
+            client.delete("sessions")
+
+
+class Redis:
+    """A primary and two replicas, and three Sentinels that are never killed."""
+
+    def __init__(self, stack: ExitStack, directory: Path) -> None:
+        ports = free_ports(6)
+        self._ports, self._sentinels = ports[:3], ports[3:]
+
+        def start(name: str, port: int, lines: list[str], *options: str) -> Program:
+            file = directory / f"{name}.conf"  # Redis records its role here
+            file.write_text("\n".join([f"bind {HOST}", f"port {port}", *lines, ""]))
+            return Program(stack, directory / name, ["redis-server", file, *options])
+
+        self.servers = []
+        for number, port in enumerate(self._ports):
+            lines = ["appendonly yes", "appendfsync always", f"replica-announce-ip {HOST}"]
+            lines += ["repl-diskless-sync-delay 0", "min-replicas-to-write 1"]
+            lines += [f"replicaof {HOST} {ports[0]}"] * bool(number)
+            self.servers.append(start(f"redis{number}", port, lines))
+        watch = [f"monitor trial {HOST} {ports[0]} 2", f"announce-ip {HOST}"]
+        watch += ["down-after-milliseconds trial 1000", "failover-timeout trial 5000"]
+        for number, port in enumerate(self._sentinels):
+            start(f"sentinel{number}", port, [f"sentinel {each}" for each in watch], "--sentinel")
+        self.variables = {"SENTINELS": ",".join(f"{HOST}:{port}" for port in self._sentinels)}
+
+    def find_primary(self) -> Program | None:
+        """Return the primary if all servers work."""
+        for server, port in zip(self.servers, self._ports, strict=True):
+            known = f"{port},slaves=2,sentinels=3"
+            if _ask(port, "info", "replication").count("state=online") == 2:
+                return server if all(known in _ask(x, "info") for x in self._sentinels) else None
+        return None
+
+    def forget_sessions(self) -> None:
+        for port in self._ports:
+            _ask(port, "-n", "1", "flushdb")
+
+
+def _ask(port: int, *words: str) -> str:
+    command = ["redis-cli", "-h", HOST, "-p", str(port), *words]
+    return subprocess.run(command, capture_output=True, text=True, check=False).stdout
