@@ -103,6 +103,7 @@ def check(deployment: Deployment, visitors: Visitors, seconds: float) -> dict[st
             "results": visitors.pending_results,
             "programs": [each.directory.name for each in exited],
         },
+        "sessions_missing_at_end": len(logged_out),
         "repeated_mails": sum(len(times) - 1 for times in delivered.values()),
         "mail_seconds_max": round(max(delays, default=0), 1),
         "statuses": Counter(statuses),

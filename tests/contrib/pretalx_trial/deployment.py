@@ -20,7 +20,7 @@ ROOT = Path(__file__).resolve().parents[3]
 PACKAGES = ["pretalx==2026.2.1", "gunicorn==27.0.1", "django-redis==7.0.0"]
 STORES = {"unisono": Unisono, "redis": Redis}
 FAULTS = ["kill_primary", "kill_worker", "kill_backup", "kill_pool_process", "kill_web_worker"]
-FAULTS += ["kill_primary_and_worker", "restart_servers", "restart_application"]
+FAULTS += ["kill_primary_and_worker", "freeze_primary", "restart_servers", "restart_application"]
 _DOWN_SECONDS = 5
 
 
@@ -83,6 +83,13 @@ class Deployment:
         primary, worker = self._wait_for_primary(), self._interrupt_task(Program.kill)
         self._crash(primary)
         _start_worker(worker, Program.start)
+
+    def freeze_primary(self) -> None:
+        """Imitate the loss of a host, which closes no connection, and then its reboot."""
+        primary = self._wait_for_primary()
+        primary.process.send_signal(signal.SIGSTOP)
+        time.sleep(2 * _DOWN_SECONDS)
+        self._crash(primary)
 
     def restart_servers(self) -> None:
         for server in self.store.servers:

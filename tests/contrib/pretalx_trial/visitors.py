@@ -1,5 +1,6 @@
 """Uses pretalx over HTTP, and remembers what it has confirmed."""
 
+import sys
 import time
 from contextlib import closing
 from http.client import HTTPConnection, HTTPException
@@ -23,6 +24,7 @@ class Visitors:
         self._address, self._random = address, Random(0)
         self.logins: list[str] = []
         self.lost_logins: set[str] = set()
+        """The sessions that were sent to the login page, even if they still exist."""
         self.mails: dict[str, float] = {}
         """When each address was promised a mail."""
         self.pending_results: list[str] = []
@@ -48,7 +50,9 @@ class Visitors:
             response = Response(reply.status, reply.getheader("Location", ""), issued)
         except (OSError, HTTPException):
             response = Response()
-        self.requests.append((response.status, time.monotonic() - start))
+        self.requests.append((response.status, seconds := time.monotonic() - start))
+        if seconds > 2 or response.status not in (200, 302):
+            print(time.strftime("%X"), path, response.status, f"{seconds:.1f} s", file=sys.stderr)
         if session and "/login/" in response.location:
             self.lost_logins.add(session)
         return response
