@@ -65,7 +65,7 @@ class Redis:
         self.servers = []
         for number, port in enumerate(self._ports):
             lines = ["appendonly yes", "appendfsync always", f"replica-announce-ip {HOST}"]
-            lines += ["repl-diskless-sync-delay 0", "min-replicas-to-write 1"]
+            lines += ["repl-diskless-sync-delay 0"]
             lines += [f"replicaof {HOST} {ports[0]}"] * bool(number)
             self.servers.append(start(f"redis{number}", port, lines))
         watch = [f"monitor trial {HOST} {ports[0]} 2", f"announce-ip {HOST}"]
