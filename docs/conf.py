@@ -62,6 +62,7 @@ _FULL_NAMES = {
     "DictMirror": "unisono.replicated._client.{api}.key_mirror.DictMirror",
     "GroupMember": "unisono.GroupMember",  # not the member of an AIS queue group
     "SSLContext": "ssl.SSLContext",
+    "timedelta": "datetime.timedelta",
     "type": "type",  # the builtin, not the attribute of AIS messages
 }
 
