@@ -41,7 +41,12 @@ class LossGuard:
 
     def cancel(self, reason: str) -> None:
         """Cancel the task, from any thread, unless that has been done or the guard has stopped."""
-        call_on(self._task.get_loop(), lambda: self._cancel(reason))
+        loop = self._task.get_loop()
+        if loop is asyncio._get_running_loop() and asyncio.current_task() is self._task:
+            # If the block ends without another `await`, the cancellation must not hit what follows.
+            loop.call_soon(self._cancel, reason)
+        else:
+            call_on(loop, lambda: self._cancel(reason))
 
     def _cancel(self, reason: str) -> None:
         if not self._reason and not self._is_closed:

@@ -1,6 +1,7 @@
 """The client under threads, greenlets, forks, signals and changing event loops; dialling."""
 
 import asyncio
+import gc
 import socket
 import subprocess
 import sys
@@ -112,6 +113,22 @@ def test_threads_with_a_loop_per_request_share_one_connection() -> None:
         assert len(leases) == 1
         asyncio.run(client.close())
         assert not client._session._transports
+
+
+def test_stopped_loop_can_resume_or_be_collected() -> None:
+    with Store() as store:
+        client, loop = unisono.connect(store.url), asyncio.new_event_loop()
+        jobs = asyncio.run(client.open("jobs", unisono.Queue[int]))
+        taking = loop.create_task(jobs.take())
+        assert loop.run_until_complete(jobs.count()) == 0
+        asyncio.run(jobs.put(1, delay=60))
+        store.advance(61)
+        assert len(loop.run_until_complete(taking)) == 1
+        assert asyncio.run(jobs.count()) == 1
+        with pytest.warns(ResourceWarning, match="unclosed"):  # noqa: PT031  # either may free it
+            del loop, taking
+            gc.collect()
+        asyncio.run(client.close())
 
 
 async def test_call_does_not_depend_on_the_loop_that_connected() -> None:

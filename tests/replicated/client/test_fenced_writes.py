@@ -1,7 +1,8 @@
 """A lock protects the data under it: in nested blocks, tasks and threads, and explicitly."""
 
 import asyncio
-from collections.abc import Iterator
+import gc
+from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, suppress
 from contextvars import Context, copy_context
@@ -142,12 +143,60 @@ async def test_tasks_share_a_lock_object(client: ModelClient, other: ModelClient
 async def test_block_that_outlives_its_task_fails(client: ModelClient, other: ModelClient) -> None:
     stack = AsyncExitStack()
     await asyncio.gather(stack.enter_async_context(client.lock("job")))
-    with pytest.raises(UsageError, match=r"lock\.open"):
-        await can_write(client)
+    await take_away(other, "job")
+    assert not await can_write(client)
     with pytest.raises(UsageError, match=r"lock\.open"):
         await stack.aclose()
     assert await can_write(client)
     assert await other.lock("job").acquire(wait=False)
+
+
+async def stream_under(lock: unisono.Lock) -> AsyncIterator[None]:
+    async with lock:
+        yield
+
+
+@modelled
+async def test_unfinished_generator_breaks_no_other_work(
+    client: ModelClient, other: ModelClient
+) -> None:
+    stream = stream_under(client.lock("job"))
+    await asyncio.gather(anext(stream))
+    assert await can_write(client)
+    del stream
+    assert await other.lock("job").acquire(timeout=LEASE)
+
+
+@modelled
+async def test_generator_of_a_cancelled_task_frees_its_lock(
+    client: ModelClient, other: ModelClient
+) -> None:
+    async def respond(stream: AsyncIterator[None]) -> None:
+        async for _ in stream:
+            await asyncio.sleep(10)
+
+    lock = client.lock("job", permits=2)
+    first, task = [asyncio.create_task(respond(stream_under(lock))) for _ in range(2)]
+    await asyncio.sleep(1)
+    holders = await lock.holders()
+    task.cancel()
+    assert await can_write(client, 1)
+    del task
+    gc.collect()
+    await asyncio.sleep(1)
+    assert await other.lock("job").holders() == holders[:1]
+    await first
+
+
+@modelled
+async def test_loss_that_a_block_notices_cancels_nothing_after_it(
+    client: ModelClient, other: ModelClient
+) -> None:
+    with pytest.raises(LeaseLost):  # noqa: PT012  # the end of the block raises it
+        async with client.lock("job") as lock:
+            session = lock._session
+            session.step(session.core.keeper.end, lock._acquired.hold.state, "ended by the test")
+    assert await can_write(other, 1)
 
 
 def test_block_in_a_dependency_fails_on_its_first_use() -> None:

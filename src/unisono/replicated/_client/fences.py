@@ -52,6 +52,7 @@ class FencedBlock:
         """Begin a block, which joins `stranded` if its context goes away before its end."""
         self.fence = fence
         self.is_open = True
+        self.is_orphan = False
         self.lingers: Callable[[], bool] = bool
         """After the end, returns True if the caller may still be working for the block."""
         self._stranded = stranded
@@ -74,6 +75,12 @@ class FencedBlock:
         if self.is_open:
             self._watch = None
             self._stranded.add(weakref.ref(self, self._stranded.discard))
+
+    def orphan(self, *, may_continue: bool) -> None:
+        """Record that the task that entered the block has ended."""
+        self.is_orphan, self._watch = True, None
+        if may_continue:
+            self.strand(None)
 
     def end(self) -> None:
         """Stop fencing the caller, and all other code unless the fence `lingers`."""
@@ -98,11 +105,19 @@ def current() -> tuple[Fence, ...]:
     return tuple([each.fence for each in blocks if each.is_open or each.lingers()])
 
 
-def refuse_if_stranded(stranded: set[weakref.ref[FencedBlock]]) -> None:
-    """Raise UsageError for a write that may be a block's, and could overwrite the next holder's."""
-    if _suspended.get() is None:
-        for block in filter(None, [each() for each in stranded.copy()]):
+def adopt(stranded: set[weakref.ref[FencedBlock]]) -> tuple[Fence, ...]:
+    """Return the fences for a write that may be a stranded block's, or raise UsageError.
+
+    Without them, it could overwrite the next holder's data. An orphan need not be a mistake, since
+    asyncio closes an unfinished generator only after its task has ended.
+    """
+    if _suspended.get() is not None:
+        return ()
+    blocks = [*filter(None, [each() for each in stranded.copy()])]
+    for block in blocks:
+        if not block.is_orphan:
             raise block.describe_stranding()
+    return tuple([each.fence for each in blocks])
 
 
 def is_inherited_by(block: FencedBlock, context: Context) -> bool:

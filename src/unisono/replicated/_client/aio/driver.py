@@ -71,7 +71,7 @@ class _LoopPoller:
         self.loop, self.context = loop, context_without_deadline()
         self.watched: dict[PolledTransport, tuple[Wait, Socket]] = {}
         self.due = inf
-        self.is_weak = self.is_alerted = self.is_receiving = False
+        self.is_weak = self.is_alerted = self.is_receiving = self.is_parked = False
         self._driver, self._process = driver, forks.current()
         self._timer: asyncio.TimerHandle | None = None
 
@@ -79,6 +79,8 @@ class _LoopPoller:
         if self._process.is_ancestor():  # the collector may have kept it from being disowned
             for _, stream in self.watched.values():
                 stream.disown()
+            return
+        if self.is_parked:  # its loop is gone, but other loops still use the connections
             return
         for _, stream in self.watched.values():
             warning = "a connection between a client and a member was never closed"
@@ -126,6 +128,8 @@ class _LoopPoller:
 
     def _on_alert(self) -> None:
         self.is_alerted = False
+        if self.is_parked:
+            self._driver.bind()
         self._driver.step(bool)
 
     def _on_timer(self) -> None:
@@ -183,6 +187,8 @@ class Driver(BaseDriver):
     def _reset(self) -> None:
         super()._reset()
         self._pollers: dict[AbstractEventLoop | None, _LoopPoller] = {}
+        self._parked = weakref.WeakValueDictionary[int, _LoopPoller]()
+        """The pollers of stopped loops, by the ID of the loop."""
         self._transports: dict[PolledTransport, Wait] = {}
         """What each was waiting for when the pollers were last told."""
         self._outdated: set[_LoopPoller] = set()
@@ -193,7 +199,7 @@ class Driver(BaseDriver):
 
     def disown(self) -> None:
         """Start over in a forked child, which must leave the parent's loops alone."""
-        self._parents_loops += (*self._pollers,)
+        self._parents_loops += (*self._pollers, *[each.loop for each in self._parked.values()])
         for transport in self._transports:
             transport.close()
             for stream in transport.opened:
@@ -209,7 +215,7 @@ class Driver(BaseDriver):
             if loop in self._parents_loops:
                 raise UsageError(_FORKED)
             self._drop_closed_loops()
-            if not self._pollers:
+            if not (self._pollers or self._parked):
                 if self._local_dial:
                     self._core.repair()
                 self._core.channel.refresh()
@@ -221,8 +227,17 @@ class Driver(BaseDriver):
                 if not any(each.loop.is_running() for each in self._pollers.values()):
                     raise UsageError(_STOPPED)
                 return
-            self._pollers[loop] = _LoopPoller(self, loop)
-            self._outdated.add(self._pollers[loop])
+            self._park_stopped_loops()
+            poller = self._parked.pop(id(loop), None) or _LoopPoller(self, loop)
+            self._pollers[loop], poller.is_parked = poller, False
+            self._outdated.add(poller)
+
+    def _park_stopped_loops(self) -> None:
+        """Let the collector close the loops that the application drops without closing them."""
+        for poller in [each for each in self._pollers.values() if not each.loop.is_running()]:
+            self._outdated.discard(self._pollers.pop(poller.loop))
+            self._parked[id(poller.loop)], poller.is_parked = poller, True
+            poller.alert()  # the loop now keeps it, and binds it when it runs again
 
     def _drop_closed_loops(self) -> None:
         for poller in [each for each in self._pollers.values() if each.loop.is_closed()]:
@@ -316,6 +331,8 @@ class Driver(BaseDriver):
                     self._update_pollers(poller)
                 if poller and (core.due < poller.due or (poller.is_weak and not core.is_idle)):
                     poller.set_timer(min(core.due, poller.due))
+                elif poller is None:
+                    self._alert_late_pollers()
                 if core.keeper.callbacks:
                     self._run_callbacks()
             if self._has_standby != (core.has_background_work or core.keeper.due < inf):
@@ -323,6 +340,12 @@ class Driver(BaseDriver):
         if core.warnings:
             self._log_warnings()
         return result
+
+    def _alert_late_pollers(self) -> None:
+        """Have the loops set the timer for a thread that has none."""
+        for poller in self._pollers.values():
+            if self._core.due < poller.due:
+                poller.alert()
 
     def _flush(self) -> None:
         for transport, known in [*self._transports.items()]:
@@ -417,7 +440,8 @@ class Driver(BaseDriver):
             own.watch(transport)
         if (task := self._dials.get(transport)) and not task.get_loop().is_closed():
             task.cancel()
-        if all(transport not in each.watched for each in self._pollers.values()):
+        pollers = *self._pollers.values(), *self._parked.values()
+        if all(transport not in each.watched or each.loop.is_closed() for each in pollers):
             del self._transports[transport]
             for stream in transport.opened:
                 stream.close()

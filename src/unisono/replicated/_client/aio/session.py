@@ -224,10 +224,9 @@ class Session(Driver):
             forks.check()
         if len(self._core.writer.queue) >= COMMANDS_WAITING_MAX:
             raise describe_backlog(COMMANDS_WAITING_MAX)
-        if self.stranded and is_fenced and not to.fences:
-            fences.refuse_if_stranded(self.stranded)
-        if is_fenced and fences.attached():
-            to = replace(to, fences=tuple(dict.fromkeys(to.fences + fences.current())))
+        if is_fenced and (self.stranded or fences.attached()):
+            own = to.fences or (fences.adopt(self.stranded) if self.stranded else ())
+            to = replace(to, fences=tuple(dict.fromkeys(own + fences.current())))
             if len(to.fences) > messages.FENCES_MAX:
                 problem = (
                     f"cannot write under {len(to.fences)} locks (maximum {messages.FENCES_MAX})"

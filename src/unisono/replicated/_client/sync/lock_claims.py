@@ -139,8 +139,8 @@ class Claim:
             self.release()
         elif self.token:
             self._on_release.append(session.call_later(self.hold.grace, self.release).cancel)
-        if self.on_loss is not None:
-            self.on_loss(reason)
+        if (on_loss := self.on_loss) is not None:
+            on_loss(reason)
 
     def _narrow_overlap(self) -> None:
         """Do what a client can for a new cluster that may know nothing of the old holders.
@@ -167,6 +167,11 @@ class Claim:
                 released.wait(self.hold.grace)
             finally:
                 claim.release()
+
+    def forget_owner(self) -> None:
+        """Drop the references to a thread that has ended."""
+        _owners.discard(self._owner)
+        self._owner, self.on_loss = (self.hold.lease, self._terms.name, None), None
 
     def release(self) -> None:
         """Remove the ticket without waiting for the cluster. This is idempotent."""

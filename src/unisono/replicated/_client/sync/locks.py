@@ -35,6 +35,7 @@ from unisono.replicated._client.sync.session import Session
 from unisono.replicated._wire.lock_info import LockHolder, to_holders
 
 _NO_VALUE: Final = check_value(None)
+_ENDED_TASK: Final = object()
 
 
 @watched_exit
@@ -344,11 +345,18 @@ class Lock:
             if IS_BLOCKING:
                 own._exit_watch = watch_exit(self, lambda _: self._vacate(own))
             else:
-                own._owner.add_done_callback(own._block.strand)
+                own._owner.add_done_callback(own._on_owner_done)
         except BaseException:
             self._vacate(own)
             raise
         return own
+
+    def _on_owner_done(self, task: Any) -> None:
+        """Forget the thread, whose traceback would keep an abandoned generator's block open."""
+        if self._owner is task and self._block and self._claim:
+            self._block.orphan(may_continue=not task.cancelled())
+            self._claim.forget_owner()
+            self._owner, self._guard = _ENDED_TASK, None
 
     def _occupy_for_block(self) -> Self:
         with self._session.mutex:
@@ -365,12 +373,20 @@ class Lock:
         """End a block. If a signal handler aborts this, the watch on the exit repeats it."""
         if own._block is not None:
             own._block.end()
-            if not IS_BLOCKING:
-                own._owner.remove_done_callback(own._block.strand)
+            if not IS_BLOCKING and own._owner is not _ENDED_TASK:
+                own._owner.remove_done_callback(own._on_owner_done)
         claim = own._let_go()
         self._twins.pop(own, None)
         own._block = own._guard = own._exit_watch = own._owner = None
         return claim
+
+    def _find_leaver(self) -> Self:
+        """Return the object whose block is ending. Outside its context, that is a guess."""
+        own = self._own
+        if own._block and (own._owner is current_owner() or own._block.encloses_caller()):
+            return own
+        users = [each for each in (self, *self._twins) if each._block]
+        return next((each for each in users if each._owner is _ENDED_TASK), users[0])
 
     def __exit__(
         self,
@@ -378,11 +394,8 @@ class Lock:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        # A block that has left its context cannot tell which of the acquisitions is its own.
-        users: list[Any] = [self._own, *self._twins]
-        own, *_ = [each for each in users if each._block]
-        guard, block = own._guard, own._block
-        assert guard is not None
+        own = self._find_leaver()
+        guard, block = own._guard or LossGuard(), own._block
         assert block is not None
         try:
             guard.stop()

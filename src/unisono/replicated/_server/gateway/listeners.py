@@ -6,6 +6,7 @@ import asyncio
 import os
 import resource
 import socket
+import sys
 from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, closing
 from contextvars import ContextVar
@@ -131,7 +132,8 @@ class _UnixDoor:
         self._gateway = gateway
         self._accounts = access.UnixAccounts(options.users, options.groups)
         self.mode = 0o600 if self._accounts.is_private else 0o666
-        self._knows_peers = hasattr(socket, "SO_PEERCRED")
+        # OpenBSD has the option too, but with the group in the place of the user.
+        self._knows_peers = sys.platform == "linux" and hasattr(socket, "SO_PEERCRED")
         if not (self._knows_peers or self._accounts.is_private):
             raise ConfigError("admitting other users on a Unix socket needs Linux: use TLS")
 
