@@ -16,7 +16,7 @@ from bench.applications.fleet import DATA
 from bench.applications.systems import ROOT, Lab, Process, Servers
 from bench.growth.rig import OTHERS
 from bench.jobs import prepare_process
-from bench.objects import Programs, read_line
+from bench.objects import SECONDS_MAX, Programs, read_line
 from bench.processes import cpu_seconds
 from unisono import blocking
 
@@ -108,6 +108,9 @@ def deploy(stack: ExitStack, product: str, options: argparse.Namespace, *flags: 
         servers = lab.redis_servers(Programs(options.programs.resolve()))
         return Deployment(stack, servers, [f"redis://127.0.0.1:{servers.addresses[0]}"], *flags)
     servers = lab.members(tls=False)
+    for address in servers.addresses:
+        with blocking.connect(address, timeout=SECONDS_MAX) as cluster:
+            cluster.ready(SECONDS_MAX)
     return Deployment(stack, servers, [f"unisono://{each}" for each in servers.addresses], *flags)
 
 

@@ -2,8 +2,10 @@
 
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -259,6 +261,17 @@ def test_success_is_final_until_it_expires(store: Store, app: Celery) -> None:
     assert app.AsyncResult("a").state == "SUCCESS"
     store.advance(24 * 3600)
     assert count_keys("results") == 0
+
+
+def test_first_result_of_a_process_outlasts_an_outage(app: Celery, tmp_path: Path) -> None:
+    backend = Backend(app, f"unisono://unix:{tmp_path}/s?timeout=0.01")
+    with ThreadPoolExecutor() as pool:
+        stored = pool.submit(backend.mark_as_done, "a", 1, Context(id="a"))
+        wait([stored], timeout=2.5)
+        with Store(tmp_path / "s"), blocking.timeout(60):
+            stored.result()
+            assert backend.get_state("a") == "SUCCESS"
+            close_connections()
 
 
 def finish_part(app: Celery, index: int) -> None:

@@ -1,7 +1,6 @@
 """Where Celery's objects are, and how long a call waits for them."""
 
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from typing import Any, Final, TypeVar
 from urllib.parse import parse_qsl, quote, urlencode
 
@@ -10,6 +9,7 @@ from celery import current_task
 from unisono import blocking
 from unisono.contrib._chunks import LargeValues
 from unisono.contrib._common import find_connection, to_url
+from unisono.replicated._client.deadlines import seconds_left
 
 T = TypeVar("T")
 
@@ -50,8 +50,13 @@ class CeleryStore:
 def persist(action: Callable[[], T]) -> T:
     """Run an action that is safe to repeat, and wait for the end of an outage if necessary."""
     while True:
-        with suppress(blocking.CommitUnknown), blocking.timeout(None):
-            return action()
+        try:
+            with blocking.timeout(None):
+                return action()
+        # A new process of the pool gives up even without a deadline, having never seen a member.
+        except (blocking.CommitUnknown, blocking.Unavailable):
+            if seconds_left() == 0:  # the task has set a deadline of its own
+                raise
 
 
 def persist_in_worker(action: Callable[[], T], request: Any = None) -> T:
