@@ -192,15 +192,20 @@ class Etcd(Servers):
         return bool(self.call(n, "kv/range", key="AA=="))
 
 
+def find_redis() -> list[Any]:
+    """Return the command of the Redis on the PATH, or else download Debian's."""
+    if shutil.which("redis-server"):
+        return ["redis-server"]
+    if not (server := OTHERS / "usr/bin/redis-server").exists():
+        Programs(OTHERS).unpack(REDIS_PACKAGES)
+    return ["env", f"LD_LIBRARY_PATH={OTHERS / LIBRARIES}", server]
+
+
 class Redis(Servers):
     """The Redis on the PATH, or else Debian's, with an append-only file and no replication."""
 
     def command(self, n: int) -> list[Any]:
-        program: list[Any] = ["redis-server"]
-        if not shutil.which("redis-server"):
-            if not (server := OTHERS / "usr/bin/redis-server").exists():
-                Programs(OTHERS).unpack(REDIS_PACKAGES)
-            program = ["env", f"LD_LIBRARY_PATH={OTHERS / LIBRARIES}", server]
+        program = find_redis()
         self.data(n).mkdir(exist_ok=True)
         address = "--bind", self.host(n), "--port", CLIENT_PORT
         return [*program, *address, "--dir", self.data(n), "--appendonly", "yes", "--save", ""]
