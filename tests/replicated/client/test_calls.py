@@ -315,3 +315,16 @@ async def test_calls_fail_fast_once_an_outage_has_outlasted_their_deadline(site:
     site.reconnect(messages.Hello)
     await asyncio.sleep(0.1)
     assert await measure(3) == 3
+
+
+@simulated
+async def test_calls_fail_fast_before_the_client_has_left_a_frozen_member(site: Site) -> None:
+    site.blocked, now = object, site.client._session.now
+    began_at = now()
+    for call in (site.visits.get, site.visits.add, site.visits.get):
+        with pytest.raises(Unavailable, match="no answer from"), unisono.timeout(2):
+            await call()
+    assert round(now() - began_at) == 2
+    site.reconnect()
+    await site.client.ready()
+    assert await site.visits.add() == 1

@@ -30,7 +30,7 @@ class Breaker:
 
     def on_timeout(self, call: PendingCall, now: float) -> None:
         """Note that a call has run out of time."""
-        if call.patience < inf and not self._channel.is_ready:
+        if call.patience < inf and not self._channel.is_responsive:
             self.outage_seconds, self._called_at = max(self.outage_seconds, call.patience), now
 
     def on_call(self, call: PendingCall, now: float) -> None:
@@ -41,7 +41,7 @@ class Breaker:
 
     def advance(self, now: float) -> float:
         """Fail the calls that are due, and return when the next one is. Call it before sending."""
-        if self._channel.is_ready or now >= self._called_at + IDLE_SECONDS_MAX:
+        if self._channel.is_responsive or now >= self._called_at + IDLE_SECONDS_MAX:
             self.outage_seconds = 0.0
             self._trials.clear()
         is_pausing = self._channel.is_started and self._channel.transport is None
@@ -49,5 +49,6 @@ class Breaker:
             self._channel.due = self._dialled_at = now
         while self._trials and now >= self._trials[0][0]:
             problem = f"no member has been available for {self.outage_seconds:.3g} s or more"
-            self._trials.popleft()[1].fail(Unavailable(f"{problem} ({self._channel.explain()})"))
+            reason = self._channel.explain() or f"no answer from {self._channel.target.address}"
+            self._trials.popleft()[1].fail(Unavailable(f"{problem} ({reason})"))
         return self._trials[0][0] if self._trials else inf

@@ -284,6 +284,12 @@ class Channel:
         tried = {*self.problems, *[self.target] * self.is_greeted}
         return tried.issuperset(self._roster.list_targets())
 
+    @property
+    def is_responsive(self) -> bool:
+        """Whether the member is ready and has not fallen silent. If not, it is sent no writes."""
+        is_overdue = self._now() - self._watch.answered_at > PROBE_SECONDS
+        return self.is_ready and not (self._watch.is_pinging and is_overdue)
+
     def explain(self) -> str:
         """Return what is wrong with each member, or an empty string if the channel is ready."""
         if self.is_ready:
