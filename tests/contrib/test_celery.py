@@ -203,6 +203,32 @@ def test_subscription_starts_once_a_full_store_has_room(channel: Any) -> None:
     drain(channel)
 
 
+def test_malformed_messages_are_dropped(app: Celery, channel: Any) -> None:
+    jobs = find_connection().open("celery/queue/celery", blocking.Queue)
+    for junk in b"junk", "junk", 7:
+        jobs.put(junk)
+    app.send_task("bad", headers={"price": {"__type__": "unregistered", "__value__": 1}})
+    app.send_task("good")
+    received = consume(channel, Queue("celery"), no_ack=True)
+    drain(channel, 5)
+    assert [each.headers["task"] for each in received] == ["good"]
+    wait_until(lambda: not jobs.count())
+
+
+def test_worker_repeats_an_upload_that_outlasted_its_lease(
+    app: Celery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def stall(entries: Any, *arguments: Any, lease: Any) -> Any:
+        patch.undo()
+        lease.revoke()
+        return entries.set(*arguments, lease=lease)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(blocking.Dict, "set", stall)
+        app.backend.mark_as_done("a", LARGE, Context(id="a"))
+    assert app.AsyncResult("a").result == LARGE
+
+
 def test_full_queue_refuses_a_task(app: Celery) -> None:
     find_connection().open("celery/queue/celery", blocking.Queue).set_limits(0)
     with pytest.raises(OperationalError, match="full"):

@@ -102,6 +102,6 @@ def test_attachment_lasts_until_it_is_discarded(values: LargeValues) -> None:
 def test_attachment_that_lost_its_lease_is_not_confirmed(values: LargeValues) -> None:
     lease = values.cluster.grant_lease(600)
     with patch.object(type(values.cluster), "grant_lease", return_value=lease):
-        with pytest.raises(blocking.LeaseLost), values.attach(OLD):
+        with pytest.raises(blocking.CommitUnknown), values.attach(OLD):
             lease.revoke()
     assert values.entries.count() == 0

@@ -12,6 +12,7 @@ to them, as in shadow paging (Lorie, "Physical Integrity in a Large Segmented Da
 Only markers and chunks have tuples as keys, and only references are strings.
 """
 
+import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from math import inf
@@ -156,17 +157,34 @@ class LargeValues:
         """Yield a reference and the revisions of its chunks, which go unless they get a TTL.
 
         Raises:
-            LeaseLost: If the chunks may have been removed before the end of the block.
+            CommitUnknown: If the chunks may have been removed before the end of the block.
         """
         starts = range(0, len(data), CHUNK_BYTES)
         reference = f"{uuid4().hex}/{len(starts)}"
         with self.cluster.grant_lease(_UPLOAD_LEASE_SECONDS) as lease:
-            revisions = {
-                key: self.entries.set(key, data[start : start + CHUNK_BYTES], lease=lease)
-                for key, start in zip(_list_chunks(reference), starts, strict=True)
-            }
+            try:
+                revisions = {
+                    key: self.entries.set(key, data[start : start + CHUNK_BYTES], lease=lease)
+                    for key, start in zip(_list_chunks(reference), starts, strict=True)
+                }
+            except blocking.LeaseLost:
+                _confirm_upload(lease)
+                raise  # the caller has lost a lock, so repeating the write cannot help
             yield reference, revisions
-            lease.renew()  # in an outage, the end of the block would not report a loss
+            _confirm_upload(lease)  # in an outage, the end of the block would not report a loss
+
+
+def _confirm_upload(lease: blocking.Lease) -> None:
+    """Report the end of an upload's lease as an error after which callers try again."""
+    try:
+        lease.renew()
+    except blocking.LeaseLost as error:
+        raise blocking.CommitUnknown("the write of a large value has stalled") from error
+
+
+def is_reference(value: Any) -> bool:
+    """Return True if `value` has the form of a reference."""
+    return isinstance(value, str) and bool(re.fullmatch(r"[0-9a-f]{32}/[0-9]{1,4}", value))
 
 
 def measure(value: Value) -> int:

@@ -1,5 +1,6 @@
 """The AMQP operations that kombu expects of a channel."""
 
+import logging
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -21,6 +22,7 @@ from unisono.contrib._celery.store import CeleryStore, persist_in_worker
 from unisono.contrib._chunks import CHUNK_BYTES
 from unisono.replicated._limits import RESERVATIONS_PER_LEASE_MAX
 
+LOG: Final = logging.getLogger("unisono")
 HELD_MAX: Final = 1_000
 """The number of unacknowledged messages from which tasks with an ETA wait in the store instead.
 
@@ -195,7 +197,8 @@ class KombuChannel(virtual.Channel):
             sources.release(self._store, fetched)
             return
         callback, no_ack = self._callbacks[fetched.queue]
-        message = self._decode(fetched)
+        if (message := self._decode_or_drop(fetched)) is None:
+            return
         is_crowded = len(self._held) >= HELD_MAX and len(fetched.data) <= CHUNK_BYTES
         if is_crowded and fetched.job is not None and (delay := _find_delay(message)) > 0:
             sources.release(self._store, fetched, delay)
@@ -206,8 +209,18 @@ class KombuChannel(virtual.Channel):
         """Return the next message of a lasting queue, or None if none is ready."""
         while jobs := self._store.open_queue(queue).take(timeout=0):
             for fetched in sources.load_jobs(self._store, jobs):
-                return self._hand_out(self._decode(fetched), fetched, no_ack=no_ack)
+                if (message := self._decode_or_drop(fetched)) is not None:
+                    return self._hand_out(message, fetched, no_ack=no_ack)
         return None
+
+    def _decode_or_drop(self, fetched: Fetched) -> Any:
+        """Delete a malformed message, which would otherwise stop one worker after another."""
+        try:
+            return self._decode(fetched)
+        except Exception:
+            LOG.exception("Dropping a malformed message in %r: %.200r", fetched.queue, fetched.data)
+            sources.acknowledge(self._store, fetched)
+            return None
 
     def _decode(self, fetched: Fetched) -> Any:
         head, _, body = fetched.data.partition(b"\n")

@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple
 from unisono import blocking
 from unisono.contrib._celery.routing import Broadcasts
 from unisono.contrib._celery.store import CeleryStore, persist
+from unisono.contrib._chunks import is_reference
 from unisono.replicated._client.sync.primitives import Event
 
 FETCH_MAX: Final = 256
@@ -35,7 +36,7 @@ class Fetched(NamedTuple):
 def acknowledge(store: CeleryStore, message: Fetched) -> None:
     """Delete a message. Its chunks go first, because nothing would refer to them afterwards."""
     if (job := message.job) is not None:
-        if isinstance(job.value, str):
+        if is_reference(job.value):
             persist(partial(store.open_values("messages").discard, job.value))
         store.open_queue(message.queue).acknowledge(job, wait=False)
 
@@ -50,7 +51,7 @@ def load_jobs(store: CeleryStore, jobs: Iterable[blocking.Job[Any]]) -> list[Fet
     """Return the messages of jobs that have just been reserved."""
     messages, lease = [], store.cluster.lease.id
     for job in jobs:
-        if isinstance(data := job.value, str):
+        if is_reference(data := job.value):
             data = persist(partial(store.open_values("messages").load, data))
         message = Fetched(job.queue.removeprefix(f"{store.prefix}queue/"), data, job, lease)
         if data is None:  # a process has died while it was publishing or acknowledging this
