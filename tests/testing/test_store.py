@@ -76,6 +76,11 @@ def test_visit(unisono_store, turn):
         assert visits.add() == 1
     adapter = find_connection("tls://production.invalid:7400", credentials="/etc/shop.pem")
     assert adapter.open("visits", blocking.Counter).add() == 2
+
+@pytest.mark.parametrize("turn", range(2))
+def test_without_the_fixture(turn):
+    for count in 1, 2:
+        assert find_connection("unix:/production").open("visits", blocking.Counter).add() == count
 """
 
 

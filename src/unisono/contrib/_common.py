@@ -1,7 +1,7 @@
 """What the adapters share: their connections, and reading a prefix at one revision."""
 
 import os
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any, Final
 
@@ -9,6 +9,8 @@ from unisono import blocking
 from unisono._client.url import CREDENTIALS_VARIABLE, TEST_URL_VARIABLE, URL_VARIABLE
 
 _connections: Final[dict[tuple[object, ...], blocking.Cluster]] = {}
+find_test_url: Callable[[], str] | None = None
+"""Set by the pytest plugin, to provide a store for code that runs outside its fixture."""
 
 
 def find_connection(
@@ -20,7 +22,7 @@ def find_connection(
     Adapters ask at every use, and never close the result. In a test, the fixture's store replaces
     the one in the settings, so that the test cannot write to a real cluster.
     """
-    if test_url := os.environ.get(TEST_URL_VARIABLE):
+    if test_url := os.environ.get(TEST_URL_VARIABLE) or (find_test_url and find_test_url()):
         url, credentials = test_url, None
     url = url or os.environ.get(URL_VARIABLE) or None
     key = url, credentials or os.environ.get(CREDENTIALS_VARIABLE), *sorted(options.items())

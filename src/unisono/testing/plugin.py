@@ -6,7 +6,10 @@ that uses `cluster` runs once per seed; select the seeds with `--cluster-seed N`
 """
 
 import re
+import threading
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from contextvars import Context
 from functools import partial
 from pathlib import Path
 from typing import Final, TypeAlias
@@ -22,7 +25,31 @@ MakeCluster: TypeAlias = Callable[..., Cluster]
 _SEED: Final = "cluster_seed"
 _SEEDS: Final = "cluster_seeds"
 _AT_IMPORT: Final = "unisono_url_at_import"
+_ISOLATES: Final = "unisono_isolate_adapters"
 _SOCKET: Final = pytest.StashKey[Path]()
+
+
+class _AdapterStore:
+    """Keeps a test without `unisono_store` from the real cache and broker. It starts on demand."""
+
+    def __init__(self) -> None:
+        self._mutex, self._stack, self._url = threading.Lock(), ExitStack(), ""
+
+    def find_url(self) -> str:
+        with self._mutex:
+            if not self._url:
+                # The caller's deadline must not apply to the member.
+                self._url = Context().run(self._stack.enter_context, Store()).url
+                self._stack.callback(close_connections)
+            return self._url
+
+    def close(self) -> None:
+        with self._mutex:
+            stack, self._url = self._stack.pop_all(), ""
+        stack.close()
+
+    def pytest_runtest_logfinish(self) -> None:
+        self.close()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -31,6 +58,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         _AT_IMPORT,
         f"set {URL_VARIABLE} before collection, for modules that connect at import",
         type="bool",
+    )
+    parser.addini(
+        _ISOLATES,
+        "give Django's cache and Celery an empty store, even in tests without `unisono_store`",
+        type="bool",
+        default=True,
     )
     group = parser.getgroup("unisono", "simulated clusters")
     group.addoption(
@@ -48,11 +81,16 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Choose one URL for the stores of all tests, if `unisono_url_at_import` is set."""
+    """Apply `unisono_isolate_adapters` and `unisono_url_at_import`."""
+    patch = pytest.MonkeyPatch()
+    config.add_cleanup(patch.undo)
+    if config.getini(_ISOLATES):
+        config.pluginmanager.register(store := _AdapterStore())
+        config.add_cleanup(store.close)
+        patch.setattr("unisono.contrib._common.find_test_url", store.find_url)
     if config.getini(_AT_IMPORT):
-        directory, patch = create_socket_directory(), pytest.MonkeyPatch()
+        directory = create_socket_directory()
         config.add_cleanup(directory.cleanup)
-        config.add_cleanup(patch.undo)
         path = config.stash[_SOCKET] = Path(directory.name, "store")
         patch.setenv(URL_VARIABLE, format_url([f"unix:{path}"]))
 
