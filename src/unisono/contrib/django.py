@@ -1,4 +1,4 @@
-"""A Django cache backend. Install it with `pip install unisono[django]`."""
+"""A Django cache backend and session engine. Install it with `pip install unisono[django]`."""
 
 from __future__ import annotations
 
@@ -8,20 +8,31 @@ from math import inf
 from typing import Any, Final
 
 from asgiref.sync import sync_to_async
+from django.contrib.sessions.backends import cache as cache_sessions
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from django.core.exceptions import ImproperlyConfigured
 
+from unisono import blocking
 from unisono.contrib._common import close_connections, find_connection, to_url
 from unisono.contrib._django.lock import CacheLock, LockError, LockNotOwnedError
 from unisono.contrib._django.patterns import escape
 from unisono.contrib._django.store import Limits, Store, decode, encode
 
-__all__ = ["CacheLock", "LockError", "LockNotOwnedError", "UnisonoCache", "close_connections"]
+__all__ = [
+    "CacheLock",
+    "LockError",
+    "LockNotOwnedError",
+    "SessionStore",
+    "UnisonoCache",
+    "close_connections",
+]
 
 _find_store: Final = lru_cache(Store)
 """Django creates a cache object for each thread or task. They share one store."""
 _TTL_SECONDS_MAX: Final = 100 * 365 * 24 * 3600
 """The longest TTL that a `Dict` accepts. A longer timeout means no expiry."""
+_SESSION_KEY_LENGTH_MAX: Final = 40
+"""The limit of Django's session table."""
 _DEFAULT_OPTIONS: Final[Mapping[str, Any]] = {
     "CREDENTIALS": None,
     "CULL_FREQUENCY": None,  # read by BaseCache
@@ -192,6 +203,33 @@ class UnisonoCache(BaseCache):
     def _ttl(self, timeout: Any) -> float:
         seconds = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
         return inf if seconds is None or seconds > _TTL_SECONDS_MAX else float(seconds)
+
+
+class SessionStore(cache_sessions.SessionStore):
+    """Sessions in the cache. Select them with `SESSION_ENGINE = "unisono.contrib.django"`.
+
+    Django's `cache` engine takes an outage for a missing session, and deletes the user's cookie.
+    This one fails the request instead. Both store the same data.
+    """
+
+    def load(self) -> Any:
+        """Return the data of the session, which is empty if it is missing or unreadable."""
+        try:
+            if (data := self._cache.get(self.cache_key)) is not None:
+                return data
+        except Exception as error:
+            if isinstance(error, blocking.UnisonoError):
+                raise
+        self._session_key = None
+        return {}
+
+    async def aload(self) -> Any:
+        """Run `load` in a thread."""
+        return await sync_to_async(self.load)()
+
+    def _validate_session_key(self, key: Any) -> bool:
+        """Ignore an overlong cookie, for which the store would fail every request."""
+        return bool(super()._validate_session_key(key)) and len(key) <= _SESSION_KEY_LENGTH_MAX
 
 
 def _read_options(given: Mapping[str, Any]) -> dict[str, Any]:

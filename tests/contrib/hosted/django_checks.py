@@ -10,11 +10,14 @@ from contextlib import suppress
 from unittest.mock import patch
 
 import pytest
+from django.conf import settings
+from django.contrib.sessions.middleware import SessionMiddleware
 from django.core.exceptions import ImproperlyConfigured
+from django.http import HttpRequest, HttpResponse
 
 from tests.contrib.cluster import Cluster, members, wait_until
 from unisono import blocking
-from unisono.contrib.django import UnisonoCache, close_connections
+from unisono.contrib.django import SessionStore, UnisonoCache, close_connections
 
 FORK = multiprocessing.get_context("fork")
 
@@ -191,3 +194,28 @@ def test_cache_outlives_a_cluster_that_lost_its_data() -> None:
         assert cache.get("old") is None
         cache.set("new", 2)
         assert cache.get("new") == 2
+
+
+def test_outage_fails_the_request_and_keeps_the_login() -> None:
+    with members(1) as cluster:
+        cache = {"BACKEND": "unisono.contrib.django.UnisonoCache", "LOCATION": cluster.sockets}
+        settings.configure(SESSION_ENGINE="unisono.contrib.django", CACHES={"default": cache})
+        session, request = SessionStore(), HttpRequest()
+        session["user"] = "ann"
+        session.save()
+        key = request.COOKIES["sessionid"] = session.session_key
+        site = SessionMiddleware(lambda request: HttpResponse(request.session.get("user", "")))
+
+        cluster.kill(0)
+        with pytest.raises(blocking.Unavailable):
+            site(request)
+        assert not site.process_response(request, HttpResponse(status=500)).cookies
+        with pytest.raises(blocking.Unavailable):
+            asyncio.run(SessionStore(key).aget("user"))
+
+        cluster.start(0)
+        close_connections()
+        assert site(request).content == b"ann"
+        for unknown in "a" * 32, "a" * 100_000:
+            request.COOKIES["sessionid"] = unknown
+            assert site(request).cookies["sessionid"]["max-age"] == 0

@@ -9,6 +9,7 @@ CACHES = {
         "OPTIONS": {"NAME": "sessions", "MAX_BYTES": None},
     },
 }
+SESSION_ENGINE = "unisono.contrib.django"
 SESSION_CACHE_ALIAS = "sessions"
 
 CELERY_BROKER_TRANSPORT = "unisono.contrib.celery:Transport"
