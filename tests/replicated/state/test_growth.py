@@ -247,3 +247,14 @@ def test_benchmark_still_fills_a_catalog() -> None:
     done = forked.run(Path(__file__).parents[3] / "bench" / "growth_load.py", "20", timeout=100)
     assert done.returncode == 0, done.stderr
     assert 0 < json.loads(done.stdout)["charge after use"] <= KIB
+
+
+def test_write_that_evicts_many_keys_ends_the_turn() -> None:
+    """It neither adds nor frees memory, and several in a row could outlast the failover timeout."""
+    lab = Requests()
+    lab.call(("update", dict.fromkeys(map(str, range(2_000)), b"0")))
+    size = lab.items.measure()
+    lab.call(("set_limits", None, size, True), ("put", "small", b"0"))
+    assert not lab.has_yielded
+    lab.call(("put", "large", bytes(size // 2)))
+    assert lab.has_yielded

@@ -154,8 +154,8 @@ class Catalog:
         self.last_job = 0
         """Queues share one sequence of IDs, or idempotency keys would collide between them."""
         self.malformed_operations = 0
-        self._keys_named = 0
-        """The `CommandContext.keys_named` of the current entry."""
+        self._keys_touched = 0
+        """The number of keys that the current entry has named or evicted."""
         self._empty: dict[str, CatalogObject] = {}
         """An empty object of each type, for reads of names that do not exist."""
 
@@ -186,7 +186,7 @@ class Catalog:
         """Execute an operation. One that is malformed is counted and ignored."""
         used_bytes, self.leases.index = self.used_bytes, entry.index
         request = outcome = None
-        self._keys_named = 0
+        self._keys_touched = 0
         may_sweep = False  # a tiny operation can remove thousands of holdings or timers
         try:
             operation = decode_entry(entry.data)
@@ -200,7 +200,7 @@ class Catalog:
             self.malformed_operations += 1
         growth = self.used_bytes - used_bytes
         is_small = -limits.FREED_BYTES_PER_TURN <= growth <= limits.ADDED_BYTES_PER_TURN
-        is_small &= self._keys_named <= limits.NAMED_KEYS_PER_TURN
+        is_small &= self._keys_touched <= limits.NAMED_KEYS_PER_TURN
         return Applied(self._take_effects(), request, outcome, may_sweep or not is_small)
 
     def _maintain(self, entry: LogEntry, operation: object) -> None:
@@ -369,7 +369,7 @@ class Catalog:
             context.refusal += _PRODUCER_NOTE
         empty = [*target.state.snapshot()] if is_new else []
         results = target.state.run_commands(context, runs, self.level, room)
-        self._keys_named = context.keys_named
+        self._keys_touched = context.keys_named + context.keys_evicted
         if type(target.state) is QueueState:
             self.last_job = max(self.last_job, target.state.last_id)
         if is_new:

@@ -65,6 +65,8 @@ class CommandContext(Struct, gc=False):
     """The number of keys that the batch has passed to a `Dict` so far."""
     keys_swept: int = 0
     """The number of keys that it has removed without naming them."""
+    keys_evicted: int = 0
+    """The number of keys that have made room for its writes."""
     refusal: str = QUOTA_MESSAGE
     """The error message for growth while `is_full` is set."""
 

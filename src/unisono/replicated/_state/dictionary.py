@@ -551,6 +551,7 @@ class DictState(ObjectState):
         if self._context.is_full:
             size -= sum(map(items.measure_stored, victims))
             self._require_room(size + self._measure_expiries(expiries))
+        self._context.keys_evicted += len(victims)
         return victims
 
     def _measure_puts(self, keys: Iterable[Any], values: Iterable[bytes]) -> int:
