@@ -56,6 +56,6 @@ SLOW_MEMBERS: Final = {
         Window,
         "tick",
         "self.size * 7 // 8",
-        "self._bytes_max",
+        "self.bytes_max",
     ): ("fast backup dies", "lock lost"),
 }
