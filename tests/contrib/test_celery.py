@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -17,6 +18,7 @@ from kombu.exceptions import OperationalError
 from tests.contrib.cluster import wait_until
 from unisono import blocking
 from unisono.contrib._celery import channel as channel_module
+from unisono.contrib._celery import store as store_module
 from unisono.contrib._celery.routing import matches
 from unisono.contrib._celery.store import CeleryStore
 from unisono.contrib._common import close_connections, find_connection
@@ -233,6 +235,31 @@ def test_full_queue_refuses_a_task(app: Celery) -> None:
     find_connection().open("celery/queue/celery", blocking.Queue).set_limits(0)
     with pytest.raises(OperationalError, match="full"):
         app.send_task("any")
+
+
+def test_backlog_refuses_producers_but_not_the_next_task_of_a_chain(
+    app: Celery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    find_connection().admin.set_quota(2**20)
+    jobs = find_connection().open("celery/queue/celery", blocking.Queue)
+    with pytest.raises(OperationalError, match="90%"):
+        _ = [app.send_task("first", ["x" * 20_000]) for _ in range(100)]
+    jobs.set_limits(count := jobs.count())
+    monkeypatch.setattr(store_module, "current_task", SimpleNamespace(request=Context(id="a")))
+    with blocking.timeout(30):
+        app.send_task("next")
+    assert jobs.count() == count + 1
+
+
+def test_worker_keeps_a_result_until_there_is_room(
+    app: Celery, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    results = find_connection().open("celery/results", blocking.Dict)
+    results.set_limits(0)
+    monkeypatch.setattr(store_module, "time", SimpleNamespace(sleep=lambda _: results.set_limits()))
+    app.backend.mark_as_done("a", 7, Context(id="a"))
+    assert app.AsyncResult("a").result == 7
+    assert "waiting for room" in caplog.text
 
 
 def test_pooled_producer_follows_the_fixture(

@@ -49,6 +49,8 @@ class QueueModel:
         self.jobs[self.last_id] = ModelJob("delayed" if delay else "ready", priority, attempts)
         return self.last_id
 
+    follow_up = put
+
     def take(self, tickets: list[int], deadline: int | None, is_running: bool = False) -> list[int]:
         ready = [number for number, job in self.jobs.items() if job.state == "ready"]
         ready.sort(key=lambda number: -self.jobs[number].priority)

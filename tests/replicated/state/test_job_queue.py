@@ -70,7 +70,7 @@ def sample_call(random: Random, name: str, model: QueueModel) -> tuple[Any, ...]
         "release": [ticket, pick((0, 50))],
         "purge": [random.random() < 0.7, pick((None, job, job))],
     }
-    call = arguments.get(name, [job])
+    call = arguments.get("put" if name == "follow_up" else name, [job])
     if random.random() < 0.1:
         call[random.randrange(len(call))] = pick((-1, None, 3.0, True, "x", [], [[]], 2**70))
     return tuple(call)

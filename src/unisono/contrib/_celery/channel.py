@@ -18,7 +18,7 @@ from unisono import blocking
 from unisono.contrib._celery import sources
 from unisono.contrib._celery.routing import SUBSCRIBERS, Bindings, Broadcasts, broadcast
 from unisono.contrib._celery.sources import FETCH_MAX, Fetched
-from unisono.contrib._celery.store import CeleryStore, persist_in_worker
+from unisono.contrib._celery.store import CeleryStore, is_in_worker, persist_in_worker
 from unisono.contrib._chunks import CHUNK_BYTES
 from unisono.replicated._limits import RESERVATIONS_PER_LEASE_MAX
 
@@ -128,21 +128,24 @@ class KombuChannel(virtual.Channel):
         head = json.dumps({**message, "body": None}, separators=(",", ":"))
         data = b"\n".join([head.encode(), str_to_bytes(message["body"])])
         priority = self._get_message_priority(message, reverse=True)  # 0 is first, as with Redis
+        route = partial(Bindings(self._store).route, exchange, routing_key)
         try:
-            persist_in_worker(partial(self._route, data, exchange, routing_key, priority))
+            for queue in persist_in_worker(route) if exchange else [routing_key]:
+                if queue == SUBSCRIBERS:
+                    persist_in_worker(partial(broadcast, self._store, exchange, routing_key, data))
+                else:
+                    persist_in_worker(partial(self._enqueue, queue, data, priority))
         except blocking.QuotaExceeded as error:
             raise OperationalError(str(error)) from error
 
-    def _route(self, data: bytes, exchange: str, routing_key: str, priority: int) -> None:
-        store, is_large = self._store, len(data) > CHUNK_BYTES
-        for queue in Bindings(store).route(exchange, routing_key) if exchange else [routing_key]:
-            if queue == SUBSCRIBERS:
-                broadcast(store, exchange, routing_key, data)
-            elif is_large:
-                with store.open_values("messages").attach(data) as reference:
-                    store.open_queue(queue).put(reference, priority=priority)
-            else:
-                store.open_queue(queue).put(data, priority=priority)
+    def _enqueue(self, queue: str, data: bytes, priority: int) -> None:
+        jobs = self._store.open_queue(queue)
+        put = partial(jobs.put, priority=priority, follow_up=is_in_worker())
+        if len(data) > CHUNK_BYTES:
+            with self._store.open_values("messages").attach(data) as reference:
+                put(reference)
+        else:
+            put(data)
 
     # -- consuming ---------------------------------------------------------------------------------
 

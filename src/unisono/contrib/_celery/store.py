@@ -1,5 +1,7 @@
 """Where Celery's objects are, and how long a call waits for them."""
 
+import logging
+import time
 from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeVar
 from urllib.parse import parse_qsl, quote, urlencode
@@ -13,6 +15,8 @@ from unisono.replicated._client.deadlines import seconds_left
 
 T = TypeVar("T")
 
+LOG: Final = logging.getLogger("unisono")
+FULL_RETRY_SECONDS: Final = 5.0
 SCHEME: Final = "unisono://"
 _OPTIONS: Final = {"credentials": str, "lease": float, "timeout": float}
 
@@ -48,7 +52,7 @@ class CeleryStore:
 
 
 def persist(action: Callable[[], T]) -> T:
-    """Run an action that is safe to repeat, and wait for the end of an outage if necessary."""
+    """Run an action that is safe to repeat, and wait for a majority and for room if necessary."""
     while True:
         try:
             with blocking.timeout(None):
@@ -57,14 +61,23 @@ def persist(action: Callable[[], T]) -> T:
         except (blocking.CommitUnknown, blocking.Unavailable):
             if seconds_left() == 0:  # the task has set a deadline of its own
                 raise
+        except blocking.QuotaExceeded as error:
+            if not (seconds := seconds_left(FULL_RETRY_SECONDS)):
+                raise
+            LOG.warning("A task is waiting for room in the store: %s", error)
+            time.sleep(seconds)
 
 
 def persist_in_worker(action: Callable[[], T], request: Any = None) -> T:
     """Call `persist` on behalf of a task in a worker. Other callers keep their timeout.
 
     Celery acknowledges a task even if it could not store the result or send the next task of a
-    chain. An outage would thus lose work that has been accepted.
+    chain. An outage or a full store would thus lose work that has been accepted.
     """
+    return persist(action) if is_in_worker(request) else action()
+
+
+def is_in_worker(request: Any = None) -> bool:
+    """Return True if `request`, or else the current task, has come from a queue."""
     request = request or (current_task and current_task.request)
-    is_in_worker = getattr(request, "id", None) and not getattr(request, "is_eager", False)
-    return persist(action) if is_in_worker else action()
+    return bool(getattr(request, "id", None)) and not getattr(request, "is_eager", False)

@@ -363,6 +363,8 @@ class Catalog:
             creation_bytes=target.measure() if is_new else 0,
         )
         room = self._find_room(session, target.row)
+        if request.kind == QueueState.kind and all(name == "follow_up" for name, _, _ in runs):
+            room = max(room, self.budget_bytes - self.used_bytes)
         if self.capacities.bytes_max < self.quota_bytes:
             context.refusal = self.capacities.refusal
         if request.kind == QueueState.kind:

@@ -343,7 +343,14 @@ class QueueState(ObjectState):
         return jobs
 
     def _enqueue(
-        self, values: list[bytes], delay_ms: int, attempts: int, backoff_ms: int, priority: int = 0
+        self,
+        values: list[bytes],
+        delay_ms: int,
+        attempts: int,
+        backoff_ms: int,
+        priority: int = 0,
+        *,
+        is_limited: bool = True,
     ) -> list[int]:
         if set(map(type, values)) != {bytes}:
             raise UsageError("the values of a queue must be encoded")
@@ -352,7 +359,8 @@ class QueueState(ObjectState):
         validate_number("attempts", attempts, 1, limits.JOB_ATTEMPTS_MAX)
         validate_number("priority", priority, 0, limits.JOB_PRIORITY_MAX)
         self._require_room(JOB_OVERHEAD_BYTES)
-        self._check_limits(values)
+        if is_limited:
+            self._check_limits(values)
         state, due_at = DELAYED if delay_ms else READY, self._context.time + delay_ms // 1000
         jobs = self.append(values, Row(state, priority, attempts, backoff_ms, due_at))
         for job in jobs if delay_ms else ():
@@ -383,6 +391,13 @@ class QueueState(ObjectState):
     ) -> int:
         """Add a job, and return its ID."""
         return self._enqueue([value], delay_ms, attempts, backoff_ms, priority)[0]
+
+    @command(level=3)
+    def follow_up(
+        self, value: bytes, delay_ms: int, attempts: int, backoff_ms: int, priority: int
+    ) -> int:
+        """Add the next step of a job. If a backlog could refuse it, that would never drain."""
+        return self._enqueue([value], delay_ms, attempts, backoff_ms, priority, is_limited=False)[0]
 
     @command(level=3)
     def set_limits(self, jobs_max: int | None, bytes_max: int | None) -> None:

@@ -71,6 +71,7 @@ class Queue(Generic[V]):
         priority: int = 0,
         attempts: int = 25,
         backoff: float | timedelta = 1.0,
+        follow_up: bool = False,
     ) -> int:
         """Add a job, and return its ID.
 
@@ -82,6 +83,8 @@ class Queue(Generic[V]):
                 runs at most once, even if its consumer dies.
             backoff: The pause after the first failed attempt, in seconds. It doubles with each
                 further one, up to an hour.
+            follow_up: Whether this is the next step of a job that is being processed. It is then
+                exempt from the queue's limits, and is refused only if the store is full.
 
         Raises:
             QuotaExceeded: If the queue has reached its limits, or the store is 90% full.
@@ -98,7 +101,7 @@ class Queue(Generic[V]):
             priority,
         )
         self._consumer.has_backlog |= not delay
-        return self._session.write(self._to, "put", arguments)
+        return self._session.write(self._to, "follow_up" if follow_up else "put", arguments)
 
     def reserve(
         self, *, deadline: float | timedelta | None = 1800, timeout: float | timedelta | None = None
