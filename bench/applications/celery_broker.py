@@ -111,7 +111,9 @@ def deploy(stack: ExitStack, product: str, options: argparse.Namespace, *flags: 
     for address in servers.addresses:
         with blocking.connect(address, timeout=SECONDS_MAX) as cluster:
             cluster.ready(SECONDS_MAX)
-    return Deployment(stack, servers, [f"unisono://{each}" for each in servers.addresses], *flags)
+    known = servers.addresses
+    urls = [f"unisono://{','.join(known[n:] + known[:n])}" for n in range(len(known))]
+    return Deployment(stack, servers, urls, *flags)
 
 
 def report_rates(options: argparse.Namespace) -> None:

@@ -172,6 +172,7 @@ class Status(_Frame, frozen=True, tag=12):
     """The ID of the cluster from whose data this one was created, if any."""
     is_restored: bool = False
     """Whether that data was a backup."""
+    is_primary: bool = False
 
 
 class Reply(_Frame, frozen=True, tag=13):

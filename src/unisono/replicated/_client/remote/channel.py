@@ -181,9 +181,13 @@ class Roster:
         self.may_reach_others = False
         """Whether the cluster has other voters, to which a TCP address may lead as well."""
 
+    def list_members(self) -> list[Target]:
+        """Return the members that can be told apart by their addresses."""
+        return [Target(x, turn) for x in self.addresses for turn in range(self._count(x))]
+
     def list_targets(self) -> list[Target]:
         """Return the members in the order in which they are tried."""
-        targets = [Target(x, turn) for x in self.addresses for turn in range(self._count(x))]
+        targets = self.list_members()
         if len(targets) == 1 and self.may_reach_others and self._has_met_several:
             return [Target(self.addresses[0], turn) for turn in range(BALANCED_MEMBERS)]
         return targets
@@ -215,6 +219,7 @@ class _Watch:
         self.resume_id = self.credentials = 0
         self.is_outdated = False
         """Whether the credentials have changed, so that only the answers due are waited for."""
+        self.successor: Target | None = None
 
     def judge(
         self, problem: str, factor: int, slowness: int, *, has_alternative: bool
@@ -317,6 +322,10 @@ class Channel:
         self.problems.clear()
         self._disconnect()
 
+    def move_to(self, target: Target) -> None:
+        """Change members after the next answer that leaves none outstanding."""
+        self._watch.successor = target
+
     def refresh(self) -> None:
         """Forget which members have failed, because that was too long ago."""
         self.problems.clear()
@@ -383,7 +392,7 @@ class Channel:
             self.on_failure(OSError(f"the member violated the protocol: {error}"))
         if self.is_greeted and self.status.is_stopping and not self._user.is_owed:
             self.on_failure(OSError(_STOPPING))
-        elif self._watch.is_outdated and self.is_greeted and not self._user.is_owed:
+        elif (self._watch.is_outdated or self._watch.successor) and not self._user.is_owed:
             self._redial()
 
     def on_failure(self, error: Exception) -> None:
@@ -496,7 +505,7 @@ class Channel:
         self.transport = self._roster.connect(self)
 
     def _redial(self) -> None:
-        self._failures = []
+        self._failures, self.target = [], self._watch.successor or self.target
         self._disconnect()
         self._dial()
 

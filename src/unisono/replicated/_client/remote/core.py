@@ -19,6 +19,7 @@ from unisono._base.errors import Unavailable, UsageError
 from unisono.replicated._client.keeper import Keeper
 from unisono.replicated._client.remote.breaker import Breaker
 from unisono.replicated._client.remote.channel import NO_STATUS, Channel, Roster
+from unisono.replicated._client.remote.locator import ANSWERS_MIN, Locator
 from unisono.replicated._client.remote.requests import (
     CLOSED,
     ClientQuery,
@@ -74,7 +75,8 @@ class ClientCore:
         roster.on_replaced, self.writer.on_refused = self._on_replaced, self.on_refused
         self.scout = Scout(roster)
         self._breaker = Breaker(self.channel)
-        self.channels = self.keeper.channel, self.channel, self.scout.channel
+        self.locator = Locator(roster, self.channel)
+        self.channels = self.keeper.channel, self.channel, self.scout.channel, self.locator.channel
         self.index = 0
         self.due = inf
         """When `advance` has to be called again at the latest."""
@@ -207,15 +209,25 @@ class ClientCore:
         needs_scout = channel.needs_scout or keeper.channel.needs_scout
         if needs_scout or self.scout.channel.is_started:
             self.scout.advance(now, is_needed=needs_scout)
+        if self.locator.answers >= ANSWERS_MIN:
+            self.locator.advance()
         self.has_background_work = bool(
             keeper.due < inf
             or self._clean_ups
             or self._deferred
             or self.timers
             or self.scout.channel.is_started
+            or self.locator.channel.is_started
             or self._breaker.outage_seconds
         )
-        self.due = min(self._sweep_due, channel.due, keeper.due, keeper.channel.due, trial_due)
+        self.due = min(
+            self._sweep_due,
+            channel.due,
+            keeper.due,
+            keeper.channel.due,
+            self.locator.channel.due,
+            trial_due,
+        )
 
     def _send_queries(self) -> None:
         """Send each read after the writes that precede it, including the abandoned ones."""
@@ -261,7 +273,7 @@ class ClientCore:
         if now >= self._sweep_due:
             self._sweep(now)
             self._warn_of_outage(now)
-        for channel in (self.channel, self.keeper.channel):
+        for channel in (self.channel, self.keeper.channel, self.locator.channel):
             if now >= channel.due:
                 channel.on_timer()
 
@@ -331,6 +343,7 @@ class ClientCore:
 
     def on_answer(self, answer: messages.Reply | messages.Failed) -> None:
         """Handle the outcome of a request. Raises WireError."""
+        self.locator.answers += not self.channel.status.is_primary
         if isinstance(answer, messages.Reply) and answer.index > self.index:
             self.index = answer.index
         if (query := self._asked.get(answer.id)) is None:
@@ -389,6 +402,7 @@ class ClientCore:
         self.channel.stop()
         self.keeper.channel.stop()
         self.scout.channel.stop()
+        self.locator.channel.stop()
         self.writer.repair()
         self._sweep_due = self.keeper.due = -inf
 

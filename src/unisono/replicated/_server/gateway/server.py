@@ -123,6 +123,7 @@ class Gateway:
             member.lease_seconds,
             self.is_stopping,
             *self._describe_lineage(),
+            member.driver.core.is_primary,
         )
         return messages.encode_frame(status)
 
