@@ -167,6 +167,11 @@ def test_store_serves_beside_a_slow_line(event: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+def test_transfer_waits_until_the_slow_line_has_drained(tmp_path: Path) -> None:
+    play(Scenario("overrun", size=5, seed=3), tmp_path)
+
+
+@pytest.mark.long
 def test_store_serves_beside_a_slow_disk(tmp_path: Path) -> None:
     play(Scenario(line_bytes_s=0, disk_seconds=1.5), tmp_path)
 

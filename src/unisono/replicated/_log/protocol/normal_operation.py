@@ -311,7 +311,10 @@ class Primary:
             and process not in self._view.trailing
         }
         if not ready or cursor < log.base.index:
-            self.stranded.update(ready)
+            # A view change needs the ring, which is slow while entries still fill a backup's line.
+            for process, each in ready.items():
+                if each.sent_bytes == each.received_bytes or process not in self._view.voters:
+                    self.stranded.add(process)
             return False
         entries, size, size_max = [], 0, min(BATCH_BYTES, self._window_bytes)
         while cursor < log.head.index and size < size_max:
