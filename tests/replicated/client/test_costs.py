@@ -94,8 +94,7 @@ def trace_calls(call: Callable[[], object]) -> list[str]:
 
 def test_blocking_call_sends_and_receives_once(tmp_path: Path) -> None:
     """The cheapest of several calls is one during which no timer was due."""
-    # An earlier test may have left the fence of a lock on this thread, which takes calls to skip.
-    with blocking.embedded("costs", data_dir=tmp_path) as cluster, cluster.unfenced():
+    with blocking.embedded("costs", data_dir=tmp_path) as cluster:
         items = cluster.open("items", blocking.Dict)
         for call in (partial(items.set, "a", "b"), partial(items.get, "a")):
             names = min((trace_calls(call) for _ in range(20)), key=len)

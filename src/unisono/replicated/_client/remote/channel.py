@@ -109,6 +109,7 @@ BALANCED_MEMBERS: Final = 3
 """How many members a client's only TCP address counts as, once it has led to different ones."""
 PROBE_SECONDS: Final = 1.0
 """The time without an answer after which a member has to answer a ping before it gets a write."""
+DISTANCE_PINGS: Final = 8
 RETRY_SECONDS_MIN: Final = 0.02
 RETRY_SECONDS_MAX: Final = 0.5
 LOCAL_RETRY_SECONDS_MAX: Final = 0.2
@@ -215,7 +216,9 @@ class _Watch:
     def __init__(self) -> None:
         self.silent = self.unavailable = self.stalled = self.age = 0
         self.is_throttled = self.is_pinging = self.is_queued = False
-        self.answered_at = -inf
+        self.answered_at = self.pinged_at = -inf
+        self.distance, self.samples = inf, 0
+        """The shortest round trip of a ping, and the number of pings sent to measure it."""
         self.resume_id = self.credentials = 0
         self.is_outdated = False
         """Whether the credentials have changed, so that only the answers due are waited for."""
@@ -347,9 +350,17 @@ class Channel:
         self._ping()
         return False
 
+    def measure_distance(self) -> float | None:
+        """Return the shortest round trip in seconds, or None while more pings are needed."""
+        watch = self._watch
+        if watch.samples < DISTANCE_PINGS and not watch.is_pinging:
+            watch.samples += 1
+            self._ping()
+        return None if watch.is_pinging else watch.distance
+
     def _ping(self) -> None:
         if not self._watch.is_pinging:
-            self._watch.is_pinging = True
+            self._watch.is_pinging, self._watch.pinged_at = True, self._now()
             self.send(_PING)
 
     # -- events from the driver --------------------------------------------------------------------
@@ -390,10 +401,12 @@ class Channel:
                     self.on_progress()
         except WireError as error:
             self.on_failure(OSError(f"the member violated the protocol: {error}"))
-        if self.is_greeted and self.status.is_stopping and not self._user.is_owed:
-            self.on_failure(OSError(_STOPPING))
-        elif (self._watch.is_outdated or self._watch.successor) and not self._user.is_owed:
-            self._redial()
+        is_leaving = self.status.is_stopping or self._watch.is_outdated or self._watch.successor
+        if is_leaving and self.is_greeted and not self._user.is_owed:
+            if self.status.is_stopping:
+                self.on_failure(OSError(_STOPPING))
+            else:
+                self._redial()
 
     def on_failure(self, error: Exception) -> None:
         """Give up on the current member."""
@@ -459,6 +472,7 @@ class Channel:
         slowness = min(1 + watch.stalled // 2, ANSWER_SLOWNESS_MAX)
         if message.id == _PING.id:
             watch.is_pinging, is_useful = False, not self._user.is_owed
+            watch.distance = min(watch.distance, watch.answered_at - watch.pinged_at)
         else:
             watch.stalled, watch.is_throttled = 0, False
             is_useful = message.id != watch.resume_id  # a slow request must get longer each round

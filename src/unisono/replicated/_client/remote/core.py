@@ -19,7 +19,6 @@ from unisono._base.errors import Unavailable, UsageError
 from unisono.replicated._client.keeper import Keeper
 from unisono.replicated._client.remote.breaker import Breaker
 from unisono.replicated._client.remote.channel import NO_STATUS, Channel, Roster
-from unisono.replicated._client.remote.locator import ANSWERS_MIN, Locator
 from unisono.replicated._client.remote.requests import (
     CLOSED,
     ClientQuery,
@@ -73,10 +72,9 @@ class ClientCore:
         self.keeper = Keeper(roster, self.channel, self._ids, step)
         self.writer = CommandWriter(owner, self.channel, self.keeper, self._ids, lease)
         roster.on_replaced, self.writer.on_refused = self._on_replaced, self.on_refused
-        self.scout = Scout(roster)
+        self.scout = Scout(roster, self.channel)
         self._breaker = Breaker(self.channel)
-        self.locator = Locator(roster, self.channel)
-        self.channels = self.keeper.channel, self.channel, self.scout.channel, self.locator.channel
+        self.channels = self.keeper.channel, self.channel, self.scout.channel
         self.index = 0
         self.due = inf
         """When `advance` has to be called again at the latest."""
@@ -111,7 +109,7 @@ class ClientCore:
     def needs_attention(self) -> bool:
         """Whether something can be sent only after the member's next message."""
         is_waiting = self.writer.queue or self.writer.handshake or self.keeper.detours
-        return bool(is_waiting or not self.channel.is_ready)
+        return bool(is_waiting or self.scout.answers_left <= 0 or not self.channel.is_ready)
 
     @property
     def is_owed(self) -> bool:
@@ -207,17 +205,14 @@ class ClientCore:
         while self._clean_ups and self._clean_ups[0].waiter.done():
             self._clean_ups.popleft()
         needs_scout = channel.needs_scout or keeper.channel.needs_scout
-        if needs_scout or self.scout.channel.is_started:
-            self.scout.advance(now, is_needed=needs_scout)
-        if self.locator.answers >= ANSWERS_MIN:
-            self.locator.advance()
+        if needs_scout or self.scout.channel.is_started or self.scout.answers_left <= 0:
+            self.scout.advance(now, is_stuck=needs_scout)
         self.has_background_work = bool(
             keeper.due < inf
             or self._clean_ups
             or self._deferred
             or self.timers
             or self.scout.channel.is_started
-            or self.locator.channel.is_started
             or self._breaker.outage_seconds
         )
         self.due = min(
@@ -225,7 +220,7 @@ class ClientCore:
             channel.due,
             keeper.due,
             keeper.channel.due,
-            self.locator.channel.due,
+            self.scout.channel.due,
             trial_due,
         )
 
@@ -273,7 +268,7 @@ class ClientCore:
         if now >= self._sweep_due:
             self._sweep(now)
             self._warn_of_outage(now)
-        for channel in (self.channel, self.keeper.channel, self.locator.channel):
+        for channel in (self.channel, self.keeper.channel, self.scout.channel):
             if now >= channel.due:
                 channel.on_timer()
 
@@ -343,7 +338,7 @@ class ClientCore:
 
     def on_answer(self, answer: messages.Reply | messages.Failed) -> None:
         """Handle the outcome of a request. Raises WireError."""
-        self.locator.answers += not self.channel.status.is_primary
+        self.scout.answers_left -= not self.channel.status.is_primary
         if isinstance(answer, messages.Reply) and answer.index > self.index:
             self.index = answer.index
         if (query := self._asked.get(answer.id)) is None:
@@ -373,6 +368,8 @@ class ClientCore:
         self._repeat([*self._asked.values()])
         self._asked.clear()
         self.keeper.detours.clear()
+        if self.index:
+            self.scout.postpone()
 
     def on_refused(self, error: Exception) -> None:
         """Fail the calls that are waiting. Later ones try again, and clean-up keeps trying."""
@@ -402,7 +399,6 @@ class ClientCore:
         self.channel.stop()
         self.keeper.channel.stop()
         self.scout.channel.stop()
-        self.locator.channel.stop()
         self.writer.repair()
         self._sweep_due = self.keeper.due = -inf
 

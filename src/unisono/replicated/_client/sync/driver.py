@@ -358,7 +358,6 @@ class Driver(BaseDriver):
         """Return what the thread polls. It leaves the callers' connection to them if it can."""
         core = self._core
         waits = _list_waits(core.keeper.channel) + _list_waits(core.scout.channel)
-        waits += _list_waits(core.locator.channel)
         if self._leader is None and core.needs_attention:
             return waits + _list_waits(core.channel)
         return waits

@@ -1,4 +1,4 @@
-"""A busy client that knows several members prefers the primary."""
+"""A client that knows several members prefers the primary."""
 
 import asyncio
 from typing import Any
@@ -8,7 +8,7 @@ import pytest
 import unisono
 from tests.replicated.support.simulated_members import Members
 from unisono.replicated._client.remote import channel
-from unisono.replicated._client.remote.locator import ANSWERS_MIN
+from unisono.replicated._client.remote.scout import FIRST_SEARCH_ANSWERS, SEARCH_ANSWERS_MIN
 from unisono.replicated._server.gateway.connection import Connection
 from unisono.testing import Cluster
 
@@ -49,15 +49,17 @@ def test_client_moves_only_to_a_primary_that_is_as_near(
         client = unisono.connect(f"tls://{first},{second},{primary}")
         async with client, client.lock("report") as lock:
             visits, session = await lock.open("visits", unisono.Counter), client._session
-            await work(visits, 10)
+            await work(visits, 5)
             assert session.address == first
-            await work(visits, ANSWERS_MIN + 50)
+            await work(visits, FIRST_SEARCH_ANSWERS)
             assert session.address == (primary if primary_is == "near" else first)
-            assert not session.core.locator.channel.is_started
+            assert not session.core.scout.channel.is_started
             if primary_is == "near":
                 await members.nodes[1].admin.move_primary(second.partition(":")[0])
                 await asyncio.sleep(1)
-                await work(visits, ANSWERS_MIN + 50)
+                await work(visits, 2 * FIRST_SEARCH_ANSWERS)
+                assert session.address == primary
+                await work(visits, 2 * SEARCH_ANSWERS_MIN)
                 assert session.address == second
 
     cluster.run(main())
