@@ -131,15 +131,22 @@ class Etcd:
     """A three-member etcd cluster on loopback."""
 
     def __init__(
-        self, programs: Programs, directory: Path, stack: ExitStack, *, fsync: bool
+        self,
+        programs: Programs,
+        directory: Path,
+        stack: ExitStack,
+        *,
+        fsync: bool,
+        binary: Path | None = None,
+        port: int = 23790,
     ) -> None:
         self._programs = programs
         self._body = directory / "put"
         self._body.write_bytes(encode_put(b"key", b"x" * 100))
-        peers = [f"http://127.0.0.1:{23800 + number}" for number in range(3)]
-        self.clients = [f"http://127.0.0.1:{23790 + number}" for number in range(3)]
+        peers = [f"http://127.0.0.1:{port + 10 + number}" for number in range(3)]
+        self.clients = [f"http://127.0.0.1:{port + number}" for number in range(3)]
         cluster = ",".join(f"m{number}={peer}" for number, peer in enumerate(peers))
-        binary = programs.directory / "usr/bin/etcd"
+        binary = binary or programs.directory / "usr/bin/etcd"
         self.members = []
         for number, (peer, client) in enumerate(zip(peers, self.clients, strict=True)):
             options = {

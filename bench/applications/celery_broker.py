@@ -12,8 +12,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from bench.applications.fleet import DATA
-from bench.applications.systems import ROOT, Lab, Process, Servers
+from bench.applications.systems import DATA, ROOT, Lab, Process, Servers
 from bench.growth.rig import OTHERS
 from bench.jobs import prepare_process
 from bench.objects import SECONDS_MAX, Programs, read_line
@@ -103,7 +102,7 @@ def _wait_for_lines(file: Path, count: int, patience: float) -> float:
 def deploy(stack: ExitStack, product: str, options: argparse.Namespace, *flags: str) -> Deployment:
     """Start a product's servers, and Celery on top of them."""
     directory = Path(stack.enter_context(TemporaryDirectory(dir=options.data)))
-    lab = Lab(stack, directory, is_durable=True)
+    lab = Lab(stack, directory)
     if product == "redis":
         servers = lab.redis_servers(Programs(options.programs.resolve()))
         return Deployment(stack, servers, [f"redis://127.0.0.1:{servers.addresses[0]}"], *flags)

@@ -1,50 +1,47 @@
-"""The tables "fleet" and "sweep": blocking web workers with sessions on three durable servers."""
+"""The tables "fleet", "zones" and "sweep": blocking web workers with sessions on three servers."""
 
 import json
 import statistics
-import subprocess
 import sys
 import time
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from collections.abc import Iterable, Sequence
+from contextlib import ExitStack
 from itertools import chain
-from pathlib import Path
-from tempfile import TemporaryDirectory
 from threading import Timer
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
+from bench import stores
 from bench.applications import report
-from bench.applications.systems import Lab, Process, Servers
+from bench.applications.systems import (
+    Lab,
+    Plan,
+    Process,
+    Servers,
+    client_libraries,
+    find_etcd,
+    open_lab,
+)
 from bench.objects import Programs, read_line
 from bench.processes import busy_seconds, cpu_seconds, resident_mb
+from unisono import blocking
 
 WORKERS: Final = 12
-SWEEP_WORKERS: Final = (1, 2, 4, 8, 16, 32, 64)
-SESSIONS: Final = 200_000
-DATA: Final = Path("/var/tmp")  # noqa: S108  # unlike /tmp, it is normally on a disk
+SWEEP_WORKERS: Final = (1, 4, 16, 64)
+ZONE_RTT_SECONDS: Final = 0.02
 PAUSE: Final = "longest request while a server stops"
 STOP_AFTER_SECONDS: Final = 1.0
-RATE: Final = "requests"
 MEDIAN: Final = "median latency"
 P99: Final = "99th percentile of the latency"
 UNITS: Final = {
-    RATE: "/s",
+    report.RATE: "/s",
     MEDIAN: "µs",
     P99: "µs",
-    "CPU time per request, all processes": "µs",
+    "servers' CPU time per request": "µs",
+    report.WORKER_CPU: "µs",
+    "workers' share of the CPU time": "%",
     "memory of a worker": "MB",
     "time until a worker's first read": "ms",
 }
-
-
-class Plan(NamedTuple):
-    """The options of a table whose servers are durable."""
-
-    programs: Programs
-    data: Path
-    sessions: int
-    seconds: float
-    repeats: int
 
 
 def call(workers: Sequence[Process], requests: Iterable[Sequence[object]]) -> list[Any]:
@@ -59,7 +56,7 @@ def call(workers: Sequence[Process], requests: Iterable[Sequence[object]]) -> li
 def fill(lab: Lab, servers: dict[str, Servers], sessions: int) -> None:
     """Create the sessions in each product."""
     print(f"storing {sessions:,} sessions in each system", file=sys.stderr)
-    workers = [lab.web_worker(name, each, 0) for name, each in servers.items()]
+    workers = [lab.web_workers(name, each, 1)[0] for name, each in servers.items()]
     call(workers, [["fill", sessions]] * len(workers))
     for worker in workers:
         worker.communicate()
@@ -74,33 +71,37 @@ class Fleet:
         self._shares = workers, sessions
         self._product = product
         self._servers = servers
-        self._workers = [lab.web_worker(product, servers, n) for n in range(workers)]
-        self._pids = [each.pid for each in (*self._workers, *servers.processes)]
+        self._workers = lab.web_workers(product, servers, workers)
         self._open_seconds = max(call(self._workers, [["open"]] * workers))
 
     def measure(self, seconds: float, active: Sequence[int]) -> list[float]:
         """Let the `active` workers serve requests, and return a figure for each row of `UNITS`."""
-        cpu, busy = sum(map(cpu_seconds, self._pids)), busy_seconds()
+        workers, servers = [self._workers[n] for n in active], self._servers.processes
+        worker_cpu, server_cpu, busy = _sum_cpu(workers), _sum_cpu(servers), busy_seconds()
         start = time.perf_counter()
-        requests = [["serve", n, *self._shares, seconds] for n in active]
-        times = sorted(chain(*call([self._workers[n] for n in active], requests)))
+        times = sorted(
+            chain(*call(workers, [["serve", n, *self._shares, seconds] for n in active]))
+        )
         elapsed = time.perf_counter() - start
-        cpu = sum(map(cpu_seconds, self._pids)) - cpu
+        worker_cpu, server_cpu = _sum_cpu(workers) - worker_cpu, _sum_cpu(servers) - server_cpu
+        cpu = worker_cpu + server_cpu
         rate, others = len(times) / elapsed, max(0, busy_seconds() - busy - cpu) / elapsed
-        progress = f"{self._product:8} {len(active):2} workers {rate:7,.0f} requests/s"
+        progress = f"{self._product:13} {len(active):2} workers {rate:7,.0f} requests/s"
         print(f"{progress}, the kernel and others used {others:.2f} cores", file=sys.stderr)
         return [
             rate,
             statistics.median(times) * 1e6,
             times[len(times) * 99 // 100] * 1e6,
-            cpu / len(times) * 1e6,
+            server_cpu / len(times) * 1e6,
+            worker_cpu / len(times) * 1e6,
+            worker_cpu / cpu * 100,
             max(resident_mb(worker.pid) for worker in self._workers),
             self._open_seconds * 1e3,
         ]
 
-    def measure_pause(self) -> float:
-        """Stop a server other than etcd's leader, and return the longest request in ms."""
-        Timer(STOP_AFTER_SECONDS, self._servers.processes[-1].terminate).start()
+    def measure_pause(self, server: Process) -> float:
+        """Stop a server, and return the longest request in ms."""
+        Timer(STOP_AFTER_SECONDS, server.terminate).start()
         seconds = 3 * STOP_AFTER_SECONDS
         requests = [
             ["serve_with_lock", n, *self._shares, seconds] for n in range(len(self._workers))
@@ -118,21 +119,23 @@ class Fleet:
             worker.communicate()
 
 
-@contextmanager
-def durable_lab(plan: Plan) -> Iterator[Lab]:
-    """Provide a lab whose servers store their data on a disk."""
-    with TemporaryDirectory(dir=plan.data) as directory, ExitStack() as stack:
-        if subprocess.check_output(["stat", "-f", "-c", "%T", directory]).strip() == b"tmpfs":
-            raise SystemExit(f"bench: {plan.data} is in memory: pass --data with a path on a disk")
-        yield Lab(stack, Path(directory), is_durable=True)
+def _sum_cpu(processes: Iterable[Process]) -> float:
+    return sum(cpu_seconds(each.pid) for each in processes)
 
 
-def _start_servers(lab: Lab, programs: Programs) -> dict[str, Servers]:
-    return {
-        report.CURRENT: lab.members(tls=False),
-        "etcd": lab.etcd_servers(programs),
-        "Redis": lab.redis_servers(programs),
-    }
+def _find_primary(members: Servers) -> Process:
+    for process, address in zip(members.processes, members.addresses, strict=True):
+        with blocking.connect(address) as cluster:
+            status = cluster.admin.store_status()
+        if (status.member, status.primary) in [(each.id, each.name) for each in status.members]:
+            return process
+    raise SystemExit("bench: no member is the primary")
+
+
+def _start_servers(lab: Lab, programs: Programs, name: str) -> Servers:
+    if name in report.ETCDS:
+        return lab.etcd_servers(programs, name)
+    return lab.redis_servers(programs) if name == report.REDIS else lab.members(tls=False)
 
 
 def start_fleets(
@@ -162,14 +165,43 @@ def alternate(
 
 def measure(plan: Plan) -> report.Results:
     """Measure the products alternately, check their data, and return the median figures."""
-    with durable_lab(plan) as lab:
-        fleets = start_fleets(lab, _start_servers(lab, plan.programs), WORKERS, plan.sessions)
+    with open_lab(plan) as lab:
+        servers = dict.fromkeys((report.CURRENT, report.TIED), lab.members(tls=False))
+        for name in (*report.ETCDS, report.REDIS):
+            servers[name] = _start_servers(lab, plan.programs, name)
+        fleets = start_fleets(lab, servers, WORKERS, plan.sessions)
+        alternate(fleets, plan.seconds / 2, [range(WORKERS)])  # warms up
         results = alternate(fleets, plan.seconds, [range(WORKERS)] * plan.repeats)
-        # All of Redis's workers use the primary, which nothing would replace.
-        pauses = {name: fleets[name].measure_pause() for name in (report.CURRENT, "etcd")}
+        at_each_server = [[n % WORKERS] for n in range(plan.repeats)]
+        results[report.ALONE] = alternate(fleets, plan.seconds / 4, at_each_server)[MEDIAN]
+        # These workers know only one server, so they could not continue without it.
+        for name in (report.TIED, report.REDIS):
+            fleets[name].verify()
+            fleets.pop(name).close()
+        victims = {report.CURRENT: _find_primary(servers[report.CURRENT])}
+        victims |= {name: servers[name].processes[-1] for name in report.ETCDS}
+        pauses = {name: fleet.measure_pause(victims[name]) for name, fleet in fleets.items()}
         for fleet in fleets.values():
             fleet.verify()
     return results | {PAUSE: {"unit": "ms", "figures": pauses}}
+
+
+def measure_zones(plan: Plan) -> report.Results:
+    """Give each server and its worker a network namespace, and delay the traffic between them."""
+    with ExitStack() as stack, open_lab(plan) as lab:
+        servers = {}
+        for name in report.ETCDS:
+            zones = stack.enter_context(stores.Etcd(3, plan.data))
+            for n in zones.nodes:
+                zones.add_delay_line(n)(ZONE_RTT_SECONDS / 2)
+            zones.start(find_etcd(plan.programs, name))
+            ports, library = [stores.ETCD_CLIENT_PORT] * 3, client_libraries(plan.programs)
+            servers[name] = Servers([*zones.servers.values()], ports, library, zones.network)
+        # Unless they are tied, workers would reach the primary's Unix socket without any delay.
+        servers = {report.TIED: lab.members(tls=False, network=zones.network)} | servers
+        fleets = start_fleets(lab, servers, 3, plan.sessions // 10)
+        results = alternate(fleets, plan.seconds, [range(3)] * plan.repeats)
+    return {row: results[row] for row in (report.RATE, MEDIAN)}
 
 
 def sweep(plan: Plan) -> report.Results:
@@ -178,17 +210,19 @@ def sweep(plan: Plan) -> report.Results:
     The products follow one another, since all their workers together would need about 6 GB.
     """
     results: report.Results = {
-        str(count): {"unit": UNITS[RATE], "figures": {}, "p99_ms": {}} for count in SWEEP_WORKERS
+        str(count): {"unit": UNITS[report.RATE], "figures": {}, "p99_ms": {}}
+        for count in SWEEP_WORKERS
     }
     most = max(SWEEP_WORKERS)
-    with durable_lab(plan) as lab:
-        for name, servers in _start_servers(lab, plan.programs).items():
-            fleets = start_fleets(lab, {name: servers}, most, plan.sessions)
+    for name in (report.CURRENT, report.ETCD, report.REDIS):
+        with open_lab(plan) as lab:
+            servers = {name: _start_servers(lab, plan.programs, name)}
+            fleets = start_fleets(lab, servers, most, plan.sessions)
+            fleets[name].measure(2 * plan.seconds, range(most))  # warms up
             for count, result in zip(SWEEP_WORKERS, results.values(), strict=True):
                 # Each round starts at the next server, so that a lone worker visits all of them.
                 rounds = [[(r + n) % most for n in range(count)] for r in range(plan.repeats)]
                 medians = alternate(fleets, plan.seconds, rounds)
-                result["figures"] |= medians[RATE]["figures"]
+                result["figures"] |= medians[report.RATE]["figures"]
                 result["p99_ms"][name] = round(medians[P99]["figures"][name] / 1e3, 2)
-            fleets[name].close()
     return results

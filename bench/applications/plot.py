@@ -12,8 +12,8 @@ LEFT, RIGHT, TOP, BOTTOM = 60, 380, 36, 256
 TICKS: Final = [digit * 10.0**power for power in range(-3, 8) for digit in (1, 2, 5)]
 STYLES: Final = {
     report.CURRENT: 'stroke="#0072b2" stroke-width="3"',
-    "etcd": 'stroke="#d55e00" stroke-width="2" stroke-dasharray="7 4"',
-    "Redis": 'stroke="#009e73" stroke-width="2" stroke-dasharray="2 3"',
+    report.ETCD: 'stroke="#d55e00" stroke-width="2" stroke-dasharray="7 4"',
+    report.REDIS: 'stroke="#009e73" stroke-width="2" stroke-dasharray="2 3"',
 }
 PANELS: Final = {
     "figures": "Requests per second (higher is better)",

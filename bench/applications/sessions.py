@@ -16,6 +16,7 @@ from functools import partial
 from importlib import import_module
 from typing import Any, Final, NamedTuple
 
+from bench.applications import report
 from bench.applications.etcd_store import Etcd
 from bench.applications.worker import LIFETIME_SECONDS
 from bench.applications.workloads import RECORDS_PER_UPDATE
@@ -33,10 +34,16 @@ class Sessions(NamedTuple):
     """Holds a lock, and raises if it is lost. Only Unisono is put to this test."""
 
 
-def open_unisono(blocking: Any, addresses: Sequence[str], stack: ExitStack) -> Sessions:
+def open_unisono(
+    blocking: Any, addresses: Sequence[str], stack: ExitStack, name: str = "sessions"
+) -> Sessions:
     cluster = stack.enter_context(blocking.connect(",".join(addresses)))
-    items = cluster.open("sessions", blocking.Dict)
+    items = cluster.open(name, blocking.Dict)
     return Sessions(items.get, items.set, items.update, cluster.lock)
+
+
+def open_tied(blocking: Any, addresses: Sequence[str], stack: ExitStack) -> Sessions:
+    return open_unisono(blocking, addresses[:1], stack, "tied")
 
 
 def open_etcd(aetcd: Any, ports: Sequence[str], stack: ExitStack) -> Sessions:
@@ -72,9 +79,11 @@ def open_redis(redis: Any, ports: Sequence[str], stack: ExitStack) -> Sessions:
 
 
 PRODUCTS: Final = {
-    "Unisono": ("unisono.blocking", open_unisono),
-    "etcd": ("aetcd", open_etcd),
-    "Redis": ("redis", open_redis),
+    report.CURRENT: ("unisono.blocking", open_unisono),
+    report.TIED: ("unisono.blocking", open_tied),
+    report.OLD_ETCD: ("aetcd", open_etcd),
+    report.ETCD: ("aetcd", open_etcd),
+    report.REDIS: ("redis", open_redis),
 }
 
 

@@ -2,30 +2,49 @@
 
 import json
 import os
+import re
 import secrets
+import shutil
 import socket
 import statistics
 import subprocess
 import sys
 import time
-from contextlib import ExitStack, suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from bench.applications import report
 from bench.applications.workloads import MEMORY, Row
-from bench.baseline import BASELINE, export_baseline
+from bench.baseline import export_baseline
 from bench.objects import LIBRARIES, SECONDS_MAX, Etcd, Programs, process, read_line
 from bench.processes import cpu_seconds, resident_mb
+from bench.ring import first_output_line
 from tests.interop.netns import Network
 
 ROOT: Final = Path(__file__).parents[2]
 MEMBER_LOG: Final = ROOT / "build" / "applications.log"
+DATA: Final = Path("/var/tmp")  # noqa: S108  # unlike /tmp, it is normally on a disk
+ETCD_PORTS: Final = {report.OLD_ETCD: 23790, report.ETCD: 23795}
+DEBIAN_SUITES: Final = ("bookworm", "trixie", "sid")
+DEBIAN_KEYS: Final = "/usr/share/keyrings/debian-archive-keyring.gpg"
 UNISONO: Final = (sys.executable, "-m", "unisono")
 REDIS_PACKAGES: Final = ("redis-server", "redis-tools", "libjemalloc2", "liblzf1", "libatomic1")
 CLIENT_LIBRARIES: Final = ("redis==8.2.1", "aetcd==1.0.0", "grpcio==1.86.1", "protobuf==7.37.1")
 
 Process: TypeAlias = "subprocess.Popen[bytes]"
+
+
+class Plan(NamedTuple):
+    """The options of a table."""
+
+    programs: Programs
+    data: Path
+    sessions: int
+    seconds: float
+    repeats: int
 
 
 class Measurement(NamedTuple):
@@ -49,19 +68,20 @@ class Servers(NamedTuple):
 
 
 class System(NamedTuple):
-    """Three servers, and the worker that uses them. An embedded member is both."""
+    """Three servers, and the workers that take turns using them. An embedded member is both."""
 
-    worker: Process
+    workers: list[Process]
     servers: list[Process]
 
-    def measure(self, row: Row, seconds: float) -> Measurement:
+    def measure(self, row: Row, seconds: float, turn: int = 0) -> Measurement:
         """Run one row."""
-        pids = {each.pid for each in (self.worker, *self.servers)}
+        worker = self.workers[turn % len(self.workers)]
+        pids = {each.pid for each in (worker, *self.servers)}
         cpu, memory = sum(map(cpu_seconds, pids)), resident_mb(self.servers[0].pid)
-        assert self.worker.stdin is not None
-        self.worker.stdin.write(json.dumps([row.name, seconds]).encode() + b"\n")
-        self.worker.stdin.flush()
-        figure, operations = json.loads(read_line(self.worker))
+        assert worker.stdin is not None
+        worker.stdin.write(json.dumps([row.name, seconds]).encode() + b"\n")
+        worker.stdin.flush()
+        figure, operations = json.loads(read_line(worker))
         if row is MEMORY:
             figure = (resident_mb(self.servers[0].pid) - memory) * 1e6 / operations
         return Measurement(figure, (sum(map(cpu_seconds, pids)) - cpu) * 1e6 / operations)
@@ -69,11 +89,11 @@ class System(NamedTuple):
 
 def measure_row(row: Row, systems: dict[str, System], seconds: float, repeats: int) -> Any:
     """Measure the systems alternately, and return their median figures and CPU times."""
-    names = [name for name in systems if not (row.relative_to and name == BASELINE)]
+    names = [*systems]
     runs: dict[str, list[Measurement]] = {name: [] for name in names}
-    for _ in range(repeats if row.is_repeated else 1):
+    for turn in range(repeats if row.is_repeated else 1):
         for name in names:
-            runs[name].append(systems[name].measure(row, seconds))
+            runs[name].append(systems[name].measure(row, seconds, turn))
         names.reverse()
     figures, cpu_us = {}, {}
     for name, samples in runs.items():
@@ -87,14 +107,10 @@ def measure_row(row: Row, systems: dict[str, System], seconds: float, repeats: i
 class Lab:
     """Starts systems that run until `stack` is closed."""
 
-    def __init__(self, stack: ExitStack, directory: Path, *, is_durable: bool) -> None:
+    def __init__(self, stack: ExitStack, directory: Path, source: Path = ROOT / "src") -> None:
         self._stack = stack
         self._directory = directory
-        self._is_durable = is_durable
-        self._data = directory
-        """The parent of the members' data directories."""
-        if not is_durable:
-            self._data = Path(stack.enter_context(TemporaryDirectory(dir="/dev/shm")))
+        self._source = source
         self._key = directory / "key"
         self._key.touch(0o600)
         self._key.write_bytes(secrets.token_bytes(256))
@@ -109,42 +125,37 @@ class Lab:
     def _start_worker(self, module: str, function: str, path: Path, **options: Any) -> Process:
         arguments = [module, function, json.dumps(options, default=str)]
         command = [sys.executable, "-P", "-m", "bench.applications.worker", *arguments]
-        return self._start(command, path, path.parent)
+        return self._start(command, path)
 
     def _connect(self, module: str, servers: Servers, **options: Any) -> System:
         worker = self._start_worker(module, "client", servers.library, **options)
         read_line(worker)
-        return System(worker, servers.processes)
+        return System([worker], servers.processes)
 
-    def web_worker(self, product: str, servers: Servers, number: int) -> Process:
-        """Start a blocking worker. Consecutive numbers prefer the servers' addresses in turn."""
-        first = number % len(servers.addresses)
-        addresses = servers.addresses[first:] + servers.addresses[:first]
-        command = [sys.executable, "-m", "bench.applications.sessions", product, *addresses]
-        worker = self._start(_on_host(servers.network, first, command), servers.library)
-        read_line(worker)
-        return worker
+    def web_workers(self, product: str, servers: Servers, count: int) -> list[Process]:
+        """Start blocking workers, which prefer the servers' addresses in turn."""
+        workers = []
+        for number in range(count):
+            first = number % len(servers.addresses)
+            addresses = servers.addresses[first:] + servers.addresses[:first]
+            command = [sys.executable, "-m", "bench.applications.sessions", product, *addresses]
+            workers.append(self._start(_on_host(servers.network, first, command), servers.library))
+        for worker in workers:
+            read_line(worker)
+        return workers
 
     # -- Unisono -----------------------------------------------------------------------------------
 
-    def baseline(self) -> System:
-        """Start three embedded members of the commit `BASELINE`, with that commit's workloads."""
-        export_baseline(self._directory)
-        return self._embedded(self._directory / "src")
-
     def embedded(self) -> System:
-        """Start three embedded members of the working tree."""
-        return self._embedded(ROOT / "src")
-
-    def _embedded(self, source: Path) -> System:
+        """Start three embedded members."""
         peers, members = _free_addresses(), []
         for peer in peers:
             options: dict[str, Any] = {"listen": peer, "peers": peers, "key_file": self._key}
-            options["data_dir"] = self._data / peer
-            members.append(self._start_worker("unisono_store", "member", source, **options))
+            options["data_dir"] = self._directory / peer
+            members.append(self._start_worker("unisono_store", "member", self._source, **options))
         for member in members:
             read_line(member)
-        return System(members[0], members)
+        return System(members, members)
 
     def members(self, *, tls: bool, network: Network | None = None) -> Servers:
         """Start three standalone members, on the hosts of `network` if one is given."""
@@ -158,33 +169,43 @@ class Lab:
         for index, (peer, address) in enumerate(zip(peers, served, strict=True)):
             command = [*UNISONO, "member", *cluster, "--listen", peer, "--peers", *peers]
             command += ["--serve", address]
-            command += ["--data-dir", self._data / peer]
+            command += ["--data-dir", self._directory / peer]
             command = _on_host(network, index, command)
-            members.append(self._start(command, ROOT / "src", errors=log.fileno()))
-        return Servers(members, served, ROOT / "src", network)
+            members.append(self._start(command, self._source, errors=log.fileno()))
+        return Servers(members, served, self._source, network)
 
-    def client(self, *, tls: bool) -> System:
-        """Start three standalone members and a client of the first one."""
+    def client(self, *, tls: bool, tied: bool = False) -> System:
+        """Start three members and a client that knows them all, or one that is `tied` to each."""
         members = self.members(tls=tls)
         served = members.addresses
-        options: dict[str, Any] = {"url": "tls://" * tls + served[0], "timeout": SECONDS_MAX}
+        options: dict[str, Any] = {"timeout": SECONDS_MAX}
         if tls:
             options["credentials"] = file = self._directory / f"{served[0]}.pem"
             command = [*UNISONO, "auth", "credentials", "bench"]
             command += ["--key-file", self._key, "--output", file]
             subprocess.run([*map(str, command)], check=True, stdout=subprocess.DEVNULL)
-        return self._connect("unisono_store", members, **options)
+        workers = []
+        for addresses in served if tied else [",".join(served)]:
+            url = "tls://" * tls + addresses
+            workers += self._connect("unisono_store", members, url=url, **options).workers
+        return System(workers, members.processes)
 
     # -- other products ----------------------------------------------------------------------------
 
-    def etcd(self, programs: Programs) -> System:
+    def etcd(self, programs: Programs, name: str) -> System:
         """Start three etcd members and a client of the leader."""
-        servers = self.etcd_servers(programs)
+        servers = self.etcd_servers(programs, name)
         return self._connect("etcd_store", servers, port=servers.addresses[0])
 
-    def etcd_servers(self, programs: Programs) -> Servers:
+    def etcd_servers(self, programs: Programs, name: str) -> Servers:
         """Start three etcd members."""
-        etcd = Etcd(programs, self._directory, self._stack, fsync=self._is_durable)
+        directory, binary, port = (
+            self._directory / name,
+            find_etcd(programs, name),
+            ETCD_PORTS[name],
+        )
+        directory.mkdir()
+        etcd = Etcd(programs, directory, self._stack, fsync=True, binary=binary, port=port)
         urls = sorted(etcd.clients, key=lambda url: url != etcd.leader)
         members = [etcd.members[etcd.clients.index(url)] for url in urls]
         return Servers(members, [*map(_port, urls)], client_libraries(programs))
@@ -200,25 +221,71 @@ class Lab:
         for port in ports:
             directory = self._directory / f"redis-{port}"
             directory.mkdir()
-            command = [_redis_server(programs), "--bind", "127.0.0.1", "--port", port, "--save", ""]
+            command = [*_find_redis(programs), "--bind", "127.0.0.1", "--port", port, "--save", ""]
             command += ["--dir", directory, "--logfile", "log", "--repl-diskless-sync-delay", 0]
-            command += ["--appendonly", "yes", "--appendfsync", "always"] * self._is_durable
+            command += ["--appendonly", "yes", "--appendfsync", "always"]
             command += ["--replicaof", "127.0.0.1", ports[0]] * (port != ports[0])
-            libraries = str(programs.directory / LIBRARIES)
-            servers.append(self._start(command, LD_LIBRARY_PATH=libraries))
+            servers.append(self._start(command))
             _wait_for_port(port)
         return Servers(servers, ports[:1], client_libraries(programs))
+
+
+@contextmanager
+def open_lab(plan: Plan, commit: str | None = None) -> Iterator[Lab]:
+    """Provide a lab on a disk, with the Unisono of the working tree or of `commit`."""
+    with TemporaryDirectory(dir=plan.data) as directory, ExitStack() as stack:
+        if subprocess.check_output(["stat", "-f", "-c", "%T", directory]).strip() == b"tmpfs":
+            raise SystemExit(f"bench: {plan.data} is in memory: pass --data with a path on a disk")
+        if commit:
+            export_baseline(Path(directory), commit)
+        yield Lab(stack, Path(directory), Path(directory if commit else ROOT, "src"))
 
 
 def _on_host(network: Network | None, index: int, command: list[Any]) -> list[Any]:
     return network.host(index + 1).command(*map(str, command)) if network else command
 
 
-def _redis_server(programs: Programs) -> Path:
+def _find_redis(programs: Programs) -> list[str]:
+    """Return the command of the Redis on the PATH, or else download Debian's."""
+    if shutil.which("redis-server"):
+        return ["redis-server"]
     server = programs.directory / "usr/bin/redis-server"
     if not server.exists():
         programs.unpack(REDIS_PACKAGES)
-    return server
+    return ["env", f"LD_LIBRARY_PATH={programs.directory / LIBRARIES}", str(server)]
+
+
+def find_etcd(programs: Programs, name: str) -> Path:
+    """Return Debian's latest build of a series such as "etcd 3.5", downloaded on first use.
+
+    apt gets package lists of its own for this, so the host's sources do not change.
+    """
+    series = name.removeprefix("etcd ")
+    directory = programs.directory / f"etcd-{series}"
+    if not directory.exists():
+        print(f"fetching {name} into {directory}", file=sys.stderr)
+        mirror = os.environ.get("MIRROR", "http://deb.debian.org/debian")
+        lines = [f"deb [signed-by={DEBIAN_KEYS}] {mirror} {each} main\n" for each in DEBIAN_SUITES]
+        with TemporaryDirectory() as state:
+            Path(state, "lists/partial").mkdir(parents=True)
+            Path(state, "sources.list").write_text("".join(lines))
+            apt = ["apt-get", "-qq", f"-oDir::Cache={state}", f"-oDir::State::Lists={state}/lists"]
+            apt += [f"-oDir::Etc::SourceList={state}/sources.list", "-oDir::Etc::SourceParts=-"]
+            subprocess.run([*apt, "update"], check=True)
+            subprocess.run([*apt, "download", f"etcd-server={series}.*"], cwd=state, check=True)
+            subprocess.run(["dpkg", "-x", *Path(state).glob("*.deb"), directory], check=True)
+    return directory / "usr/bin/etcd"
+
+
+def find_versions(programs: Programs) -> list[str]:
+    """Return the name and the version of each of the other products."""
+    commands = [("etcd", [str(find_etcd(programs, each)), "--version"]) for each in report.ETCDS]
+    commands += [("Redis", [*_find_redis(programs), "-v"]), ("Corosync", ["corosync", "-v"])]
+    return [
+        f"{name} {match[0]}"
+        for name, command in commands
+        if (match := re.search(r"\d+\.\d+\.\d+", first_output_line(*command)))
+    ]
 
 
 def client_libraries(programs: Programs) -> Path:

@@ -15,8 +15,6 @@ RECORDS_PER_UPDATE: Final = 500
 ACCOUNTS: Final = 100
 QUEUEING_SECONDS: Final = 0.02
 QUEUEING_SECONDS_PER_WAITER: Final = 0.001
-NOISE: Final = 1.25
-"""The factor by which a row may be worse than the baseline."""
 _lock_numbers: Final = count()
 
 
@@ -51,14 +49,13 @@ Sample: TypeAlias = tuple[float, int]
 
 
 class Row(NamedTuple):
-    """A workload, with its target as a multiple of the baseline's figure or of another row's."""
+    """A workload."""
 
     name: str
     unit: str
     measure: Callable[[Store, float], Awaitable[Sample]]
-    target: float | None = None
-    relative_to: str | None = None
-    """The row that `target` refers to. The baseline, which would take minutes, then sits out."""
+    relative_to: str = ""
+    """The row that should cost about the same."""
     is_repeated: bool = True
 
 
@@ -184,19 +181,19 @@ async def fill(store: Store, _seconds: float) -> Sample:
 
 
 def _rate(name: str, call: Call) -> Row:
-    return Row(name, "/s", partial(rate, call), 1 / NOISE)
+    return Row(name, "/s", partial(rate, call))
 
 
 def _latency(name: str, call: Call) -> Row:
-    return Row(name, "µs", partial(latency, call), NOISE)
+    return Row(name, "µs", partial(latency, call))
 
 
-MEMORY: Final = Row("memory per record", "B", fill, NOISE, is_repeated=False)
+MEMORY: Final = Row("memory per record", "B", fill, is_repeated=False)
 HAND_OVER: Final = Row("lock hand-over, 10 waiters", "µs", partial(hand_over, 10))
 TRANSFER: Final = Row(
     "transfer", "/s", partial(rate, lambda store, n: store.transfer(str(n % ACCOUNTS), "7", 1))
 )
-"""A contended transaction. The baseline's workloads have no such row."""
+"""A contended transaction."""
 ROWS: Final = (
     _latency("one write", lambda store, _: store.set("k", "x" * 100)),
     _latency("linearizable read", lambda store, _: store.read("k")),
@@ -209,12 +206,11 @@ ROWS: Final = (
     _rate("queue job", lambda store, n: store.run_job(n)),
     MEMORY,
     HAND_OVER,
-    Row("lock hand-over, 1,000 waiters", "µs", partial(hand_over, 1000), 1.5, HAND_OVER.name),
+    Row("lock hand-over, 1,000 waiters", "µs", partial(hand_over, 1000), HAND_OVER.name),
     Row(
         "lock hand-over, 10,000 held locks",
         "µs",
         partial(hand_over_beside, 10_000),
-        1.5,
         HAND_OVER.name,
         is_repeated=False,
     ),

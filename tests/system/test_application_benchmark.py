@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from bench.applications import plot, report
+from bench.applications import pages, plot, report
+from bench.applications.__main__ import TABLES
 from bench.applications.sessions import Sessions, Worker
 from bench.applications.workloads import hand_over
-from bench.baseline import BASELINE
 
 
 class Locks:
@@ -31,27 +31,26 @@ async def test_lock_that_does_not_exclude_is_not_timed() -> None:
 
 
 def test_rates_must_be_higher_and_times_lower() -> None:
-    figures = {BASELINE: 100, report.CURRENT: 300, report.TLS: 300, "etcd": 200, "Redis": 400}
+    figures = {"other": 100, report.CURRENT: 300}
     results: report.Results = {
-        "counter": {"unit": "/s", "figures": figures},
         "linearizable read": {"unit": "µs", "figures": figures},
+        "counter": {"unit": "/s", "figures": figures},
     }
-    report.judge_members(results)
-    report.judge_clients(results)
-    verdicts = [(each["verdict"], each["loses_to"]) for each in results.values()]
-    assert verdicts == [("met", ["Redis"]), ("missed", ["etcd"])]
+    assert [each.is_met for each in report.list_commit_targets(results, "other")] == [False, True]
+    read, counter = (report.describe_speed(each, "other") for each in results.values())
+    assert re.search(r"3\.0. slower", read) and re.search(r"3\.0. faster", counter)
 
 
-def test_target_that_was_not_run_has_no_verdict() -> None:
-    figures = {report.CURRENT: 300, "etcd": 100}
-    results: report.Results = {
-        "rate": {"unit": "/s", "figures": figures, "target": 3},
-        "latency": {"unit": "µs", "figures": figures, "target": 0.8},
-        "zones": {"unit": "µs", "figures": {}, "target": 0.85},
-    }
-    report.judge_targets(results)
-    assert [each.get("verdict") for each in results.values()] == ["met", "missed", None]
-    assert "| zones | not run |" in report.targets_table(results)
+def test_all_published_tables_were_measured_at_one_commit() -> None:
+    records, remedy = pages.read_published(), "run `python -m bench.applications --write-docs`"
+    assert records.keys() == TABLES.keys(), remedy
+    assert len({*map(pages.describe_run, records.values())}) == 1, remedy
+
+
+def test_manual_and_readme_show_the_published_results() -> None:
+    assert "<!-- bench.applications: summary -->" in pages.README.read_text()
+    for path, text in pages.render_files(pages.read_published()).items():
+        assert path.read_text() == text, "run `python -m bench.applications.pages`"
 
 
 def test_plot_has_logarithmic_axes() -> None:

@@ -1,0 +1,38 @@
+"""The tasks of one asyncio process, beside other products or beside an earlier commit."""
+
+from collections.abc import Iterable
+
+from bench.applications import report
+from bench.applications.systems import Plan, System, measure_row, open_lab
+from bench.applications.workloads import HAND_OVER, ROWS, TRANSFER, Row
+
+
+def measure(plan: Plan) -> report.Results:
+    """Measure the table "clients", without the rows that take the other libraries minutes."""
+    rows = [row for row in ROWS if not row.relative_to and row is not TRANSFER]
+    with open_lab(plan) as lab:
+        systems = {report.UNIX: lab.client(tls=False), report.TLS: lab.client(tls=True)}
+        systems |= {name: lab.etcd(plan.programs, name) for name in report.ETCDS}
+        return _measure_rows(plan, systems | {report.REDIS: lab.redis(plan.programs)}, rows)
+
+
+def measure_beside(plan: Plan, commit: str, client: str, rows: Iterable[Row]) -> report.Results:
+    """Run the same workloads on the working tree and on `commit`.
+
+    The runs use each member in turn, so it does not matter which one has become the primary.
+    """
+    with open_lab(plan) as current, open_lab(plan, commit) as earlier:
+        systems = {
+            name: lab.embedded()
+            if client == "embedded"
+            else lab.client(tls=client == "tls", tied=True)
+            for name, lab in {report.CURRENT: current, commit: earlier}.items()
+        }
+        return _measure_rows(plan, systems, rows)
+
+
+def _measure_rows(plan: Plan, systems: dict[str, System], rows: Iterable[Row]) -> report.Results:
+    for system in systems.values():
+        system.measure(HAND_OVER, 0.1)  # fails unless the lock excludes
+        system.measure(ROWS[0], 2 * plan.seconds)  # lets a client find the primary
+    return {row.name: measure_row(row, systems, plan.seconds, plan.repeats) for row in rows}
