@@ -1,6 +1,6 @@
 """Use pretalx while its store and workers fail, and exit with 1 if anything confirmed is lost.
 
-OUTPUT gets the logs, report.json, and samples.jsonl with the resources of each program. To see the
+OUTPUT gets the logs, report.json, and samples.jsonl with the resources of each process. To see the
 checks fail, pass `--early-acks --faults kill_worker forget_sessions`.
 """
 
@@ -9,9 +9,10 @@ import signal
 import statistics
 import sys
 import time
+import traceback
 from argparse import ArgumentParser, Namespace
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack
 from itertools import cycle
 from pathlib import Path
@@ -19,6 +20,7 @@ from threading import Event
 from typing import Any
 
 from tests.contrib.cluster import wait_until
+from tests.contrib.pretalx_trial import leaks
 from tests.contrib.pretalx_trial.deployment import FAULTS, ROOT, STORES, Deployment, install
 from tests.contrib.pretalx_trial.visitors import Visitors
 
@@ -31,6 +33,7 @@ def parse_options() -> Namespace:
     add = parser.add_argument
     add("output", type=Path, help="a directory that does not exist yet")
     add("--seconds", type=float, default=120, help="the duration; each fault occurs at least once")
+    add("--leaks", action="store_true", help="also require resources to level off; needs an hour")
     add("--store", choices=STORES, default="unisono")
     add("--faults", nargs="*", choices=[*FAULTS, "forget_sessions"], default=FAULTS)
     add("--pause", type=float, default=5, help="the seconds between faults")
@@ -40,6 +43,8 @@ def parse_options() -> Namespace:
     add("--environment", type=Path, default=ROOT / "build/pretalx", help="created if it is missing")
     add("--python", default="python3.13", help="the interpreter for a new environment")
     options = parser.parse_args()
+    if options.leaks and options.store != "unisono":
+        parser.error("--leaks needs --store unisono")
     options.output, options.environment = options.output.resolve(), options.environment.resolve()
     return options
 
@@ -52,33 +57,38 @@ def visit(visitors: Visitors, steps: int, rate: float, stop: Event) -> None:
             return
 
 
-def sample(deployment: Deployment, path: Path, stop: Event) -> dict[str, Any]:
-    """Record the resources of each program, and return their first, highest and last values."""
-    start, summary = time.monotonic(), dict[str, Any]()
+def sample(deployment: Deployment, path: Path, stop: Event) -> None:
+    start = time.monotonic()
     with path.open("w", buffering=1) as file:
         while not stop.wait(_SAMPLE_SECONDS):
-            for program in deployment.programs:
-                if usage := program.measure():
-                    name, seconds = program.directory.name, round(time.monotonic() - start)
-                    print(json.dumps({"seconds": seconds, "program": name, **usage}), file=file)
-                    del usage["pid"]
-                    for key, value in usage.items():
-                        first, peak, _ = summary.setdefault(name, {}).get(key, [value] * 3)
-                        summary[name][key] = first, max(peak, value), value
-    return summary
+            seconds = round(time.monotonic() - start)
+            for source in *deployment.programs, deployment.store:
+                for usage in source.measure():
+                    print(json.dumps({"seconds": seconds, **usage}), file=file)
 
 
-def inject_faults(deployment: Deployment, options: Namespace) -> Counter[str]:
-    end, counts = time.monotonic() + options.seconds, Counter[str]()
-    for fault in cycle(options.faults):
-        time.sleep(options.pause)
-        if fault in counts and time.monotonic() >= end:
-            break
+def inject_faults(
+    deployment: Deployment, options: Namespace, counts: Counter[str], tasks: list[Future[None]]
+) -> None:
+    def inject(fault: str) -> None:
+        assert not any(each.done() for each in tasks), "the visits or the samples have stopped"
+        assert not deployment.list_exited(), "a program has exited, which a restart would hide"
         print(time.strftime("%X"), fault, file=sys.stderr)
         getattr(deployment, fault)()
         counts[fault] += 1
+
+    end = time.monotonic() + options.seconds
+    for fault in cycle(options.faults):
+        deployment.prepare(fault)
+        time.sleep(options.pause)
+        if fault in counts and time.monotonic() >= end:
+            break
+        inject(fault)
     time.sleep(max(0, end - time.monotonic()))
-    return counts
+    if deployment.spared:
+        deployment.spared.clear()
+        inject("restart_servers")
+        inject("restart_application")
 
 
 def check(deployment: Deployment, visitors: Visitors, seconds: float) -> dict[str, Any]:
@@ -90,7 +100,6 @@ def check(deployment: Deployment, visitors: Visitors, seconds: float) -> dict[st
         time.sleep(0.5)
     logged_out = {each for each in visitors.logins if not visitors.is_logged_in(each)}
     delays = [delivered[each][0] - at for each, at in mails.items() if each in delivered]
-    exited = [each for each in deployment.programs if each.process.poll() is not None]
     return {
         "confirmed": {
             "logins": len(visitors.logins),
@@ -101,7 +110,7 @@ def check(deployment: Deployment, visitors: Visitors, seconds: float) -> dict[st
             "logins": sorted(visitors.lost_logins | logged_out),
             "mails": sorted(mails.keys() - {*delivered}),
             "results": visitors.pending_results,
-            "programs": [each.directory.name for each in exited],
+            "programs": deployment.list_exited(),
         },
         "sessions_missing_at_end": len(logged_out),
         "repeated_mails": sum(len(times) - 1 for times in delivered.values()),
@@ -115,20 +124,23 @@ def check(deployment: Deployment, visitors: Visitors, seconds: float) -> dict[st
 def run(options: Namespace) -> dict[str, Any]:
     seconds_max = options.seconds + len(options.faults) * (options.pause + _FAULT_SECONDS_MAX)
     steps, stop = int(options.rate * seconds_max), Event()
+    faults, errors, samples = Counter[str](), [], options.output / "samples.jsonl"
     with ExitStack() as stack:
         deployment = Deployment(stack, options, steps)
         wait_until(lambda: Visitors(deployment.address).request("/orga/login/").status)
         visitors = Visitors(deployment.address)
         with ThreadPoolExecutor() as pool:
             load = pool.submit(visit, visitors, steps, options.rate, stop)
-            usage = pool.submit(sample, deployment, options.output / "samples.jsonl", stop)
+            usage = pool.submit(sample, deployment, samples, stop)
             try:
-                faults = inject_faults(deployment, options)
+                inject_faults(deployment, options, faults, [load, usage])
+            except Exception:  # noqa: BLE001  # a long run is still worth a report
+                errors.append(traceback.format_exc())
             finally:
                 stop.set()
-                load.result()
-        report = check(deployment, visitors, options.drain)
-    return report | {"faults": faults, "first_peak_last": usage.result()}
+        errors += [repr(error) for each in (load, usage) if (error := each.exception())]
+        report = check(deployment, visitors, options.drain) | {"faults": faults, "errors": errors}
+    return report | (leaks.judge(samples) if options.leaks else {})
 
 
 def main() -> int:
@@ -141,7 +153,8 @@ def main() -> int:
     (options.output / "report.json").write_text(json.dumps(report, indent=2))
     for name, value in report.items():
         print(f"{name}: {json.dumps(value)}")
-    return int(any(report["lost"].values()) or not all(report["confirmed"].values()))
+    problems = [*report["lost"].values(), report["errors"], report.get("leaks")]
+    return int(any(problems) or not all(report["confirmed"].values()))
 
 
 if __name__ == "__main__":

@@ -8,6 +8,7 @@ import time
 from argparse import Namespace
 from collections.abc import Callable
 from contextlib import ExitStack
+from itertools import cycle
 from pathlib import Path
 
 from tests.contrib.cluster import wait_until
@@ -62,13 +63,27 @@ class Deployment:
         for worker, _ in self._workers:
             _wait_for_start(worker, 0)
         self.programs = [*self.store.servers, self._web, *(each for each, _ in self._workers)]
+        self.spared: list[Program] = []
+        """The programs that no fault restarts. Of gunicorn's workers, that is the older one."""
+        if options.leaks:
+            self.spared = [self.store.servers[0], self._web, self._workers[0][0]]
+        self._victims = cycle((1, 2))
+
+    def prepare(self, fault: str) -> None:
+        """Let the spared member be the primary, unless the next fault is meant for that."""
+        if self.spared:
+            self._wait_for_primary()
+            self.store.move_primary(next(self._victims) if "primary" in fault else 0)
+
+    def list_exited(self) -> list[str]:
+        return [each.directory.name for each in self.programs if each.process.poll() is not None]
 
     def kill_primary(self) -> None:
         self._crash(self._wait_for_primary())
 
     def kill_backup(self) -> None:
         primary = self._wait_for_primary()
-        self._crash(next(each for each in self.store.servers if each is not primary))
+        self._crash(next(each for each in reversed(self.store.servers) if each is not primary))
 
     def kill_worker(self) -> None:
         _start_worker(self._interrupt_task(Program.kill), Program.start)
@@ -93,27 +108,39 @@ class Deployment:
 
     def restart_servers(self) -> None:
         for server in self.store.servers:
-            server.restart()
+            if server in self.spared:
+                self._crash(server)
+            else:
+                server.restart()
             self._wait_for_primary()
 
     def restart_application(self) -> None:
-        self._web.process.send_signal(signal.SIGHUP)
+        if self._web in self.spared:
+            self._web.kill_child(signal.SIGTERM)
+        else:
+            self._web.process.send_signal(signal.SIGHUP)
         for worker, _ in self._workers:
-            _start_worker(worker, Program.restart)
+            if worker not in self.spared:
+                _start_worker(worker, Program.restart)
 
     def forget_sessions(self) -> None:
         self.store.forget_sessions()
 
     def _crash(self, server: Program) -> None:
-        server.kill()
-        time.sleep(_DOWN_SECONDS)
-        server.start()
+        if server in self.spared:  # its clients have to reconnect all the same
+            server.process.send_signal(signal.SIGSTOP)
+            time.sleep(_DOWN_SECONDS)
+            server.process.send_signal(signal.SIGCONT)
+        else:
+            server.kill()
+            time.sleep(_DOWN_SECONDS)
+            server.start()
         self._wait_for_primary()
 
     def _interrupt_task(self, kill: Callable[[Program], None]) -> Program:
         """Kill a worker that is about to send a mail, so that only a redelivery can save that."""
         self._workers.reverse()
-        worker, sink = self._workers[0]
+        worker, sink = next(each for each in self._workers if each[0] not in self.spared)
         sink.trap = lambda: kill(worker)
         wait_until(lambda: sink.trap is None)
         return worker

@@ -4,10 +4,12 @@ import os
 import signal
 import socket
 import subprocess
+from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
+from typing import Any
 
-from bench.processes import resident_mb
+from bench.processes import cpu_seconds, resident_mb
 from tests.support.loopback import LOOP
 
 HOST = f"{LOOP}.79.1"
@@ -48,8 +50,9 @@ class Program:
             os.killpg(self.process.pid, signal.SIGKILL)
         self.process.wait()
 
-    def kill_child(self) -> None:
-        os.kill(self.list_children()[0], signal.SIGKILL)
+    def kill_child(self, number: int = signal.SIGKILL) -> None:
+        """Send a signal to the youngest child."""
+        os.kill(self.list_children()[-1], number)
 
     def restart(self) -> None:
         self.process.terminate()
@@ -60,17 +63,19 @@ class Program:
         pid = self.process.pid
         return [*map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split())]
 
-    def measure(self) -> dict[str, float] | None:
-        """Return what the process and its children use, or None if one has just exited."""
-        try:
-            pids = [self.process.pid, *self.list_children()]
+    def measure(self) -> Iterator[dict[str, Any]]:
+        """Yield what the directory and each process use, unless they vanish meanwhile."""
+        name, parent = self.directory.name, self.process.pid
+        with suppress(OSError):
             blocks = sum(each.stat().st_blocks for each in self.directory.rglob("*"))
-            return {
-                "pid": pids[0],
-                "memory_mb": round(sum(map(resident_mb, pids)), 1),
-                "disk_mb": round(blocks * 512 / 1e6, 1),
-                "descriptors": sum(len([*Path(f"/proc/{pid}/fd").iterdir()]) for pid in pids),
-                "threads": sum(len([*Path(f"/proc/{pid}/task").iterdir()]) for pid in pids),
-            }
-        except (OSError, AssertionError):
-            return None
+            yield {"name": f"{name} directory", "disk_mb": round(blocks * 512 / 1e6, 1)}
+        with suppress(OSError, AssertionError):
+            for pid in parent, *self.list_children():
+                yield {
+                    "name": name if pid == parent else f"{name} child",
+                    "pid": pid,
+                    "cpu_seconds": round(cpu_seconds(pid), 2),
+                    "memory_mb": round(resident_mb(pid), 1),
+                    "descriptors": len([*Path(f"/proc/{pid}/fd").iterdir()]),
+                    "threads": len([*Path(f"/proc/{pid}/task").iterdir()]),
+                }

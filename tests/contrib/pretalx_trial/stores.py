@@ -2,8 +2,10 @@
 
 import subprocess
 import sys
-from contextlib import ExitStack, suppress
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, ExitStack, suppress
 from pathlib import Path
+from typing import Any
 
 from tests.contrib.cluster import wait_until
 from tests.contrib.pretalx_trial.processes import HOST, Program, free_ports
@@ -17,7 +19,7 @@ class Unisono:
         addresses = [f"{HOST}:{port}" for port in free_ports(6)]
         peers, self._served = addresses[:3], addresses[3:]
         unisono, key = [sys.executable, "-m", "unisono"], directory / "cluster.key"
-        self.servers = []
+        self._names, self.servers = peers, []
         for number, peer in enumerate(peers):
             home = directory / f"member{number}"
             command = [*unisono, "member", "--listen", peer, "--peers", *peers, "--key-file", key]
@@ -46,8 +48,28 @@ class Unisono:
         return None
 
     def forget_sessions(self) -> None:
-        with blocking.connect(self.variables["UNISONO_URL"], credentials=self._admin) as client:
+        with self._connect() as client:
             client.delete("sessions")
+
+    def move_primary(self, number: int) -> None:
+        with self._connect() as client:
+            client.admin.move_primary(self._names[number])
+
+    def measure(self) -> Iterator[dict[str, Any]]:
+        """Yield the size of what the visitors add, and of the rest, unless there is an outage."""
+        with suppress(blocking.Unavailable), self._connect() as client:
+            sizes = {each.name: each.size / 1e6 for each in client.admin.objects()}
+            live = sizes.get("sessions", 0) + sizes.get("celery/results", 0)
+            yield {
+                "name": "store",
+                "live_mb": round(live, 3),
+                "other_mb": round(sum(sizes.values()) - live, 3),
+                "objects": len(sizes),
+                "locks": len(client.admin.locks()),
+            }
+
+    def _connect(self) -> AbstractContextManager[blocking.Cluster]:
+        return blocking.connect(self.variables["UNISONO_URL"], credentials=self._admin)
 
 
 class Redis:
@@ -85,6 +107,9 @@ class Redis:
     def forget_sessions(self) -> None:
         for port in self._ports:
             _ask(port, "-n", "1", "flushdb")
+
+    def measure(self) -> Iterator[dict[str, Any]]:
+        yield from ()
 
 
 def _ask(port: int, *words: str) -> str:
