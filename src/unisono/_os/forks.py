@@ -42,7 +42,7 @@ class Process:
 
     def is_ancestor(self) -> bool:
         """Return True if the caller is a fork of this process, rather than the process itself."""
-        return current() is not self
+        return (_process if IS_CHECKED[0] else current()) is not self
 
 
 def _map_wiped_byte() -> mmap.mmap | None:
@@ -84,7 +84,8 @@ def watch(resource: Resource, *, is_lasting: bool = False) -> None:
 
 def current() -> Process:
     """Return the identity of the calling process, after a `check`."""
-    check()
+    if not IS_CHECKED[0]:
+        check()
     return _process
 
 

@@ -46,7 +46,7 @@ class LargeValues:
 
     def get(self, key: str) -> Any:
         """Return the value of `key`, or None if it is missing."""
-        return self.get_many([key]).get(key)
+        return self.resolve(key, self._read([key]).get(key))
 
     def get_many(self, keys: Iterable[str]) -> dict[str, Any]:
         """Return those of `keys` that exist, with their values."""

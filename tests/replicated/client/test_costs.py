@@ -99,4 +99,4 @@ def test_blocking_call_sends_and_receives_once(tmp_path: Path) -> None:
         for call in (partial(items.set, "a", "b"), partial(items.get, "a")):
             names = min((trace_calls(call) for _ in range(20)), key=len)
             assert [each for each in names if "." in each] == ["socket.send", "socket.recv_into"]
-            assert len(names) <= 2 + 50
+            assert len(names) <= 2 + 45

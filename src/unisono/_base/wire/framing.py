@@ -52,7 +52,7 @@ class FrameDecoder:
         """The number of bytes that have been fed but not yet returned in a frame."""
         return self._buffered
 
-    def single_frame(self, data: bytes) -> memoryview | None:
+    def single_frame(self, data: bytes | memoryview) -> memoryview | None:
         """Return `data` if it is exactly one frame and nothing is buffered, or None otherwise.
 
         This is a fast path that does not enforce `bytes_max`. After None, pass `data` to `feed`.

@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager, ExitStack
 from typing import TYPE_CHECKING, Any
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
-from unisono.replicated._client.sync.dial import Dial, Dialer
+from unisono.replicated._client.remote.dial import Dialer
 from unisono.replicated._client.sync.session import Session
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ class Route:
         to = self.destination
         return Session(to.addresses, self._create_dial(), **to.session_options)
 
-    def _create_dial(self) -> Dial:
+    def _create_dial(self) -> Dialer:
         to = self.destination
         assert to.url is not None
         dialer = Dialer(to.credentials, to.url.member_uid)

@@ -28,9 +28,8 @@ from unisono._os import forks, native
 from unisono._os.loop_thread import LoopThread
 from unisono._os.watched_socket import RawSocket
 from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
-from unisono.replicated._client.remote.dial import BackgroundCall, PlainStream, Steps
+from unisono.replicated._client.remote.dial import BackgroundCall, Dialer, PlainStream, Steps
 from unisono.replicated._client.sync import driver
-from unisono.replicated._client.sync.dial import Dialer
 from unisono.replicated._server.clients import ServeOptions
 from unisono.replicated._server.member import Member
 

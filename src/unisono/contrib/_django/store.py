@@ -129,15 +129,14 @@ class Store(LargeValues):
     # -- eviction ----------------------------------------------------------------------------------
 
     def _read(self, keys: list[Any]) -> dict[Any, Any]:
-        found = self.entries._get_aging(keys)
-        for key, stored, is_aging in found:
-            if is_aging or self._limits.entries_max:  # the members do not know that limit
-                self._hits.update(list_parts(key, stored))
+        found, aging = self.entries._get_aging(keys)
+        for key in found if self._limits.entries_max else aging:  # members do not know that limit
+            self._hits.update(list_parts(key, found[key]))
         if self._hits and (now := time.monotonic()) >= self._report_at:
             self._report_at = now + _REPORT_SECONDS
             with suppress(RuntimeError):  # the interpreter is exiting
                 Timer(_REPORT_SECONDS, self._report_in_background).start()
-        return {key: stored for key, stored, _ in found}
+        return found
 
     def _report_in_background(self) -> None:
         with suppress(blocking.UnisonoError):  # the keys are still aging at their next hit

@@ -7,7 +7,7 @@ client that has to wait for something sends a `Read` that the member answers lat
 `payloads` encodes the commands in a write, and the values and errors in the replies.
 """
 
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final, TypeAlias, final
 
 from msgspec import DecodeError, Meta, Struct, msgpack
 
@@ -144,6 +144,7 @@ class Renew(_Frame, frozen=True, tag=8):
 # -- from the member -------------------------------------------------------------------------------
 
 
+@final
 class Refusal(_Frame, frozen=True, tag=11):
     """The reason why the member is closing the connection. Its layout is fixed for all versions."""
 
@@ -151,6 +152,7 @@ class Refusal(_Frame, frozen=True, tag=11):
     reason: str
 
 
+@final
 class Status(_Frame, frozen=True, tag=12):
     """The member's health. It is also sent when that changes, and while requests are throttled."""
 
@@ -175,6 +177,7 @@ class Status(_Frame, frozen=True, tag=12):
     is_primary: bool = False
 
 
+@final
 class Reply(_Frame, frozen=True, tag=13):
     """The outcome of a request."""
 

@@ -16,9 +16,11 @@ from typing import TYPE_CHECKING, Any, Final
 from unisono._base.errors import UsageError, WireError
 from unisono.replicated._wire.keys import StoredKey, decode_key, encode_key
 from unisono.replicated._wire.plain_values import (
+    ATOMS,
     check_cost,
     check_written,
     decode_unchecked,
+    encode,
     encode_plain,
 )
 from unisono.replicated._wire.structured import Schema
@@ -40,6 +42,8 @@ _UNCHECKED_BYTES_MAX: Final = 1_024
 
 def encode_value(value: Any) -> bytes:
     """Encode a value without a declared type. Raises UsageError if readers would refuse it."""
+    if type(value) in ATOMS:
+        return encode(value)
     data = encode_plain(value)
     if len(data) > _UNCHECKED_BYTES_MAX:
         check_written(data, _UNCHECKED_BYTES_MAX)
@@ -85,13 +89,15 @@ class Codec:
         self.is_typed = type_ is not Any and type_ is not object
         if self.is_typed:
             schema = Schema(type_)
-            self.encode_key = lambda key: encode_key(_to_key(schema, key))
+            text = str if type_ is str else None
+            atom = type_ if type(type_) is type and type_ in ATOMS else None
+            self.encode_key = lambda key: key if type(key) is text else _encode_key(schema, key)
             self.decode_key = lambda stored: schema.from_plain(decode_key(stored))
-            self.encode = lambda value: encode_value(schema.to_plain(value))
+            self.encode = lambda x: encode_value(x if type(x) is atom else schema.to_plain(x))
             self.decode = lambda data: schema.from_plain(decode_value(data))
 
 
-def _to_key(schema: Schema, value: Any) -> Any:
+def _encode_key(schema: Schema, value: Any) -> StoredKey:
     key = schema.to_plain(value)
     try:
         hash(key)
@@ -100,7 +106,7 @@ def _to_key(schema: Schema, value: Any) -> Any:
             f"a {type(value).__name__} cannot be a key or an element of a Set, because it is "
             "stored with a dict or list: use a tuple or a NamedTuple of scalars"
         ) from None
-    return key
+    return encode_key(key)
 
 
 UNTYPED: Final = Codec()

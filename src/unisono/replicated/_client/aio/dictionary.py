@@ -83,7 +83,7 @@ class Dict(Generic[K, V]):
     def get(self, key: K, default: Any = None) -> Call[Any]:
         """Return the value of `key`, or `default` if it is missing."""
         arguments, convert = (self._keys.encode_key(key),), self._decode_or(default)
-        return self._session.read("Dict", self._name, "get", arguments, convert)
+        return self._session.read("Dict", self._destination.name, "get", arguments, convert)
 
     def entry(self, key: K) -> Call[Entry[K, V] | None]:
         """Return the value, revisions and expiry of `key`, or None if it is missing."""
@@ -194,8 +194,7 @@ class Dict(Generic[K, V]):
         """
         pair = self._keys.encode_key(key), self._values.encode(value)
         if ttl is None and lease is None and if_revision is None and not ephemeral:
-            call: Call[int] = self._session.write(self._destination, "put", pair)
-            return call
+            return self._session.write(self._destination, "put", pair)
         ttl_ms, number = self._encode_expiry(ttl, lease, ephemeral=ephemeral)
         arguments = *pair, ttl_ms, number, _check_revision(if_revision)
         return self._write("put", *arguments, keeps_lease=number == SESSION_LEASE)
@@ -379,13 +378,18 @@ class Dict(Generic[K, V]):
 
     # -- for caches --------------------------------------------------------------------------------
 
-    async def _get_aging(self, keys: list[K]) -> list[tuple[K, V, bool]]:
-        """Return the items of `get_many`, each with True if it needs `_use` to avoid eviction."""
-        stored, rows = [*map(self._keys.encode_key, keys)], list[Any]()
-        while len(rows) < len(stored):
-            rows += await self._read("get_aging", _take_page(stored, len(rows)), convert=list)
-        pairs = zip(keys, rows, strict=True)
-        return [(key, self._values.decode(data), ages) for key, (data, ages) in pairs if data]
+    async def _get_aging(self, keys: list[K]) -> tuple[dict[K, V], list[K]]:
+        """Return the result of `get_many`, and the keys that need `_use` to avoid eviction."""
+        stored, found, aging, count = [*map(self._keys.encode_key, keys)], {}, [], 0
+        while count < len(stored):
+            page = (_take_page(stored, count),)
+            for data, is_aging in await self._session.read("Dict", self._name, "get_aging", page):
+                if data:
+                    found[keys[count]] = self._values.decode(data)
+                    if is_aging:
+                        aging.append(keys[count])
+                count += 1
+        return found, aging
 
     async def _use(self, keys: Iterable[K]) -> None:
         """Make `keys` the last to be evicted."""
@@ -403,8 +407,7 @@ class Dict(Generic[K, V]):
     # -- arguments and results ---------------------------------------------------------------------
 
     def _read(self, method: str, *arguments: Any, convert: Callable[[Any], T]) -> Call[T]:
-        call: Call[T] = self._session.read("Dict", self._name, method, arguments, convert)
-        return call
+        return self._session.read("Dict", self._name, method, arguments, convert)
 
     def _write(
         self,
@@ -413,10 +416,7 @@ class Dict(Generic[K, V]):
         convert: Callable[[Any], T] | None = None,
         **options: Any,
     ) -> Call[T]:
-        call: Call[T] = self._session.command(
-            "Dict", self._name, command, arguments, convert, **options
-        )
-        return call
+        return self._session.command("Dict", self._name, command, arguments, convert, **options)
 
     def _encode_expiry(self, ttl: object, lease: Any, *, ephemeral: bool) -> list[int | None]:
         if (ttl is not None) + (lease is not None) + bool(ephemeral) > 1:
@@ -446,7 +446,7 @@ class Dict(Generic[K, V]):
 
 def _take_page(keys: list[Any], start: int) -> list[Any]:
     page, size = keys[start : start + KEYS_PER_COMMAND_MAX], 0
-    for count, key in enumerate(page, 1):
+    for count, key in enumerate(page[:-1], 1):
         if (size := size + measure_key(key)) > KEY_PAGE_BYTES:
             return page[:count]
     return page

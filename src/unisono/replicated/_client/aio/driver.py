@@ -30,8 +30,8 @@ from unisono.replicated._client.aio.primitives import Call, CommandFuture, Defer
 from unisono.replicated._client.deadlines import context_without_deadline
 from unisono.replicated._client.remote.channel import Channel
 from unisono.replicated._client.remote.dial import (
-    BaseDialer,
     Dial,
+    Dialer,
     PlainStream,
     Steps,
     Wait,
@@ -48,7 +48,7 @@ _STOPPED: Final = "the event loop of the member in this process is not running"
 _FORKED: Final = "the event loop belongs to the parent process: start a new one after fork()"
 
 
-class LoopDialer(BaseDialer):
+class LoopDialer(Dialer):
     """Dials real sockets."""
 
     _may_read_files = False
@@ -139,7 +139,7 @@ class _LoopPoller:
 
 def _on_ready(poller: weakref.ref[_LoopPoller], transport: weakref.ref[PolledTransport]) -> None:
     if (watcher := poller()) and (ready := transport()):
-        watcher._driver.step(watcher._driver._on_ready, watcher, ready)
+        watcher._driver._on_ready(watcher, ready)
 
 
 class _Standby:
@@ -187,6 +187,7 @@ class Driver(BaseDriver):
     def _reset(self) -> None:
         super()._reset()
         self._pollers: dict[AbstractEventLoop | None, _LoopPoller] = {}
+        self._last_loop: AbstractEventLoop | None = None
         self._parked = weakref.WeakValueDictionary[int, _LoopPoller]()
         """The pollers of stopped loops, by the ID of the loop."""
         self._transports: dict[PolledTransport, Wait] = {}
@@ -229,7 +230,7 @@ class Driver(BaseDriver):
                 return
             self._park_stopped_loops()
             poller = self._parked.pop(id(loop), None) or _LoopPoller(self, loop)
-            self._pollers[loop], poller.is_parked = poller, False
+            self._pollers[loop], poller.is_parked, self._last_loop = poller, False, loop
             self._outdated.add(poller)
 
     def _park_stopped_loops(self) -> None:
@@ -256,7 +257,9 @@ class Driver(BaseDriver):
     # -- calls -------------------------------------------------------------------------------------
 
     def _create_waiter(self) -> Any:
-        if (loop := _get_running_loop()) not in self._pollers:
+        if getattr(loop := self._last_loop, "_thread_id", None) != native.thread_id():
+            loop = _get_running_loop()  # a system call before Python 3.12
+        if loop not in self._pollers:
             if loop is None:
                 return None
             self.bind()
@@ -270,11 +273,11 @@ class Driver(BaseDriver):
         if type(request) is ClientQuery and request.waits:
             withdraw = partial(self.step, self._core.withdraw, request)
             waiter.future.add_done_callback(lambda _: withdraw())
-        if waiter.poller and waiter.poller.is_alerted:
-            with self._mutex:
+        with self._mutex:
+            if waiter.poller and waiter.poller.is_alerted:
                 self._core.submit(request)
-        else:
-            self._submit(request)
+            else:
+                self._begin_batch(request, waiter.poller)
         return waiter.future  # type: ignore[no-any-return]  # a coroutine by protocol
 
     def _call_without_loop(self, request: Command | ClientQuery | Condition) -> Call[Any]:
@@ -299,17 +302,22 @@ class Driver(BaseDriver):
 
         return Deferred(wait) if running else wait()  # the latter warns if it is never awaited
 
-    def _submit(self, request: Command | ClientQuery | Condition) -> None:
-        """Accept a request without waiting for it, and leave time for others to join its batch."""
-        if not forks.IS_CHECKED[0]:
-            forks.check()
-        with self._mutex:
-            core, poller = self._core, self._pollers.get(_get_running_loop())
-            others = core.backlog if isinstance(request, ClientQuery) else core.writer.queue
-            is_crowded = others or core.writer.sent or core.writer.expects_crowd
-            if poller and is_crowded and not isinstance(request, Condition):
-                poller.alert()
-            self.step(core.submit, request)
+    def _submit(self, request: Command) -> None:
+        """Accept a request without waiting for it."""
+        with self.mutex:
+            self._begin_batch(request, self._pollers.get(_get_running_loop()))
+
+    def _begin_batch(
+        self, request: Command | ClientQuery | Condition, poller: _LoopPoller | None
+    ) -> None:
+        """Send a lone request, but leave time for others to join one of a crowd."""
+        core = self._core
+        others = core.count_backlog() if type(request) is ClientQuery else core.writer.queue
+        is_crowded = others or core.writer.sent or core.writer.expects_crowd
+        if poller and is_crowded and type(request) is not Condition:
+            poller.alert()
+        core.submit(request)
+        self._end_step(poller)
 
     # -- steps -------------------------------------------------------------------------------------
 
@@ -318,38 +326,38 @@ class Driver(BaseDriver):
         if not forks.IS_CHECKED[0]:
             forks.check()
         with self._mutex:
-            result, core = action(*arguments), self._core
-            poller = self._pollers.get(_get_running_loop())
-            if poller is None and not self._has_real_sockets:
-                for each in self._pollers.values():
-                    each.alert()
-                return result
-            if not (poller and poller.is_alerted and not core.keeper.callbacks):  # a batch is open
-                core.advance()
-                self._flush()
-                if self._outdated:
-                    self._update_pollers(poller)
-                if poller and (core.due < poller.due or (poller.is_weak and not core.is_idle)):
-                    poller.set_timer(min(core.due, poller.due))
-                elif poller is None:
-                    self._alert_late_pollers()
-                if core.keeper.callbacks:
-                    self._run_callbacks()
-            if self._has_standby != (core.has_background_work or core.keeper.due < inf):
-                self._update_standby()
-        if core.warnings:
+            result = action(*arguments)
+            self._end_step(self._pollers.get(_get_running_loop()))
+        if self._core.warnings:
             self._log_warnings()
         return result
 
-    def _alert_late_pollers(self) -> None:
-        """Have the loops set the timer for a thread that has none."""
-        for poller in self._pollers.values():
-            if self._core.due < poller.due:
-                poller.alert()
+    def _end_step(self, poller: _LoopPoller | None) -> None:
+        """Do the I/O. `poller` is that of the running loop, which takes a system call to find."""
+        core = self._core
+        if poller is None and not self._has_real_sockets:
+            for each in self._pollers.values():
+                each.alert()
+            return
+        if not (poller and poller.is_alerted and not core.keeper.callbacks):  # a batch is open
+            core.advance(core.now())
+            self._flush()
+            if self._outdated:
+                self._update_pollers(poller)
+            if poller is None:  # the loops set the timer for a thread that has none
+                for each in self._pollers.values():
+                    if core.due < each.due:
+                        each.alert()
+            elif core.due < poller.due or (poller.is_weak and not core.is_idle):
+                poller.set_timer(min(core.due, poller.due))
+            if core.keeper.callbacks:
+                self._run_callbacks()
+        if self._has_standby != (core.has_background_work or core.keeper.due < inf):
+            self._update_standby()
 
     def _flush(self) -> None:
         for transport, known in [*self._transports.items()]:
-            if (transport.channel.output or known.is_writing) and not transport.is_closed:
+            if (transport.channel.output or transport.is_blocked) and not transport.is_closed:
                 transport.flush()
             if transport.wait is not known:
                 self._transports[transport] = transport.wait
@@ -408,13 +416,19 @@ class Driver(BaseDriver):
                 self._receive(transport)
 
     def _on_ready(self, poller: _LoopPoller, transport: PolledTransport) -> None:
-        try:
-            poller.is_receiving = True
-            has_event = self._receive(transport)
-        finally:
-            poller.is_receiving = False
-        if not (has_event or transport.stream is None or transport.is_closed):
-            transport.channel.on_input(b"")  # a part of a TLS record also shows that it is alive
+        if not forks.IS_CHECKED[0]:
+            forks.check()
+        with self._mutex:
+            try:
+                poller.is_receiving = True
+                has_event = self._receive(transport)
+            finally:
+                poller.is_receiving = False
+            if not (has_event or transport.stream is None or transport.is_closed):
+                transport.channel.on_input(b"")  # a part of a TLS record shows that it is alive
+            self._end_step(self._pollers.get(poller.loop))
+        if self._core.warnings:
+            self._log_warnings()
 
     def _receive(self, transport: PolledTransport) -> bool:
         try:

@@ -333,8 +333,9 @@ class Attempt:
     def __init__(self, reservation: Reservation, deadline_ms: int | None) -> None:
         self._reservation, self._deadline_ms = reservation, deadline_ms
 
-    async def __aenter__(self) -> None:
+    async def __aenter__(self) -> object:
         self._guard = self._reservation.shared.watch(self._reservation.ticket, self._deadline_ms)
+        return self
 
     async def __aexit__(self, _type: object, error: BaseException | None, _trace: object) -> None:
         reservation = self._reservation
@@ -350,10 +351,10 @@ class Attempt:
             reservation.fail(error, is_interrupted=not isinstance(error, Exception))
 
 
-class NextAttempt(Generic[V]):
+class NextAttempt(Attempt, Generic[V]):
     """The block of `Queue.reserve`, which first waits for a job."""
 
-    __slots__ = ("_attempt", "_consumer", "_deadline_ms", "_is_used", "_timeout")
+    __slots__ = ("_consumer", "_is_used", "_timeout")
 
     def __init__(
         self, consumer: Consumer[V], deadline_ms: int | None, timeout: float | None
@@ -367,10 +368,6 @@ class NextAttempt(Generic[V]):
         self._is_used, name = True, self._consumer.name
         if not (taken := await self._consumer.take(None, self._deadline_ms, self._timeout)):
             raise Unavailable(f"timed out waiting for a job of queue {name!r}: none is ready")
-        ((job, reservation),) = taken
-        self._attempt = Attempt(reservation, self._deadline_ms)
-        await self._attempt.__aenter__()
+        ((job, self._reservation),) = taken
+        self._guard = self._reservation.shared.watch(self._reservation.ticket, self._deadline_ms)
         return job
-
-    def __aexit__(self, *outcome: Any) -> Call[None]:
-        return self._attempt.__aexit__(*outcome)

@@ -116,7 +116,7 @@ class Session(Driver):
     @property
     def is_closed(self) -> bool:
         """Whether `close` has been called."""
-        return self.core.is_closed or self.core.keeper.is_closing
+        return self.core.is_closed or self._core.keeper.is_closing
 
     def explain_unavailability(self) -> str:
         """Return what is wrong with each member, or an empty string if the client is in sync."""
@@ -143,13 +143,13 @@ class Session(Driver):
         """
         if not forks.IS_CHECKED[0]:
             forks.check()
-        if self._core.backlog >= COMMANDS_WAITING_MAX:
+        if self._core.count_backlog() >= COMMANDS_WAITING_MAX:
             raise describe_backlog(COMMANDS_WAITING_MAX)
         name, data = encode_name(name), encode_plain([*arguments])
         if len(data) > messages.OPERATION_BYTES_MAX:
             raise describe_excess(data)
-        waiter, limits = self._create_waiter(), self._find_limits(timeout, waits)
-        query = ClientQuery(waiter, *limits, convert, kind, name, method, data, waits)
+        waiter, (deadline, patience) = self._create_waiter(), self._find_limits(timeout, waits)
+        query = ClientQuery(waiter, deadline, patience, convert, kind, name, method, data, waits)
         if hold is not None:
             with self.mutex:
                 if loss := hold.poll():
@@ -170,7 +170,7 @@ class Session(Driver):
 
     def read_ahead(self, kind: str, name: str, method: str) -> Completion:
         """Start a read that has no deadline, and hold later commands back until it is answered."""
-        if self.core.backlog >= COMMANDS_WAITING_MAX:
+        if self.core.count_backlog() >= COMMANDS_WAITING_MAX:
             raise describe_backlog(COMMANDS_WAITING_MAX)
         if current_owner():
             self.bind()
@@ -319,9 +319,9 @@ class Session(Driver):
         with self.mutex:
             if self.is_closed:
                 self._raise(UsageError(CLOSED))
-            hold = Hold(self.core.keeper, state, on_loss, key)
+            hold = Hold(self._core.keeper, state, on_loss, key)
             try:
-                self.step(self.core.keeper.add, hold)
+                self.step(hold.keeper.add, hold)
             except BaseException:
                 hold.release()
                 raise

@@ -24,6 +24,7 @@ class Breaker:
     def __init__(self, channel: Channel) -> None:
         self.outage_seconds = 0.0
         """The longest timeout that has run out since a member was last ready, or 0."""
+        self.due = inf
         self._channel = channel
         self._trials: deque[tuple[float, PendingCall]] = deque()
         self._called_at = self._dialled_at = -inf
@@ -39,8 +40,8 @@ class Breaker:
         if call.patience <= self.outage_seconds + TRIAL_SECONDS:
             self._trials.append((now + TRIAL_SECONDS, call))
 
-    def advance(self, now: float) -> float:
-        """Fail the calls that are due, and return when the next one is. Call it before sending."""
+    def advance(self, now: float) -> None:
+        """Fail the calls that are due, and note when the next one is. Call it before sending."""
         if self._channel.is_responsive or now >= self._called_at + IDLE_SECONDS_MAX:
             self.outage_seconds = 0.0
             self._trials.clear()
@@ -51,4 +52,4 @@ class Breaker:
             problem = f"no member has been available for {self.outage_seconds:.3g} s or more"
             reason = self._channel.explain() or f"no answer from {self._channel.target.address}"
             self._trials.popleft()[1].fail(Unavailable(f"{problem} ({reason})"))
-        return self._trials[0][0] if self._trials else inf
+        self.due = self._trials[0][0] if self._trials else inf

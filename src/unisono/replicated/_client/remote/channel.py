@@ -128,9 +128,6 @@ class Target(NamedTuple):
 class Transport(Protocol):
     """One connection of a driver. Its methods never call the channel."""
 
-    def flush(self) -> None:
-        """Start writing the channel's `output`. The driver calls this at the end of each step."""
-
     def close(self) -> None:
         """Stop connecting, or disconnect. The channel gets no further calls."""
 
@@ -387,14 +384,14 @@ class Channel:
         """Note that a part of a large message has been transferred."""
         self._watch.silent = self._watch.stalled = 0
 
-    def on_input(self, data: bytes) -> None:
+    def on_input(self, data: bytes | memoryview) -> None:
         """Handle the result of one read, which is far smaller than the largest frame."""
         decoder, self._watch.silent = self._decoder, 0
         try:
             if (frame := decoder.single_frame(data)) is not None:
                 self._handle(messages.decode_from_member(frame))
             else:
-                decoder.feed(data)
+                decoder.feed(bytes(data))
                 while self._decoder is decoder and (frame := decoder.next()) is not None:
                     self._handle(messages.decode_from_member(frame))
                 if decoder.buffered_bytes:
@@ -461,15 +458,15 @@ class Channel:
             self._ping()
 
     def _handle(self, message: messages.FromMember) -> None:
-        if isinstance(message, messages.Status):
+        if type(message) is messages.Status:
             self._on_status(message)
             return
-        if isinstance(message, messages.Refusal):
+        if type(message) is messages.Refusal:
             self._on_refusal(message)
             return
         watch = self._watch
         watch.answered_at = self._now()
-        slowness = min(1 + watch.stalled // 2, ANSWER_SLOWNESS_MAX)
+        slowness = min(1 + watch.stalled // 2, ANSWER_SLOWNESS_MAX) if watch.stalled else 1
         if message.id == _PING.id:
             watch.is_pinging, is_useful = False, not self._user.is_owed
             watch.distance = min(watch.distance, watch.answered_at - watch.pinged_at)

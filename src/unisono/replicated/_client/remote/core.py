@@ -74,7 +74,6 @@ class ClientCore:
         roster.on_replaced, self.writer.on_refused = self._on_replaced, self.on_refused
         self.scout = Scout(roster, self.channel)
         self._breaker = Breaker(self.channel)
-        self.channels = self.keeper.channel, self.channel, self.scout.channel
         self.index = 0
         self.due = inf
         """When `advance` has to be called again at the latest."""
@@ -91,13 +90,19 @@ class ClientCore:
         self._asked: dict[int, ClientQuery] = {}
         self._conditions: list[Condition] = []
         self._has_news = self._needs_session = False
-        self._sweep_due = self._warning_due = inf
+        self._has_chores = False
+        """Whether `advance` has more to do than to send calls, even though nothing is `due`."""
+        self._sweep_due = self._warning_due = self._keeper_due = inf
         self._last_warning = ""
         self._timeout, self._gives_up_at = timeout, inf
 
     @property
-    def backlog(self) -> int:
-        """The number of queued commands and unanswered reads."""
+    def channels(self) -> tuple[Channel, ...]:
+        """All connections to members."""
+        return self.channel, self.keeper.channel, self.scout.channel
+
+    def count_backlog(self) -> int:
+        """Return the number of queued commands and unanswered reads."""
         return len(self.writer.queue) + len(self._unsent) + len(self._asked)
 
     @property
@@ -127,22 +132,24 @@ class ClientCore:
         if self.is_closed:
             request.fail(UsageError(CLOSED))
             return
-        if request.deadline < self._sweep_due or self._sweep_due == inf:
+        if request.deadline <= self._sweep_due:
             self._sweep_by(request.deadline)
         if self._breaker.outage_seconds and getattr(request, "kind", None) != _ADMIN:
             self._breaker.on_call(request, self.now())
-        if isinstance(request, Command):
+        if type(request) is Command:
             request.order = next(self._ids)
             self.writer.queue.append(request)
             if request.is_clean_up:
                 self._clean_ups.append(request)
-        elif isinstance(request, ClientQuery):
+                self._has_chores |= not self.has_background_work
+        elif type(request) is ClientQuery:
             request.order = next(self._ids)
             self._unsent.append(request)
         elif request.is_met():
             request.finish(None)
         else:
             self._conditions.append(request)
+            self._has_chores |= request.needs_session
             self._needs_session |= request.needs_session
 
     def defer(self, command: Command) -> None:
@@ -164,6 +171,7 @@ class ClientCore:
         """Accept a read that must not see the effects of later commands."""
         self.submit(query)
         self.writer.gates.append(query)
+        self._has_chores = True
 
     def withdraw(self, query: ClientQuery) -> None:
         """Tell the member that a read is no longer wanted."""
@@ -181,56 +189,61 @@ class ClientCore:
         if channel is not self.channel:
             self.keeper.due = -inf
 
-    def advance(self) -> None:
+    def advance(self, now: float) -> None:
         """Handle the passage of time, and send what can be sent."""
         if self.is_closed:
             return
-        channel, keeper, writer, now = self.channel, self.keeper, self.writer, self.now()
-        if now >= self.due or now >= keeper.due or now >= self._sweep_due:
-            self._on_timer(now)
-        trial_due = self._breaker.advance(now) if self._breaker.outage_seconds else inf
-        if not channel.is_started and self._sweep_due < inf:
-            channel.start()
-        if (session := writer.session) is None:
-            is_unsettled = self._needs_session
-        else:
-            is_unsettled = session.end_reason != "" or not writer.is_attached
-        if writer.queue or writer.gates or is_unsettled:
-            writer.flush(needs_session=self._needs_session)
-        if self._unsent and channel.is_greeted:
+        if self._has_chores or now >= self.due or now >= self.keeper.due:
+            self._prepare(now)
+        if self.writer.queue:
+            self.writer.flush(self._needs_session)
+        if self._unsent:
             self._send_queries()
-        if self._has_news and self._conditions:
+        if self._conditions and self._has_news:
             self._check_conditions()
+        if self._has_chores or self.channel.due < self.due or self.keeper.due != self._keeper_due:
+            self._plan(now)
         self._has_news = False
+
+    def _prepare(self, now: float) -> None:
+        """Fail the calls that must no longer be sent, and get a connection and a session."""
+        if now >= self.due or now >= self.keeper.due or now >= self._sweep_due:
+            self._on_timer(now)
+        if self._breaker.outage_seconds:
+            self._breaker.advance(now)
+        if not self.channel.is_started and self._sweep_due < inf:
+            self.channel.start()
+        if not self.writer.queue and self._is_writer_unsettled():
+            self.writer.flush(self._needs_session)
+
+    def _is_writer_unsettled(self) -> bool:
+        writer = self.writer
+        if writer.session is None:
+            return bool(writer.gates or self._needs_session)
+        return bool(writer.gates or writer.session.end_reason or not writer.is_attached)
+
+    def _plan(self, now: float) -> None:
+        """Do the chores, and work out when there will be more."""
+        channel, keeper, scout = self.channel, self.keeper, self.scout
         while self._clean_ups and self._clean_ups[0].waiter.done():
             self._clean_ups.popleft()
         needs_scout = channel.needs_scout or keeper.channel.needs_scout
-        if needs_scout or self.scout.channel.is_started or self.scout.answers_left <= 0:
-            self.scout.advance(now, is_stuck=needs_scout)
+        if needs_scout or scout.channel.is_started or scout.answers_left <= 0:
+            scout.advance(now, is_stuck=needs_scout)
+        is_busy = scout.channel.is_started or self._breaker.outage_seconds
+        self._has_chores = bool(is_busy or self._clean_ups or self._is_writer_unsettled())
         self.has_background_work = bool(
-            keeper.due < inf
-            or self._clean_ups
-            or self._deferred
-            or self.timers
-            or self.scout.channel.is_started
-            or self._breaker.outage_seconds
+            is_busy or keeper.due < inf or self._clean_ups or self._deferred or self.timers
         )
-        self.due = min(
-            self._sweep_due,
-            channel.due,
-            keeper.due,
-            keeper.channel.due,
-            self.scout.channel.due,
-            trial_due,
-        )
+        self._keeper_due, ticks = keeper.due, (channel.due, keeper.channel.due, scout.channel.due)
+        self.due = min(self._sweep_due, self._breaker.due, keeper.due, *ticks)
 
     def _send_queries(self) -> None:
         """Send each read after the writes that precede it, including the abandoned ones."""
         writer, unsent = self.writer, self._unsent
         if not self.channel.is_ready:
-            if not self.channel.status.is_stopping and (
-                self._has_news or unsent[-1].kind == _ADMIN
-            ):
+            is_open = self.channel.is_greeted and not self.channel.status.is_stopping
+            if is_open and (self._has_news or unsent[-1].kind == _ADMIN):
                 for query in [each for each in unsent if each.kind == _ADMIN]:
                     self._ask(query)
                     unsent.remove(query)
@@ -260,15 +273,16 @@ class ClientCore:
 
     def _sweep_by(self, due: float) -> None:
         self._sweep_due = min(self._sweep_due, due, self.now() + SWEEP_SECONDS_MAX)
+        self._has_chores = True
 
     def _on_timer(self, now: float) -> None:
-        self._has_news = True
+        self._has_news = self._has_chores = True
         if now >= self.keeper.due:
             self.keeper.advance(now)
         if now >= self._sweep_due:
             self._sweep(now)
             self._warn_of_outage(now)
-        for channel in (self.channel, self.keeper.channel, self.scout.channel):
+        for channel in self.channels:
             if now >= channel.due:
                 channel.on_timer()
 
@@ -338,15 +352,17 @@ class ClientCore:
 
     def on_answer(self, answer: messages.Reply | messages.Failed) -> None:
         """Handle the outcome of a request. Raises WireError."""
-        self.scout.answers_left -= not self.channel.status.is_primary
-        if isinstance(answer, messages.Reply) and answer.index > self.index:
+        if not self.channel.status.is_primary:
+            self.scout.answers_left -= 1
+            self._has_chores |= self.scout.answers_left <= 0
+        if type(answer) is messages.Reply and answer.index > self.index:
             self.index = answer.index
         if (query := self._asked.get(answer.id)) is None:
             (self.keeper if answer.id in self.keeper.detours else self.writer).on_answer(answer)
             return
         if (self.writer.sent or self.writer.queue) and self._is_premature(query):
             self._repeat([query])
-        elif isinstance(answer, messages.Reply):
+        elif type(answer) is messages.Reply:
             query.finish(decode_value(answer.value))
         else:
             query.throw(decode_error(answer.error))
@@ -364,7 +380,7 @@ class ClientCore:
 
     def on_disconnected(self) -> None:
         """Prepare to send the outstanding requests again."""
-        self.writer.is_attached, self.writer.handshake = False, None
+        self.writer.is_attached, self.writer.handshake, self._has_chores = False, None, True
         self._repeat([*self._asked.values()])
         self._asked.clear()
         self.keeper.detours.clear()
@@ -390,15 +406,14 @@ class ClientCore:
             if other is not witness:
                 other.stop()
                 other.target = witness.target
-        self.index, self._sweep_due = 0, -inf
+        self.index, self._sweep_due, self._has_chores = 0, -inf, True
 
     # -- lifecycle ---------------------------------------------------------------------------------
 
     def repair(self) -> None:
         """Continue on new connections, after a step was aborted or the event loop has changed."""
-        self.channel.stop()
-        self.keeper.channel.stop()
-        self.scout.channel.stop()
+        for channel in self.channels:
+            channel.stop()
         self.writer.repair()
         self._sweep_due = self.keeper.due = -inf
 

@@ -148,7 +148,7 @@ _files: Final[WeakValueDictionary[Path, _CredentialsFile]] = WeakValueDictionary
 """The clients of a process share the checks of a file, each of which may take a thread."""
 
 
-class BaseDialer:
+class Dialer:
     """The credentials of a client, and the addresses to which its members' names have resolved."""
 
     _may_read_files = True

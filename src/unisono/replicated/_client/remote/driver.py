@@ -15,7 +15,7 @@ from unisono._os import forks, native
 from unisono.replicated._client.deadlines import is_duration
 from unisono.replicated._client.remote.channel import Channel, Roster, Transport
 from unisono.replicated._client.remote.core import ClientCore
-from unisono.replicated._client.remote.dial import BaseDialer
+from unisono.replicated._client.remote.dial import Dialer
 from unisono.replicated._client.remote.writer import LEASE_SHARE
 from unisono.replicated._limits import REMOTE_LEASE_SECONDS_MAX
 
@@ -54,13 +54,15 @@ class BaseDriver(ABC):
     @property
     def core(self) -> ClientCore:
         """The core of the calling process. Hot paths check for forks inline and use `_core`."""
-        forks.check()
+        if not forks.IS_CHECKED[0]:
+            forks.check()
         return self._core
 
     @property
     def mutex(self) -> threading.RLock:
         """Excludes steps and callbacks. A forked child has its own: the parent's may be held."""
-        forks.check()
+        if not forks.IS_CHECKED[0]:
+            forks.check()
         return self._mutex
 
     def _raise(self, error: Exception) -> NoReturn:
@@ -70,9 +72,9 @@ class BaseDriver(ABC):
     def _reset(self) -> None:
         """Create the state that belongs to one process."""
         self._mutex = native.new_rlock()
-        count_peers = self._dial.count if isinstance(self._dial, BaseDialer) else lambda _: 1
+        count_peers = self._dial.count if isinstance(self._dial, Dialer) else lambda _: 1
         roster = Roster(self.addresses, self._namespace, count_peers, self._connect)
-        if isinstance(self._dial, BaseDialer):
+        if isinstance(self._dial, Dialer):
             roster.poll_credentials = self._dial.poll_credentials
         roster.advice = self._advice
         self._core = ClientCore(self, roster, self.step, self._lease or 0, self.timeout or inf)

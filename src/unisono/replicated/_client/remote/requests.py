@@ -1,7 +1,7 @@
 """The calls that a client has yet to answer."""
 
 from collections.abc import Callable
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias, final
 
 from msgspec import Struct
 
@@ -80,6 +80,7 @@ class Destination(Struct, frozen=True):
     """If their results may be large, how many such commands may be in flight."""
 
 
+@final
 class Command(PendingCall, eq=False):
     """A call that changes something."""
 
@@ -92,6 +93,7 @@ class Command(PendingCall, eq=False):
     is_clean_up: bool = False
 
 
+@final
 class ClientQuery(PendingCall, eq=False):
     """A read. It may be sent any number of times."""
 

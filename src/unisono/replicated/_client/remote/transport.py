@@ -25,7 +25,7 @@ class PolledTransport:
     ) -> None:
         """Prepare to run the `steps` of a dial, which add their sockets to `opened`."""
         self.channel = channel
-        self.is_closed = False
+        self.is_closed = self.is_blocked = False
         self.wait = Wait(None, seconds=0)
         self.opened = opened
         self._steps = steps
@@ -46,7 +46,7 @@ class PolledTransport:
         except OSError as error:
             count, self._error = 0, _check_origin(error)
         if count:
-            self.channel.on_input(buffer[:count].tobytes())
+            self.channel.on_input(buffer[:count])
         else:
             self.channel.on_failure(self._error or OSError("the peer closed the connection"))
         return True
@@ -69,21 +69,23 @@ class PolledTransport:
         """Write as much of the channel's output as the socket takes."""
         if self.stream is None or self._error is not None:
             return
+        channel, was_blocked = self.channel, self.is_blocked
         try:
-            while self._sending or self.channel.output:
-                if not self._sending:  # TLS requires a blocked write to be repeated unchanged
-                    self._sending, self.channel.output = b"".join(self.channel.output), []
-                count = self.stream.sendmsg([self._sending], (), _SEND_FLAGS)
-                is_partial = count < len(self._sending)
-                self._sending = memoryview(self._sending)[count:] if is_partial else b""
-                if self.wait.is_writing:
-                    self.channel.on_progress()
+            while self._sending or channel.output:
+                if not (data := self._sending):  # TLS must repeat a blocked write unchanged
+                    data = self._sending = b"".join(channel.output)
+                    channel.output = []
+                count = self.stream.sendmsg((data,), (), _SEND_FLAGS)
+                self._sending = memoryview(data)[count:] if count < len(data) else b""
+                if was_blocked:
+                    channel.on_progress()
         except BlockingIOError:
             pass
         except OSError as error:  # read on, since the member's last frames may say why
             self._error, self.wait = _check_origin(error), Wait(None, seconds=0)
-        if self.wait.is_writing != bool(self._sending):
-            self.wait = self.wait._replace(is_writing=bool(self._sending))
+        if (was_blocked or self._sending) and was_blocked != bool(self._sending):
+            self.is_blocked = not was_blocked
+            self.wait = self.wait._replace(is_writing=self.is_blocked)
 
     def close(self) -> None:
         """Stop using the connection."""

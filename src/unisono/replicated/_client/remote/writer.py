@@ -111,7 +111,7 @@ class CommandWriter:
         """Return the commands that are in flight or queued."""
         return chain(*[each.commands for each in self.sent.values()], self.queue)
 
-    def flush(self, *, needs_session: bool) -> None:
+    def flush(self, needs_session: bool) -> None:
         """Send what can be sent."""
         while self.gates and self.gates[0].waiter.done():
             self.gates.popleft()
@@ -132,7 +132,8 @@ class CommandWriter:
                 self._attach()
             return
         while self.queue and (first := self._find_next()):
-            if not (self._has_room(first) and self._channel.probe()):
+            is_held_back = (self.sent or self.gates) and not self._has_room(first)
+            if is_held_back or not (self._channel.is_ready and self._channel.probe()):
                 break
             self._send_next(first)
 
@@ -149,7 +150,7 @@ class CommandWriter:
         return None
 
     def _has_room(self, first: Command) -> bool:
-        if not self._channel.is_ready or len(self.sent) >= WRITES_IN_FLIGHT_MAX:
+        if len(self.sent) >= WRITES_IN_FLIGHT_MAX:
             return False
         if self.gates and self.gates[0].order < first.order:
             return False
@@ -282,7 +283,7 @@ class CommandWriter:
                 self._on_handshake(answer)
             return
         assert self.session is not None
-        if isinstance(answer, messages.Reply):
+        if type(answer) is messages.Reply:
             self.session.on_written(batch.sent_at)
             self.expects_crowd = len(batch.commands) > 1
             _deliver(batch.commands, answer.value)
@@ -328,9 +329,9 @@ def _deliver(commands: list[Command], data: bytes) -> None:
     results = decode_results(data)
     if len(results) != len(commands):
         raise WireError(f"{len(results)} results for {len(commands)} commands")
-    for position, result in enumerate(results):
-        command = commands[position]
-        if type(result) is Failure:
+    results.reverse()
+    for command in commands:
+        if type(result := results.pop()) is Failure:
             command.throw(result.error)
         elif command.convert is not None:
             command.finish(result)

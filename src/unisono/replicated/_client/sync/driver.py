@@ -17,7 +17,8 @@ import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from math import ceil, inf
+from math import inf
+from operator import call
 from typing import Any, Final, NoReturn
 
 from msgspec import Struct
@@ -31,7 +32,6 @@ from unisono.replicated._client.remote.dial import Wait
 from unisono.replicated._client.remote.driver import BaseDriver, T, Ts
 from unisono.replicated._client.remote.requests import ClientQuery, Command, Condition
 from unisono.replicated._client.remote.transport import READ_BYTES, PolledTransport
-from unisono.replicated._client.sync.dial import start_dial
 
 WAIT_SECONDS_MAX: Final = 1.0
 """How soon a waiter notices that its wake-up was lost to a signal handler's exception."""
@@ -41,55 +41,56 @@ EXIT_SECONDS_MAX: Final = 3.0
 """How long an exiting process waits for each client that it has not closed."""
 _READ: Final = getattr(select, "POLLIN", 1)
 _READ_WRITE: Final = _READ | getattr(select, "POLLOUT", 4)
+_NATIVE_POLL: Final = hasattr(select, "poll") and native.original("select", "poll")
 
 
 def _list_waits(channel: Channel) -> list[Wait]:
-    connection = channel.transport
-    return (
-        [connection.wait]
-        if type(connection) is PolledTransport and not connection.is_closed
-        else []
-    )
+    connection: Any = channel.transport
+    return [] if connection is None else [connection.wait]
 
 
-class _Poller:
-    """A thread's wait for sockets, which other threads can end."""
+class _Alarm:
+    """Lets other threads end a thread's wait for sockets."""
 
-    def __init__(self, opened: list[socket.socket], find: Callable[[str], Any]) -> None:
-        """`find` returns a function of the `select` module."""
-        self.waits: list[Wait] = []
+    def __init__(self, opened: list[socket.socket]) -> None:
         self.until = -inf
-        """When the wait will end, or minus infinity if it has."""
-        self._find = find
+        """When the wait will end at the latest, or minus infinity if it has."""
         for end in socket.socketpair():
             opened.append(native.original("socket", "socket")(fileno=end.detach()))
             opened[-1].setblocking(False)
-        self._reader, self._writer = opened[-2:]
+        self.reader, self._writer = opened[-2:]
 
-    def wake(self) -> None:
+    def ring(self) -> None:
         if self.until > -inf:
             with suppress(OSError):
                 self._writer.send(b"\0")
             self.until = -inf
 
-    def wait(self, waits: list[Wait], seconds: float) -> None:
-        poll = (
-            self._find("poll")() if hasattr(select, "poll") else _SelectPoll(self._find("select"))
-        )
+
+class _Poller:
+    """A fixed set of sockets, for which one thread at a time can wait."""
+
+    def __init__(self, alarm: _Alarm, waits: list[Wait], find: Callable[[str], Any]) -> None:
+        """`find` returns a function of the `select` module."""
+        self.alarm, self.waits = alarm, waits
+        self._alarm_descriptor = alarm.reader.fileno()
+        self._is_timed = any(each.stream is None for each in waits)
+        self._poll = find("poll")() if hasattr(select, "poll") else _SelectPoll(find("select"))
+        for stream, is_writing, _ in (Wait(alarm.reader), *waits):
+            if stream is not None:
+                self._poll.register(stream.fileno(), _READ_WRITE if is_writing else _READ)
+
+    def wait(self, seconds: float) -> None:
+        if self._is_timed:
+            seconds = min(seconds, *[each.seconds for each in self.waits])
         try:
-            poll.register(reader := self._reader.fileno(), _READ)
-            for wait in waits:
-                if wait.stream is None:
-                    seconds = min(seconds, wait.seconds)
-                else:
-                    poll.register(wait.stream.fileno(), _READ_WRITE if wait.is_writing else _READ)
-            for descriptor, _ in poll.poll(ceil(seconds * 1000) if seconds > 0 else 0):
-                if descriptor == reader:
-                    self._reader.recv(KIB)
+            for descriptor, _ in self._poll.poll(seconds * 1000.0 if seconds > 0.0 else 0):
+                if descriptor == self._alarm_descriptor:
+                    self.alarm.reader.recv(KIB)
         except BlockingIOError:
             pass
         except (OSError, ValueError):
-            streams = [self._reader, *[each.stream for each in waits if each.stream]]
+            streams = [self.alarm.reader, *[each.stream for each in self.waits if each.stream]]
             if all(each.fileno() >= 0 for each in streams):  # otherwise, closed in the meantime
                 raise
 
@@ -102,7 +103,7 @@ class _SelectPoll:
         self._events: dict[int, int] = {}
         self.register = self._events.__setitem__
 
-    def poll(self, milliseconds: int) -> list[tuple[int, int]]:
+    def poll(self, milliseconds: float) -> list[tuple[int, int]]:
         writing = [each for each, events in self._events.items() if events == _READ_WRITE]
         readable, *_ = self._wait([*self._events], writing, writing, milliseconds / 1000)
         return [(each, _READ) for each in readable]
@@ -154,11 +155,11 @@ class Driver(BaseDriver):
         """Those of the pollers, and those of each connection by its `id`."""
         self._leader: _Caller | None = None
         self._followers: dict[_Caller, None] = {}
-        self._polled: dict[_Caller, list[Wait]] = {}
-        """What each leader is polling, even if it has been replaced. Those sockets must stay open,
-        or gevent aborts the process."""
+        self._polled: dict[object, _Poller] = {}
+        """What the thread and each leader are polling, even one that has been replaced. Those
+        sockets must stay open, or gevent aborts the process."""
         self._front: _Poller | None = None
-        self._back: _Poller | None = None
+        self._back: _Alarm | None = None
         self._keeper: object = None
         """Identifies the background thread, if there is one."""
         self._read_at = self._led_at = -inf
@@ -180,7 +181,7 @@ class Driver(BaseDriver):
 
     def _connect(self, channel: Channel) -> PolledTransport:
         opened: list[socket.socket] = []
-        steps = start_dial(self._dial, *channel.target, opened, renews=channel.renews)
+        steps = self._dial.connect(*channel.target, opened, renews=channel.renews)
         connection = PolledTransport(channel, steps, opened)
         self._sockets[id(connection)] = connection.opened
         self._connections += (connection,)
@@ -193,52 +194,47 @@ class Driver(BaseDriver):
         if not forks.IS_CHECKED[0]:
             forks.check()
         with self._mutex:
-            core = self._core
             if self._is_stepping:  # a finalizer or a signal handler is releasing something
-                core.keeper.callbacks.append(partial(self.step, action, *arguments))
+                self._core.keeper.callbacks.append(partial(self.step, action, *arguments))
                 return None  # type: ignore[return-value]  # such actions have no result
-            try:
-                self._is_stepping = True
-                if self._needs_repair or core.now() - self._read_at > UNREAD_SECONDS_MAX:
-                    self._catch_up()
-                self._needs_repair = True
-                result = action(*arguments)
-                core.advance()
-                for each in self._connections:
-                    if each.is_closed:
-                        self._discard(each)
-                    elif each.channel.output or each.wait.is_writing:
-                        each.flush()
-                self._needs_repair = False
-            finally:
-                self._is_stepping = False
-            if core.keeper.callbacks:
-                self._run_callbacks()
-            is_polled = self._front is not None and self._front.until > -inf
-            if is_polled or core.has_background_work or self._keeper is not None:
-                self._alert_pollers()
+            result: T = self._step(call, partial(action, *arguments))
             return result
 
-    def _catch_up(self) -> None:
-        """Recover from an aborted step, and read what has arrived since the last one."""
-        if self._needs_repair:
+    def _step(self, action: Callable[[Any], Any] | None, argument: object) -> Any:
+        """Take a step under the mutex. Without an action, handle what has arrived."""
+        core = self._core
+        try:
+            self._is_stepping = True
+            if self._needs_repair:
+                for each in self._connections:
+                    each.close()
+                core.repair()
+            self._needs_repair, now = True, core.now()
+            if action is None or now - self._read_at > UNREAD_SECONDS_MAX:
+                if action is not None and self._is_dormant:
+                    core.channel.refresh()
+                for each in self._connections:
+                    if not each.is_closed and each.receive(self._buffer):
+                        core.on_event(each.channel)
+                now = self._read_at = core.now()
+            result = None if action is None else action(argument)
+            core.advance(now)
             for each in self._connections:
-                each.close()
-            self._core.repair()
-        self._needs_repair = True
-        if self._is_dormant:
-            self._core.channel.refresh()
-        self._receive()
-
-    def _receive(self) -> None:
-        for each in self._connections:
-            if not each.is_closed and each.receive(self._buffer):
-                self._core.on_event(each.channel)
-        self._read_at = self._core.now()
+                if each.is_closed:
+                    self._discard(each)
+                elif each.channel.output or each.is_blocked:
+                    each.flush()
+            self._needs_repair = False
+        finally:
+            self._is_stepping = False
+        if core.keeper.callbacks:
+            self._run_callbacks()
+        if self._polled or core.has_background_work:
+            self._alert_pollers()
+        return result
 
     def _discard(self, connection: PolledTransport) -> None:
-        lists = [*self._polled.values(), self._back.waits if self._back else []]
-        polled = [wait.stream for waits in lists for wait in waits]
+        polled = [wait.stream for each in self._polled.values() for wait in each.waits]
         if not any(each in polled for each in connection.opened):
             for stream in connection.opened:
                 stream.close()
@@ -247,19 +243,21 @@ class Driver(BaseDriver):
 
     def _alert_pollers(self) -> None:
         """Wake the pollers whose plans are out of date, and start the thread if it is needed."""
-        core, front, back = self._core, self._front, self._back
-        if front is not None and front.until > -inf:
-            is_over = self._leader is None or self._leader.is_done or core.due < front.until
+        core, leader = self._core, self._leader
+        if leader and (front := self._polled.get(leader)):
+            is_over = leader.is_done or core.due < front.alarm.until
             if is_over or front.waits != _list_waits(core.channel):
-                front.wake()
+                front.alarm.ring()
         if self._keeper is None:
             if core.has_background_work and not sys.is_finalizing():
                 token = object()
                 with suppress(RuntimeError):  # no thread is available; the next step tries again
                     native.start_thread(partial(self._keep, token), "unisono-keeper")
                     self._keeper = token
-        elif back is not None and (core.due < back.until or back.waits != self._plan_keeper()):
-            back.wake()
+        elif (back := self._polled.get(self._keeper)) and (
+            core.due < back.alarm.until or back.waits != self._plan_keeper()
+        ):
+            back.alarm.ring()
 
     # -- callers -----------------------------------------------------------------------------------
 
@@ -270,23 +268,41 @@ class Driver(BaseDriver):
     def _call(self, request: Command | ClientQuery | Condition) -> Any:
         if self.before_call is not None:
             self.before_call()
-        caller, core = request.waiter, self._core
-        assert isinstance(caller, _Caller)
+        caller: Any = request.waiter
+        core = self._core
         convert, request.convert = request.convert, None  # it must not run under the mutex
         if self._mutex._is_owned():  # type: ignore[attr-defined]  # missing from the stubs
             raise UsageError(
                 "cannot wait for the cluster in a signal handler or callback that has interrupted "
                 "the same connection: set a flag or raise an exception instead"
             )
+        action: Callable[[Any], None] | None = core.submit
         try:
-            self.step(core.submit, request)
-            while not caller.is_done:
-                self._wait(caller, request.deadline)
+            while True:
+                with self._mutex:
+                    self._polled.pop(caller, None)
+                    if not caller.is_done:
+                        self._step(action, request)
+                    if caller.is_done:
+                        self._leave(caller, request)
+                        break
+                    waiter, seconds = self._plan_wait(caller, request.deadline)
+                waiter.wait(seconds)
+                if core.warnings:
+                    self._log_warnings()
+                if not forks.IS_CHECKED[0]:  # a signal handler may have forked
+                    forks.check()
                 if self._core is not core:
                     raise UsageError("the call belongs to the parent process")
-        finally:
+                action = None
+        except BaseException:
             caller.is_done = True
-            self._leave(caller, request)
+            with self.mutex:
+                self._polled.pop(caller, None)
+                self._leave(caller, request)
+            raise
+        if core.warnings:
+            self._log_warnings()
         if caller.error is not None:
             self._raise(caller.error)
         return caller.result if convert is None else convert(caller.result)
@@ -296,61 +312,38 @@ class Driver(BaseDriver):
             raise SystemExit  # ends a daemon thread without a traceback
         raise error
 
-    def _wait(self, caller: _Caller, deadline: float) -> None:
-        """Wait once, as the leader or as a follower."""
-        core = self._core
-        with self._mutex:
-            if caller.is_done:
-                return
-            wait = self._plan_wait(caller, deadline)
-        wait()
-        if not forks.IS_CHECKED[0]:  # a signal handler may have forked
-            forks.check()
-        with self._mutex:
-            if self._core is not core:
-                return
-            self._polled.pop(caller, None)
-            if self._leader is caller and self._front is not None:
-                self._front.waits, self._front.until = [], -inf
-            if not caller.is_done:
-                self._read_at = (
-                    core.now()
-                )  # or else a slow answer would be followed by a second read
-                self.step(self._receive)
-        if core.warnings:
-            self._log_warnings()
-
-    def _plan_wait(self, caller: _Caller, deadline: float) -> Callable[[], None]:
-        now, leader, caller.owner = self._core.now(), self._leader, threading.get_ident()
-        is_absent = now - self._led_at > 2 * WAIT_SECONDS_MAX
+    def _plan_wait(self, caller: _Caller, deadline: float) -> tuple[_Poller | native.Wakeup, float]:
+        """Make the caller the leader or a follower. Return what it waits for, and for how long."""
+        core, leader, front = self._core, self._leader, self._front
+        now, caller.owner = core.now(), threading.get_ident()
         # With the same owner, this is a signal handler that has interrupted the leader.
-        if leader is None or leader.is_done or leader.owner == caller.owner or is_absent:
-            self._front = front = self._front or _Poller(self._sockets[0], _find_cooperative)
-            self._leader, self._led_at = caller, now
-            front.waits = self._polled[caller] = _list_waits(self._core.channel)
-            front.until = min(self._core.due, now + WAIT_SECONDS_MAX)
-            return partial(front.wait, front.waits, front.until - now)
-        wakeup = caller.wakeup = native.Wakeup()
-        self._followers[caller] = None
-        return partial(wakeup.wait, min(max(deadline - now, UNREAD_SECONDS_MAX), WAIT_SECONDS_MAX))
+        is_led = leader is not None and not leader.is_done and leader.owner != caller.owner
+        if is_led and now - self._led_at <= 2 * WAIT_SECONDS_MAX:
+            caller.wakeup, self._followers[caller] = native.Wakeup(), None
+            return caller.wakeup, min(max(deadline - now, UNREAD_SECONDS_MAX), WAIT_SECONDS_MAX)
+        waits = _list_waits(core.channel)
+        is_shareable = getattr(select, "poll", None) is _NATIVE_POLL  # gevent's is tied to a thread
+        is_in_use = self._polled and front in self._polled.values()
+        if front is None or front.waits != waits or is_in_use or not is_shareable:
+            alarm = front.alarm if front else _Alarm(self._sockets[0])
+            front = self._front = _Poller(alarm, waits, _find_cooperative)
+        self._leader, self._led_at, self._polled[caller] = caller, now, front
+        seconds = core.due - now if core.due < now + WAIT_SECONDS_MAX else WAIT_SECONDS_MAX
+        front.alarm.until = core.due
+        return front, seconds
 
     def _leave(self, caller: _Caller, request: Command | ClientQuery | Condition) -> None:
-        if not forks.IS_CHECKED[0]:
-            forks.check()
-        with self._mutex:
+        if self._leader is caller:
+            self._leader = None
+        if self._followers:
             self._followers.pop(caller, None)
-            self._polled.pop(caller, None)
-            if self._leader is caller and self._front is not None:
-                self._leader, self._front.waits, self._front.until = None, [], -inf
-            if self._leader is None:
-                for follower in self._followers:
-                    if not follower.is_done:
-                        follower.wake()
-                        break
-            if isinstance(request, ClientQuery) and request.waits:
-                self.step(self._core.withdraw, request)
-            if self._core.is_closed:
-                self._release_sockets()
+            waiting = (each for each in self._followers if not each.is_done)
+            if self._leader is None and (successor := next(waiting, None)):
+                successor.wake()
+        if type(request) is ClientQuery and request.waits:
+            self._step(self._core.withdraw, request)
+        if self._core.is_closed:
+            self._release_sockets()
 
     # -- the background thread ---------------------------------------------------------------------
 
@@ -370,6 +363,7 @@ class Driver(BaseDriver):
                 plan()
         finally:
             with self.mutex:
+                self._polled.pop(token, None)
                 if self._keeper is token:
                     self._keeper = None
 
@@ -378,16 +372,17 @@ class Driver(BaseDriver):
             if self._keeper is not token:
                 return None
             core = self._core
-            self._back = back = self._back or _Poller(self._sockets[0], _find_blocking)
-            back.waits, back.until = [], -inf
-            self.step(self._receive)
+            self._back = alarm = self._back or _Alarm(self._sockets[0])
+            self._polled.pop(token, None)
+            self._step(None, None)
             if not core.has_background_work:
                 self._keeper = None
                 if core.is_closed:
                     self._release_sockets()
                 return None
-            back.waits, back.until = self._plan_keeper(), min(core.due, core.now() + TICK_SECONDS)
-            return partial(back.wait, back.waits, back.until - core.now())
+            back = self._polled[token] = _Poller(alarm, self._plan_keeper(), _find_blocking)
+            alarm.until = min(core.due, core.now() + TICK_SECONDS)
+            return partial(back.wait, alarm.until - core.now())
 
     # -- closing -----------------------------------------------------------------------------------
 
@@ -397,7 +392,7 @@ class Driver(BaseDriver):
     def _close_core(self) -> None:
         self.core.close()
         if self._back is not None:
-            self._back.wake()
+            self._back.ring()
         self._release_sockets()
 
     def _release_sockets(self) -> None:
