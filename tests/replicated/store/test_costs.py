@@ -8,7 +8,7 @@ linearizable read followed by a write. Trying every member covers the primary an
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -17,8 +17,10 @@ from typing import Any, Final, TypeAlias
 import pytest
 
 import unisono
+from unisono._base.ids import NodeId
 from unisono._engine.net.ust.wire.header import is_group
 from unisono.replicated._log.links.congestion import ACK_DELAY_US_MAX
+from unisono.replicated._log.protocol.settings import BATCH_SECONDS
 from unisono.replicated._log.protocol.storage import AppendEntries, Transaction
 from unisono.replicated._log.storage.log_store import LogStore
 from unisono.testing import Cluster, Process
@@ -56,6 +58,7 @@ class Lab:
     def __init__(self, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.cluster = Cluster(len(NODES), daemons=False, failover_timeout=0.4)
         self.sync_seconds = 0.000_5
+        self.stalled_disk: SimulatedDisk | None = None
         self._directory = directory
         self._stack = AsyncExitStack()
         self._cost = Cost()
@@ -70,8 +73,11 @@ class Lab:
                     self._cost.entries += len(change.entries)
             original(store, transaction)
 
+        def draw_latency(disk: SimulatedDisk) -> float:
+            return 0.2 if disk is self.stalled_disk else self.sync_seconds / 2
+
         monkeypatch.setattr(LogStore, "write", count_sync)
-        monkeypatch.setattr(SimulatedDisk, "draw_latency", lambda _: self.sync_seconds / 2)
+        monkeypatch.setattr(SimulatedDisk, "draw_latency", draw_latency)
 
     def _count_datagram(self, _source: int, target: int, _link: int, packet: bytes) -> None:
         if is_group(packet):
@@ -282,6 +288,50 @@ def test_clients_share_datagrams_and_syncs(lab: Lab) -> None:
         writes = REPEATS * len(clients)
         assert 0 <= cost.syncs / writes <= 1
         assert 0 <= cost.datagrams / writes <= 3
+
+    lab.run(main)
+
+
+def test_idle_backup_is_served_in_batches(lab: Lab) -> None:
+    async def main() -> None:
+        clients = await lab.connect(1)
+        async with busy(write, clients):
+            await asyncio.sleep(0.05)
+            with lab.count() as cost:
+                await asyncio.sleep(0.2)
+        writes = cost.entries / len(NODES)
+        assert 2 <= cost.syncs / writes <= 2.2
+        assert 2 <= cost.datagrams / writes <= 3.2
+
+    lab.run(main, 0.000_5)
+
+
+@pytest.mark.parametrize("node", NODES)
+def test_stalled_disk_delays_one_write_by_one_batch(lab: Lab, node: int) -> None:
+    async def main() -> None:
+        (items,) = await lab.connect(1)
+        await lab.repeat(write, items)
+        lab.stalled_disk = lab.cluster._disks[NodeId(node)]
+        assert await lab.repeat(write, items) < 1.2 * BATCH_SECONDS
+        assert await lab.repeat(write, items) < 0.2 * BATCH_SECONDS
+
+    lab.run(main)
+
+
+@pytest.mark.parametrize("node", NODES[1:])
+def test_clients_of_a_backup_do_not_wait_for_a_batch(lab: Lab, node: int) -> None:
+    async def main() -> None:
+        writer, other = await lab.connect(1, node)
+        for operation in read, write:
+            await lab.repeat(write, writer)
+            assert await lab.repeat(operation, other) < 0.2 * BATCH_SECONDS
+            await lab.repeat(write, writer, 0.1)
+        async with aclosing(other.watch("rare")) as events:
+            event = asyncio.ensure_future(anext(events))
+            await lab.repeat(write, writer, 0.1)
+            await lab.repeat(write, writer)
+            await writer.set("rare", VALUE)
+            await asyncio.wait_for(event, 0.1 * BATCH_SECONDS)
 
     lab.run(main)
 

@@ -21,7 +21,7 @@ from unisono._base.ids import MS, SECOND
 from unisono._base.limits import MIB
 from unisono.replicated._log.protocol.configuration import ProcessId, Reconfiguration
 from unisono.replicated._log.protocol.replica import Established
-from unisono.replicated._log.protocol.settings import TICK_SECONDS, ReplicaSettings
+from unisono.replicated._log.protocol.settings import BATCH_SECONDS, TICK_SECONDS, ReplicaSettings
 from unisono.replicated._log.protocol.storage import Transaction
 from unisono.testing._simulator.scheduler import Scheduler
 from unisono.testing.checked_replica import CheckedReplica
@@ -85,6 +85,8 @@ class Member:
         self.core = CheckedReplica(
             settings, self.ledger, cluster.random.randbytes, host.wall_time_ns
         )
+        self.core.is_watched = lambda: self.core.client.id[0] % 4 == 0
+        self._has_batch_timer = self._is_batch_due = False
         self.has_safe_delivery = False
         self._membership: Membership | None = None
         self._cluster = cluster
@@ -208,6 +210,9 @@ class Member:
         if self._is_tick_due:
             self._is_tick_due = False
             core.tick()
+        if self._is_batch_due:
+            self._is_batch_due = False
+            core.end_batch()
         if core.state.can_execute:
             core.execute()
         while core.events:
@@ -245,6 +250,14 @@ class Member:
         if not self._has_timer and core.needs_tick:
             self._has_timer = True
             cluster.scheduler.after(int(TICK_SECONDS * SECOND), self._on_timer)
+        if not self._has_batch_timer and core.is_batching:
+            self._has_batch_timer = True
+            cluster.scheduler.after(int(BATCH_SECONDS * SECOND), self._on_batch_timer)
+
+    def _on_batch_timer(self) -> None:
+        self._has_batch_timer, self._is_batch_due = False, True
+        self._cluster.counters["batches"] += 1
+        self.wake()
 
     def _on_timer(self) -> None:
         self._has_timer, self._is_tick_due = False, True

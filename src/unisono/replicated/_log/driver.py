@@ -39,7 +39,7 @@ from unisono.replicated._log.protocol.log import Position, ViewRecord
 from unisono.replicated._log.protocol.negotiation import check_level
 from unisono.replicated._log.protocol.pair import BOTH_WROTE
 from unisono.replicated._log.protocol.replica import Established, Mismatch, ReplicaCore
-from unisono.replicated._log.protocol.settings import TICK_SECONDS, ReplicaSettings
+from unisono.replicated._log.protocol.settings import BATCH_SECONDS, TICK_SECONDS, ReplicaSettings
 from unisono.replicated._log.protocol.storage import Contents, Metadata, Transaction
 from unisono.replicated._log.protocol.view_change import MERGEABLE_CLUSTER
 from unisono.replicated._log.survey import SURVEY, Survey
@@ -141,13 +141,13 @@ class ReplicaDriver:
         self._has_sent_last = True
         self._links = Links(
             deliver=self._deliver,
-            on_delivered=self._on_delivered,
+            on_delivered=self._on_progress,
             on_multicasts=self._may_multicast.set,
             counters=self.core.counters,
         )
         self.survey = Survey(lambda: self._group_members, self._may_multicast.set)
         self._disk = store and DiskWriter(
-            self.core, store, on_stored=self.poll, on_status=self._on_disk_status
+            self.core, store, on_stored=self._on_progress, on_status=self._on_disk_status
         )
         self.disk_latency = self._disk.latency if self._disk else None
         self.commit_latency = LatencyMeter()
@@ -156,7 +156,7 @@ class ReplicaDriver:
         self._failure: Exception | None = None
         """An error from a callback, which a task of `run` raises again."""
         self._is_running = False
-        self._is_flush_due = False
+        self._is_flush_due = self._is_batching = False
         self._timer: asyncio.TimerHandle | None = None
         self._is_disowned = False
         forks.watch(self)
@@ -172,6 +172,8 @@ class ReplicaDriver:
         return self._is_disowned
 
     def _check_usable(self, action: str) -> None:
+        if self._is_running and forks.IS_CHECKED[0]:
+            return
         if self._is_inherited:
             raise UsageError(f"cannot {action}: the replica belongs to the parent process")
         if self.stopped.is_set():
@@ -337,15 +339,15 @@ class ReplicaDriver:
         """Act on the core's output. Call this after calling one of its methods directly."""
         if not self._is_flush_due:
             self._is_flush_due = True
-            if self.core.is_waiting:
+            if self.core.has_requests:
                 # More input is likely, and a timer runs after the sockets have been read once
                 # more. Under load, that saves a third of the datagrams.
                 self._loop.call_later(0, self._flush)
             else:
                 self._loop.call_soon(self._flush)
 
-    def _on_delivered(self) -> None:
-        if self._is_flush_due or self.core.is_waiting:
+    def _on_progress(self) -> None:
+        if self._is_flush_due or self.core.has_requests:
             self.poll()
         else:
             self._flush()
@@ -376,6 +378,14 @@ class ReplicaDriver:
             self._has_space = None
         if self._timer is None:
             self._timer = self._loop.call_later(TICK_SECONDS, self._on_timer)
+        if not self._is_batching and core.is_batching:
+            self._is_batching = True
+            self._loop.call_later(BATCH_SECONDS, self._end_batch)
+
+    def _end_batch(self) -> None:
+        self._is_batching = False
+        self.core.end_batch()
+        self.poll()
 
     def _deliver(
         self, message: bytes | memoryview, sender: ProcessId, is_safe: bool = False

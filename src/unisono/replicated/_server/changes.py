@@ -28,6 +28,10 @@ class Changes:
     def __init__(self) -> None:
         self._topics: dict[Hashable, dict[Release, Waiters]] = {}
 
+    def has_waiters(self) -> bool:
+        """Return True if any topic is being waited for."""
+        return bool(self._topics)
+
     async def wait(
         self, topic: Hashable, seconds: float | None = None, release: Release = release_all
     ) -> bool:

@@ -251,9 +251,9 @@ class LocalState:
         """Whether there are committed entries that have not been executed."""
         return self.executor.position.index < self.commit
 
-    def execute(self) -> None:
+    def execute(self, bytes_max: int = sys.maxsize) -> None:
         """Execute a bounded number of committed entries."""
-        executor, log, budget = self.executor, self.log, self._tuning.execute_bytes
+        executor, log, budget = self.executor, self.log, min(bytes_max, self._tuning.execute_bytes)
         while executor.position.index < self.commit and budget > 0:
             entry = log[executor.position.index + 1]
             budget -= len(entry.data) + ENTRY_OVERHEAD_BYTES

@@ -72,6 +72,8 @@ class PrepareOk(_Message, tag=_TAG + 1, frozen=True):
     received_bytes: Number
     """The total size of the entries received in this view, for flow control."""
     stored: Number
+    is_idle: bool = False
+    """Whether none of its clients is waiting for the log."""
 
 
 class CheckView(_Message, tag=_TAG + 9, frozen=True):

@@ -11,6 +11,11 @@ backup and the primary are a majority, so that backup commits without another ro
 Each backup has its own cursor in the primary's log, as in Raft, so only the fastest majority sets
 the pace. Every participant keeps the entries that the slowest one lacks, up to a limit.
 
+A message costs far more than an entry in it. A backup without waiting clients is therefore told of
+commits only every `BATCH_SECONDS`, and gets its entries as rarely if its last acknowledgement came
+too late to count (the "thrifty" mode of Moraru et al., "There Is More Consensus in Egalitarian
+Parliaments", 2013). This only delays messages, so safety does not depend on it.
+
 Each participant announces the view record through the group. The view starts once those that had
 its log have done so. One that has to fetch the log first is sent entries after its announcement, so
 that none can arrive before its view.
@@ -23,6 +28,7 @@ from collections import deque
 from dataclasses import dataclass
 from typing import Final
 
+from unisono._base.limits import KIB
 from unisono.replicated._log.protocol.client import OPERATION_BYTES_MAX
 from unisono.replicated._log.protocol.configuration import Configuration, ProcessId, is_quorum
 from unisono.replicated._log.protocol.local_state import LocalState
@@ -41,6 +47,10 @@ from unisono.replicated._log.protocol.messages import (
 from unisono.replicated._log.protocol.window import Window
 
 _PAIR: Final = 2
+_DEFERRED_BYTES_MAX: Final = 64 * KIB
+"""The size beyond which a batch saves no more time."""
+_IDLE_TICKS: Final = 2
+"""How long a backup must have had no waiting client. Between two calls, a busy one has none."""
 
 
 class ActiveView:
@@ -86,8 +96,15 @@ class ActiveView:
         self.surveyed: dict[ProcessId, int] = {}
         """The same according to `ViewOk`, for operators. Reads rely on it committing nothing."""
         self.announced: ViewStarted | None = None
+        self.idle_ticks = 0
+        """For how long no client of this replica has been waiting for the log."""
         self._configurations = configurations
         self._have_stored_record: set[bytes] = set()
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether this replica has no clients that depend on how soon it executes an entry."""
+        return self.idle_ticks >= _IDLE_TICKS
 
     def on_started(self, process: ProcessId, *, is_stored: bool) -> None:
         """Record that a participant has the view record.
@@ -187,6 +204,12 @@ class _Progress:
     received_bytes: int = 0
     has_answered: bool = False
     """Whether it has acknowledged anything since the last tick, if only part of a message."""
+    defers_commits: bool = False
+    defers_entries: bool = False
+
+    def await_commit(self, index: int) -> None:
+        self.needed = max(self.needed, index)
+        self.defers_commits = self.defers_entries = False
 
 
 class Primary:
@@ -208,6 +231,8 @@ class Primary:
         }
         self.stranded: set[ProcessId] = set()
         """The backups whose next entries were due, but had been trimmed. They need a transfer."""
+        self.batch_end = 0
+        """The total size of the entries at which deferring ends, or 0 if nothing is deferred."""
         self._may_trail_backups = is_pair
         self._queue: deque[tuple[ProcessId, int, bytes]] = deque()
         self._queued_bytes = self._ordered_bytes = self._awaited_at_tick = 0
@@ -228,11 +253,38 @@ class Primary:
             if message.received_bytes > progress.received_bytes:
                 progress.window.on_completed(message.received_bytes - progress.received_bytes)
                 progress.received_bytes = message.received_bytes
-            progress.has_answered = True
+            progress.has_answered, view = True, self._view
+            if message.is_idle:
+                # Those that have brought about the last commit are not late, and are a majority.
+                is_late = view.stored.get(sender, 0) < message.stored <= view.commit_index
+                self._defer(progress, defers_entries=is_late)
             # Counting what is only received would lose a committed entry in a power failure.
             received = min(message.received, self._state.log.head.index)
             self._view.on_received(sender, received)
             self._view.on_stored(sender, min(message.stored, received))
+
+    def end_batch(self, outbox: list[Addressed]) -> None:
+        """Bring all backups up to date. If the fastest has stalled, another takes its place."""
+        current = self._state.log.head.index, self._view.commit_index
+        # One that has missed nothing is served at once again, so that occasional writes reach all.
+        behind = [
+            (each, each.defers_entries)
+            for each in self._progress.values()
+            if each.defers_commits and (each.cursor, each.told_commit) != current
+        ]
+        self._stop_deferring()
+        self.send(outbox)
+        for each, defers_entries in behind:
+            self._defer(each, defers_entries=defers_entries)
+
+    def _defer(self, progress: _Progress, *, defers_entries: bool) -> None:
+        progress.defers_commits, progress.defers_entries = True, defers_entries
+        self.batch_end = self.batch_end or self._ordered_bytes + _DEFERRED_BYTES_MAX
+
+    def _stop_deferring(self) -> None:
+        self.batch_end = 0
+        for each in self._progress.values():
+            each.await_commit(0)
 
     def on_transfer(self, peer: ProcessId) -> None:
         """Record that a large message to or from a participant is making progress."""
@@ -246,7 +298,7 @@ class Primary:
         if self._may_trail_backups:  # one may have answered a write that is not committed here
             index = max(index, view.stored[view.primary])
         if progress := self._progress.get(reader):
-            progress.needed = max(progress.needed, index)
+            progress.await_commit(index)
         return index
 
     def send(self, outbox: list[Addressed]) -> None:
@@ -256,13 +308,14 @@ class Primary:
             self._order()
         head = self._state.log.head.index
         for each in self._progress.values():
-            while each.cursor < head and self._send_entries(each.cursor, outbox):
-                pass
+            while each.cursor < head and not each.defers_entries:
+                if not self._send_entries(each.cursor, outbox):
+                    break
         stored, commit = view.stored[view.primary], view.commit_index
         uninformed = []
         for process, each in self._progress.items():
-            if each.cursor < head:
-                is_due = False  # its next entries will tell it
+            if each.defers_commits or each.cursor < head:
+                is_due = False  # later entries will tell it
             elif not each.commits_by_itself:
                 is_due = commit > each.told_commit
             elif max(stored, commit) > max(each.told_stored, each.told_commit):
@@ -292,8 +345,10 @@ class Primary:
             state.append(entry)
             self._ordered_bytes += len(data) + ENTRY_OVERHEAD_BYTES
             if progress := self._progress.get(sender):
-                progress.needed = entry.index
+                progress.await_commit(entry.index)
         self._queued_bytes -= self._ordered_bytes - start
+        if self._ordered_bytes > self.batch_end > 0:
+            self._stop_deferring()
         if not view.trailing:
             state.lag_bytes = self._ordered_bytes - min(received.values(), default=start)
         view.on_received(view.primary, state.log.head.index)
@@ -307,6 +362,7 @@ class Primary:
             process: each
             for process, each in self._progress.items()
             if each.cursor == cursor
+            and not each.defers_entries
             and each.sent_bytes - each.received_bytes < each.window.size
             and process not in self._view.trailing
         }
@@ -319,8 +375,8 @@ class Primary:
         entries, size, size_max = [], 0, min(BATCH_BYTES, self._window_bytes)
         while cursor < log.head.index and size < size_max:
             cursor += 1
-            entries.append(log[cursor])
-            size += len(entries[-1].data) + ENTRY_OVERHEAD_BYTES
+            entries.append(entry := log[cursor])
+            size += len(entry.data) + ENTRY_OVERHEAD_BYTES
         for each in ready.values():
             each.cursor, each.sent_bytes = cursor, each.sent_bytes + size
         self._prepare((*ready,), entries, outbox)
@@ -330,10 +386,11 @@ class Primary:
         self, backups: tuple[ProcessId, ...], entries: list[LogEntry], outbox: list[Addressed]
     ) -> None:
         view = self._view
-        stored, commit = view.stored[view.primary], view.commit_index
+        stored = commit = 0  # executing would delay the disk write for which the primary is waiting
         for process in backups:
-            progress = self._progress[process]
-            progress.told_stored, progress.told_commit = stored, commit
+            if not (progress := self._progress[process]).defers_commits:
+                stored = progress.told_stored = view.stored[view.primary]
+                commit = progress.told_commit = view.commit_index
         message = Prepare(view.id, entries, stored, commit, self._state.lag_bytes)
         outbox.append((backups, encode_message(message), not entries))
 
@@ -377,6 +434,7 @@ class Backup:
     """Keeps the local log a prefix of the primary's, and acknowledges what it has stored."""
 
     needs_tick = False
+    batch_end = 0
 
     def __init__(
         self, view: ActiveView, state: LocalState, window_bytes: int, me: ProcessId
@@ -426,7 +484,8 @@ class Backup:
         unreported_bytes = self._received_bytes - self._reported_bytes
         if stored > self.reported_stored or unreported_bytes > self._unreported_bytes_max:
             self.reported_stored, self._reported_bytes = stored, self._received_bytes
-            message = PrepareOk(view.id, self._state.log.head.index, self._received_bytes, stored)
+            head = self._state.log.head.index
+            message = PrepareOk(view.id, head, self._received_bytes, stored, view.is_idle)
             outbox.append(((view.primary,), encode_message(message), True))
 
     def tick(self, outbox: list[Addressed], *, is_waiting: bool) -> set[ProcessId]:

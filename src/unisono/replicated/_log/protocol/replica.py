@@ -61,7 +61,7 @@ from unisono.replicated._log.protocol.transfer import Donations, Fetch, Trailer
 from unisono.replicated._log.protocol.view_change import ViewChange
 
 PROMPT_BYTES_MAX: Final = 4_096
-"""The size up to which an entry is executed as soon as it commits."""
+"""The size up to which an entry is executed as soon as it commits, and of an idle step."""
 TAKEOVER_RETRIES: Final = 2
 """For how many attempts at a view a takeover that is under way is not reported as an outage."""
 REPLAY_SHARE: Final = 64
@@ -121,6 +121,8 @@ class ReplicaCore:
         """Why each process in the group that has another version or cluster is left out."""
         self.steady_time_ns = wall_time_ns
         """The clock for `serving_since_us`. The driver supplies one that is never stepped."""
+        self.is_watched: Callable[[], bool] = lambda: True
+        """Returns whether anything is waiting for the operations of other replicas."""
         self._tuning = settings.tuning
         self._random_bytes = random_bytes
         self._wall_time_ns = wall_time_ns
@@ -340,6 +342,7 @@ class ReplicaCore:
             if view.is_established and self.reads.unsent:
                 index = role.choose_read_index(self._me) if isinstance(role, Primary) else None
                 self.reads.start_round(view, self._me, index, self._direct)
+                view.idle_ticks = 0
                 if view.confirmations_needed == 1:
                     self._finish_reads(view)
             if view.is_established and self.client.unsent:
@@ -358,8 +361,18 @@ class ReplicaCore:
 
     # -- normal operation --------------------------------------------------------------------------
 
+    @property
+    def is_batching(self) -> bool:
+        """Whether the owner has to call `end_batch` within `BATCH_SECONDS`."""
+        return self._role is not None and self._role.batch_end > 0
+
+    def end_batch(self) -> None:
+        """Let `take_direct` return the messages that have been deferred."""
+        if isinstance(self._role, Primary):
+            self._role.end_batch(self._direct)
+
     def _send_requests(self, view: ActiveView) -> None:
-        client = self.client
+        client, view.idle_ticks = self.client, 0
         while client.unsent and (request := client.take_request(view.id)):
             if view.primary == self._me:
                 self._on_request(request, self._me, view)
@@ -414,13 +427,18 @@ class ReplicaCore:
             if others := tuple(each for each in view.participants if each != self._me):
                 self._direct.append((others, encode_message(CheckView(view.id, 0)), False))
 
+    @property
+    def _is_idle(self) -> bool:
+        """Whether only the clients of other replicas are waiting, so that messages come first."""
+        return self.view is not None and self.view.is_idle
+
     def _commit(self, index: int) -> None:
         if index > self.state.commit:
             self._stalled_ticks = 0
             self.state.advance_commit(index)
             # A large entry waits until the others have been told, so that all execute in parallel.
             is_large = len(self.state.log[index].data) > PROMPT_BYTES_MAX
-            if not (self.state.should_yield or is_large):
+            if not (self.state.should_yield or is_large or self._is_idle):
                 self.execute()
 
     def _keep_up(self, received_bytes: int) -> None:
@@ -435,7 +453,8 @@ class ReplicaCore:
         """Execute some committed entries. Call this again while `state.can_execute` is True."""
         state, view = self.state, self.view
         state.should_yield = False
-        state.execute()
+        has_time = self._is_idle and self._overrun_bytes <= self._tuning.window_bytes // 4
+        state.execute(PROMPT_BYTES_MAX if has_time else self._tuning.execute_bytes)
         if view is None or state.executor.position.index < view.first_index:
             return
         session = state.executor.sessions[self.client.id]
@@ -866,10 +885,14 @@ class ReplicaCore:
         return self._role is not None and self._role.needs_tick
 
     @property
+    def has_requests(self) -> bool:
+        """Whether an operation or a round of reads of this replica is in progress."""
+        return bool(self.client.pending or self.reads.rounds)
+
+    @property
     def is_waiting(self) -> bool:
-        """Whether any operation or round of reads is in progress."""
-        state = self.state
-        return bool(self.client.pending or self.reads.rounds) or state.commit < state.log.head.index
+        """Whether it `has_requests`, or entries that are not known to be committed."""
+        return self.has_requests or self.state.commit < self.state.log.head.index
 
     def on_transfer(self, peer: ProcessId) -> None:
         """Record that a large message to or from `peer` has made progress since the last tick.
@@ -920,6 +943,7 @@ class ReplicaCore:
             late = self._role.tick(self._direct, is_waiting=is_waiting)
         self._watch_peers(view, late | self.reads.tick(view, self._me, self._direct))
         if view.is_established:
+            view.idle_ticks = 0 if self.has_requests or self.is_watched() else view.idle_ticks + 1
             self._catch_up.join_delay = max(self._catch_up.join_delay - 1, 0)
             self.client.idle_ticks += (
                 is_waiting and bool(self.client.pending) and not self.is_behind

@@ -14,6 +14,8 @@ TICK_SECONDS: Final = 0.1
 Timeouts count ticks rather than read a clock, so a process that was suspended does not blame its
 peers for the pause. They affect only liveness.
 """
+BATCH_SECONDS: Final = 0.02
+"""How long the primary defers messages to idle backups, and so waits for a stalled one."""
 _DEFAULT_LEVELS: Final = Levels(DEFAULT_LEVEL, DEFAULT_LEVEL)
 
 
