@@ -223,7 +223,11 @@ def _wrap(cls: type, name: str, change: Callable[..., Any]) -> tuple[type, str, 
 BUGS = {
     "expires early": (timers, "_find_margin_ms", lambda _: -60),
     "update drops the expiry": _wrap(
-        DictState, "_store", lambda f, self, *rest: f(self, *rest[:3], rest[3] or (-1, None))
+        DictState,
+        "_commit",
+        lambda f, self, puts, old, *rest: f(
+            self, puts, dict.fromkeys(puts, (-1, None)) | old, *rest
+        ),
     ),
     "key stays on its old lease": (DictState, "_leave_lease", lambda *_: None),
     "evicts the newest key": _wrap(

@@ -8,7 +8,7 @@ linearizable read followed by a write. Trying every member covers the primary an
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -326,12 +326,11 @@ def test_clients_of_a_backup_do_not_wait_for_a_batch(lab: Lab, node: int) -> Non
             await lab.repeat(write, writer)
             assert await lab.repeat(operation, other) < 0.2 * BATCH_SECONDS
             await lab.repeat(write, writer, 0.1)
-        async with aclosing(other.watch("rare")) as events:
-            event = asyncio.ensure_future(anext(events))
-            await lab.repeat(write, writer, 0.1)
-            await lab.repeat(write, writer)
-            await writer.set("rare", VALUE)
-            await asyncio.wait_for(event, 0.1 * BATCH_SECONDS)
+        event = asyncio.ensure_future(anext(other.watch("rare")))
+        await lab.repeat(write, writer, 0.1)
+        await lab.repeat(write, writer)
+        await writer.set("rare", VALUE)
+        await asyncio.wait_for(event, 0.1 * BATCH_SECONDS)
 
     lab.run(main)
 

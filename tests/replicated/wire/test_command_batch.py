@@ -2,10 +2,10 @@
 
 import pytest
 
-from unisono._base.errors import UsageError, WireError
+from unisono._base.errors import UsageError
 from unisono.replicated._limits import BATCH_BYTES, STRING_DISCOUNT
-from unisono.replicated._wire.payloads import capture, check_runs, join_runs, split_runs
-from unisono.replicated._wire.plain_values import decode, encode
+from unisono.replicated._wire.payloads import capture, decode_runs, join_runs, split_runs
+from unisono.replicated._wire.plain_values import encode
 
 
 def test_calls_arrive_in_order_as_they_were_when_added() -> None:
@@ -15,7 +15,7 @@ def test_calls_arrive_in_order_as_they_were_when_added() -> None:
     with pytest.raises(UsageError, match="set cannot be replicated"):
         capture(("a", {1}))
     captured += [("set", capture((b"a", 2**70))[0]), ("clear", ())]
-    calls = [*split_runs(check_runs(decode(encode(join_runs(captured)))))]
+    calls = [*split_runs(decode_runs(encode(join_runs(captured))))]
     assert calls == [("set", ("\ud800", [(1,)])), ("set", (b"a", 2**70)), ("clear", ())]
 
 
@@ -25,7 +25,6 @@ def test_large_argument_fills_a_batch() -> None:
         assert capture((large,))[1] >= BATCH_BYTES
 
 
-def test_malformed_runs_raise_wire_error() -> None:
+def test_malformed_batch_has_no_runs() -> None:
     for runs in (1, [1], [["a", 1]], [["a", -1, []]], [["a", 2, [1, 2, 3]]], [[b"a", 1, [1]]]):
-        with pytest.raises(WireError):
-            check_runs(runs)
+        assert decode_runs(encode(runs)) == []

@@ -68,7 +68,10 @@ class FrameDecoder:
 
     def feed(self, data: bytes) -> None:
         """Append received data to the buffer."""
-        self._chunks.append(data)
+        if self._buffered:
+            self._chunks.append(data)
+        else:
+            self._view, self._offset = memoryview(data), 0
         self._buffered += len(data)
 
     def next(self) -> memoryview | None:
@@ -83,7 +86,8 @@ class FrameDecoder:
                 self._offset = 0
             return None
         if self._chunks:
-            self._merge_chunks()
+            self._view = memoryview(b"".join([self._view[self._offset :], *self._chunks]))
+            self._chunks, self._offset = [], 0
         view, offset, header_bytes = self._view, self._offset, self._header_bytes
         length = _unpack_length(view, offset)[0] + self._uncounted
         if not header_bytes <= length <= self._bytes_max:
@@ -99,9 +103,3 @@ class FrameDecoder:
         self._view = memoryview(bytes(view[offset:]))
         self._offset = 0
         return None
-
-    def _merge_chunks(self) -> None:
-        rest, chunks = self._view[self._offset :], self._chunks
-        self._view = memoryview(b"".join([rest, *chunks]) if rest or len(chunks) > 1 else chunks[0])
-        chunks.clear()
-        self._offset = 0

@@ -263,10 +263,10 @@ class Member:
 
         If the member has stopped, the callback gets CommitUnknown.
         """
-        if self.is_stopping:
-            self._loop.call_soon(callback, CommitUnknown("the member has stopped"))
-        else:
+        try:
             self.driver.submit((encode_operation(operation),), callback)
+        except UsageError:
+            self._loop.call_soon(callback, CommitUnknown("the member has stopped"))
 
     def write(self, request: ClientWrite, callback: Callable[[Execution], object]) -> None:
         """Log a request, and call back once that is over, whatever the outcome."""
@@ -288,10 +288,10 @@ class Member:
 
     def read(self, callback: CommitCallback) -> None:
         """Call back once all committed writes have run here. Pending ones are not waited for."""
-        if self.is_stopping:
-            self._loop.call_soon(callback, CommitUnknown("the member has stopped"))
-        else:
+        try:
             self.driver.read(callback)
+        except UsageError:
+            self._loop.call_soon(callback, CommitUnknown("the member has stopped"))
 
     # -- the state machine that the log drives -----------------------------------------------------
 
@@ -314,26 +314,25 @@ class Member:
 
     def _perform(self, pending: list[effects.Effect]) -> None:
         for effect in pending:
-            match effect:
-                case effects.Wake():
-                    self.changes.wake(effect.topic)
-                case effects.LeaseRenewed():
-                    self.expiry.on_renewal(effect.lease)
-                case effects.TimersChanged():
-                    self.key_expiry.on_changed(effect.name)
-                case effects.LeaseAttached():
-                    self.expiry.on_attached(effect.lease)
-                case effects.LeaseEnded():
-                    self.expiry.on_ended(effect.lease)
-                case effects.SessionAbandoned():
-                    self.audit.on_abandoned(effect)
-                case effects.CommandDenied():
-                    self.audit.on_denied(effect)
-                case effects.ViewApplied() | effects.StateReplaced():
-                    if type(effect) is effects.StateReplaced:
-                        self.key_expiry.on_restored()
-                    self.expiry.on_reset()
-                    self.changes.wake(None)
+            if type(effect) is effects.Wake:  # `match` takes several times as long
+                self.changes.wake(effect.topic)
+            elif type(effect) is effects.LeaseRenewed:
+                self.expiry.on_renewal(effect.lease)
+            elif type(effect) is effects.TimersChanged:
+                self.key_expiry.on_changed(effect.name)
+            elif type(effect) is effects.LeaseAttached:
+                self.expiry.on_attached(effect.lease)
+            elif type(effect) is effects.LeaseEnded:
+                self.expiry.on_ended(effect.lease)
+            elif type(effect) is effects.SessionAbandoned:
+                self.audit.on_abandoned(effect)
+            elif type(effect) is effects.CommandDenied:
+                self.audit.on_denied(effect)
+            else:
+                if type(effect) is effects.StateReplaced:
+                    self.key_expiry.on_restored()
+                self.expiry.on_reset()
+                self.changes.wake(None)
         if heap.discarded and not self._is_freeing:
             self._free_memory()
 

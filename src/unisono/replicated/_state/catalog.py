@@ -39,7 +39,6 @@ from unisono.replicated._state.capacities import Capacities
 from unisono.replicated._state.commands import (
     BATCH_GROWTH_BYTES_MAX,
     CommandContext,
-    decode_runs,
 )
 from unisono.replicated._state.dictionary import DictState
 from unisono.replicated._state.effects import (
@@ -76,7 +75,14 @@ from unisono.replicated._state.operations import (
     Tick,
     decode_entry,
 )
-from unisono.replicated._wire.payloads import Failure, Run, encode_error, encode_results, split_run
+from unisono.replicated._wire.payloads import (
+    Failure,
+    Run,
+    decode_runs,
+    encode_error,
+    encode_results,
+    split_run,
+)
 from unisono.replicated._wire.plain_values import copy_plain
 
 FORMAT: Final = 2
@@ -159,11 +165,6 @@ class Catalog:
         self._empty: dict[str, CatalogObject] = {}
         """An empty object of each type, for reads of names that do not exist."""
 
-    @property
-    def budget_bytes(self) -> int:
-        """The effective limit for `used_bytes`: the quota, lowered by volumes and memory."""
-        return min(self.quota_bytes, self.capacities.bytes_max)
-
     def measure_snapshot(self) -> int:
         """Return the most that a snapshot would take, including what is outside the budget."""
         tables = self.leases.measure() + self.locks.measure()
@@ -171,6 +172,8 @@ class Catalog:
 
     def _limit_tables(self) -> None:
         """Keep results, lock requests and histories from taking the room of a checkpoint."""
+        self.budget_bytes = min(self.quota_bytes, self.capacities.bytes_max)
+        """The effective limit for `used_bytes`: the quota, lowered by volumes and memory."""
         size = max(self.capacities.bytes_max // 2, limits.TABLE_BYTES_MIN)
         self.leases.room_bytes = self.locks.room_bytes = size
         self._history_bytes_min = min(size, limits.WATCH_HISTORIES_BYTES_MIN)
@@ -225,6 +228,7 @@ class Catalog:
                 self._tick(entry, operation)
             case SetQuota(bytes_max):
                 self.quota_bytes = bytes_max
+                self._limit_tables()
             case Capacity():
                 self.capacities.add(operation)
                 self._limit_tables()
@@ -352,23 +356,19 @@ class Catalog:
     ) -> list[Any]:
         """Run commands on an object, which comes to exist only if they change it."""
         target = self._find_object(request.kind, request.name)
-        is_new = target is None
+        is_new, is_queue = target is None, request.kind == QueueState.kind
         target = target or self._create_object(request.kind, request.name)
-        context = CommandContext(
-            entry.index,
-            self.token_base,
-            lease=session.id,
-            time=request.time,
-            last_job=self.last_job,
-            creation_bytes=target.measure() if is_new else 0,
-        )
+        context = CommandContext(entry.index, self.leases.token_base, session.id, request.time)
         room = self._find_room(session, target.row)
-        if request.kind == QueueState.kind and all(name == "follow_up" for name, _, _ in runs):
-            room = max(room, self.budget_bytes - self.used_bytes)
-        if self.capacities.bytes_max < self.quota_bytes:
+        if self.budget_bytes < self.quota_bytes:
             context.refusal = self.capacities.refusal
-        if request.kind == QueueState.kind:
+        if is_queue:
+            context.last_job = self.last_job
             context.refusal += _PRODUCER_NOTE
+            if all(name == "follow_up" for name, _, _ in runs):
+                room = max(room, self.budget_bytes - self.used_bytes)
+        if is_new:
+            context.creation_bytes = target.measure()
         empty = [*target.state.snapshot()] if is_new else []
         results = target.state.run_commands(context, runs, self.level, room)
         self._keys_touched = context.keys_named + context.keys_evicted

@@ -6,7 +6,7 @@ the gateway requires write permission on the object's name for every command, an
 for every query.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import chain
@@ -19,10 +19,9 @@ from unisono.replicated._state.leases import LeaseTable, ObjectLeases
 from unisono.replicated._state.operations import Tick
 from unisono.replicated._state.timers import Timer, Timers
 from unisono.replicated._state.tracked_values import Collection, Journal, Tracked
-from unisono.replicated._wire.payloads import Failure, Run, check_runs, split_run, split_runs
+from unisono.replicated._wire.payloads import Failure, Run, split_run, split_runs
 from unisono.replicated._wire.plain_values import (
     are_atom_types,
-    check_nesting,
     decode,
     decode_unchecked,
     encode,
@@ -51,12 +50,12 @@ class CommandContext(Struct, gc=False):
     """The log index of the entry that is being executed."""
     token_base: int
     """The offset from log indexes to fencing tokens."""
-    is_full: bool = False
-    """Whether the memory quota was used up when the command began."""
     lease: int = 0
     """The ID of the caller's session, or 0 if it has none."""
     time: int = 0
     """The request's `ClientWrite.time`."""
+    is_full: bool = False
+    """Whether the memory quota was used up when the command began."""
     last_job: int = 0
     """The highest ID that any queue had given to a job before the batch."""
     creation_bytes: int = 0
@@ -167,7 +166,7 @@ class ObjectState(Tracked):
             room_bytes: What is left of the memory quota.
         """
         results: list[Any] = []
-        self._context = context
+        object.__setattr__(self, "_context", context)  # it needs no undo record
         self._journal.open()
         try:
             if room_bytes < BATCH_GROWTH_BYTES_MAX:
@@ -215,7 +214,7 @@ class ObjectState(Tracked):
         return True
 
     def _run_each(
-        self, spec: CommandSpec, calls: Iterable[tuple[Any, ...]], results: list[Any]
+        self, spec: CommandSpec, calls: Iterable[Sequence[Any]], results: list[Any]
     ) -> None:
         journal, function = self._journal, spec.function
         for arguments in calls:
@@ -338,19 +337,6 @@ class ImageLoader:
             raise TypeError("the entries are not a list of bytes")
         vars(self._parts[part])[name].load(entries, *fields)
         self._parts[part].index_loaded(name, entries)
-
-
-def decode_runs(data: bytes) -> list[Run]:
-    """Decode the commands of a batch. A malformed batch has none, in every replica alike."""
-    try:
-        runs = check_runs(decode_unchecked(data))
-        for _, _, arguments in runs:
-            if not are_atom_types(map(type, arguments)):
-                check_nesting(runs)
-                break
-    except (WireError, ValueError, TypeError):
-        return []
-    return runs
 
 
 def _refuse(name: str, *_arguments: object) -> NoReturn:

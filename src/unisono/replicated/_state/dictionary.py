@@ -60,7 +60,6 @@ _LEASE: Final = TIMER_COLUMNS - 1
 _REVISION: Final = Struct("<Q")
 _VALUE_START: Final = _REVISION.size
 _INTEGER_BYTES_MAX: Final = 64
-_are_bytes: Final = frozenset({bytes}).issuperset
 
 
 class DictState(ObjectState):
@@ -399,9 +398,9 @@ class DictState(ObjectState):
         """
         context = self._context
         if puts:
-            if not _are_bytes(map(type, puts.values())):
-                found = next(type(each) for each in puts.values() if type(each) is not bytes)
-                raise UsageError(f"expected an encoded value, got {found.__name__}")
+            for value in puts.values():
+                if type(value) is not bytes:
+                    raise UsageError(f"expected an encoded value, got {type(value).__name__}")
             if expiries:
                 self._validate_expiries(expiries)
             if context.is_full or self._keys_max is not None or self._bytes_max is not None:
@@ -412,7 +411,10 @@ class DictState(ObjectState):
         if deletes:
             self._discard(deletes)
         for key, value in puts.items():
-            self._store(key, value, revision, expiries.get(key))
+            if not self._items.overwrite(key, _REVISION.pack(revision) + value):
+                self._create(key, value, revision)
+            if key in expiries:
+                self._change_expiry(key, *expiries[key])
         if self._evicts:
             self._promote(puts, revision)
         self.history.record((removal, deletes, [*puts], [*puts.values()]), context.token_base)
@@ -432,12 +434,6 @@ class DictState(ObjectState):
             counts[number] = count + (self._lease_of(key) != number)
             if counts[number] > KEYS_PER_STEP_MAX:
                 raise QuotaExceeded(f"too many keys on one lease (maximum {KEYS_PER_STEP_MAX})")
-
-    def _store(self, key: Any, value: bytes, revision: int, expiry: Expiry | None) -> None:
-        if not self._items.overwrite(key, _REVISION.pack(revision) + value):
-            self._create(key, value, revision)
-        if expiry is not None:
-            self._change_expiry(key, *expiry)
 
     def _create(self, key: Any, value: bytes, revision: int) -> None:
         cells = array("Q", (UNSET, UNSET, UNSET, revision))

@@ -205,12 +205,13 @@ class LeaseTable:
             self._count_outcomes(session, growth)
         while session.outcome_bytes > limits.RESULT_BYTES_MAX:
             self._discard_oldest(session)
-        bytes_max = min(self.room_bytes, limits.SESSION_RESULT_BYTES_MAX)
-        if self._outcome_bytes > bytes_max:
-            self._trim_outcomes(bytes_max)
+        if self._large:
+            self._trim_outcomes(min(self.room_bytes, limits.SESSION_RESULT_BYTES_MAX))
 
     def _trim_outcomes(self, bytes_max: int) -> None:
-        """Free an eighth of the space, starting with the sessions that use the most."""
+        """Free an eighth of the space if it is full, starting with the sessions that use most."""
+        if self._outcome_bytes <= bytes_max:
+            return
         for session in sorted(self._large.values(), key=lambda s: (-s.outcome_bytes, s.id)):
             if self._outcome_bytes <= bytes_max * 7 // 8:
                 return

@@ -14,7 +14,7 @@ from itertools import chain, repeat
 from operator import length_hint
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from msgspec import Raw
+from msgspec import Raw, msgpack
 
 from unisono._base import errors
 from unisono._base.errors import (
@@ -35,22 +35,27 @@ from unisono.replicated._limits import (
 from unisono.replicated._wire.plain_values import (
     ATOMS,
     DECODED_DEPTH_MAX,
+    DECODING_ERRORS,
     SMALL_BYTES,
+    are_atom_types,
+    check_nesting,
     check_written,
+    decode_extension,
     decode_unchecked,
     encode,
     encode_plain,
     pack,
 )
 
-Run: TypeAlias = list[Any]
-"""`[name, width, arguments]`: a command, its number of arguments per call, and the arguments of
-all the calls. If the width is 0, `arguments` holds one None per call."""
+Run: TypeAlias = tuple[str, int, list[Any]]
+"""A command, its number of arguments per call (its *width*), and the arguments of all the calls.
+
+If the width is 0, the list holds one None per call.
+"""
 
 COMMAND_BYTES: Final = 40
 """The estimated size of a call, not counting strings, bytes and containers."""
-_RUN_TYPES: Final = [str, int, list]
-_MALFORMED: Final = "malformed batch: expected runs of [command, width, arguments]"
+_decode_runs: Final = msgpack.Decoder(list[Run], ext_hook=decode_extension).decode
 
 
 def capture(arguments: tuple[Any, ...]) -> tuple[tuple[Any, ...], int]:
@@ -80,29 +85,29 @@ def capture(arguments: tuple[Any, ...]) -> tuple[tuple[Any, ...], int]:
 def join_runs(calls: Iterable[tuple[str, tuple[Any, ...]]]) -> list[Run]:
     """Return the runs for a sequence of command names and captured arguments."""
     runs: list[Run] = []
-    run: Run = ["", -1]
+    run: Run = "", -1, []
     for name, arguments in calls:
         if name != run[0] or len(arguments) != run[1]:
-            runs.append(run := [name, len(arguments), []])
-        run[2] += arguments or (None,)
+            runs.append(run := (name, len(arguments), []))
+        run[2].extend(arguments or (None,))
     return runs
 
 
-def check_runs(runs: Any) -> list[Run]:
-    """Validate and return decoded runs. Raises WireError if they are malformed."""
-    if type(runs) is not list:
-        raise WireError(_MALFORMED)
-    calls = 0
-    for run in runs:
-        if type(run) is not list or [*map(type, run)] != _RUN_TYPES:
-            raise WireError(_MALFORMED)
-        width, count = run[1], len(run[2])
-        if not 0 <= width <= count or count % (width or 1):
-            raise WireError(_MALFORMED)
-        calls += count // (width or 1)
-    if calls > COMMANDS_PER_BATCH_MAX:
-        raise WireError(f"malformed batch: more than {COMMANDS_PER_BATCH_MAX} commands")
-    return runs
+def decode_runs(data: bytes) -> list[Run]:
+    """Decode the commands of a batch. A malformed batch has none, in every replica alike."""
+    calls, is_flat = 0, True
+    try:
+        runs: list[Run] = _decode_runs(data)
+        for _, width, arguments in runs:
+            if not 0 <= width <= len(arguments) or len(arguments) % (width or 1):
+                return []
+            calls += len(arguments) // (width or 1)
+            is_flat = is_flat and are_atom_types(map(type, arguments))
+        if not is_flat:
+            check_nesting(runs)
+    except (WireError, *DECODING_ERRORS):
+        return []
+    return runs if calls <= COMMANDS_PER_BATCH_MAX else []
 
 
 def split_run(width: int, arguments: list[Any]) -> Iterable[tuple[Any, ...]]:

@@ -60,7 +60,7 @@ _SUPPORTED: Final = (
     "None, bool, int, float, str, bytes, datetime, date, time, timedelta, UUID, Decimal, and "
     "lists, tuples and dicts of these; others need a declared type, as in Dict[str, Session]"
 )
-_DECODING_ERRORS: Final = (DecodeError, ValueError, TypeError, OverflowError, RecursionError)
+DECODING_ERRORS: Final = (DecodeError, ValueError, TypeError, OverflowError, RecursionError)
 
 are_atom_types: Final = ATOMS.issuperset
 """`are_atom_types(map(type, values))` checks many values without running any Python code."""
@@ -195,7 +195,8 @@ def _escape(packed: Any) -> Any:
     return packed
 
 
-def _decode_extension(code: int, data: memoryview) -> Any:
+def decode_extension(code: int, data: memoryview) -> Any:
+    """Decode a value of an extension type. Raises one of `DECODING_ERRORS`."""
     if code == _BIG_INT:
         return int.from_bytes(data, signed=True)
     if code == _SURROGATES:
@@ -208,7 +209,7 @@ def _decode_extension(code: int, data: memoryview) -> Any:
     return tuple(items)
 
 
-_decode: Final = msgpack.Decoder(ext_hook=_decode_extension).decode
+_decode: Final = msgpack.Decoder(ext_hook=decode_extension).decode
 
 
 def decode(data: bytes | memoryview) -> Any:
@@ -232,7 +233,7 @@ def decode_unchecked(data: bytes | memoryview) -> Any:
     """
     try:
         return _decode(data)
-    except _DECODING_ERRORS as error:
+    except DECODING_ERRORS as error:
         raise WireError(f"cannot decode a value of {len(data)} bytes: {error}") from error
 
 
@@ -268,6 +269,7 @@ _UNSIGNED: Final = 2**hash_info.width - 1
 _COLLISION: Final = "the keys of a dict have too many hash collisions: use strings as keys"
 
 _split_array: Final = msgpack.Decoder(list[Raw]).decode
+_split_runs: Final = msgpack.Decoder(list[tuple[str, int, list[Raw]]]).decode
 
 
 @dataclass(slots=True)
@@ -289,9 +291,23 @@ class _Allowance:
 
 def check_client_batch(runs: bytes) -> None:
     """Raise WireError if a batch fails `check_cost`, or would take the members long to decode."""
-    if len(runs) > SMALL_BYTES:
+    if len(runs) > SMALL_BYTES and not _is_flat(runs):
         allowance = _Allowance(CLIENT_ITEMS_PER_BATCH_MAX, CLIENT_SCANNED_BYTES_MAX)
         check_cost(runs, SMALL_BYTES, allowance)
+
+
+def _is_flat(runs: bytes) -> bool:
+    """Return True if a batch is too short to have too many items, and no argument contains any."""
+    if len(runs) > CLIENT_ITEMS_PER_BATCH_MAX:
+        return False
+    try:
+        for _, _, arguments in _split_runs(runs):
+            for each in arguments:
+                if memoryview(each)[0] in _MAY_CONTAIN_ITEMS:
+                    return False
+    except DECODING_ERRORS:
+        return False
+    return True
 
 
 def check_cost(

@@ -56,13 +56,14 @@ class Client:
         Raises:
             ClusterError: With code TOO_BIG, if any of them is too large. None is queued then.
         """
-        largest = max(map(len, operations))
-        if largest > self._bytes_max:
-            message = f"operation too large: {largest} bytes (maximum {self._bytes_max})"
-            raise ClusterError(CsError.TOO_BIG, f"{message}; split it")
-        for count, operation in enumerate(operations, 1):
-            self.pending.append((operation, callback if count == len(operations) else None))
+        for operation in operations:
+            if len(operation) > self._bytes_max:
+                message = f"operation too large: {len(operation)} bytes (maximum {self._bytes_max})"
+                raise ClusterError(CsError.TOO_BIG, f"{message}; split it")
+        for operation in operations:
+            self.pending.append((operation, None))
             self._pending_bytes += len(operation) + REQUEST_OVERHEAD_BYTES
+        self.pending[-1] = operations[-1], callback
         self.unsent += operations
 
     def submit_urgent(self, operation: bytes, callback: CommitCallback) -> None:
@@ -130,7 +131,7 @@ class Client:
             else:
                 self._sent_bytes -= len(operation) + ENTRY_OVERHEAD_BYTES
                 self.window.on_completed(len(operation) + ENTRY_OVERHEAD_BYTES)
-            self._ever_sent, self.idle_ticks = max(self._ever_sent - 1, 0), 0
+            self._ever_sent, self.idle_ticks = self._ever_sent and self._ever_sent - 1, 0
             self._completed += 1
             if callback is not None:
                 callback(unknown)

@@ -25,10 +25,10 @@ It must exceed the number that are executed at a time, or the log could grow wit
 _HASHED_FIELDS: Final = Layout("<QIII")
 
 
-class Position(NamedTuple):
+class Position(Struct, frozen=True, order=True, array_like=True, gc=False):
     """A log index and the digest of all entries up to and including it."""
 
-    index: int  # type: ignore[assignment]  # shadows tuple.index
+    index: int
     digest: bytes
 
 

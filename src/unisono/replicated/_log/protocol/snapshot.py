@@ -5,7 +5,7 @@ are length-prefixed and then cut into chunks of bounded size.
 """
 
 from collections.abc import Iterable, Iterator
-from typing import Final, NamedTuple
+from typing import Final
 
 from msgspec import Struct
 
@@ -19,7 +19,7 @@ _LENGTH_BYTES: Final = 4
 _VIEWED_BYTES_MIN: Final = 16 * KIB
 
 
-class ClientRow(NamedTuple):
+class ClientRow(Struct, frozen=True, order=True, array_like=True, gc=False):
     """A row of the client table, which makes retried requests take effect once."""
 
     number: int

@@ -16,6 +16,7 @@ from unisono._base.version import VERSION
 from unisono._base.wire.framing import FrameDecoder
 from unisono._os import forks
 from unisono._os.watched_socket import Socket
+from unisono.replicated._server.changes import release_all
 from unisono.replicated._server.clients import Principal
 from unisono.replicated._server.gateway import limits
 from unisono.replicated._server.gateway.budget import Budget, Identity
@@ -60,7 +61,7 @@ class Stream:
             return True
         except OSError:
             return False
-        self.decoder.feed(bytes(buffer[:count]))
+        self.decoder.feed(buffer[:count].tobytes())
         self.progress += 1
         return count > 0
 
@@ -139,6 +140,7 @@ class Connection:
         self._budget = Budget(limits.CONNECTION_SHARE, host.connection_demand)
         self._shared = identity.renewal_budget
         """The identity's budget that applies. It changes with the first request for data."""
+        self._unbilled, self._bill_at = 0.0, -inf
         self._deferred: messages.FromClient | None = None
         """The next request, if it has been decoded and has to wait."""
         self._awaited: Budget | None = None
@@ -162,11 +164,9 @@ class Connection:
 
     def create_query(self, kind: str, name: bytes) -> Query:
         """Return the context for a request."""
-        is_privileged = self.identity.is_privileged
-        query = Query(self.host.member, kind, name, self.client, is_privileged=is_privileged)
-        if self.stream.is_open:
-            query.release = self.reads.release
-        return query
+        release = self.reads.release if self.stream.is_open else release_all
+        member, is_privileged = self.host.member, self.identity.is_privileged
+        return Query(member, member.catalog, kind, name, self.client, is_privileged, release)
 
     def charge(self, seconds: float) -> None:
         """Record CPU time that this client has caused, possibly on every member."""
@@ -176,10 +176,13 @@ class Connection:
 
     def spend(self, seconds: float) -> None:
         """Record CPU time that is free if no other client is waiting."""
+        self._unbilled += seconds
+        if (now := self._now()) < self._bill_at and self._unbilled < limits.UNBILLED_SECONDS_MAX:
+            return
+        seconds, self._unbilled, self._bill_at = self._unbilled, 0.0, now + limits.BILLING_SECONDS
         if self.identity.is_privileged:
             self.host.member.note_demand()
         else:
-            now = self._now()
             self._budget.spend(seconds, now)
             self._shared.spend(seconds, now)
 
@@ -211,7 +214,9 @@ class Connection:
         started_at, self._is_serving = stopwatch.start(), True
         try:
             if is_readable:
-                self._receive()
+                self._has_input, reads.batch = stream.receive(self.host.read_buffer), None
+                if not self._has_input:
+                    self._on_disconnected()
             if reads.behind_writes:
                 reads.follow_writes()
             if not self._budget.is_contended and (has_turn or not self._shared.is_contended):
@@ -259,11 +264,6 @@ class Connection:
             and reads.count + writes.renewals < limits.READS_IN_FLIGHT_MAX
             and reads.size + writes.size < limits.REQUEST_BYTES_IN_FLIGHT_MAX
         )
-
-    def _receive(self) -> None:
-        self._has_input, self.reads.batch = self.stream.receive(self.host.read_buffer), None
-        if not self._has_input:
-            self._on_disconnected()
 
     def _on_disconnected(self) -> None:
         member = self.host.member

@@ -47,6 +47,9 @@ IDENTITY_SHARE: Final = Share(0.5, 0.5)
 """The same for all clients with one identity, which reconnecting does not reset."""
 RENEWAL_SHARE: Final = Share(0.25, 0.25)
 """The separate share for an identity's connections that only renew leases."""
+UNBILLED_SECONDS_MAX: Final = 0.0005
+BILLING_SECONDS: Final = 0.01
+"""How often a connection passes less than that to its budgets, which also shows that it is busy."""
 STEP_SECONDS_MAX: Final = 0.025
 """The length from which one uninterruptible step counts as keeping the ring waiting."""
 LONG_TURN_PART: Final = 1 / 3

@@ -5,9 +5,9 @@ from typing import Final
 from unisono._base.permissions import show_name
 from unisono.replicated._server.queries import Need, Query
 from unisono.replicated._state import lock_table
-from unisono.replicated._state.commands import decode_runs
 from unisono.replicated._state.object_table import BUILTIN_TYPES
 from unisono.replicated._wire.messages import Write
+from unisono.replicated._wire.payloads import decode_runs
 
 DATA_KINDS: Final = frozenset(BUILTIN_TYPES)
 """The kinds for which write permission on the name is all that has to be checked."""

@@ -19,6 +19,8 @@ from importlib import import_module
 from pkgutil import iter_modules
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
+from msgspec import Struct
+
 from unisono._base.errors import UsageError
 from unisono._base.permissions import show_name
 from unisono.replicated._server.changes import Release, release_all
@@ -26,6 +28,7 @@ from unisono.replicated._server.changes import Release, release_all
 if TYPE_CHECKING:
     from unisono.replicated._server.clients import Principal
     from unisono.replicated._server.member import Member
+    from unisono.replicated._state.catalog import Catalog
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -43,39 +46,19 @@ class Need(Enum):
     """Administration of all names. Like `ADMIN`, it is logged."""
 
 
-class Query:
+class Query(Struct, eq=False):
     """The context of one request."""
 
-    __slots__ = (
-        "catalog",
-        "client",
-        "is_privileged",
-        "kind",
-        "member",
-        "name",
-        "release",
-        "topics",
-    )
-
-    def __init__(
-        self,
-        member: Member,
-        kind: str,
-        name: bytes,
-        client: Principal,
-        *,
-        is_privileged: bool = False,
-    ) -> None:
-        self.member = member
-        self.catalog = member.catalog
-        self.kind = kind
-        self.name = name
-        self.client = client
-        self.is_privileged = is_privileged
-        """Whether the client is in the member's own process."""
-        self.release: Release = release_all
-        self.topics = 1
-        """For how many long polls the client is charged if the handler returns a coroutine."""
+    member: Member
+    catalog: Catalog
+    kind: str
+    name: bytes
+    client: Principal
+    is_privileged: bool = False
+    """Whether the client is in the member's own process."""
+    release: Release = release_all
+    topics: int = 1
+    """For how many long polls the client is charged if the handler returns a coroutine."""
 
     def may_read(self, name: str | bytes) -> bool:
         """Return True if the client may learn of a name. The empty one stands for all names."""
