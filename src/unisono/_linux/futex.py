@@ -27,7 +27,7 @@ _libc: Final = ctypes.CDLL(None, use_errno=True)
 _syscall = ctypes.PyDLL(None).syscall
 """These calls never block, so PyDLL avoids the cost of releasing the GIL."""
 _syscall.restype = ctypes.c_long
-_syscall.argtypes = [ctypes.c_long] * 7
+# `argtypes` would slow every call. Without it, a plain integer is passed as 32 bits.
 _mmap = _libc.mmap
 _mmap.restype = ctypes.c_void_p
 _mmap.argtypes = [

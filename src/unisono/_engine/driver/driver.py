@@ -8,7 +8,7 @@ be inconsistent. The counterpart in Corosync is exec/main.c.
 import asyncio
 import os
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from unisono._base.ids import SECOND, ClientId, Nanos, NodeId
 from unisono._base.ipc_interface import (
@@ -91,7 +91,7 @@ class NodeDriver:
         self._has_external_clients = has_external_clients
         self._on_log = on_log
         self._on_failure = on_failure
-        self._clock = clock
+        self._clock = cast("Callable[[], Nanos]", clock)
         self._loop = loop
         self._timer: asyncio.Handle | None = None
         self._armed_ns = 0
@@ -140,7 +140,7 @@ class NodeDriver:
         if self._is_stopped:
             return
         try:
-            now = Nanos(self._clock())
+            now = self._clock()
             if self._is_scheduled:  # earlier client requests go first
                 self._execute_effects(now)
             receive, on_direct = self._core.receive, self.on_direct
@@ -171,7 +171,7 @@ class NodeDriver:
         if self._is_stopped:
             return
         try:
-            now = Nanos(self._clock())
+            now = self._clock()
             core = self._core
             if type(request) is ClientRequest and not (request.has_more or self._is_batch_open):
                 is_busy = self._is_running or self._is_scheduled
@@ -198,7 +198,7 @@ class NodeDriver:
             return 0
         self._is_batch_open = True
         try:
-            return self._core.submit_run(client, messages, Nanos(self._clock()))
+            return self._core.submit_run(client, messages, self._clock())
         except Exception as error:  # noqa: BLE001  the core may be inconsistent
             self._fail(error)
             return 0
@@ -208,7 +208,7 @@ class NodeDriver:
         if not self._is_batch_open:
             return
         self._is_batch_open = False
-        now = Nanos(self._clock())
+        now = self._clock()
         if now - self._sent_ns > BATCHING_IDLE_NS:
             self._run(now)
         else:
@@ -219,14 +219,14 @@ class NodeDriver:
         if self._is_stopped:
             return
         try:
-            self._core.submit(request, Nanos(self._clock()))
+            self._core.submit(request, self._clock())
         except Exception as error:  # noqa: BLE001  the core may be inconsistent
             self._fail(error)
         self._schedule()
 
     def run(self) -> None:
         """Execute all pending effects."""
-        self._run(Nanos(self._clock()))
+        self._run(self._clock())
 
     def _run(self, now: Nanos) -> None:
         self._is_scheduled = False
@@ -290,7 +290,11 @@ class NodeDriver:
         if self._is_stopped:
             return
         try:
-            self._core.expire(Nanos(self._clock()))
+            now, due = self._clock(), self._core.deadline()
+            if due is not None and now < due:  # traffic has moved the deadline
+                self._arm_timer(now)
+                return
+            self._core.expire(now)
         except Exception as error:  # noqa: BLE001  the core may be inconsistent
             self._fail(error)
         self.run()

@@ -13,23 +13,19 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from ipaddress import ip_address
+from select import POLLIN
 from typing import TypeAlias
 
 from unisono._base.ids import NodeId
 from unisono._base.limits import READS_PER_WAKE_UP_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
-from unisono._engine.limits import (
-    BUSY_READ_BYTES,
-    DATAGRAM_BYTES_MAX,
-    DISCARD_READS_MAX,
-    SOURCE_CACHE_ENTRIES_MAX,
-)
+from unisono._engine.limits import BUSY_READ_BYTES, DATAGRAM_BYTES_MAX, SOURCE_CACHE_ENTRIES_MAX
 from unisono._engine.net.sockets.bind import bind_ring_socket, own_address
 from unisono._engine.net.sockets.interface import OnLog, TransportCounters
 from unisono._engine.net.sockets.peer_addresses import Endpoint, PeerAddresses
 from unisono._engine.net.sockets.port_probe import PortCheck
-from unisono._engine.net.sockets.reader import join_read
+from unisono._engine.net.sockets.reader import discard_unread, join_read
 from unisono._engine.net.sockets.sender import Sender
 from unisono._linux.interfaces import interface_mtu, interface_of
 from unisono._linux.sockets import (
@@ -43,6 +39,7 @@ from unisono._linux.sockets import (
     udp_header_bytes,
     udp_max_payload,
 )
+from unisono._os.native import original
 
 Read: TypeAlias = tuple[Sequence[bytes], str, NodeId | None]
 """The packets of one read, their source as `address:port`, and the sending node if known."""
@@ -59,6 +56,7 @@ class Link:
         "_address", "_checks_ports", "_counters", "_family", "_has_address", "_interface",
         "_is_busy", "_known", "_limit", "_local", "_loop", "_mtu_bytes", "_on_log", "_on_reads",
         "_peers", "_recvmsg", "_socket", "max_payload", "number", "port_check", "sender",
+        "_readable",
     )  # fmt: skip
 
     def __init__(
@@ -100,6 +98,8 @@ class Link:
         self._mtu_bytes = 0
         self._socket = bind_ring_socket(self._address, on_log=on_log, dscp=dscp)
         self._recvmsg = self._socket.recvmsg
+        self._readable = original("select", "poll")()
+        self._readable.register(self._socket, POLLIN)
         self.sender = Sender(self._socket, counters, on_log, self._is_too_large)
         never_fragment(self._socket)
         if not enable_receive_offload(self._socket):
@@ -144,7 +144,7 @@ class Link:
         if self._is_busy:
             os.sched_yield()
         reads: list[Read] = []
-        previous = self._counters.bytes_received
+        size = 0
         recvmsg, counters, known = self._recvmsg, self._counters, self._known
         for _ in range(READS_PER_WAKE_UP_MAX):
             try:
@@ -159,13 +159,16 @@ class Link:
                 continue
             source, node = known.get(address) or self._identify(address)
             packets = join_read(data, ancillary) if ancillary else [data]
-            counters.reads += 1
             counters.received += len(packets)
-            counters.bytes_received += len(data)
+            size += len(data)
             if node is None:
                 counters.unlisted += 1
             reads.append((packets, source, node))
-        self._is_busy = counters.bytes_received - previous >= BUSY_READ_BYTES
+            if not self._readable.poll(0):  # a third of the cost of a BlockingIOError
+                break
+        counters.reads += len(reads)
+        counters.bytes_received += size
+        self._is_busy = size >= BUSY_READ_BYTES
         if reads:
             self._on_reads(reads, self.number)
 
@@ -176,14 +179,7 @@ class Link:
 
     def discard(self) -> int:
         """Discard the waiting datagrams, and return the number of reads."""
-        for count in range(DISCARD_READS_MAX):
-            try:
-                self._recvmsg(0)
-            except OSError:
-                self._counters.discarded += count
-                return count
-        self._counters.discarded += DISCARD_READS_MAX
-        return DISCARD_READS_MAX
+        return discard_unread(self._socket, self._counters)
 
     # -- the interface -----------------------------------------------------------------------------
 

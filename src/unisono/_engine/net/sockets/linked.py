@@ -10,7 +10,7 @@ import errno
 import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, cast
 
 from unisono._base.config.settings import KNET, LinkSettings, NodeSettings, Settings
 from unisono._base.errors import ConfigError
@@ -126,7 +126,7 @@ class LinkedTransport:
         self._is_knet = settings.transport.kind == KNET
         self._dscp = settings.transport.dscp
         self._on_failure = on_failure
-        self._clock = clock
+        self._clock = cast("Callable[[], Nanos]", clock)
         self._nodes = {node.node_id: node for node in settings.nodes}
         self._me = settings.node_id
         self._pause_ns = settings.ring.token_timeout_ns // 2
@@ -183,7 +183,7 @@ class LinkedTransport:
             self._on_log(Log(LogEvent.TARGET_UNKNOWN, node))
             return
         if not self._closed:
-            transmit = self._machine.try_fast_send(datagram, Nanos(self._clock()), node)
+            transmit = self._machine.try_fast_send(datagram, self._clock(), node)
             if transmit is not None:
                 self._on_transmit(transmit)
                 return
@@ -191,7 +191,7 @@ class LinkedTransport:
 
     def send_all(self, datagrams: Sequence[bytes]) -> None:
         if len(datagrams) == 1 and not self._closed:
-            transmit = self._machine.try_fast_send(datagrams[0], Nanos(self._clock()))
+            transmit = self._machine.try_fast_send(datagrams[0], self._clock())
             if transmit is not None:
                 self._on_transmit(transmit)
                 return
@@ -205,7 +205,7 @@ class LinkedTransport:
 
     def status(self) -> "TransportStatus":
         """Return the machine's status, with the MTU in bytes added to each peer's links."""
-        status = self._machine.status(Nanos(self._clock()))
+        status = self._machine.status(self._clock())
         for peer in status.get("peers", ()):
             for entry in peer["links"]:
                 link = self._links.get(entry["link"])
@@ -296,7 +296,7 @@ class LinkedTransport:
             self._routes.clear()
             if self._open_errors.pop(config.number, ""):
                 self._on_log(Log(LogEvent.LINK_OPENED, config.number))
-            self._machine.submit(PathLimit(config.number, link.max_payload), Nanos(self._clock()))
+            self._machine.submit(PathLimit(config.number, link.max_payload), self._clock())
         return errors
 
     def _retry_later(self, errors: Mapping[int, ConfigError]) -> None:
@@ -356,7 +356,7 @@ class LinkedTransport:
         if self._closed:
             return
         try:
-            now = Nanos(self._clock())
+            now = self._clock()
             if now - self._armed_ns > self._pause_ns:
                 self._report_lateness(now)
                 self._on_pause(now)
@@ -395,7 +395,7 @@ class LinkedTransport:
         if self._closed:
             return
         try:
-            action(Nanos(self._clock()))
+            action(self._clock())
         except Exception as error:  # noqa: BLE001  the state may be inconsistent
             self._fail(error)
 
@@ -407,7 +407,7 @@ class LinkedTransport:
         """Submit a request, deferring effects that would re-enter the ring."""
         if self._closed:
             return
-        now = Nanos(self._clock())
+        now = self._clock()
         self._machine.submit(request, now)
         for _ in range(ROUNDS_PER_ITERATION_MAX):
             effects = self._machine.drain()

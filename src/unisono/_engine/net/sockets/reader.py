@@ -154,20 +154,24 @@ class DatagramReader:
 
     def discard(self) -> int:
         """Discard the waiting datagrams, and return the number of reads."""
-        for count in range(DISCARD_READS_MAX):
-            try:
-                self._recvmsg(0)
-            except OSError:
-                self._counters.discarded += count
-                return count
-        self._counters.discarded += DISCARD_READS_MAX
-        return DISCARD_READS_MAX
+        return discard_unread(self.socket, self._counters)
 
     def close(self) -> None:
         """Stop reading and close the socket."""
         if self.socket.fileno() >= 0:
             self._loop.remove_reader(self.socket.fileno())
             self.socket.close()
+
+
+def discard_unread(sock: socket.socket, counters: TransportCounters) -> int:
+    """Discard the datagrams that are waiting in `sock`, and return the number of reads."""
+    for count in range(DISCARD_READS_MAX):
+        try:
+            sock.recvmsg(0)
+        except OSError:
+            return count
+        counters.discarded += 1
+    return DISCARD_READS_MAX
 
 
 def join_read(data: bytes, ancillary: list[Ancillary]) -> Sequence[bytes]:
