@@ -20,9 +20,15 @@ HUB = 2
 
 class Members:
     def __init__(
-        self, directory: Path, count: int, voters: int | None = None, *, daemons: bool = False
+        self,
+        directory: Path,
+        count: int,
+        voters: int | None = None,
+        *,
+        daemons: bool = False,
+        seed: int = 1,
     ) -> None:
-        self.cluster = Cluster(count, daemons=daemons, failover_timeout=0.4)
+        self.cluster = Cluster(count, seed=seed, daemons=daemons, failover_timeout=0.4)
         self.clients: dict[int, Any] = {}
         self.processes: dict[int, Process] = {}
         self._has_daemons = daemons
@@ -123,8 +129,10 @@ def test_daemon_whose_member_has_died_makes_way(restarts: bool, tmp_path: Path) 
     members.run(main)
 
 
-def test_three_voters_displace_a_larger_ring_with_two(tmp_path: Path) -> None:
-    members = Members(tmp_path, 5)
+@pytest.mark.parametrize("seed", [1, 2, 10])
+def test_three_voters_displace_a_larger_ring_with_two(seed: int, tmp_path: Path) -> None:
+    """Node 3 may side with 1 and 4 at first, and fail to merge until it is in join back-off."""
+    members = Members(tmp_path, 5, seed=seed)
 
     async def main() -> None:
         await members.cut(5, 1, 4)

@@ -288,6 +288,8 @@ class Ring:
         self.leases.on_join(join, now)
         if join.system_from not in self.members:
             self.backoff.on_proposal(join.system_from, join.proc)
+            if self._offers_quorum(join):
+                self.backoff.end_delay(join.proc, now)
         if self._is_backed_off(join.system_from, join.proc, now):
             self._log(LogEvent.JOIN_IGNORED, join.system_from, join.ring_seq)
         elif self._is_fresh(join):
@@ -300,6 +302,17 @@ class Ring:
             self.step(Input.JOIN_HEARD, now, join)
         else:
             self._log(LogEvent.JOIN_IGNORED, join.system_from, join.ring_seq)
+
+    def _offers_quorum(self, join: Join) -> bool:
+        """Return True if the sender drops the nodes that we exclude, and brings the votes we lack.
+
+        Its earlier attempts failed because of those nodes, so a back-off would prolong the outage.
+        """
+        offered, excluded = {*join.proc} - {*join.failed}, self._exclude.nodes
+        concurs = excluded.isdisjoint(offered) and not excluded.isdisjoint(join.failed)
+        if not concurs or not offered.issuperset(self.members):
+            return False
+        return self.leases.may_be_quorate(offered) and not self.leases.may_be_quorate(self.members)
 
     def _on_leave(self, leave: Join, now: Nanos) -> None:
         node = leave.system_from
@@ -603,7 +616,9 @@ class Ring:
         """Return the standby nodes if the next ring would have no quorum without them.
 
         The ring waits for them, which gives the health monitor time to readmit them. Otherwise a
-        member's clean exit would briefly cost the others their quorum.
+        member's clean exit would briefly cost the others their quorum. The monitor readmits no one
+        while the newcomers that it prefers are enough, even if this round has declared them failed,
+        so waiting for an excluded node would then last until the consensus timeout.
         """
         request = self._exclude
         if request.electorate is None:
@@ -611,9 +626,11 @@ class Ring:
         present = {*self._candidates()} - request.nodes - request.pending
         if request.electorate.is_majority(present):
             return frozenset()
-        return frozenset(
+        usable = frozenset(
             node for node, conflicts in request.standby.items() if conflicts.isdisjoint(present)
         )
+        newcomers = usable.difference(self.members, request.nodes, request.pending)
+        return newcomers if request.electorate.is_majority(present | newcomers) else usable
 
     def _revoke_exclusions(self) -> None:
         """Take back excluded members whose votes a second failure has made necessary.
@@ -662,6 +679,7 @@ class Ring:
         self._add_to_proc(self._me)
         self._revoke_exclusions()
         self._propose_standby()
+        self.backoff.end_delay(self._needed, now)  # or we would ignore the nodes that we wait for
         self._fail_early(self._unwanted(self._proc), now)
         self._parked = None
         self._consensus = {self._me}
