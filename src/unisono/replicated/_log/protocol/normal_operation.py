@@ -253,29 +253,32 @@ class Primary:
             if message.received_bytes > progress.received_bytes:
                 progress.window.on_completed(message.received_bytes - progress.received_bytes)
                 progress.received_bytes = message.received_bytes
-            progress.has_answered, view = True, self._view
-            if message.is_idle:
+            progress.has_answered, view, head = True, self._view, self._state.log.head.index
+            # One that is held back by its window learns of commits only with its next entries.
+            if message.is_idle and (progress.defers_entries or progress.cursor == head):
                 # Those that have brought about the last commit are not late, and are a majority.
                 is_late = view.stored.get(sender, 0) < message.stored <= view.commit_index
                 self._defer(progress, defers_entries=is_late)
+            else:
+                progress.defers_commits = progress.defers_entries = False
             # Counting what is only received would lose a committed entry in a power failure.
-            received = min(message.received, self._state.log.head.index)
+            received = min(message.received, head)
             self._view.on_received(sender, received)
             self._view.on_stored(sender, min(message.stored, received))
 
     def end_batch(self, outbox: list[Addressed]) -> None:
         """Bring all backups up to date. If the fastest has stalled, another takes its place."""
-        current = self._state.log.head.index, self._view.commit_index
-        # One that has missed nothing is served at once again, so that occasional writes reach all.
-        behind = [
-            (each, each.defers_entries)
+        deferred = [
+            (each, (each.cursor, each.told_commit), each.defers_entries)
             for each in self._progress.values()
-            if each.defers_commits and (each.cursor, each.told_commit) != current
+            if each.defers_commits
         ]
         self._stop_deferring()
         self.send(outbox)
-        for each, defers_entries in behind:
-            self._defer(each, defers_entries=defers_entries)
+        # One that has missed nothing is served at once again, so that occasional writes reach all.
+        for each, told, defers_entries in deferred:
+            if each.cursor == self._state.log.head.index and told < (each.cursor, each.told_commit):
+                self._defer(each, defers_entries=defers_entries)
 
     def _defer(self, progress: _Progress, *, defers_entries: bool) -> None:
         progress.defers_commits, progress.defers_entries = True, defers_entries
