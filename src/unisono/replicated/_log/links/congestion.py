@@ -4,6 +4,9 @@ The token and the heartbeats wait in the same queues as these datagrams, so the 
 until a queue overflows. As in LEDBAT (RFC 6817), it shrinks once the queueing delay exceeds a
 target. Otherwise it follows RFC 9002, with the proportional increase of Kelly's Scalable TCP.
 
+The decrease is proportional to the delay, as in Swift (Kumar et al., SIGCOMM 2020). When a line
+slows down, a fixed factor would need many long round trips, during which a view change would stall.
+
 A busy event loop adds delay too, and a smaller window would only starve it. The two differ in that
 a bottleneck spreads the acknowledgements out, whereas a busy loop aggregates them (compare BBR).
 """
@@ -103,10 +106,9 @@ class Congestion:
         self._train_bytes += urgent_size
         if 3 * self._train_bytes > self.window:
             self._aggregated_until = now + 2 * (self._latest_us + QUEUEING_US_MAX)
-        queueing_us = 0 if now < self._aggregated_until else self._latest_us - self._base_us
-        if min(queueing_us, self._smoothed_us - self._base_us) > QUEUEING_US_MAX:
+        if self._is_queue_standing(now):
             self._reduce(now)
-        elif queueing_us <= QUEUEING_US_MAX // 2:
+        elif self._queueing_us(now) <= QUEUEING_US_MAX // 2:
             growth = max(size // 16, size * SEGMENT_BYTES_MIN // self.window)
             self._resize(self.window + (size if self._is_slow_start else growth))
 
@@ -116,9 +118,18 @@ class Congestion:
         if sent_at > self._reduced_at:
             self._reduce(now)
 
+    def _queueing_us(self, now: int) -> int:
+        return 0 if now < self._aggregated_until else self._latest_us - self._base_us
+
+    def _is_queue_standing(self, now: int) -> bool:
+        return min(self._queueing_us(now), self._smoothed_us - self._base_us) > QUEUEING_US_MAX
+
     def _reduce(self, now: int) -> None:
         self._reduced_at, self._is_slow_start = now, False
-        self._resize(self.window * 2 // 3)
+        window = self.window * 2 // 3
+        if self._is_queue_standing(now):
+            window = min(window, self.window * (self._base_us + QUEUEING_US_MAX) // self._latest_us)
+        self._resize(window)
 
     def _resize(self, window: int) -> None:
         limit = min(BUFFERED_BYTES_MAX + self._base_us * BYTES_PER_US_MAX, WINDOW_BYTES_MAX)
