@@ -384,8 +384,12 @@ class ReplicaDriver:
 
     def _end_batch(self) -> None:
         self._is_batching = False
-        self.core.end_batch()
-        self.poll()
+        if self._is_running:
+            try:
+                self.core.end_batch()
+            except Exception as error:  # noqa: BLE001  # raised again by `run`
+                self.abort(error)
+            self.poll()
 
     def _deliver(
         self, message: bytes | memoryview, sender: ProcessId, is_safe: bool = False
