@@ -6,6 +6,7 @@ from typing import TypeVar
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from tests.replicated.log.protocol.builders import (
@@ -438,3 +439,10 @@ def test_pending_request_to_join_does_not_interrupt_a_transfer() -> None:
     assert replica.sent(GetState)
     replica.core.tick()
     assert not replica.sent(StartViewChange)
+
+
+def test_report_extends_that_of_the_previous_release() -> None:
+    """That one has 27 items, of which the last is `bytes`."""
+    items = msgpack.decode(encode_message(report("a")))
+    assert items[26] == b""
+    assert decode_message(msgpack.encode([*items[:26], b""])) == report("a")
