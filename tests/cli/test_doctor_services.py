@@ -57,11 +57,15 @@ def states(instance: Path) -> list[State]:
     return [report.state for report in diagnose(None, instance).values()]
 
 
+GUEST_KEY = os.urandom(4096)
+"""Hosts with different keys would be reported as degraded."""
+
+
 def start_fenced(
     stack: ExitStack, directory: Path, backend: str = "", extra: str = ""
 ) -> ChildProcess:
     key = directory / "key"
-    key.write_bytes(os.urandom(4096))
+    key.write_bytes(GUEST_KEY)
     key.chmod(0o600)
     listener = f'tcp {{ address = "{free_network(1)}1";'
     backend = backend or 'null { machines = "web1";'

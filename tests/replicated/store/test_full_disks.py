@@ -165,7 +165,7 @@ def run_random_faults(seed: int, rounds: int) -> Counter[str]:
 
 SEED = 10
 MUTANTS = {
-    "the budget is the quota": (Catalog, "budget_bytes", "min(", "max("),
+    "the budget is the quota": (Catalog, "_limit_tables", "min(self.quota", "max(self.quota"),
     "checkpoints ignore the volume": (WriteQueue, "needs_checkpoint", "return 2 *", "return 0 *"),
 }
 
