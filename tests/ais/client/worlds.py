@@ -365,19 +365,21 @@ class Daemons(World):
         return bool(self._services.services[node].status()["ais"]["serves"])
 
     def heal(self) -> None:
-        self._do(self._restore())
+        self._do(self._restore(*self._down))
 
-    async def _restore(self) -> None:
+    async def _restore(self, *nodes: int) -> None:
         ring, services = self._services.ring, self._services
-        if not self._down:
+        if not nodes:
             return
-        for node in self._down:
+        for node in nodes:
             ring.make(node, quorum=QUORUM).start()
-        self._down.clear()
-        await ring.until_agreed(*NODES)
-        for node in set(NODES) - services.tasks.keys():
+        self._down -= set(nodes)
+        running = set(NODES) - self._down
+        await ring.until_agreed(*sorted(running))
+        for node in running - services.tasks.keys():
             services.prepare(node, "admit: everybody", QUOTAS)
-        await services.until(lambda: all(map(self._serves, NODES)))
+        if not self._down:
+            await services.until(lambda: all(map(self._serves, NODES)))
 
     def kill(self, node: int) -> None:
         async def kill() -> None:
@@ -388,8 +390,8 @@ class Daemons(World):
         self._do(kill())
 
     def start(self, *nodes: int) -> None:
-        assert self._down == set(nodes)
-        self._do(self._restore())
+        assert self._down >= set(nodes)
+        self._do(self._restore(*nodes))
 
     def sleep(self, units: float) -> None:
         time.sleep(units * self.unit / SECOND)
