@@ -102,7 +102,7 @@ def check(deployment: Deployment, visitors: Visitors, seconds: float) -> dict[st
     delays = [delivered[each][0] - at for each, at in mails.items() if each in delivered]
     return {
         "confirmed": {
-            "logins": len(visitors.logins),
+            "logins": len(visitors.login_times),
             "mails": len(mails),
             "results": visitors.results + len(visitors.pending_results),
         },

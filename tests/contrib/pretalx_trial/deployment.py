@@ -38,6 +38,8 @@ class Deployment:
         directory, python = options.output, options.environment / "bin/python"
         self.store = STORES[options.store](stack, directory)
         self._wait_for_primary()
+        if options.leaks:
+            self.store.fill_histories()
         self.address = f"{HOST}:{free_ports(1)[0]}"
         variables = self.store.variables | {
             "PYTHONPATH": f"{ROOT}/src:{ROOT}",

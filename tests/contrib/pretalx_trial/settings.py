@@ -11,3 +11,4 @@ STORAGES["staticfiles"] = {"BACKEND": "django.contrib.staticfiles.storage.Static
 DATABASES["default"]["OPTIONS"] |= {"timeout": 60, "transaction_mode": "IMMEDIATE"}
 CELERY_TASK_ACKS_LATE = not os.environ["EARLY_ACKS"]
 PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]  # saves CPU time and memory
+SESSION_COOKIE_AGE = CELERY_RESULT_EXPIRES = 600  # or the data would grow throughout a run

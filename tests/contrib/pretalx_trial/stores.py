@@ -10,6 +10,7 @@ from typing import Any
 from tests.contrib.cluster import wait_until
 from tests.contrib.pretalx_trial.processes import HOST, Program, free_ports
 from unisono import blocking
+from unisono.replicated._limits import WATCH_HISTORY_BYTES_MAX
 
 
 class Unisono:
@@ -50,6 +51,15 @@ class Unisono:
     def forget_sessions(self) -> None:
         with self._connect() as client:
             client.delete("sessions")
+
+    def fill_histories(self) -> None:
+        """Bring the watch histories and the log to their limits, which would take two hours."""
+        with self._connect() as client:
+            for name in ("sessions", "celery/results", "celery/exchange/celeryev") * 4:
+                items = client.open(name, blocking.Dict)
+                for _ in range(64):
+                    items.set("padding", bytes(WATCH_HISTORY_BYTES_MAX // 64))
+                items.delete("padding")
 
     def move_primary(self, number: int) -> None:
         with self._connect() as client:

@@ -11,6 +11,8 @@ from urllib.parse import urlencode
 
 ADDRESS, PASSWORD = "admin@trial.test", "only for the trial"
 _CSRF_TOKEN = "a" * 32
+_LOGIN_SECONDS = 300
+"""How long a visitor stays. The session must also outlast the wait at the end of a run."""
 
 
 class Response(NamedTuple):
@@ -23,6 +25,8 @@ class Visitors:
     def __init__(self, address: str) -> None:
         self._address, self._random = address, Random(0)
         self.logins: list[str] = []
+        """The sessions of the current visitors, oldest first."""
+        self.login_times: dict[str, float] = {}
         self.lost_logins: set[str] = set()
         """The sessions that were sent to the login page, even if they still exist."""
         self.mails: dict[str, float] = {}
@@ -59,6 +63,8 @@ class Visitors:
 
     def take_step(self, number: int) -> None:
         """Use an earlier login, and start a task. Every fourth step adds a login."""
+        while self.logins and self.login_times[self.logins[0]] < time.monotonic() - _LOGIN_SECONDS:
+            self.is_logged_in(self.logins.pop(0))
         if number % 4 == 0 or not self.logins:
             self._log_in()
         if self.logins:
@@ -85,6 +91,7 @@ class Visitors:
         form = {"login_email": ADDRESS, "login_password": PASSWORD}
         if (response := self.request("/orga/login/", form=form)).status == 302:
             self.logins.append(response.session)
+            self.login_times[response.session] = time.monotonic()
 
     def _reset_password(self, number: int) -> None:
         address = f"user{number}@trial.test"
