@@ -71,6 +71,24 @@ def test_input_is_reported_only_while_watched() -> None:
     assert len(seen) == 3
 
 
+@pytest.mark.parametrize("data", [b"unread", None])
+def test_reader_that_takes_nothing_lets_the_loop_run_before_it_is_called_again(
+    data: bytes | None,
+) -> None:
+    harness, calls = SocketHarness(), []
+
+    def on_readable() -> None:
+        calls.append(True)
+        if len(calls) == 3:
+            harness.stream.close()
+
+    harness.stream.watch_readable(on_readable)
+    harness.stream.arrive(data)
+    assert len(calls) == 1
+    harness.settle()
+    assert len(calls) == 3
+
+
 def test_full_socket_blocks_until_daemon_reads() -> None:
     wakeups: list[bool] = []
     harness = SocketHarness()

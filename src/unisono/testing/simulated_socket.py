@@ -103,7 +103,13 @@ class WatchableSocket:
     def _notify(self) -> None:
         """Run the readiness callbacks that are due."""
         while self._on_readable is not None and (self._arrived or self._peer_closed):
+            unread = next(iter(self._arrived), None)
             self._on_readable()
+            # A reader may leave the socket alone until a later iteration of the loop, which would
+            # never come if it were called again at once.
+            if self._on_readable is not None and unread is next(iter(self._arrived), None):
+                self._events.schedule(self._notify)
+                break
         if self._on_writable is not None and self._is_writable():
             self._on_writable()
 
