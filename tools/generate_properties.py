@@ -26,8 +26,8 @@ P1 to P23 are the guarantees of extended virtual synchrony (Moser, Amir, Melliar
 Totem Single-Ring Ordering and Membership Protocol*, ACM TOCS 1995). The other properties cover the
 services and the secure transport.
 
-The checkers are in `src/unisono/testing/_simulator/checkers`. Those for the secure transport and
-for availability run only in the project's own campaigns, and are in `tests/simulation/checkers`. A
+The checkers are in `src/unisono/testing/_simulator/checkers`. Those for the secure transport, cuts
+and availability run only in the project's own campaigns, and are in `tests/simulation/checkers`. A
 run also fails if a state machine raises an exception, the simulation livelocks, a client receives
 an unexpected error, or the ring's fast path behaves differently from its general path.
 

@@ -9,16 +9,16 @@ from itertools import combinations, permutations
 from typing import Final, TypeAlias
 
 from tests.simulation.checkers.availability import is_probe_commit
+from tests.simulation.checkers.cuts import (
+    STABILISE_TIMEOUTS,
+    SingleQuorum,
+    StableMajority,
+)
 from tests.simulation.clients import SimulatedIpc, ipc_of
 from tests.simulation.gray.clients import Probe
 from unisono._base.ids import MS, NodeId
 from unisono._engine.services import ServiceManager
 from unisono.testing._simulator.checkers import Checker, Violation, group_checkers, ring_checkers
-from unisono.testing._simulator.checkers.quorum import (
-    STABILISE_TIMEOUTS,
-    SingleQuorum,
-    StableMajority,
-)
 from unisono.testing._simulator.cluster import Cluster, engine_settings, ring_settings
 from unisono.testing._simulator.network import NetworkOptions
 from unisono.testing._simulator.secure_cluster import SecureCluster

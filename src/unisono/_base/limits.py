@@ -114,7 +114,3 @@ BLACKBOX_CELLS_MAX: Final = 1 << 21
 # -- AIS services ----------------------------------------------------------------------------------
 AIS_GROUPS_MAX: Final = 256
 """Maximum number of supplementary groups per user, limited by what Python reads from a socket."""
-
-# -- locks -----------------------------------------------------------------------------------------
-GRACE_SECONDS: Final = 2.0
-"""The default grace period of locks and leaders."""

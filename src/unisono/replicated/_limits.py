@@ -41,8 +41,6 @@ SESSIONS_MAX: Final = 1_024
 # -- locks -----------------------------------------------------------------------------------------
 LOCK_VALUE_BYTES_MAX: Final = 2 * KIB
 PERMITS_MAX: Final = 2**31
-LEASE_SECONDS_MAX: Final = 1e15
-"""A bound that only keeps the sums of durations finite."""
 LOCK_PAGE_ROWS: Final = 256
 """Number of locks that one query returns."""
 LOCK_PAGE_BYTES: Final = 256 * KIB

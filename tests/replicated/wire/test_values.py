@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 from unisono import UsageError
-from unisono.replicated._wire.values import Codec, are_equal, decode_value, encode_value
+from unisono.replicated._wire.values import Codec, decode_value, encode_value
 
 SCALARS = [
     datetime.fromisoformat("2026-01-02T03:04:05.000006"),
@@ -150,9 +150,7 @@ def test_reader_reports_a_value_that_does_not_fit() -> None:
         decode_value(b"\xc1")
 
 
-def test_equal_values_compare_equal() -> None:
-    assert are_equal(encode_value({"a": 1, "b": 2.0}), encode_value({"b": 2, "a": 1}))
-    assert not are_equal(encode_value([1]), encode_value((1,)))
+def test_declared_type_decides_the_encoding() -> None:
     assert Codec(set[int]).encode({0, 8}) == Codec(set[int]).encode({8, 0})
     assert Codec(list[int]).encode((1,)) == encode_value([1])
 

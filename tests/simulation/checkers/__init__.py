@@ -12,6 +12,7 @@ from tests.simulation.checkers.availability import (
     QuorumKept,
     Readmission,
 )
+from tests.simulation.checkers.cuts import SingleQuorum, StableMajority
 from tests.simulation.checkers.secure_transport import (
     Authenticity,
     CommonKey,
@@ -27,7 +28,6 @@ from tests.simulation.checkers.splits import (
     TwoQuorateSides,
 )
 from unisono.testing._simulator.checkers import Checker, Liveness, group_checkers, ring_checkers
-from unisono.testing._simulator.checkers.quorum import SingleQuorum, StableMajority
 from unisono.testing._simulator.checkers.resources import BoundedMemory, BoundedQueues
 
 

@@ -10,7 +10,7 @@ from unisono.testing._simulator.checkers.groups import (
     GroupIntegrity,
     NoStaleMembers,
 )
-from unisono.testing._simulator.checkers.quorum import CommonSettings
+from unisono.testing._simulator.checkers.sync import CommonSettings
 from unisono.testing._simulator.trace import (
     ClientEnded,
     ClientStarted,

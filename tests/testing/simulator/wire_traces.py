@@ -30,8 +30,8 @@ from unisono.testing._simulator.checkers.ordering import (
     SequenceUniqueness,
     TokenUniqueness,
 )
-from unisono.testing._simulator.checkers.quorum import SyncBarrier
 from unisono.testing._simulator.checkers.resources import BoundedMemory, Quiescence
+from unisono.testing._simulator.checkers.sync import SyncBarrier
 from unisono.testing._simulator.checkers.votes import Quorum, QuorumAgreement, QuorumOverlap
 from unisono.testing._simulator.trace import (
     Fact,

@@ -29,7 +29,6 @@ BLOCK_BYTES: Final = 64
 """Size of a challenge, a challenge response and the digest field, for every hash type."""
 HOST_BYTES: Final = 130
 SERIAL_REQUEST_BYTES: Final = 74
-SERIAL_RESPONSE_BYTES: Final = 5
 assert REQUEST_LAYOUT.size == REQUEST_BYTES
 assert HOST_LAYOUT.size == HOST_BYTES
 assert SERIAL_REQUEST_LAYOUT.size == SERIAL_REQUEST_BYTES

@@ -7,7 +7,7 @@ The data never names a class, so decoding imports and runs nothing that the read
 
 The encoding is deterministic: it does not depend on the process or the Python version, and the
 elements of a set are sorted. It is not canonical, because it preserves what `==` ignores: the order
-of a dict, `1` versus `1.0`, a UTC offset, trailing zeros. Compare with `are_equal`, not as bytes.
+of a dict, `1` versus `1.0`, a UTC offset, trailing zeros. Compare values after decoding them.
 """
 
 from collections.abc import Callable
@@ -66,14 +66,6 @@ def decode_for_display(data: bytes) -> Any:
         return decode_value(data)
     except UsageError:
         return data
-
-
-def are_equal(first: bytes, second: bytes) -> bool:
-    """Return True if two encoded values are equal."""
-    try:
-        return first == second or bool(decode_value(first) == decode_value(second))
-    except (UsageError, RecursionError):
-        return False
 
 
 class Codec:

@@ -213,7 +213,6 @@ class SimulatedNode:
         self.ipc: IpcInterface | None = None
         self.on_direct: Callable[[memoryview, NodeId], None] | None = None
         """Receives the contents of the datagrams that bypass the ring, until the next crash."""
-        self.direct_sent = 0
         self.paused = False
         self.crash_after: int | None = None
         """If set, the node crashes after executing this many more effects."""
@@ -541,7 +540,6 @@ class SimulatedNode:
     def send_direct(self, target: NodeId, datagram: bytes) -> None:
         """Send a datagram that starts with `DIRECT_PREFIX`, unless the node is paused or down."""
         if self.totem is not None and not self.paused:
-            self.direct_sent += 1
             self._transmit_direct(target, datagram)
 
     def _transmit_direct(self, target: NodeId, datagram: bytes) -> None:

@@ -40,11 +40,11 @@ from unisono.testing._simulator.checkers.ordering import (
     SequenceUniqueness,
     TokenUniqueness,
 )
-from unisono.testing._simulator.checkers.quorum import (
+from unisono.testing._simulator.checkers.resources import BoundedMemory, BoundedQueues, Quiescence
+from unisono.testing._simulator.checkers.sync import (
     CommonSettings,
     SyncBarrier,
 )
-from unisono.testing._simulator.checkers.resources import BoundedMemory, BoundedQueues, Quiescence
 from unisono.testing._simulator.checkers.votes import PLAIN, Quorum, QuorumAgreement, QuorumOverlap
 
 

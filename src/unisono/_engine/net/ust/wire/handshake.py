@@ -20,7 +20,6 @@ from unisono._engine.net.ust.wire.header import HEADER_BYTES, TAG_BYTES, Header
 
 MAC_BYTES: Final = 16
 BOOT_BYTES: Final = 16
-SENDER_KEY_BYTES: Final = 32
 _KEY_BYTES: Final = 32
 _DESTINATION: Final = Struct(">I")
 _PAYLOAD: Final = Struct(">16sIIQQ")
