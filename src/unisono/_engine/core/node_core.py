@@ -4,9 +4,12 @@ An accepted request is never lost. When the ring is busy, clients' messages wait
 only the clients with many waiting messages are held. The daemon's own messages bypass that queue;
 if the ring refuses one, it is kept in order and all clients are paused.
 
-Local clients receive this node's messages before they leave the host. A crash between any two
-effects is safe. See deliver_fn and corosync_totem_stats in Corosync's exec/main.c, and the flow
-control in exec/ipc_glue.c.
+If this node's own message is deliverable immediately, its local delivery precedes its multicast.
+It is sent first if it travels in the token, or if delivery must wait, as for a safe message or
+after a gap. Clients can rely on neither order, and a crash between any two effects is safe.
+
+See deliver_fn and corosync_totem_stats in Corosync's exec/main.c, and the flow control in
+exec/ipc_glue.c.
 """
 
 from collections import deque
@@ -301,8 +304,8 @@ class NodeCore:
     def relay(self, client: ClientId, message: memoryview, now: Nanos) -> bool:
         """Try to send a client's single message on the fast path.
 
-        On success the message is delivered locally at once and sent with the next `drain`.
-        Otherwise return False; the caller must then use `submit`.
+        On success the message is ordered, and the next `drain` returns its local deliveries and
+        then its multicast. Otherwise return False; the caller must then use `submit`.
         """
         if (
             self.paused

@@ -300,7 +300,7 @@ class NodeDriver:
         self.run()
 
     def _send_to(self, effect: SendTo) -> None:
-        """Forward the token. As in `_send_all`, deliveries go before any messages in it."""
+        """Forward the token. If it carries messages, first flush the deliveries made so far."""
         if is_loaded_token(effect.datagram):
             self._flush()
         self._is_token_away = True
