@@ -41,6 +41,19 @@ def test_rates_must_be_higher_and_times_lower() -> None:
     assert re.search(r"3\.0. slower", read) and re.search(r"3\.0. faster", counter)
 
 
+def test_target_that_was_not_run_has_no_verdict() -> None:
+    records = pages.read_published()
+    results = records.pop("fleet")["applications"]["fleet"]
+    files = pages.render_files(records)
+    assert "targets -->\n\nNot measured yet.\n\n<!-- end -->" in files[pages.PAGE]
+    assert "| One web worker | not measured yet |" in files[pages.README]
+    assert not report.list_commit_targets({}, "other")
+
+    del results[report.ALONE]["figures"][report.CURRENT]  # a default of 0 would meet the target
+    with pytest.raises(KeyError, match=report.CURRENT):
+        pages.render_table("fleet", results)
+
+
 def test_all_published_tables_were_measured_at_one_commit() -> None:
     records, remedy = pages.read_published(), "run `python -m bench.applications --write-docs`"
     assert records.keys() == TABLES.keys(), remedy
