@@ -20,6 +20,7 @@ from typing import Any, Final
 
 from bench.processes import busy_seconds, cpu_seconds, resident_mb
 from tests.interop.lab import Lab
+from tests.interop.netns import Network
 from tests.interop.secure_lab import encrypted_corosync, secure
 
 BENCH_DIR: Final = Path(__file__).resolve().parent
@@ -221,9 +222,17 @@ def form(kinds: str, *, clear: bool, mtu: int, loss: float = 0, knet: bool = Fal
     for client in lab.clients.values():
         client.close()
     lab.clients.clear()
-    for n in lab.nodes if loss else ():
-        lab.network.lose(n, loss / 100)
+    if loss:
+        add_loss(lab.network, loss / 100)
     return lab
+
+
+def add_loss(network: Network, fraction: float) -> None:
+    """Make every host drop a fraction of the datagrams that it receives, each independently."""
+    for n in network.numbers:
+        # veth passes a GSO batch on as one packet, which would make loss events far rarer.
+        network.host(n).ip("link set eth0 gso_max_segs 1")
+        network.lose(n, fraction)
 
 
 def ratios(measurements: dict[str, dict[str, Metrics]]) -> dict[str, dict[str, Metrics]]:

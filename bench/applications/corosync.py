@@ -6,7 +6,7 @@ from typing import Any, Final
 from bench.applications import report
 from bench.applications.systems import Plan
 from bench.pairs import measure_alternately
-from bench.ring import BENCH_DIR, NODES, Client, Row, form, median
+from bench.ring import BENCH_DIR, NODES, Client, Row, add_loss, form, median
 from tests.interop.cpg_client import build
 
 RINGS: Final = {
@@ -42,7 +42,6 @@ def measure(plan: Plan) -> report.Results:
             report.WAITING: compare(waiting, "round_us"),
         }
         for client in clients.values():
-            for node in client.lab.nodes:
-                client.lab.network.lose(node, report.LOSS)
+            add_loss(client.lab.network, report.LOSS)
         # A lost token stalls a ring for a while, so a run has to be long enough to lose several.
         return results | {report.LOSSY: compare(Row(1000, 1, 3 * seconds))}
