@@ -13,9 +13,7 @@ from statistics import median
 from typing import Any, NamedTuple
 
 NOISE = {"memory_mb": 2, "disk_mb": 5, "descriptors": 4, "threads": 2}
-NOISE |= {"other_mb": 0.1, "objects": 2, "locks": 2}
-COST_OF_DATA = {"memory_mb": 3, "disk_mb": 5}
-"""What a member may use for each MB of sessions and results. Its space budget assumes the same."""
+NOISE |= {"live_mb": 0.1, "other_mb": 0.1, "objects": 2, "locks": 2}
 SURVIVORS = {"store", "member0", "gunicorn", "gunicorn child", "worker0", "worker0 child"}
 
 Sample = dict[str, Any]
@@ -44,13 +42,10 @@ def find_trends(samples: list[Sample]) -> Iterator[Trend]:
         thirds = series.setdefault((each["name"], each.get("pid")), [[], [], []])
         thirds[3 * each["seconds"] // end].append(each)
     series = {key: thirds for key, thirds in series.items() if all(thirds)}
-    store = series.get(("store", None))
-    data_before, data_after = _compare(store, "live_mb") if store else (0, 0)
     for (name, _), thirds in series.items():
-        data_mb = max(0, data_after - data_before) if name.startswith("member") else 0
         for key in sorted(NOISE.keys() & thirds[0][0].keys()):
-            growth_max = NOISE[key] + COST_OF_DATA.get(key, 0) * data_mb
-            yield Trend(name, key, *(round(x, 2) for x in (*_compare(thirds, key), growth_max)))
+            before, after = _compare(thirds, key)
+            yield Trend(name, key, round(before, 2), round(after, 2), NOISE[key])
 
 
 def judge(path: Path) -> dict[str, list[str]]:

@@ -53,13 +53,21 @@ class Unisono:
             client.delete("sessions")
 
     def fill_histories(self) -> None:
-        """Bring the watch histories and the log to their limits, which would take two hours."""
+        """Bring the watch histories and the log to their limits, which would take two hours.
+
+        The histories get events as small as the application's. CPython keeps small objects in
+        arenas of their own, so replacing large events with small ones would look like a leak.
+        """
+        self._pad("padding", 64 * 1024, 12 * WATCH_HISTORY_BYTES_MAX)
+        for name in "sessions", "celery/results", "celery/exchange/celeryev":
+            self._pad(name, 280, WATCH_HISTORY_BYTES_MAX * 3 // 4)  # the rest is overhead
+
+    def _pad(self, name: str, value_bytes: int, total_bytes: int) -> None:
         with self._connect() as client:
-            for name in ("sessions", "celery/results", "celery/exchange/celeryev") * 4:
-                items = client.open(name, blocking.Dict)
-                for _ in range(64):
-                    items.set("padding", bytes(WATCH_HISTORY_BYTES_MAX // 64))
-                items.delete("padding")
+            items = client.open(name, blocking.Dict)
+            for _ in range(total_bytes // value_bytes):
+                items.set("padding", bytes(value_bytes))
+            items.delete("padding")
 
     def move_primary(self, number: int) -> None:
         with self._connect() as client:
