@@ -172,8 +172,7 @@ def measure(plan: Plan) -> report.Results:
         fleets = start_fleets(lab, servers, WORKERS, plan.sessions)
         alternate(fleets, plan.seconds / 2, [range(WORKERS)])  # warms up
         results = alternate(fleets, plan.seconds, [range(WORKERS)] * plan.repeats)
-        at_each_server = [[n % WORKERS] for n in range(plan.repeats)]
-        results[report.ALONE] = alternate(fleets, plan.seconds / 4, at_each_server)[MEDIAN]
+        results[report.ALONE] = _measure_alone(fleets, plan)
         # These workers know only one server, so they could not continue without it.
         for name in (report.TIED, report.REDIS):
             fleets[name].verify()
@@ -184,6 +183,16 @@ def measure(plan: Plan) -> report.Results:
         for fleet in fleets.values():
             fleet.verify()
     return results | {PAUSE: {"unit": "ms", "figures": pauses}}
+
+
+def _measure_alone(fleets: dict[str, Fleet], plan: Plan) -> dict[str, Any]:
+    """Return one worker's latency at each product's leader. A tied one visits every member."""
+    others, seconds = dict(fleets), plan.seconds / 4
+    tied = {report.TIED: others.pop(report.TIED)}
+    result = alternate(others, seconds, [[0]] * plan.repeats)[MEDIAN]
+    at_each_server = [[n % WORKERS] for n in range(plan.repeats)]
+    result["figures"] |= alternate(tied, seconds, at_each_server)[MEDIAN]["figures"]
+    return result
 
 
 def measure_zones(plan: Plan) -> report.Results:
