@@ -55,7 +55,8 @@ def change_run(random: Random, table: NumberTable, model: Model, *, grows: bool)
     assert table.read_many(keys) == [model[key][0] for key in keys]
     table.replace_many(keys, values := [random.randbytes(key % 60) for key in keys])
     for key, value in zip(keys, values, strict=True):
-        model[key][0] = value
+        model[key] = [value, *random.choices([*range(9), UNSET], k=2)]
+    table.replace_cells(keys, array("Q", [rank for key in keys for rank in model[key][1:]]))
     if grows:
         keys = [max(model, default=0) + each for each in range(1, 8)]
         table.extend(keys, [b"new"] * len(keys))

@@ -140,17 +140,16 @@ class Table(Collection, Mapping[Any, bytes]):
 
     def _find_runs(self, keys: Sequence[Any]) -> Iterator[tuple[int, int, int]]:
         """Yield the page and the range of indexes of each run of adjacent keys. Raises KeyError."""
-        done, pack = 0, self.pack
+        done = 0
         while done < len(keys):
             _, number, start, entry = self._locate(keys[done])
             if entry is None:
                 raise KeyError(keys[done])
-            entries, end, offset = self._pages[number].entries, start + 1, done - start
-            limit = min(len(entries), len(keys) - offset)
-            while end < limit and entries[end].startswith(pack(keys[offset + end])):
-                end += 1
-            done = offset + end
-            yield number, start, end
+            entries = self._pages[number].entries[start : start + len(keys) - done]
+            heads = map(self.pack, keys[done : done + len(entries)])
+            length = sum(takewhile(bool, map(bytes.startswith, entries, heads)))
+            done += length
+            yield number, start, start + length
 
     def __len__(self) -> int:
         return self._count
@@ -311,6 +310,16 @@ class Table(Collection, Mapping[Any, bytes]):
             bound = self._bounds[number]
             if min(old[0], cells[0]) <= self._rankings[column].minima.get(bound, UNSET):
                 self._mark_stale(column, bound)
+
+    def replace_cells(self, keys: Sequence[Any], cells: Cells) -> None:
+        """Set all columns of keys that exist. Adjacent keys take one step."""
+        done, width = 0, self.width
+        for number, start, end in self._find_runs(keys):
+            stored, span = self._open_page(number).cells, slice(start * width, end * width)
+            first, done, old = done, done + end - start, stored[span]
+            self._journal.undo.append((Table.replace_cells, self, keys[first:done], old))
+            stored[span] = cells[first * width : done * width]
+            self._note_cells(number, old + stored[span])
 
     def _note_cells(self, number: int, cells: Cells) -> None:
         """Keep the rankings right after a page has gained or lost entries with these cells."""

@@ -118,11 +118,13 @@ class Timers(Tracked):
             self._table.write_cells(key, _NO_TIMER)
 
     def add_many(self, keys: list[Any], ttl_ms: int, token_base: int) -> None:
-        """Give an unstarted timer to each of some keys that have none."""
+        """Give an unstarted timer to keys that have none, in a table without further columns."""
         first = max(self.serial, token_base) + 1
-        for serial, key in enumerate(keys, first):
-            self._table.write_cells(key, array("Q", (UNSET, serial, ttl_ms)))
-        self._unstarted.extend([*range(first, first + len(keys))], [*map(self._table.pack, keys)])
+        serials = [*range(first, first + len(keys))]
+        cells = array("Q", (UNSET, UNSET, ttl_ms)) * len(keys)
+        cells[SERIAL::TIMER_COLUMNS] = array("Q", serials)
+        self._table.replace_cells(keys, cells)
+        self._unstarted.extend(serials, [*map(self._table.pack, keys)])
         self.serial, self.count = first + len(keys) - 1, self.count + len(keys)
 
     def on_deleted(self, cells: Sequence[int]) -> None:
