@@ -269,7 +269,6 @@ _UNSIGNED: Final = 2**hash_info.width - 1
 _COLLISION: Final = "the keys of a dict have too many hash collisions: use strings as keys"
 
 _split_array: Final = msgpack.Decoder(list[Raw]).decode
-_split_runs: Final = msgpack.Decoder(list[tuple[str, int, list[Raw]]]).decode
 
 
 @dataclass(slots=True)
@@ -291,23 +290,9 @@ class _Allowance:
 
 def check_client_batch(runs: bytes) -> None:
     """Raise WireError if a batch fails `check_cost`, or would take the members long to decode."""
-    if len(runs) > SMALL_BYTES and not _is_flat(runs):
+    if len(runs) > SMALL_BYTES:
         allowance = _Allowance(CLIENT_ITEMS_PER_BATCH_MAX, CLIENT_SCANNED_BYTES_MAX)
         check_cost(runs, SMALL_BYTES, allowance)
-
-
-def _is_flat(runs: bytes) -> bool:
-    """Return True if a batch is too short to have too many items, and no argument contains any."""
-    if len(runs) > CLIENT_ITEMS_PER_BATCH_MAX:
-        return False
-    try:
-        for _, _, arguments in _split_runs(runs):
-            for each in arguments:
-                if memoryview(each)[0] in _MAY_CONTAIN_ITEMS:
-                    return False
-    except DECODING_ERRORS:
-        return False
-    return True
 
 
 def check_cost(
