@@ -60,7 +60,10 @@ class WatchableSocket:
     def watch_readable(self, call: Watcher) -> None:
         """Set the callback to run while the socket is readable, or remove it if None."""
         self._on_readable = _in_current_context(call)
-        if call is not None and (self._arrived or self._peer_closed):
+        self._schedule_reader()
+
+    def _schedule_reader(self) -> None:
+        if self._on_readable is not None and (self._arrived or self._peer_closed):
             self._events.schedule(self._notify)
 
     def watch_writable(self, call: Watcher) -> None:
@@ -107,8 +110,8 @@ class WatchableSocket:
             self._on_readable()
             # A reader may leave the socket alone until a later iteration of the loop, which would
             # never come if it were called again at once.
-            if self._on_readable is not None and unread is next(iter(self._arrived), None):
-                self._events.schedule(self._notify)
+            if unread is next(iter(self._arrived), None):
+                self._schedule_reader()
                 break
         if self._on_writable is not None and self._is_writable():
             self._on_writable()
