@@ -75,9 +75,7 @@ def _require_failover(cluster: Cluster, victim: int) -> None:
         raise ClusterError(f"expected the ring to lose one node, but it has {sorted(members)}")
 
 
-def _longest_gap(
-    cluster: Cluster, victim: int, inject: Callable[[], None], *, may_stay: bool = False
-) -> float:
+def _longest_gap(cluster: Cluster, victim: int, inject: Callable[[], None]) -> float:
     def has_recovered(seen: Observations) -> bool:
         now = time.monotonic()
         return not seen.stalled(now - RECOVERED_SECONDS, now, STALL_SECONDS)
@@ -88,8 +86,7 @@ def _longest_gap(
     if not cluster.wait(has_recovered, FAULT_SECONDS_MAX):
         raise ClusterError(f"no steady service {FAULT_SECONDS_MAX} s after the fault")
     end = time.monotonic()
-    if not (may_stay and len(_observed(cluster).members) == len(cluster.nodes)):
-        _require_failover(cluster, victim)
+    _require_failover(cluster, victim)
     cluster.refresh()
     return max(max(seen.gaps(start, end)) for seen in cluster.observers.values())
 
@@ -107,9 +104,10 @@ def sigkill(cluster: Cluster, victim: int) -> float:
 
 
 def dead_link(cluster: Cluster, victim: int) -> float:
-    """Cut the victim off from the next host. Both stay if the token does not use that path."""
-    cut = partial(cluster.drop, *between(victim, _successor(cluster, victim)))
-    return _longest_gap(cluster, victim, cut, may_stay=len(cluster.nodes) > 3)
+    """Cut the victim off from the next host, and from no other."""
+    return _longest_gap(
+        cluster, victim, partial(cluster.drop, *between(victim, _successor(cluster, victim)))
+    )
 
 
 def _stutter(
