@@ -21,6 +21,7 @@ from unisono import Message
 from unisono._base.config.settings import AccessSettings, SecureSettings
 from unisono._base.crypto.keys import derive
 from unisono._base.errors import CsError
+from unisono._base.ids import SECOND
 from unisono._base.log_events import LogEvent
 from unisono._base.wire import stream_protocol
 from unisono._base.wire.stream_protocol import Verb
@@ -171,13 +172,21 @@ async def test_command_lists_nodes_that_have_not_acknowledged(ring):
         ring.write_key(number, key.encode())
     (ring.directory / "conf").write_text("")
     (ring.directory / "conf").chmod(0o600)
-    ring.start(1, 2)
+    ring.start(1, 2, ring=LONG_TIMEOUTS)
     secure = replace(config.secure, key=key)
-    node = ring.make(3, transport=replace(config, secure=secure))
+    node = ring.make(3, transport=replace(config, secure=secure), ring=LONG_TIMEOUTS)
     node._network._config_file = ring.directory / "conf"
     node.start()
     await ring.until_agreed(1, 2, 3)
-    status, output, errors = await keyring(ring, 1, "install", new_key(ring), "--timeout", "1")
+    install = asyncio.create_task(keyring(ring, 1, "install", new_key(ring), "--timeout", "100"))
+    # A short timeout would race with the ring and the disks, so expire a long one by hand.
+    driver = ring.nodes[1]._network.keyring
+    pending = driver._rotation._commands._pending
+    await ring.until(lambda: pending and pending[0].done == [1, 2])
+    await ring.until(lambda: node.texts(LogEvent.KEYS_NOT_STORED))
+    pending[0].deadline -= 100 * SECOND
+    driver._drain(driver._clock())
+    status, output, errors = await install
     assert status == 1
     assert "waiting for node 3\n" in output
     assert "node 3" in errors
