@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.interop.fencing_cluster import OFF, ON, FencingCluster
+from tests.interop.fencing_cluster import OFF, ON, TRIES_MAX, FencingCluster
 from tests.interop.lab import Lab
 from unisono._fencing.daemon.virtd_peer import POLL_INTERVAL_SECONDS
 
@@ -41,8 +41,12 @@ def test_vm_on_dead_host_is_off_only_after_fencing(
         )
         assert "run `unisono fence confirm host3`" in cluster.fence("check", "web1").stdout
         assert cluster.confirm(1, "host2", "--yes").returncode == 1
-        refused = cluster.confirm(1, "host3")
-        assert (refused.returncode, "web1" in refused.stderr) == (1, True)
+        for _ in range(TRIES_MAX):
+            refused = cluster.confirm(1, "host3")
+            if "at the moment" not in refused.stderr:  # a busy machine can make the ring re-form
+                break
+            time.sleep(1)
+        assert (refused.returncode, "web1" in refused.stderr) == (1, True), refused.stderr
         cluster.fenced_at(3, time.time())
         assert cluster.ask("off", "web1") == 0
         assert cluster.ask("status", "web1") == OFF

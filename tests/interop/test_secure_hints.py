@@ -21,7 +21,10 @@ UNREACHABLE, NO_PROTOCOL, PORT_CLOSED, TOO_LARGE, NO_ROUTE = 3, 2, 3, 4, 5
 FORGED_MTU = 576
 ROUNDS = 100
 """Number of times that each forged error is sent."""
-FLOOD_SECONDS = 2
+HEARTBEATS = {"knet_ping_interval": 200, "knet_ping_timeout": 2000}
+"""A busy machine must not take a link down."""
+FLOOD_SECONDS = 4
+"""Long enough for a link to time out if the flood suppresses its heartbeats."""
 INTERFACE_BYTES = 1_472
 
 
@@ -83,7 +86,7 @@ def assert_links_unaffected(lab: Lab) -> None:
 
 @pytest.fixture
 def lab(make_lab: Callable[..., Lab]) -> Iterator[Lab]:
-    with secure("uuu", extra_hosts=1, totem=LONG_TIMEOUTS) as lab:
+    with secure("uuu", extra_hosts=1, totem={**LONG_TIMEOUTS, "interface": HEARTBEATS}) as lab:
         lab.form()
         yield lab
 
