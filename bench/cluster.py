@@ -192,6 +192,14 @@ class Cluster:
 
     # -- Faults ------------------------------------------------------------------------------------
 
+    def successor(self, n: int) -> int:
+        """Return the host with the next node ID, to which host `n` passes a ring's token."""
+        order = sorted(self.nodes, key=self._node_id)
+        return order[(order.index(n) + 1) % len(order)]
+
+    def _node_id(self, n: int) -> int:
+        return n
+
     def pause(self, *nodes: int) -> None:
         for n in nodes:
             self.servers[n].send_signal(signal.SIGSTOP)

@@ -51,13 +51,9 @@ NORMAL_RATE_SECONDS: Final = 3.0
 SLOW_RATE_SECONDS: Final = 8.0
 
 
-def _successor(cluster: Cluster, n: int) -> int:
-    return n % len(cluster.nodes) + 1
-
-
 def _writer(cluster: Cluster, victim: int) -> int:
     """Return the node that writes, which is neither the victim nor its successor."""
-    return _successor(cluster, _successor(cluster, victim))
+    return cluster.successor(cluster.successor(victim))
 
 
 def _observed(cluster: Cluster) -> Observations:
@@ -104,9 +100,9 @@ def sigkill(cluster: Cluster, victim: int) -> float:
 
 
 def dead_link(cluster: Cluster, victim: int) -> float:
-    """Cut the victim off from the next host, and from no other."""
+    """Cut the victim off from its successor in the ring, and from no other host."""
     return _longest_gap(
-        cluster, victim, partial(cluster.drop, *between(victim, _successor(cluster, victim)))
+        cluster, victim, partial(cluster.drop, *between(victim, cluster.successor(victim)))
     )
 
 
@@ -217,7 +213,7 @@ def _start(cluster: Cluster, series: Series, trial: int, options: argparse.Names
         # Agreed messages would keep flowing after the fault for as long as the writer may hold the
         # token. Corosync treats safe messages as agreed ones, so observe a second node too.
         cluster.observe(_writer(cluster, victim), *cluster.probe("commit", PROBE_INTERVAL_MS))
-        cluster.observe(_successor(cluster, victim), *cluster.probe("watch"))
+        cluster.observe(cluster.successor(victim), *cluster.probe("watch"))
         cluster.wait_for_ring(cluster.nodes)
     return victim
 

@@ -15,6 +15,8 @@ from bench.ring import BENCH_DIR, ROOT
 from tests.interop.attacker import inside
 from tests.interop.netns import Network
 from tests.interop.secure_lab import AUTHKEY
+from unisono._engine.embedded.addresses import Peer
+from unisono._engine.embedded.peer_table import node_id_of
 
 LOAD: Final = (sys.executable, BENCH_DIR / "failover_load.py")
 MEMBER_PORT: Final = 17400
@@ -56,6 +58,9 @@ class Members(_Store):
             argv = [*load, "member", seconds, loads.get(n, "idle"), self._data, n, *peers]
             self.servers[n] = self.observe(n, *argv) if n in loads else self.spawn(n, "idle", *argv)
         self.require("the first write", lambda seen: seen.commits)
+
+    def _node_id(self, n: int) -> int:
+        return node_id_of(Peer(Network.addresses(n)[0], MEMBER_PORT))
 
 
 class Etcd(_Store):
