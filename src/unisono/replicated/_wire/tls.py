@@ -102,7 +102,7 @@ class TlsStream:
     def handshake(self) -> None:
         """Continue the handshake, and return if it is complete."""
         self._flush()
-        is_open = self._fill() != 0
+        is_open = self._fill(memoryview(b"")) != 0
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
@@ -150,7 +150,7 @@ class TlsStream:
         """
         count = total = 0
         while True:
-            received = self._fill()
+            received = self._fill(buffer[count:])
             try:
                 while count < len(buffer):
                     if not (size := self._read(len(buffer) - count, buffer[count:])):
@@ -174,10 +174,15 @@ class TlsStream:
         self._flush()
         return self._accepted
 
-    def _fill(self) -> int | None:
-        """Pass one read to OpenSSL. Return its size, or None if it would block."""
+    def _fill(self, spare: memoryview) -> int | None:
+        """Pass one read to OpenSSL through `spare`. Return its size, or None if it would block.
+
+        `recv` would allocate `READ_BYTES` and shrink them to fit, which fragments the heap.
+        """
+        if len(spare) < READ_BYTES:
+            spare = memoryview(bytearray(READ_BYTES))
         try:
-            return self._incoming.write(self._stream.recv(READ_BYTES))
+            return self._incoming.write(spare[: self._stream.recv_into(spare, READ_BYTES)])
         except BlockingIOError:
             return None
 

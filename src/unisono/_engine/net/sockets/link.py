@@ -25,11 +25,10 @@ from unisono._engine.net.sockets.bind import bind_ring_socket, own_address
 from unisono._engine.net.sockets.interface import OnLog, TransportCounters
 from unisono._engine.net.sockets.peer_addresses import Endpoint, PeerAddresses
 from unisono._engine.net.sockets.port_probe import PortCheck
-from unisono._engine.net.sockets.reader import discard_unread, join_read
+from unisono._engine.net.sockets.reader import create_receiver, discard_unread, join_read
 from unisono._engine.net.sockets.sender import Sender
 from unisono._linux.interfaces import interface_mtu, interface_of
 from unisono._linux.sockets import (
-    GRO_ANCILLARY_BYTES,
     SocketAddress,
     enable_receive_offload,
     family_of,
@@ -97,7 +96,7 @@ class Link:
         self._is_busy = False
         self._mtu_bytes = 0
         self._socket = bind_ring_socket(self._address, on_log=on_log, dscp=dscp)
-        self._recvmsg = self._socket.recvmsg
+        self._recvmsg = create_receiver(self._socket)
         self._readable = original("select", "poll")()
         self._readable.register(self._socket, POLLIN)
         self.sender = Sender(self._socket, counters, on_log, self._is_too_large)
@@ -148,7 +147,7 @@ class Link:
         recvmsg, counters, known = self._recvmsg, self._counters, self._known
         for _ in range(READS_PER_WAKE_UP_MAX):
             try:
-                data, ancillary, _, address = recvmsg(DATAGRAM_BYTES_MAX, GRO_ANCILLARY_BYTES)
+                data, ancillary, address = recvmsg()
             except BlockingIOError:
                 break
             except OSError as error:

@@ -7,8 +7,8 @@ reads happen per event-loop iteration. Compare net_deliver_fn in Corosync's exec
 import asyncio
 import errno
 import socket
-from collections.abc import Mapping, Sequence
-from typing import Final
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final
 
 from unisono._base.datagram_batch import DatagramBatch
 from unisono._base.ids import NodeId
@@ -101,7 +101,7 @@ class DatagramReader:
         self._counters = counters
         self._on_log = on_log
         self._loop = loop
-        self._recvmsg = sock.recvmsg
+        self._recvmsg = create_receiver(sock)
         if not enable_receive_offload(sock):
             on_log(Log(LogEvent.RECEIVE_OFFLOAD_REFUSED))
         loop.add_reader(sock.fileno(), self.read)
@@ -116,7 +116,7 @@ class DatagramReader:
     def read_one(self, receive: Receive) -> bool:
         """Read once and pass the data on unless its source is ignored; return False if empty."""
         try:
-            data, ancillary, _, address = self._recvmsg(DATAGRAM_BYTES_MAX, GRO_ANCILLARY_BYTES)
+            data, ancillary, address = self._recvmsg()
         except BlockingIOError:
             return False
         except OSError as error:
@@ -161,6 +161,21 @@ class DatagramReader:
         if self.socket.fileno() >= 0:
             self._loop.remove_reader(self.socket.fileno())
             self.socket.close()
+
+
+def create_receiver(sock: socket.socket) -> Callable[[], tuple[bytes, list[Ancillary], Any]]:
+    """Return a function that reads once, and returns the data, the ancillary data and the source.
+
+    `recvmsg` would allocate 64 kB and shrink them to fit. Once a long-lived object occupies that
+    place, the hole behind it is too small for the next read, so the heap would keep growing.
+    """
+    buffer = memoryview(bytearray(DATAGRAM_BYTES_MAX))
+
+    def receive() -> tuple[bytes, list[Ancillary], Any]:
+        size, ancillary, _, address = sock.recvmsg_into((buffer,), GRO_ANCILLARY_BYTES)
+        return buffer[:size].tobytes(), ancillary, address
+
+    return receive
 
 
 def discard_unread(sock: socket.socket, counters: TransportCounters) -> int:
