@@ -120,7 +120,9 @@ def _handshake(
     data = b""
     while len(data) < qb.CONNECT_REPLY.size:
         stream.settimeout(max(deadline - time.monotonic(), 0.001))
-        part, sender = receive_with_credentials(stream, qb.CONNECT_REPLY.size - len(data))
+        part, sender = receive_with_credentials(
+            stream, bytearray(qb.CONNECT_REPLY.size - len(data))
+        )
         if not part:
             raise WireError("the daemon closed the connection")
         if sender is None or sender != (server or sender):

@@ -1,6 +1,7 @@
 """Kernel-verified credentials of the peer of a Unix socket; see unix(7)."""
 
 import socket
+from mmap import mmap
 from struct import Struct
 from typing import Final
 
@@ -39,10 +40,14 @@ def peer_groups(sock: socket.socket) -> list[int]:
 
 
 def receive_with_credentials(
-    sock: socket.socket, bytes_max: int, flags: int = 0
+    sock: socket.socket, buffer: bytearray | mmap
 ) -> tuple[bytes, Credentials | None]:
-    """Receive one message and return its data and the sender's credentials, or None if absent."""
-    data, ancillary, _, _ = sock.recvmsg(bytes_max, _ANCILLARY_BYTES, flags)
+    """Receive one message and return its data and the sender's credentials, or None if absent.
+
+    The data is copied out of `buffer`, because shrinking a large allocation fragments the heap.
+    """
+    size, ancillary, _, _ = sock.recvmsg_into((buffer,), _ANCILLARY_BYTES)
+    data = bytes(memoryview(buffer)[:size])
     for level, kind, value in ancillary:
         if level == socket.SOL_SOCKET and kind == socket.SCM_CREDENTIALS and len(value) >= 12:
             pid, uid, gid = _UCRED.unpack_from(value)

@@ -49,11 +49,11 @@ class LocalSocket(WatchableSocket):
         buffer[: len(data)] = data
         return len(data)
 
-    def recvmsg(self, size: int, _ancillary: int, _flags: int = 0) -> tuple[Any, ...]:
-        """Receive data as `recv` does, with the peer's credentials as ancillary data."""
-        data = self.recv(size)
+    def recvmsg_into(self, buffers: tuple[memoryview], _ancillary: int) -> tuple[Any, ...]:
+        """Receive data as `recv_into` does, with the peer's credentials as ancillary data."""
+        size = self.recv_into(*buffers)
         credentials = (socket.SOL_SOCKET, socket.SCM_CREDENTIALS, self.peer._credentials)
-        return data, [credentials] if data else [], 0, None
+        return size, [credentials] if size else [], 0, None
 
     def send(self, data: Buffer, _flags: int = 0) -> int:
         """Send as much of `data` as fits in the buffer, and return the number of bytes sent."""

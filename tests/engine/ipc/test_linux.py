@@ -32,16 +32,16 @@ def test_received_credentials_identify_the_sender(
     ours, theirs = pair
     with ours, theirs:
         theirs.send(b"before")
-        assert receive_with_credentials(ours, 100) == (b"before", None)
+        assert receive_with_credentials(ours, bytearray(100)) == (b"before", None)
         pass_credentials(ours, True)
         theirs.send(b"after")
-        data, peer = receive_with_credentials(ours, 100)
+        data, peer = receive_with_credentials(ours, bytearray(100))
         assert peer is not None
         assert data == b"after"
         assert (peer.pid, peer.uid, peer.gid) == (os.getpid(), os.getuid(), os.getgid())
         pass_credentials(ours, False)
         theirs.send(b"off")
-        assert receive_with_credentials(ours, 100) == (b"off", None)
+        assert receive_with_credentials(ours, bytearray(100)) == (b"off", None)
 
 
 def test_passed_descriptors_are_discarded(
@@ -52,7 +52,7 @@ def test_passed_descriptors_are_discarded(
         pass_credentials(ours, True)
         before = len(os.listdir("/proc/self/fd"))
         socket.send_fds(theirs, [b"x"], [passed.fileno()] * 4)
-        data, peer = receive_with_credentials(ours, 100)
+        data, peer = receive_with_credentials(ours, bytearray(100))
         assert data == b"x"
         assert peer is not None
         assert len(os.listdir("/proc/self/fd")) == before

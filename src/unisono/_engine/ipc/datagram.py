@@ -11,6 +11,7 @@ own socket names.
 import os
 import socket
 from contextlib import suppress
+from mmap import MAP_PRIVATE, mmap
 from typing import Final
 
 from unisono._base.ids import ClientId
@@ -36,6 +37,7 @@ class DatagramConnection(QbConnection):
 
     __slots__ = (
         "_base",
+        "_buffer",
         "_control_fd",
         "_directory",
         "_is_connected",
@@ -55,6 +57,7 @@ class DatagramConnection(QbConnection):
         """Create the sockets and the control file. On OSError, nothing is left behind."""
         super().__init__(owner, stream, client, credentials, message_bytes_max)
         self._is_connected = False
+        self._buffer = mmap(-1, message_bytes_max, MAP_PRIVATE)  # unused pages cost nothing
         self._control_fd = -1
         files_owner = owner_of(credentials)
         self._directory = ConnectionDirectory(credentials, stream.fileno())
@@ -137,6 +140,7 @@ class DatagramConnection(QbConnection):
             sock.close()
         if self._control_fd >= 0:
             os.close(self._control_fd)
+        self._buffer.close()
         self._directory.remove()
 
     def _set_flow(self, level: int) -> None:
@@ -169,7 +173,7 @@ class DatagramConnection(QbConnection):
         if not self.may_serve():
             return 0
         try:
-            data, sender = receive_with_credentials(self._request, self.message_bytes_max)
+            data, sender = receive_with_credentials(self._request, self._buffer)
         except BlockingIOError:
             return 0
         except OSError as error:

@@ -48,7 +48,7 @@ class QbHandshake(Handshake):
             WireError: If the peer disconnects or its credentials change.
         """
         space = qb.CONNECT_REQUEST.size - len(self._data)
-        data, peer = receive_with_credentials(self.stream, space)
+        data, peer = receive_with_credentials(self.stream, bytearray(space))
         if not data or peer is None or peer != (self.credentials or peer):
             raise WireError("peer disconnected or changed its credentials during the handshake")
         self.credentials = peer

@@ -168,7 +168,7 @@ class ClientConnection:
 
     def _read(self) -> None:
         try:
-            data, writer = receive_with_credentials(self._stream, READ_BYTES)
+            data, writer = receive_with_credentials(self._stream, bytearray(READ_BYTES))
         except BlockingIOError:
             return
         except OSError as reason:
