@@ -12,6 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.engine.net.sockets.conftest import make_device
+from tests.support.allocations import allocating_less_than
 from tests.support.cases import examples
 from tests.support.loopback import LOOP
 from unisono._base.config.settings import UDP, UDPU, NodeSettings, Settings, TransportSettings
@@ -19,7 +20,7 @@ from unisono._base.errors import ConfigError
 from unisono._base.ids import NodeId
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Buffer, Log
-from unisono._engine.limits import GSO_BYTES_MAX, GSO_SEGMENTS_MAX
+from unisono._engine.limits import DATAGRAM_BYTES_MAX, GSO_BYTES_MAX, GSO_SEGMENTS_MAX
 from unisono._engine.net.sockets.factory import open_transport
 from unisono._engine.net.sockets.interface import Transport
 from unisono._engine.net.sockets.reader import Sources
@@ -115,6 +116,7 @@ async def check_transport(factory: Factory) -> None:
     await _check_discard_throws_away_what_waits(factory)
     await _check_token_comes_after_the_multicasts_before_it(factory)
     await _check_closed_transport_is_silent(factory)
+    await _check_small_read_allocates_no_large_block(factory)
 
 
 async def _check_send_to_reaches_one_node(factory: Factory) -> None:
@@ -140,6 +142,14 @@ async def _check_send_all_reaches_every_other_node_in_order(factory: Factory) ->
             for other in others:
                 assert inbox.payloads(other) == sent
         assert all(transport.counters.batches_sent for transport in ring.transports)
+
+
+async def _check_small_read_allocates_no_large_block(factory: Factory) -> None:
+    """Blocks that were shrunk to fit left holes in the heap, so a member grew for hours."""
+    with contextlib.closing(factory()) as ring:
+        ring.transports[0].send_to(NodeId(2), bytes(600))
+        with allocating_less_than(DATAGRAM_BYTES_MAX):
+            assert await ring.inboxes[1].wait_for(1) == [(1, bytes(600))]
 
 
 async def _check_unknown_node_is_counted_and_dropped(factory: Factory) -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.replicated.server.gateway.test_authentication import KEY, Site
+from tests.support.allocations import allocating_less_than
 from unisono.replicated._server.gateway.access import create_member_context
 from unisono.replicated._wire import tls
 
@@ -47,3 +48,11 @@ def test_tiny_records_get_one_read_of_the_socket(pair: Pair) -> None:
     (client, member), record_bytes = pair, 23
     send(client, [b"a"] * 4_000)
     assert member.recv_into(memoryview(bytearray(2**18))) == tls.READ_BYTES // record_bytes
+
+
+def test_small_read_allocates_no_large_block(pair: Pair) -> None:
+    """Blocks that were shrunk to fit left holes in the heap, so a member grew for hours."""
+    (client, member), buffer = pair, memoryview(bytearray(2**18))
+    send(client, [bytes(600)])
+    with allocating_less_than(tls.READ_BYTES):
+        assert member.recv_into(buffer) == 600
