@@ -173,12 +173,21 @@ def edit_and_reload(lab: Lab, edit: Callable[[str], str], node: int) -> None:
     assert result.returncode == 0, result.stdout + result.stderr
 
 
+def count_delivered(lab: Lab, label: str) -> int:
+    """Send a marker, and return how many messages all hosts delivered since the previous one."""
+    tallies = lab.mark(label)
+    count: int = tallies[0]["count"]
+    assert_same(tallies, count)
+    return count
+
+
 @pytest.mark.parametrize("kinds", ["cu", pytest.param("uuc", marks=pytest.mark.slow)])
 def test_link_and_key_changes_under_load_keep_ring_stable(
     make_lab: Callable[..., Lab], kinds: str
 ) -> None:
     """Add a link, cut and restore the first, change key and cipher, then remove the new link."""
-    lab = knet(make_lab, kinds)
+    # Corosync keeps using the cut link until its pings time out, and must resend the token later.
+    lab = knet(make_lab, kinds, token=10_000, token_retransmits_before_loss_const=40)
     lab.mark("start")
     before = ring_counts(lab)
     lab.send(RECONFIGURATION_MESSAGES, 200, gap_us=1_000)
@@ -187,18 +196,19 @@ def test_link_and_key_changes_under_load_keep_ring_stable(
     wait_connected(lab, 1)
     filter_packets(lab, 2, CUT)
     lab.wait("link 0 is down", lambda: (1, 0) not in connected(lab, 2))
+    delivered = count_delivered(lab, "over link 1")
     filter_packets(lab, 2, "")
     wait_connected(lab, 0)
 
     for n in lab.nodes:
         install_key(lab, n, OTHER_AUTHKEY)
     edit_and_reload(lab, lambda text: text.replace("aes256", "aes128").replace("sha256", "sha1"), 2)
-    lab.wait_delivered(1_000)
+    delivered += count_delivered(lab, "with the new key")
     edit_and_reload(lab, lambda text: re.sub(r" *ring1_addr: .*\n", "", text), 1)
     wait_connected(lab, 1, is_up=False)
 
     lab.finish()
-    assert_same(lab.mark("end"), RECONFIGURATION_MESSAGES * len(kinds))
+    assert delivered + count_delivered(lab, "end") == RECONFIGURATION_MESSAGES * len(kinds)
     assert ring_counts(lab) == before, lab.describe()
 
 
