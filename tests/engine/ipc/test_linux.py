@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.support import forked
+from tests.support.allocations import allocating_less_than
 from unisono._base.wire.ipc.shm import SEMAPHORE_BYTES
 from unisono._linux.credentials import (
     pass_credentials,
@@ -42,6 +43,15 @@ def test_received_credentials_identify_the_sender(
         pass_credentials(ours, False)
         theirs.send(b"off")
         assert receive_with_credentials(ours, bytearray(100)) == (b"off", None)
+
+
+def test_small_read_allocates_no_large_block(pair: tuple[socket.socket, socket.socket]) -> None:
+    """Blocks that are shrunk to fit leave holes in the heap."""
+    (ours, theirs), buffer = pair, bytearray(2**20)
+    with ours, theirs:
+        theirs.send(bytes(600))
+        with allocating_less_than(len(buffer)):
+            assert receive_with_credentials(ours, buffer) == (bytes(600), None)
 
 
 def test_passed_descriptors_are_discarded(
