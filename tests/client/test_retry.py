@@ -2,7 +2,7 @@
 
 import pytest
 
-from unisono import ClusterError, CsError
+from unisono import ClusterError, ClusterTimeout, CsError
 from unisono._client.sync.retry import is_try_again, retry
 
 
@@ -33,3 +33,13 @@ def test_retry_stops_at_permanent_error(delays: list[float]) -> None:
     with pytest.raises(ClusterError, match="Permission denied"):
         retry(attempt, is_try_again, None, delay=1)
     assert delays == [1, 1]
+
+
+def test_timeout_of_last_attempt_keeps_the_reason_for_retrying(delays: list[float]) -> None:
+    """It remains a timeout, because that attempt may still take effect."""
+
+    def attempt() -> None:
+        raise ClusterTimeout if sum(delays) == 2 else ClusterError(CsError.TRY_AGAIN, "no quorum")
+
+    with pytest.raises(ClusterTimeout, match="no quorum"):
+        retry(attempt, is_try_again, 2, delay=1)

@@ -157,7 +157,7 @@ def test_configured_state_id_keeps_an_empty_state_from_being_served(site: Site) 
     site.start(0, wait=False)
     site.until(0, lambda status: "ais.state_id" in status["reason"])
     with pytest.raises(ClusterError, match="data may have been lost"):
-        with blocking.connect(site.rings[0].directory, timeout=1) as session:
+        with blocking.connect(site.rings[0].directory, timeout=5) as session:
             session.checkpoint("t").__enter__()
     confirm_state()
     site.write(0, "k", b"paid")

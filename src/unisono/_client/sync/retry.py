@@ -4,7 +4,7 @@
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from unisono._base.errors import ClusterError, CsError
+from unisono._base.errors import ClusterError, ClusterTimeout, CsError
 from unisono._client.sync.clock import now, sleep
 
 RETRY_SECONDS: Final = 0.05
@@ -34,13 +34,18 @@ def retry(
         delay_max: If greater than `delay`, the pause doubles after each failure up to this value.
 
     Raises:
-        ClusterError: The error of the last attempt.
+        ClusterError: The error of the last attempt. That attempt may have had almost no time, so a
+            timeout also gives the reason why the one before it failed.
     """
+    reason = ""
     while True:
         try:
             return attempt()
         except ClusterError as error:
             if not should_retry(error) or (deadline is not None and now() + delay > deadline):
+                if reason and type(error) is ClusterTimeout:
+                    raise ClusterTimeout(f"{error} (previous attempt: {reason})") from error
                 raise
+            reason = str(error)
         sleep(delay)
         delay = max(delay, min(delay * 2, delay_max))
