@@ -15,7 +15,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-enum { INTERVAL_MS = 400, REPORTS = 6 };
+enum { INTERVAL_MS = 2000, HEARTBEAT_US = 20000, REPORTS = 150 };
 
 static void check(const char *what, cs_error_t error)
 {
@@ -65,7 +65,7 @@ static void show_keys(const char *when)
 	while (waitpid(tool, &status, WNOHANG) == 0) {
 		if (is_started)
 			CHECK(sam_hc_send());
-		usleep(INTERVAL_MS * 1000 / 20);
+		usleep(HEARTBEAT_US);
 	}
 	if (status != 0)
 		print_line("no keys");
@@ -135,7 +135,7 @@ static void run_quit(void)
 	start();
 	for (int i = 0; i < REPORTS; i++) {
 		CHECK(sam_hc_send());
-		usleep(INTERVAL_MS * 1000 / 4);
+		usleep(HEARTBEAT_US);
 	}
 	show_keys("started");
 	stop();
@@ -164,7 +164,7 @@ static void run_quorum(void)
 	/* libsam does not kill a program that keeps sending heartbeats after a warning. */
 	while (!is_warned) {
 		CHECK(sam_hc_send());
-		usleep(INTERVAL_MS * 1000 / 4);
+		usleep(HEARTBEAT_US);
 	}
 	wait_for_the_end();
 }

@@ -42,7 +42,7 @@ def keys(state: str, *, recovery: str = "restart", updated: bool = True) -> list
     """Return the lines that corosync-cmapctl should print for a supervisor."""
     return [
         *["last_updated (u64) = TIME"][: int(updated)],
-        "poll_period (u64) = 400",
+        "poll_period (u64) = 2000",
         f"recovery (str) = {recovery}",
         f"state (str) = {state}",
     ]
@@ -118,7 +118,7 @@ PROGRAM = """
 import os, subprocess
 from unisono import sam
 keys = ["corosync-cmapctl", f"resources.process.{os.getpid()}."]
-print(sam.Supervisor(keys, quorum=True, publish=True, interval=0.4).run(), flush=True)
+print(sam.Supervisor(keys, quorum=True, publish=True, interval=2).run(), flush=True)
 subprocess.run(keys)
 print(sam.Supervisor(["false"], restart="never", publish=True).run().status, flush=True)
 subprocess.run(keys)
