@@ -29,7 +29,6 @@ pytestmark = pytest.mark.root
 VICTIM = 2
 PER_SECOND = 100_000
 REPORTS = 5
-LAST_RECORD_NS = 1_000_000
 ATTEMPTS_MAX = 20
 LINES_COMPARED = 1_000
 CS_ERR_LIBRARY = 2
@@ -49,26 +48,29 @@ def per_second(client: CpgClient) -> float:
     return float((last["count"] - first["count"]) / (last["t"] - first["t"]) * 1e9)
 
 
-def load(lab: Lab) -> CpgClient:
-    """Start a client that sends 64-byte messages, and let it run for a random time."""
+def load(lab: Lab, attempt: int) -> CpgClient:
+    """Start a client that sends 64-byte messages, for a random time that grows with `attempt`."""
     client = start_client(lab, VICTIM, "load", "crash", PER_SECOND)
     lab.clients[VICTIM] = client
-    reports = random.randint(2 * REPORTS, 4 * REPORTS)
+    reports = attempt * random.randint(2 * REPORTS, 4 * REPORTS)
     lab.wait("messages flow", lambda: len(client.all("delivered")) >= reports)
     del lab.clients[VICTIM]
     return client
 
 
-def test_bb8_crash_dump_covers_last_millisecond(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+@pytest.mark.parametrize(
+    "milliseconds", [20, pytest.param(1, marks=[pytest.mark.slow, pytest.mark.alone])]
+)
+def test_bb8_crash_dump_covers_last_milliseconds(
+    milliseconds: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A daemon that is descheduled when killed has no recent records, so attempts are repeated."""
     seen = []
     with secure("uuu") as lab:
         lab.form()
         close_clients(lab)
-        for _ in range(ATTEMPTS_MAX):
-            client = load(lab)
+        for attempt in range(1, ATTEMPTS_MAX + 1):
+            client = load(lab, attempt)
             rate = per_second(client)
             crash = kill(lab, VICTIM, signal.SIGSEGV)
             client.close()
@@ -77,7 +79,7 @@ def test_bb8_crash_dump_covers_last_millisecond(
             assert last.monotonic_ns <= crash.dump.monotonic_ns
             seen.append((round(rate), (last.monotonic_ns - crash.killed_ns) / 1e6))
             was_busy = len(crash.dump.records) > LINES_COMPARED
-            if was_busy and last.monotonic_ns >= crash.killed_ns - LAST_RECORD_NS:
+            if was_busy and last.monotonic_ns >= crash.killed_ns - milliseconds * 1_000_000:
                 break
             lab.start(VICTIM)
             lab.wait("the daemon rejoins", lambda: sorted(lab.clients[VICTIM].ring) == [1, 2, 3])
