@@ -4,20 +4,32 @@ import shutil
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from tests.interop.conf import Section
 from tests.interop.lab import Lab
 
 TOOLS = ("corosync", "gcc", "ip", "nft", "nsenter", "setpriv", "unshare")
 CPG_HEADER = Path("/usr/include/corosync/cpg.h")
+BUSY_MACHINE = {"token": 3000}
+"""Totem timeouts with which a ring survives a machine that stalls for a second or two."""
 
 
 @pytest.fixture
-def make_lab() -> Iterator[Callable[..., Lab]]:
-    """Provide a factory for labs that are torn down when the test ends."""
+def make_lab(request: pytest.FixtureRequest) -> Iterator[Callable[..., Lab]]:
+    """Provide a factory for labs that are torn down when the test ends.
+
+    CI may share its machine, so only `slow` tests keep the lab's short token timeout.
+    """
     missing = [tool for tool in TOOLS if not shutil.which(tool)]
     if missing or not CPG_HEADER.exists():
         pytest.skip(f"not installed: {missing or 'libcpg-dev'} (run `make daemons` as root)")
+    defaults = {} if request.node.get_closest_marker("slow") else BUSY_MACHINE
+
+    def make(*args: Any, totem: Section | None = None, **keywords: Any) -> Lab:
+        return stack.enter_context(Lab(*args, totem={**defaults, **(totem or {})}, **keywords))
+
     with ExitStack() as stack:
-        yield lambda *args, **keywords: stack.enter_context(Lab(*args, **keywords))
+        yield make

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.lab import Lab
+from tests.interop.lab import QUICK, Lab
 
 MEMBER = str(Path(__file__).with_name("object_member.py"))
 ADDITIONS = 200
@@ -22,7 +22,7 @@ would assume Corosync's defaults, and choose a longer one."""
 def test_counter_converges_on_corosync_and_mixed_rings(
     make_lab: Callable[..., Lab], kinds: str, protocols: list[str]
 ) -> None:
-    lab = make_lab(kinds)
+    lab = make_lab(kinds, totem=QUICK)
     lab.form()
     command = [sys.executable, MEMBER, str(len(kinds)), str(ADDITIONS)]
     members = [

@@ -43,13 +43,13 @@ from unisono._runtime.logs.daemon_log import DaemonLog
 PORT = 26405
 SECONDS_MAX = 40
 SHORT = RingSettings(
-    token_timeout_ns=1000 * MS,
+    token_timeout_ns=3000 * MS,
     token_retransmit_ns=238 * MS,
     hold_ns=180 * MS,
     start_delay_ns=MS,
     join_ns=10 * MS,
     merge_ns=20 * MS,
-    consensus_ns=1200 * MS,
+    consensus_ns=3600 * MS,
 )
 LONG_TIMEOUTS = replace(SHORT, token_timeout_ns=60_000 * MS, consensus_ns=72_000 * MS)
 """Settings whose timeouts never expire during a test."""

@@ -139,7 +139,7 @@ async def test_commands_list_the_keys_that_await_a_restart(ring):
     instance, change = ("--instance", str(ring.path(1))), "totem.netmtu: 1500 -> 1400"
     status, output, _ = await run_cli("admin", "reload", *instance)
     assert status == 0
-    assert "node 2: changed totem.token: 1000 ms -> 60000 ms" in output
+    assert "node 2: changed totem.token: 3000 ms -> 60000 ms" in output
     assert f"node 2: awaits a restart: {change}" in output
     assert ring.nodes[1].texts(LogEvent.RESTART_PENDING) == [change]
     assert f"{change} awaits a restart" in (await run_cli("status", *instance))[1]
@@ -158,8 +158,8 @@ async def test_reload_command_reports_each_node(ring):
     ring.files = {1: with_ring(LONG_TIMEOUTS), 2: with_ring(LONG_TIMEOUTS)}
     status, output, errors = await run_cli("admin", "reload", "--instance", str(ring.path(2)))
     assert (status, errors) == (0, "")
-    assert "node 1: changed totem.token: 1000 ms -> 60000 ms" in output
-    assert "node 2: changed totem.token: 1000 ms -> 60000 ms" in output
+    assert "node 1: changed totem.token: 3000 ms -> 60000 ms" in output
+    assert "node 2: changed totem.token: 3000 ms -> 60000 ms" in output
     ring.files = {1: lambda settings: replace(settings, quorum=PROVIDER), 2: broken}
     status, output, errors = await run_cli("admin", "reload", "--instance", str(ring.path(2)))
     assert status == 1

@@ -130,7 +130,7 @@ class DaemonSetup:
         node: int = 1,
         nodes: int = 1,
         port: int = 26_500,
-        token_ms: int = 1_000,
+        token_ms: int = 10_000,
         extra: str = "",
     ) -> None:
         self.directory = Path(directory)
