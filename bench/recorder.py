@@ -30,9 +30,9 @@ from bench.ring import (
 )
 from tests.interop.lab import Lab
 from tests.interop.secure_lab import secure
+from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.config.settings import (
     UDPU,
-    LoggingSettings,
     NodeSettings,
     RingSettings,
     Settings,

@@ -14,7 +14,7 @@ from unisono._linux.syscalls import pidfd_open, pidfd_send_signal
 SECONDS_MAX = 60
 DAEMON = """
 import asyncio, sys
-from unisono._base.config.settings import LoggingSettings
+from unisono._base.config.log_settings import LoggingSettings
 from unisono._runtime.daemon import Daemon
 
 async def serve(running):

@@ -23,7 +23,7 @@ from typing import Any, Final, Protocol, TypeAlias
 
 from unisono._base.config.diagnostics import ConfigErrors
 from unisono._base.config.load import LoadedConfig
-from unisono._base.config.settings import LoggingSettings
+from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.errors import AddressUnavailable, ConfigError, UnisonoError
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log

@@ -8,6 +8,7 @@ from tests.base.config.texts import conf, read
 from tests.support.cases import in_one_test
 from unisono._base.config.changes import Change, compare
 from unisono._base.config.directive import Hazard
+from unisono._base.config.log_settings import LoggingSettings, SubsystemLogging
 from unisono._base.config.schema import SECTIONS
 from unisono._base.config.settings import (
     KNET,
@@ -16,13 +17,11 @@ from unisono._base.config.settings import (
     AccessSettings,
     KnetSettings,
     LinkSettings,
-    LoggingSettings,
     NodeSettings,
     QuorumSettings,
     RingSettings,
     SecureSettings,
     Settings,
-    SubsystemLogging,
     TransportSettings,
 )
 from unisono._base.ids import MS, NodeId

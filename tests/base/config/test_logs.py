@@ -6,7 +6,7 @@ import pytest
 
 from tests.base.config.texts import conf, errors_of, read
 from tests.support.cases import in_one_test
-from unisono._base.config.settings import LoggingSettings, SubsystemLogging
+from unisono._base.config.log_settings import LoggingSettings, SubsystemLogging
 from unisono._base.limits import BLACKBOX_BYTES_MIN, LOG_SUBSYSTEMS_MAX, MIB
 
 DEBIAN = Path(__file__).parent / "data" / "debian-corosync.conf"

@@ -20,9 +20,9 @@ from tests.support import forked
 from tests.support.loopback import LOOP
 from unisono._base.config.load import LoadedConfig
 from unisono._base.config.load import load as load_configuration
+from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.config.settings import (
     UDPU,
-    LoggingSettings,
     NodeSettings,
     RingSettings,
     Settings,

@@ -17,7 +17,7 @@ import unisono.blocking
 from tests.engine.daemon.conftest import Host, children
 from tests.engine.daemon.other_user import NOBODY, as_nobody
 from tests.support import forked
-from unisono._base.config.settings import LoggingSettings
+from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._cli.blackbox import run

@@ -7,7 +7,7 @@ import socket
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from unisono._base.config.settings import LoggingSettings
+from unisono._base.config.log_settings import LoggingSettings
 from unisono._fencing.core.access import Access
 from unisono._fencing.core.admission import Admission
 from unisono._fencing.core.auth import Challenges, Key, KeyRing

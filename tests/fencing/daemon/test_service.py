@@ -13,7 +13,7 @@ import pytest
 from tests.fencing.agent.daemon import reserve_port
 from tests.fencing.daemon.harness import KEY
 from tests.fencing.daemon.test_protection import make_tcp_request
-from unisono._base.config.settings import LoggingSettings
+from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.errors import AddressUnavailable, ConnectionLost
 from unisono._cli.metrics.status_cache import measure_fenced
 from unisono._client.discovery import fenced_endpoint

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from unisono._base.config.settings import LoggingSettings
+from unisono._base.config.log_settings import LoggingSettings
 from unisono._runtime.logs.daemon_log import DaemonLog
 
 SILENT = LoggingSettings(to_stderr=False, to_syslog=False)

@@ -5,7 +5,7 @@ import threading
 from dataclasses import replace
 
 from tests.runtime.logs.conftest import SECONDS_MAX, SILENT
-from unisono._base.config.settings import LoggingSettings, SubsystemLogging
+from unisono._base.config.log_settings import LoggingSettings, SubsystemLogging
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._runtime.logs import daemon_log

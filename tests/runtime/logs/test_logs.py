@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from unisono._base.config.settings import LoggingSettings, SubsystemLogging
+from unisono._base.config.log_settings import LoggingSettings, SubsystemLogging
 from unisono._base.limits import LOG_WINDOW_SECONDS
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log

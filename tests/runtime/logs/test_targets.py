@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.runtime.logs.conftest import SECONDS_MAX
-from unisono._base.config.settings import LoggingSettings
+from unisono._base.config.log_settings import LoggingSettings
 from unisono._runtime.limits import LOG_FLUSH_SECONDS_MAX, LOG_QUEUE_LINES_MAX
 from unisono._runtime.logs.daemon_log import DaemonLog
 from unisono._runtime.logs.log_messages import Level

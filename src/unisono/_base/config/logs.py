@@ -7,7 +7,7 @@ the last one configured wins. Compare Corosync's exec/logconfig.c.
 from typing import Any, Final
 
 from unisono._base.config.key_map import Block, KeyMap
-from unisono._base.config.settings import LoggingSettings, SubsystemLogging
+from unisono._base.config.log_settings import LoggingSettings, SubsystemLogging
 from unisono._base.limits import LOG_SUBSYSTEMS_MAX
 
 _LEVEL_NAMES: Final = {"err": "error"}

@@ -26,12 +26,10 @@ from unisono._base.config.directive import (
     text,
     timer,
 )  # fmt: skip
+from unisono._base.config.log_settings import LOG_SECTIONS
 from unisono._base.limits import (
-    BLACKBOX_BYTES_MAX,
-    BLACKBOX_BYTES_MIN,
     KNET_FRAME_BYTES_MAX,
     LINKS_MAX,
-    MIB,
 )
 
 _HOLD_MS_MIN: Final = 14
@@ -43,11 +41,6 @@ _ISOLATION: Final = Hazard.ISOLATION
 _IDENTITY: Final = Hazard.IDENTITY
 _EXTERNAL: Final = Status.EXTERNAL
 _USES_DEFAULT: Final = "the default applies"
-_FACILITIES: Final = (
-    "auth authpriv cron daemon ftp kern lpr mail news syslog user uucp "
-    "local0 local1 local2 local3 local4 local5 local6 local7"
-)
-_PRIORITIES: Final = "alert crit debug emerg err error info notice warning"
 _DSCP_MAX: Final = 63
 _DSCP_NAMES: Final = {
     **{f"cs{precedence}": 8 * precedence for precedence in range(8)},
@@ -118,25 +111,6 @@ def _host_resource(path: str, description: str, limit_description: str) -> Secti
 
 
 # fmt: off
-_LOG_TARGETS: Final = (
-    keyword("to_stderr", "yes", "yes no on off", "Log to standard error.", reload=True),
-    keyword("to_syslog", "yes", "yes no on off", "Log to syslog.", reload=True),
-    keyword("to_logfile", "no", "yes no on off", "Log to the file named by logfile.", reload=True),
-    text("logfile", "Path of the log file. It is used only if to_logfile is enabled.", reload=True),
-    keyword("debug", "off", "on off trace",
-        "Log debug messages. The values on and trace override the minimum levels.", reload=True),
-    keyword("syslog_facility", "daemon", _FACILITIES, "Syslog facility, shared by all subsystems.",
-        reload=True),
-    keyword("syslog_priority", "info", _PRIORITIES, "Minimum level for syslog.", ignore_case=True,
-        reload=True),
-    keyword("logfile_priority", "info", _PRIORITIES,
-        "Minimum level for the log file and standard error.", ignore_case=True, reload=True),
-    keyword("to_file", None, "yes no on off", "Corosync 1.x name of to_logfile.", _OBSOLETE),
-    keyword("syslog_level", None, _PRIORITIES, "Corosync 1.x name of syslog_priority.", _OBSOLETE,
-        ignore_case=True),
-)
-"""Directives that are valid both in `logging` and in its subsections, which inherit them."""
-
 SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
     section(
         "totem", "Settings of the Totem protocol and its transport.",
@@ -415,38 +389,7 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
             matches=lambda name: name[:5] == "exec_" != name, reload=True),
         stores_strings=True,
     ),
-    section(
-        "logging", "Logging settings.",
-        *_LOG_TARGETS,
-        keyword("timestamp", "hires", "off on hires", "Add a timestamp to each line.", reload=True),
-        keyword("fileline", "off", "on off",
-            "Add the source file and line to each message, or the event number for log events.",
-            reload=True),
-        keyword("function_name", "off", "on off",
-            "Add the function name to each message, or the event name for log events.",
-            reload=True),
-        keyword("format", "text", "text json",
-            "Format of the log file and standard error: text, or one JSON object per line.",
-            reload=True),
-        keyword("blackbox", "on", "on off", "Record recent events in the blackbox."),
-        number("blackbox_bytes", 4 * MIB, "Size of the blackbox buffer.", low=BLACKBOX_BYTES_MIN,
-            high=BLACKBOX_BYTES_MAX, unit="bytes"),
-    ),
-    section(
-        "logging.logger_subsys", "Overrides of the logging settings for one subsystem.",
-        text("subsys", "Name of the subsystem. Required.", reload=True),
-        *_LOG_TARGETS,
-        repeated=True,
-    ),
-    section(
-        "logging.logging_daemon",
-        "Overrides for one daemon or one of its subsystems. They apply to unisonod if name is "
-        "corosync.",
-        text("name", "Name of the daemon. Required.", reload=True),
-        text("subsys", "Name of the subsystem.", reload=True),
-        *_LOG_TARGETS,
-        repeated=True,
-    ),
+    *LOG_SECTIONS,
     section(
         "uidgid",
         "Users and groups that may connect, in addition to root and the daemon's own user.",

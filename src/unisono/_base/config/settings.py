@@ -15,6 +15,7 @@ from itertools import zip_longest
 from typing import Any, Final, NamedTuple
 
 from unisono._base.config.directive import KeyValue
+from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.config.schema import directive
 from unisono._base.ids import MS, NodeId
 
@@ -260,47 +261,6 @@ class AccessSettings:
 
     uids: frozenset[int] = _set_by("uidgid.uid", frozenset())
     gids: frozenset[int] = _set_by("uidgid.gid", frozenset())
-
-
-@dataclass(frozen=True, slots=True)
-class LogTargets:
-    """Log destinations and their minimum levels, named as in the log output."""
-
-    to_stderr: bool = _set_by("logging.to_stderr")
-    to_syslog: bool = _set_by("logging.to_syslog")
-    to_logfile: bool = _set_by("logging.to_logfile")
-    logfile: str = _set_by("logging.logfile")
-    logfile_priority: str = _set_by("logging.logfile_priority")
-    """The minimum level for the log file and standard error."""
-    syslog_priority: str = _set_by("logging.syslog_priority")
-    debug: str = _set_by("logging.debug")
-    """The debug mode: `off`, `on` or `trace`. Unless it is off, it overrides both priorities."""
-
-
-@dataclass(frozen=True, slots=True)
-class SubsystemLogging(LogTargets):
-    """The log targets of one subsystem, with inherited values filled in."""
-
-    subsystem: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class LoggingSettings(LogTargets):
-    """The logging section. Its targets apply to all subsystems that are not in `subsystems`."""
-
-    subsystems: tuple[SubsystemLogging, ...] = field(
-        default=(), metadata=_directive_metadata("logging.logger_subsys")
-    )
-    syslog_facility: str = _set_by("logging.syslog_facility")
-    timestamp: str = _set_by("logging.timestamp")
-    """The timestamp style: `off`, `on` or `hires`."""
-    fileline: bool = _set_by("logging.fileline")
-    function_name: bool = _set_by("logging.function_name")
-    format: str = _set_by("logging.format")
-    """The format of standard error and log files: `text` or `json`."""
-    blackbox: bool = _set_by("logging.blackbox")
-    """Whether the blackbox is enabled."""
-    blackbox_bytes: int = _set_by("logging.blackbox_bytes")
 
 
 @dataclass(frozen=True, slots=True)

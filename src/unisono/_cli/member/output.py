@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from unisono._base.config.settings import LoggingSettings
+from unisono._base.config.log_settings import LoggingSettings
 from unisono._runtime.logs.daemon_log import DaemonLog
 from unisono._runtime.logs.log_messages import Level
 from unisono._runtime.printable import printable

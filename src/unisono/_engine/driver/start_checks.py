@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.config.diagnostics import ConfigErrors
-from unisono._base.config.settings import UDP, LoggingSettings, Settings
+from unisono._base.config.log_settings import LoggingSettings
+from unisono._base.config.settings import UDP, Settings
 from unisono._linux.ports import is_port_taken, needs_privileges
 from unisono._linux.process import lock_holder
 from unisono._linux.qb.endpoint import check_instance_directory

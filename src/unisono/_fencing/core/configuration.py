@@ -15,8 +15,8 @@ from unisono._base.config.diagnostics import Diagnostics
 from unisono._base.config.directive import Status
 from unisono._base.config.grammar import Entry, Location, ParsedFile, Section, printable
 from unisono._base.config.key_map import read_key_map, suggest_name
+from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.config.logs import logging_settings
-from unisono._base.config.settings import LoggingSettings
 from unisono._fencing.core.grammar import Node, parse
 from unisono._fencing.core.schema import (
     BACKENDS,

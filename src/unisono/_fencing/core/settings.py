@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Network, IPv6Network
 from typing import Final, TypeAlias
 
-from unisono._base.config.settings import LoggingSettings
+from unisono._base.config.log_settings import LoggingSettings
 
 Network: TypeAlias = IPv4Network | IPv6Network
 RING_KEY_FILE: Final = "/etc/corosync/authkey"

@@ -11,7 +11,7 @@ from collections.abc import Callable, Container
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from unisono._base.config.settings import LoggingSettings
+from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.errors import CsError
 from unisono._base.ipc_interface import DumpReport, DumpRequested
 from unisono._base.limits import BLACKBOX_CELLS_MAX

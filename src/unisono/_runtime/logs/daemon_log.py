@@ -15,7 +15,7 @@ from functools import partial
 from logging import Logger, LogRecord
 from typing import TYPE_CHECKING, Final
 
-from unisono._base.config.settings import LoggingSettings
+from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Log
 from unisono._linux.notify import is_stderr_the_journal

@@ -10,7 +10,7 @@ import time
 from logging import Formatter, LogRecord
 from typing import Final
 
-from unisono._base.config.settings import LoggingSettings
+from unisono._base.config.log_settings import LoggingSettings
 from unisono._runtime.logs.log_messages import Level
 
 LEVEL_NAMES: Final[dict[int, str]] = {level: level.name.lower() for level in Level}

@@ -7,7 +7,7 @@ error follows logfile_priority, and debug overrides both priorities.
 from pathlib import Path
 from typing import Final
 
-from unisono._base.config.settings import LoggingSettings, LogTargets
+from unisono._base.config.log_settings import LoggingSettings, LogTargets
 from unisono._runtime.logs.log_messages import Level
 
 STANDARD_ERROR: Final = "standard error"

@@ -7,8 +7,8 @@ from unisono._base.config.block import Block
 from unisono._base.config.diagnostics import Diagnostics
 from unisono._base.config.grammar import Location, ParsedFile, Section, parse, printable
 from unisono._base.config.key_map import read_key_map, suggest_name
+from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.config.logs import logging_settings
-from unisono._base.config.settings import LoggingSettings
 from unisono.ais._limits import AIS_NAME_BYTES_MAX, AIS_POLICY_ENTRIES_MAX
 from unisono.ais._services.context import RequestError
 from unisono.ais._services.entry_text import Accounts, read_conditions, read_entry

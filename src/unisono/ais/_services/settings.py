@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from unisono._base.config.settings import LoggingSettings
+from unisono._base.config.log_settings import LoggingSettings
 from unisono.ais._wire.identity import Entry, NodeRule
 from unisono.ais._wire.objects import Settings
 
