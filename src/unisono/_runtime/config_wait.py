@@ -11,11 +11,9 @@ import asyncio
 import sys
 import time
 from collections.abc import Callable
-from dataclasses import replace
-from typing import Final
+from typing import Final, TypeVar
 
 from unisono._base.config.diagnostics import ConfigErrors
-from unisono._base.config.load import LoadedConfig
 from unisono._base.config.settings import Settings
 from unisono._linux.notify import Notifier
 from unisono._linux.process import ReadyPipe
@@ -25,7 +23,7 @@ from unisono._runtime.readiness import READY_TIMEOUT_SECONDS
 RETRY_INTERVAL_SECONDS: Final = 1.0
 ADDRESS_ATTEMPTS_MAX: Final = 10
 ADDRESS_RETRY_SECONDS: Final = 0.1
-ConfigLoader = Callable[[], tuple[LoadedConfig, str]]
+ConfigT = TypeVar("ConfigT")
 
 
 def report_errors(name: str, error: ConfigErrors, notifier: Notifier) -> str:
@@ -38,9 +36,9 @@ def report_errors(name: str, error: ConfigErrors, notifier: Notifier) -> str:
 
 
 def await_configuration(
-    name: str, read: ConfigLoader, text: str, ready: ReadyPipe | None
-) -> tuple[LoadedConfig, str]:
-    """Retry `read` until it succeeds, and return the configuration and its path.
+    name: str, read: Callable[[], ConfigT], text: str, ready: ReadyPipe | None
+) -> tuple[ConfigT, list[str]]:
+    """Retry `read` until it succeeds, and return its result with a warning about the wait.
 
     Args:
         name: The program name, used in messages.
@@ -57,13 +55,12 @@ def await_configuration(
         time.sleep(RETRY_INTERVAL_SECONDS)
         waited = time.monotonic() - start_time
         try:
-            loaded, file = read()
+            config = read()
         except ConfigErrors as error:
             if not error.is_temporary:
                 raise
         else:
-            warning = f"Waited {waited:.0f} s for this host. {text}"
-            return replace(loaded, warnings=[warning, *loaded.warnings]), file
+            return config, [f"Waited {waited:.0f} s for this host. {text}"]
         if ready is not None and waited >= READY_TIMEOUT_SECONDS:
             ready.report_status(0, f"{name}: running in the background. {text}")
 

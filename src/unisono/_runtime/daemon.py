@@ -22,7 +22,6 @@ from pathlib import Path
 from typing import Any, Final, Protocol, TypeAlias
 
 from unisono._base.config.diagnostics import ConfigErrors
-from unisono._base.config.load import LoadedConfig
 from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.errors import AddressUnavailable, ConfigError, UnisonoError
 from unisono._base.log_events import LogEvent
@@ -50,6 +49,7 @@ from unisono._os.trusted_path import Role, check_path, explain_distrust
 from unisono._runtime import config_wait
 from unisono._runtime.blackbox.control import BlackboxControl
 from unisono._runtime.blackbox.dump_directory import DUMP_SIGNAL, dump_subdirectory
+from unisono._runtime.config_wait import ConfigT
 from unisono._runtime.errno_hints import errno_hint
 from unisono._runtime.gc_policy import IdleGarbageCollector
 from unisono._runtime.instance import Instance
@@ -250,8 +250,8 @@ class Daemon:
         finally:
             self._unlock()
 
-    def read(self, read: config_wait.ConfigLoader) -> tuple[LoadedConfig, str]:
-        """Return the configuration and its path, waiting for temporary errors to clear.
+    def read(self, read: Callable[[], ConfigT]) -> tuple[ConfigT, list[str]]:
+        """Return the result of `read` and warnings to log, waiting for temporary errors to clear.
 
         An error is temporary if the host is not ready yet, for example if an address is missing.
 
@@ -260,7 +260,7 @@ class Daemon:
             StartupError: With status 0, if a stop signal arrives during the wait.
         """
         try:
-            return read()
+            return read(), []
         except ConfigErrors as error:
             if not error.is_temporary:
                 raise

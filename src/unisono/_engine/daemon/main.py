@@ -10,6 +10,7 @@ import os
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -129,7 +130,8 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
     )
     if options.test:
         return _report_test(*read(), daemon.instance)
-    loaded, path = daemon.read(read)
+    (loaded, path), warnings = daemon.read(read)
+    loaded = replace(loaded, warnings=warnings + loaded.warnings)
     file = daemon.start_directory / path
     loaded = with_knet_key(with_absolute_paths(loaded, daemon.start_directory), file)
     reload = make_config_loader(
