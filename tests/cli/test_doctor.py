@@ -18,7 +18,7 @@ from unisono._cli.doctor.daemons import RING, check_daemon
 from unisono._cli.doctor.report import Commands, Finding, Report, State
 from unisono._cli.doctor.ring_rules import examine
 from unisono._cli.main import main
-from unisono._client.discovery import cpg_endpoint
+from unisono._client.discovery import libqb_endpoint
 
 HEALTHY: dict[str, Any] = {
     "node_id": 1,
@@ -149,7 +149,7 @@ def test_running_corosync_is_detected(
     tmp_path: Path,
 ) -> None:
     with socket.socket(socket.AF_UNIX) as listener:
-        listener.bind(cpg_endpoint(tmp_path).address)
+        listener.bind(libqb_endpoint(tmp_path, "cpg").address)
         listener.listen()
         (finding,) = check_daemon(RING, tmp_path).findings
     assert "running Corosync" in finding.text
@@ -160,7 +160,7 @@ def test_corosync_is_no_problem_under_another_of_our_daemons(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with socket.socket(socket.AF_UNIX) as listener:
-        listener.bind(cpg_endpoint(tmp_path).address)
+        listener.bind(libqb_endpoint(tmp_path, "cpg").address)
         listener.listen()
         assert main(["doctor", "--instance", str(tmp_path)]) == 1
         fencing = daemons.FENCING._replace(examine=lambda *_: Report(State.HEALTHY))

@@ -19,7 +19,7 @@ from unisono._base.wire import stream_protocol
 from unisono._base.wire.announcement import Announcement
 from unisono._cli.reload import request_reload
 from unisono._client.aio.node import connect
-from unisono._client.discovery import cpg_endpoint, stream_endpoint
+from unisono._client.discovery import libqb_endpoint, stream_endpoint
 from unisono._client.url import find_instance
 
 
@@ -104,7 +104,7 @@ def test_default_endpoint_is_abstract(
     monkeypatch.delenv("UNISONO_INSTANCE", raising=False)
     assert find_instance(None) is None
     assert stream_endpoint(None).address == b"\0unisono".ljust(108, b"\0")
-    assert str(cpg_endpoint(Path("/run/one"))) == "/run/one/cpg"
+    assert str(libqb_endpoint(Path("/run/one"))) == "/run/one/cpg"
 
 
 async def test_connect_retries_busy_daemon(tmp_path: Path) -> None:

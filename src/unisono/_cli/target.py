@@ -19,7 +19,7 @@ from unisono._base.errors import (
     UsageError,
 )
 from unisono._cli.client_command import add_location, connect, find_url
-from unisono._client.discovery import connect_stream, cpg_endpoint, stream_endpoint
+from unisono._client.discovery import connect_stream, libqb_endpoint, stream_endpoint
 from unisono._client.url import (
     find_instance,
 )
@@ -93,7 +93,7 @@ class Target:
         if _listens(stream_endpoint(self.instance)):
             self._has_seen_daemon = True
             return True
-        if _listens(cpg_endpoint(self.instance)):
+        if _listens(libqb_endpoint(self.instance, "cpg")):
             return False  # Corosync
         has_crashed = os.access(Instance(self.instance).pid_file, os.F_OK)
         return has_crashed or not self.url.may_lack_daemon

@@ -104,9 +104,9 @@ def ais_status_endpoint(directory: Path | None) -> Endpoint:
     return replace(ais_endpoint(directory), path=(directory or AIS_RUN_DIR) / AIS_STATUS_SOCKET)
 
 
-def cpg_endpoint(directory: Path | None) -> Endpoint:
-    """Return the endpoint of the libqb CPG service of unisonod or Corosync."""
-    return default_endpoint("cpg") if directory is None else instance_endpoint(directory, "cpg")
+def libqb_endpoint(directory: Path | None, service: str) -> Endpoint:
+    """Return the endpoint of a libqb service of unisonod or Corosync, such as "cpg"."""
+    return default_endpoint(service) if directory is None else instance_endpoint(directory, service)
 
 
 def connect_stream(endpoint: Endpoint) -> socket.socket:

@@ -65,7 +65,7 @@ def find_storage_problems(settings: Settings, instance: Instance) -> Iterator[st
     elif shortage := _shortage(SHARED_MEMORY, CLIENT_BYTES if settings.ipc_type == "shm" else 0):
         yield f"{SHARED_MEMORY}, which Corosync clients need in order to connect, {shortage}"
     directories = {Path(path).parent: "log" for path in log_files(settings.logging)}
-    directories[Path(instance.state_dir(settings))] = "state"
+    directories[Path(instance.state_dir(settings.state_dir))] = "state"
     for directory, purpose in directories.items():
         if shortage := _shortage(directory):
             yield f"the {purpose} directory {directory} {shortage}"

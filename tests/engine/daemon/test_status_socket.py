@@ -10,14 +10,13 @@ from unisono._base.errors import WireError
 from unisono._client.daemon_status import read_status
 from unisono._client.discovery import status_endpoint
 from unisono._linux.control_server import EVERYONE, ControlServer
-from unisono._runtime.instance import Instance
 
 
 async def test_large_status_is_sent_only_to_permitted_clients(tmp_path: Path) -> None:
     status: Any = {"quorum_shortage": "x" * 900_000}
     verdicts = [False, True]
     access = EVERYONE._replace(admits=lambda _credentials: verdicts.pop())
-    server = ControlServer(Instance(tmp_path).status_endpoint, access, status=lambda: status)
+    server = ControlServer(status_endpoint(tmp_path), access, status=lambda: status)
     server.start()
     try:
         assert await asyncio.to_thread(read_status, status_endpoint(tmp_path)) == status

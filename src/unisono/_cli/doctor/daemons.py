@@ -29,8 +29,8 @@ from unisono._client.discovery import (
     FENCED_STATE_DIR,
     ais_status_endpoint,
     connect_stream,
-    cpg_endpoint,
     fenced_endpoint,
+    libqb_endpoint,
     status_endpoint,
 )
 from unisono._linux.process import lock_holder
@@ -343,7 +343,7 @@ def _find_other_program(daemon: Daemon, instance: Path | None) -> Finding | None
 def _is_corosync(instance: Path | None) -> bool:
     """Return True if the libqb CPG socket accepts connections."""
     try:
-        connect_stream(cpg_endpoint(instance)).close()
+        connect_stream(libqb_endpoint(instance, "cpg")).close()
     except UnisonoError:
         return False
     return True

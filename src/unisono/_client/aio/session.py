@@ -8,7 +8,7 @@ from unisono._base.errors import ClusterError, ConnectionLost, CsError
 from unisono._client.aio.backend import Connection, open_qb, open_stream
 from unisono._client.aio.retry import retry
 from unisono._client.core import State, rejection_error, version_error
-from unisono._client.discovery import Protocol, cpg_endpoint, stream_endpoint
+from unisono._client.discovery import Protocol, libqb_endpoint, stream_endpoint
 
 _BUSY: Final = (CsError.TRY_AGAIN, CsError.BUSY)
 """Transient errors, which occur while the ring is forming or a queue is full."""
@@ -48,7 +48,7 @@ async def _open(
         except ConnectionLost:
             if protocol is Protocol.STREAM:
                 raise
-    return await open_qb(cpg_endpoint(directory), deadline), Protocol.QB
+    return await open_qb(libqb_endpoint(directory, "cpg"), deadline), Protocol.QB
 
 
 async def handshake(connection: Connection, deadline: float) -> None:

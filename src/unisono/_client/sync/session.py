@@ -7,7 +7,7 @@ from typing import Final
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
 from unisono._client.core import State, rejection_error, version_error
-from unisono._client.discovery import Protocol, cpg_endpoint, stream_endpoint
+from unisono._client.discovery import Protocol, libqb_endpoint, stream_endpoint
 from unisono._client.sync.backend import Connection, open_qb, open_stream
 from unisono._client.sync.retry import retry
 
@@ -49,7 +49,7 @@ def _open(
         except ConnectionLost:
             if protocol is Protocol.STREAM:
                 raise
-    return open_qb(cpg_endpoint(directory), deadline), Protocol.QB
+    return open_qb(libqb_endpoint(directory, "cpg"), deadline), Protocol.QB
 
 
 def handshake(connection: Connection, deadline: float) -> None:

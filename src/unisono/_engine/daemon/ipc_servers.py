@@ -10,6 +10,7 @@ from typing import Final, TypeAlias
 from unisono._base.errors import ConfigError
 from unisono._base.ipc_interface import CONTROL_SERVICES, Service
 from unisono._base.ring_interface import Log
+from unisono._client.discovery import libqb_endpoint, stream_endpoint
 from unisono._engine.ipc.budget import DescriptorBudget
 from unisono._engine.ipc.clients import Clients
 from unisono._engine.ipc.directory import sweep
@@ -46,7 +47,7 @@ class IpcServers:
         self._servers: dict[Service, AnyServer] = {
             service: QbServer(
                 service,
-                instance.endpoint(service),
+                libqb_endpoint(instance.directory, service.name.lower()),
                 ipc_type,
                 handler,
                 clients=clients,
@@ -56,7 +57,7 @@ class IpcServers:
         }
         self.stream = self._servers[Service.STREAM] = StreamServer(
             Service.STREAM,
-            instance.endpoint(Service.STREAM),
+            stream_endpoint(instance.directory),
             handler,
             clients=clients,
             log_events=log_events,

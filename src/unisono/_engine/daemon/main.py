@@ -139,7 +139,7 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
     )
     files = file, reload
     settings = loaded.settings
-    daemon.detach(daemon.instance.state_dir(settings), files=STATE_FILES)
+    daemon.detach(daemon.instance.state_dir(settings.state_dir), files=STATE_FILES)
     serve = partial(_serve, loaded, files, daemon.instance)
     log_name = COROSYNC if options.corosync else None
     return daemon.serve(serve, settings.logging, node_id=settings.node_id, log_name=log_name)

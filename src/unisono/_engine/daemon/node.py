@@ -34,6 +34,7 @@ from unisono._base.limits import MIB
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Leave, Left, Log, NodeDown, StoreRingSeq
 from unisono._base.version import VERSION
+from unisono._client.discovery import status_endpoint
 from unisono._engine.daemon.absent_nodes import AbsentNodes
 from unisono._engine.daemon.client_statistics import ClientStatistics, PauseStatistics
 from unisono._engine.daemon.expected_votes_file import ExpectedVotesFile
@@ -139,7 +140,7 @@ class Node:
         self.blackbox = BlackboxControl(
             settings.logging,
             settings.node_id,
-            Path(instance.state_dir(settings)),
+            Path(instance.state_dir(settings.state_dir)),
             on_log=self._on_log,
             report=self._report,
             loop=self._loop,
@@ -160,11 +161,14 @@ class Node:
         self.formed: asyncio.Future[str] = self._loop.create_future()
         """Resolves to a description of the members when the first configuration is agreed."""
         self._ring_seq = RingSeqWriter(
-            instance.state_dir(settings), settings.node_id, self._on_reserved, self._on_log
+            instance.state_dir(settings.state_dir),
+            settings.node_id,
+            self._on_reserved,
+            self._on_log,
         )
         tracks_votes = settings.quorum.expected_votes_tracking
         votes_file = self._votes_file = ExpectedVotesFile(
-            instance.state_dir(settings), settings.node_id, self._report, self._on_log
+            instance.state_dir(settings.state_dir), settings.node_id, self._report, self._on_log
         )
         highest_expected_votes = votes_file.load() if tracks_votes else 0
         incarnation = self._ring_seq.begin_incarnation()  # the first write, so after any refusal
@@ -220,7 +224,7 @@ class Node:
         self._observer.on_asked = self._self_check.request_for_peer
         access = EVERYONE._replace(admits=self._may_read)
         self._status_socket = ControlServer(
-            instance.status_endpoint, access, status=self._status_for_doctor
+            status_endpoint(instance.directory), access, status=self._status_for_doctor
         )  # unlike the stream service, it answers during a membership change
         self._absent_nodes = AbsentNodes(
             lambda: self._settings, lambda: self._totem.members, on_log=self.on_log, loop=self._loop

@@ -36,7 +36,7 @@ INTERVAL_SECONDS_PER_NODE: Final = 0.5
 
 def find_state_errors(settings: Settings, instance: Instance) -> Iterator[str]:
     """Describe a file in the state directory with which the daemon would refuse to start."""
-    directory = instance.state_dir(settings)
+    directory = instance.state_dir(settings.state_dir)
     if not os.access(f"{directory}/.", os.W_OK, effective_ids=True):
         return  # `find_path_errors` covers the directory itself
     ring_id = RingIdFile(directory, settings.node_id)
@@ -134,7 +134,7 @@ class SelfCheck:
 
     def _check_storage(self, running: Settings) -> Iterator[str]:
         yield from find_storage_problems(running, self._instance)
-        ring_id = RingIdFile(self._instance.state_dir(running), running.node_id)
+        ring_id = RingIdFile(self._instance.state_dir(running.state_dir), running.node_id)
         with suppress(UnisonoError):  # `find_state_errors` reports that
             if not ring_id.load():
                 yield f"{ring_id.path} is missing or damaged, so a restart could reuse a ring ID"

@@ -46,7 +46,7 @@ def find_key_errors(settings: Settings, config_file: Path) -> list[str]:
 def find_path_errors(settings: Settings, instance: Instance) -> list[str]:
     """Return a message for each directory or file that the daemon could not write."""
     errors: list[str] = []
-    directory = Path(instance.state_dir(settings))
+    directory = Path(instance.state_dir(settings.state_dir))
     if reason := _check_directory(directory) or explain_distrust(
         directory, Role.DIRECTORY, STATE_FILES
     ):
