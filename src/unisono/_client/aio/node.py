@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Self, TypeAlias
+from typing import Any, Final, Self, TypeAlias
 from weakref import WeakSet
 
 from unisono._base.errors import ConnectionLost, CsError, UsageError, WireError, error_from_code
@@ -22,9 +23,6 @@ from unisono._client.core import Core, Response, cs_error
 from unisono._client.discovery import parse_protocol
 from unisono._client.url import find_instance
 from unisono._os import forks
-
-if TYPE_CHECKING:
-    from unisono.replicated._log.interfaces import PairedReplica
 
 TIMEOUT_SECONDS: Final = 15.0
 Query: TypeAlias = Callable[[Core], int]
@@ -175,12 +173,11 @@ class Node:
 
         return await asyncio.to_thread(count_configured_nodes, self._directory)
 
-    async def _watch_pair(self, replica: PairedReplica) -> None:
-        """Tell one of two voters what the quorum device or fencing decides, until cancelled."""
-        if not run_inline.get():  # simulations have neither
-            from unisono._client.pair_monitor import PairMonitor
-
-            await PairMonitor(self._directory, replica).run()
+    async def _watch_pair(self, monitor: Callable[[Path | None], Awaitable[None]]) -> bool:
+        """Run `monitor` on the daemon's instance. Return False if there is no daemon."""
+        if not run_inline.get():  # simulations have neither a quorum device nor fencing
+            await monitor(self._directory)
+        return True
 
     async def _failure_detection_seconds(self) -> float:
         """Return the time after which the ring removes a silent node, or 0 if it is unknown."""

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from pathlib import Path
 from types import TracebackType
 
 from unisono._base.errors import ClusterError, ConnectionLost, UsageError
@@ -18,9 +20,8 @@ from unisono._engine.embedded.running_member import (
     starter,
 )
 from unisono._os import forks
-from unisono.replicated._log.interfaces import DirectChannel, DirectReceiver, PairedReplica
-from unisono.replicated._log.protocol.configuration import Authority, ProcessId
-from unisono.replicated._log.protocol.pair import Setup
+from unisono.replicated._log.interfaces import DirectChannel, DirectReceiver
+from unisono.replicated._log.protocol.configuration import ProcessId
 
 
 class EmbeddedNode(Node):
@@ -111,9 +112,9 @@ class EmbeddedNode(Node):
         """Return the configured size of the cluster."""
         return self._spec.members.count
 
-    async def _watch_pair(self, replica: PairedReplica) -> None:
+    async def _watch_pair(self, monitor: Callable[[Path | None], Awaitable[None]]) -> bool:
         """Report that this ring has neither a quorum device nor fencing."""
-        replica.pair.setup = Setup(Authority.NONE)
+        return False
 
     async def _open_connection(self, deadline: float) -> Connection:
         """Open a connection to the member and complete its handshake. Each group has its own."""

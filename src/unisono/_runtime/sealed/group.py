@@ -2,8 +2,17 @@
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    Awaitable,
+    Callable,
+    Coroutine,
+    Iterable,
+    Mapping,
+    Sequence,
+)
 from contextlib import suppress
+from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Self
 
@@ -43,8 +52,8 @@ class SealedNode:
     async def _count_nodes(self) -> int:
         return await self.node._count_nodes()
 
-    async def _watch_pair(self, replica: Any) -> None:  # this layer cannot import its type
-        await self.node._watch_pair(replica)
+    async def _watch_pair(self, monitor: Callable[[Path | None], Awaitable[None]]) -> bool:
+        return await self.node._watch_pair(monitor)
 
 
 class SealedGroup(ABC):

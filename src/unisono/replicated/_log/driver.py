@@ -9,6 +9,7 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import (
@@ -33,11 +34,11 @@ from unisono.replicated._log.latency import LatencyMeter
 from unisono.replicated._log.links import MARKER, Links
 from unisono.replicated._log.pacing import run_in_slices
 from unisono.replicated._log.protocol.client import CommitCallback
-from unisono.replicated._log.protocol.configuration import ProcessId
+from unisono.replicated._log.protocol.configuration import Authority, ProcessId
 from unisono.replicated._log.protocol.executor import StateMachine
 from unisono.replicated._log.protocol.log import Position, ViewRecord
 from unisono.replicated._log.protocol.negotiation import check_level
-from unisono.replicated._log.protocol.pair import BOTH_WROTE
+from unisono.replicated._log.protocol.pair import BOTH_WROTE, Setup
 from unisono.replicated._log.protocol.replica import Established, Mismatch, ReplicaCore
 from unisono.replicated._log.protocol.settings import BATCH_SECONDS, TICK_SECONDS, ReplicaSettings
 from unisono.replicated._log.protocol.storage import Contents, Metadata, Transaction
@@ -650,7 +651,13 @@ class ReplicaDriver:
         if not self.core.settings.is_mergeable:
             if self.core.settings.size != 2:
                 await self._has_two_voters.wait()
-            await node._watch_pair(self)
+            if not await node._watch_pair(self._monitor_pair):
+                self.pair.setup = Setup(Authority.NONE)
+
+    async def _monitor_pair(self, instance: Path | None) -> None:
+        from unisono._client.pair_monitor import PairMonitor
+
+        await PairMonitor(instance, self).run()
 
     async def _receive(self, group: OrderedGroup, protocol: str) -> None:
         async for event in group.batches():

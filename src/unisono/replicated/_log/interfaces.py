@@ -6,6 +6,7 @@ The client's `Node` and `unisono.Group` implement all of them. The AIS daemon im
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
+from pathlib import Path
 from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
 
 from unisono._base.errors import StorageError
@@ -117,8 +118,8 @@ class GroupProvider(Protocol):
         """Return the number of configured nodes."""
         ...
 
-    async def _watch_pair(self, replica: PairedReplica) -> None:
-        """Report the decisions of the ring's quorum device or fencing, if it can have any."""
+    async def _watch_pair(self, monitor: Callable[[Path | None], Awaitable[None]]) -> bool:
+        """Run `monitor`, or return False if the ring can have no quorum device or fencing."""
         ...
 
 
