@@ -77,7 +77,7 @@ def run(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> 
 
     def run(daemon: SimulatedDaemon, command: list[str]) -> tuple[str, str, int]:
         monkeypatch.setattr(service, "connect", daemon.connect)
-        tool = import_module(f"unisono._cli.corosync.{TOOLS[command[0]]}")
+        tool = import_module(TOOLS[command[0]])
         try:
             status = tool.run(command[1:])
         except SystemExit as exit_info:

@@ -24,42 +24,50 @@ class Command(NamedTuple):
 
 
 COMMANDS: Final[dict[str, Command]] = {
-    "member": Command("store objects and locks, and serve clients", ".member.command"),
+    "member": Command("store objects and locks, and serve clients", "unisono._cli.member.command"),
     "data": Command("use the keys of a Dict and the failed jobs of a Queue"),
-    "data get": Command("print keys of a replicated Dict", ".keys.get"),
-    "data set": Command("set a key of a replicated Dict", ".keys.set"),
-    "data delete": Command("delete keys of a replicated Dict", ".keys.delete"),
-    "data watch": Command("print the changes of a replicated Dict", ".keys.watch"),
-    "data dead-letters": Command("list, retry or purge failed jobs", ".keys.dead_letters"),
-    "lock": Command("run a command on one node at a time", ".lock.command"),
+    "data get": Command("print keys of a replicated Dict", "unisono._cli.keys.get"),
+    "data set": Command("set a key of a replicated Dict", "unisono._cli.keys.set"),
+    "data delete": Command("delete keys of a replicated Dict", "unisono._cli.keys.delete"),
+    "data watch": Command("print the changes of a replicated Dict", "unisono._cli.keys.watch"),
+    "data dead-letters": Command(
+        "list, retry or purge failed jobs", "unisono._cli.keys.dead_letters"
+    ),
+    "lock": Command("run a command on one node at a time", "unisono._cli.lock.command"),
     "group": Command("send and receive ordered messages"),
-    "group send": Command("send messages to a group", ".send"),
-    "group listen": Command("print the messages and membership changes of a group", ".listen"),
-    "status": Command("show the state of the store and the ring", ".status"),
-    "doctor": Command("find problems and suggest fixes", ".doctor.command"),
-    "view": Command("show the cluster in a web browser", ".watch.view"),
-    "metrics": Command("export metrics for Prometheus", ".metrics.command"),
-    "blackbox": Command("print the blackbox of a daemon or member", ".blackbox"),
+    "group send": Command("send messages to a group", "unisono._cli.send"),
+    "group listen": Command(
+        "print the messages and membership changes of a group", "unisono._cli.listen"
+    ),
+    "status": Command("show the state of the store and the ring", "unisono._cli.status"),
+    "doctor": Command("find problems and suggest fixes", "unisono._cli.doctor.command"),
+    "view": Command("show the cluster in a web browser", "unisono._cli.watch.view"),
+    "metrics": Command("export metrics for Prometheus", "unisono._cli.metrics.command"),
+    "blackbox": Command("print the blackbox of a daemon or member", "unisono._cli.blackbox"),
     "auth": Command("create and rotate keys and credentials"),
-    "auth keygen": Command("create a cluster key", ".keygen"),
-    "auth credentials": Command("create or revoke the credentials of a client", ".credentials"),
-    "auth keyring": Command("show or rotate the keys of a running cluster", ".keyring"),
-    "admin": Command("inspect, back up, repair and reconfigure a cluster", ".store.command"),
-    "admin locks": Command("list locks, or break one", ".lock.listing"),
-    "admin ready": Command("check that a member can commit", ".member.ready"),
-    "admin reload": Command("reload the configuration of all daemons", ".reload"),
-    "admin pair": Command("watch for the fencing of the other of two nodes", ".pair"),
+    "auth keygen": Command("create a cluster key", "unisono._cli.keygen"),
+    "auth credentials": Command(
+        "create or revoke the credentials of a client", "unisono._cli.credentials"
+    ),
+    "auth keyring": Command("show or rotate the keys of a running cluster", "unisono._cli.keyring"),
+    "admin": Command(
+        "inspect, back up, repair and reconfigure a cluster", "unisono._cli.store.command"
+    ),
+    "admin locks": Command("list locks, or break one", "unisono._cli.lock.listing"),
+    "admin ready": Command("check that a member can commit", "unisono._cli.member.ready"),
+    "admin reload": Command("reload the configuration of all daemons", "unisono._cli.reload"),
+    "admin pair": Command("watch for the fencing of the other of two nodes", "unisono._cli.pair"),
     "dev": Command("watch a demonstration, or start a local cluster"),
-    "dev demo": Command("watch a cluster handle a failure", ".demo.command"),
-    "dev run": Command("start a local cluster for experiments and tests", ".run"),
+    "dev demo": Command("watch a cluster handle a failure", "unisono._cli.demo.command"),
+    "dev run": Command("start a local cluster for experiments and tests", "unisono._cli.run"),
     "corosync": Command("run cmapctl, cfgtool, quorumtool, cpgtool or notifyd"),
-    "corosync cmapctl": Command("read and write CMAP keys", ".corosync.cmapctl"),
-    "corosync cfgtool": Command("show links or stop a daemon", ".corosync.cfgtool"),
-    "corosync quorumtool": Command("show votes and quorum", ".corosync.quorumtool"),
-    "corosync cpgtool": Command("list process groups", ".corosync.cpgtool"),
-    "corosync notifyd": Command("log cluster events", ".corosync.notifyd"),
+    "corosync cmapctl": Command("read and write CMAP keys", "unisono._cli.corosync.cmapctl"),
+    "corosync cfgtool": Command("show links or stop a daemon", "unisono._cli.corosync.cfgtool"),
+    "corosync quorumtool": Command("show votes and quorum", "unisono._cli.corosync.quorumtool"),
+    "corosync cpgtool": Command("list process groups", "unisono._cli.corosync.cpgtool"),
+    "corosync notifyd": Command("log cluster events", "unisono._cli.corosync.notifyd"),
     "corosync link-tools": Command(
-        "create symlinks for Corosync's tools and the fencing agents", ".corosync.links"
+        "create symlinks for Corosync's tools and the fencing agents", "unisono._cli.corosync.links"
     ),
     "ais": Command(
         "inspect AIS objects, their permissions and the audit log", "unisono.ais._cli.command"
@@ -70,17 +78,17 @@ COMMANDS: Final[dict[str, Command]] = {
 }
 """The subcommands by their full names, in the order of the help text."""
 TOOLS: Final = {
-    "corosync": "cluster_daemon",
-    "corosync-blackbox": "recorder",
-    "corosync-cfgtool": "cfgtool",
-    "corosync-cmapctl": "cmapctl",
-    "corosync-cpgtool": "cpgtool",
-    "corosync-keygen": "authkey",
-    "corosync-notifyd": "notifyd",
-    "corosync-quorumtool": "quorumtool",
-    "corosync-vqsim": "vote_simulator",
+    "corosync": "unisono._cli.corosync.cluster_daemon",
+    "corosync-blackbox": "unisono._cli.corosync.recorder",
+    "corosync-cfgtool": "unisono._cli.corosync.cfgtool",
+    "corosync-cmapctl": "unisono._cli.corosync.cmapctl",
+    "corosync-cpgtool": "unisono._cli.corosync.cpgtool",
+    "corosync-keygen": "unisono._cli.corosync.authkey",
+    "corosync-notifyd": "unisono._cli.corosync.notifyd",
+    "corosync-quorumtool": "unisono._cli.corosync.quorumtool",
+    "corosync-vqsim": "unisono._cli.corosync.vote_simulator",
 }
-"""The module in `unisono._cli.corosync` that implements each Corosync program."""
+"""The module that implements each Corosync program."""
 
 
 def list_commands(group: str = "") -> dict[str, str]:
@@ -118,7 +126,7 @@ def _load(module: str) -> Callable[[Sequence[str]], int]:
     import and skips them afterwards.
     """
     gc.disable()
-    run: Callable[[Sequence[str]], int] = import_module(module, "unisono._cli").run
+    run: Callable[[Sequence[str]], int] = import_module(module).run
     gc.freeze()
     gc.enable()
     return run
@@ -157,9 +165,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Run the subcommand in `argv` (default: `sys.argv[1:]`) and return its exit status."""
     invoked_as = os.path.basename(sys.argv[0])  # noqa: PTH119  pathlib is not loaded yet
     if argv is None and invoked_as in TOOLS:
-        return run_command(
-            invoked_as, lambda: _load(f".corosync.{TOOLS[invoked_as]}")(sys.argv[1:])
-        )
+        return run_command(invoked_as, lambda: _load(TOOLS[invoked_as])(sys.argv[1:]))
     return run_command("unisono", lambda: _run(sys.argv[1:] if argv is None else argv))
 
 
