@@ -8,7 +8,6 @@ from contextlib import AsyncExitStack, closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-import unisono
 from unisono._base.errors import (
     CommitUnknown,
     ConnectionLost,
@@ -28,8 +27,9 @@ from unisono._linux.command import between
 from unisono._runtime.cli_arguments import EXIT_USAGE, add_instance, report_error
 from unisono._runtime.printable import printable
 
-if TYPE_CHECKING:
-    from unisono import blocking
+if TYPE_CHECKING:  # a command loads only the client that it uses
+    from unisono._client.aio.cluster import Cluster
+    from unisono._client.sync.cluster import Cluster as BlockingCluster
 
 CONNECT_SECONDS: Final = 10.0
 EXIT_REFUSED: Final = 4
@@ -99,18 +99,20 @@ def _describe_client(options: argparse.Namespace) -> dict[str, Any]:
     return {"url": url, "credentials": options.credentials, "namespace": options.namespace}
 
 
-def connect(options: argparse.Namespace, **more: Any) -> "unisono.Cluster":
+def connect(options: argparse.Namespace, **more: Any) -> "Cluster":
     """Return a client of the selected members."""
-    return unisono.connect(**_describe_client(options), **more)
+    from unisono._client.aio.connect import connect
+
+    return connect(**_describe_client(options), **more)
 
 
 @contextmanager
-def connect_blocking(options: argparse.Namespace) -> "Iterator[blocking.Cluster]":
+def connect_blocking(options: argparse.Namespace) -> "Iterator[BlockingCluster]":
     """Yield a blocking client once a member has answered, with or without a majority."""
-    from unisono import blocking
+    from unisono._client.sync.connect import connect
 
     arguments = _describe_client(options)
-    client = blocking.connect(**arguments, timeout=min(options.timeout, CONNECT_SECONDS))
+    client = connect(**arguments, timeout=min(options.timeout, CONNECT_SECONDS))
     with _silence_library(), closing(client):
         client._session.start()
         yield client
@@ -130,7 +132,7 @@ def _silence_library() -> Iterator[None]:
 class Call:
     """An open client, and the time limit of the command that uses it."""
 
-    def __init__(self, client: "unisono.Cluster", limit: asyncio.Timeout) -> None:
+    def __init__(self, client: "Cluster", limit: asyncio.Timeout) -> None:
         self.client = client
         self.limit = limit
         self.may_have_written = False
@@ -154,9 +156,7 @@ def run_client(
         return EXIT_USAGE if isinstance(error, UsageError) else EXIT_REFUSED
 
 
-async def _run(
-    client: "unisono.Cluster", seconds: float, work: Callable[[Call], Awaitable[int]]
-) -> int:
+async def _run(client: "Cluster", seconds: float, work: Callable[[Call], Awaitable[int]]) -> int:
     deadline = asyncio.get_running_loop().time() + seconds
     async with AsyncExitStack() as stack:
         stack.push_async_callback(client.close)

@@ -6,10 +6,11 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
-from unisono import Job, Queue
 from unisono._cli.client_command import STATUSES, Call, add_connection, run_client
 from unisono._cli.keys import common
 from unisono._runtime.cli_arguments import CommandParser
+from unisono.replicated._client.aio.job_queue import Queue
+from unisono.replicated._client.job import Job
 from unisono.replicated._limits import JOB_PAGE_ROWS
 
 NAME: Final = "data dead-letters"

@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
-from unisono import Dict
 from unisono._cli.client_command import Call, run_client
 from unisono._cli.keys import common
 from unisono._runtime.cli_arguments import CommandParser
 from unisono._runtime.printable import printable
+from unisono.replicated._client.aio.dictionary import Dict
 
 
 def parser() -> CommandParser:

@@ -8,12 +8,12 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
-from unisono import Dict
 from unisono._base.limits import MESSAGE_BYTES_MAX
 from unisono._cli.client_command import Call, run_client
 from unisono._cli.keys import common
 from unisono._linux.command import between
 from unisono._runtime.cli_arguments import CommandParser, as_bytes
+from unisono.replicated._client.aio.dictionary import Dict
 
 
 def parser() -> CommandParser:

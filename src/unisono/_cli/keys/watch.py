@@ -6,11 +6,13 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from unisono import Compacted, Dict, KeyEvent
+from unisono._base.errors import Compacted
 from unisono._cli.client_command import Call, run_client
 from unisono._cli.keys import common
 from unisono._linux.command import EXIT_INTERRUPTED, between
 from unisono._runtime.cli_arguments import CommandParser, report_error
+from unisono.replicated._client.aio.dictionary import Dict
+from unisono.replicated._client.entries import KeyEvent
 
 EXIT_COMPACTED: Final = 3
 POLL_SECONDS: Final = 0.25

@@ -16,10 +16,9 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
-import unisono
 from unisono._base.errors import ClusterError, CommitUnknown, StorageError, UsageError, WireError
 from unisono._base.levels import Levels
-from unisono._base.values import Reason
+from unisono._base.values import Gap, Reason, Ring, View
 from unisono._client.aio.node import Node, connect
 from unisono._client.quorum_watch import QuorumWatch
 from unisono._fencing.core.backend import DISCARD, Outcome
@@ -505,16 +504,16 @@ class HostGroup:
     def _watch(self, event: object) -> None:
         """Handle a membership or replication event."""
         match event:
-            case unisono.View(members=members, left=left, quorate=quorate):
+            case View(members=members, left=left, quorate=quorate):
                 failed = [
                     member.node_id for member, reason in left.items() if reason is Reason.NODEDOWN
                 ]
                 self.cluster.on_view({member.node_id for member in members}, failed)
                 self._quorate = quorate
                 self._error = ""
-            case unisono.Ring(ring_id=ring_id, members=nodes):
+            case Ring(ring_id=ring_id, members=nodes):
                 self.cluster.on_ring(ring_id.seq, nodes, loop_time())
-            case unisono.Gap():
+            case Gap():
                 self.cluster.on_gap()
                 self._error = "the connection to the cluster daemon was lost"
             case Waiting(nodes=nodes):

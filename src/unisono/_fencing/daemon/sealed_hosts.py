@@ -6,8 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-import unisono
-from unisono._base.values import Batch
+from unisono._base.values import Batch, Ring, View
 from unisono._client.aio.node import Node
 from unisono._fencing.daemon.host_keys import HostKeys
 from unisono._fencing.daemon.ring_barrier import MARKER, RingBarrier
@@ -57,7 +56,7 @@ class HostsGroup(SealedGroup):
         self._hosts = hosts
         self._purpose = PURPOSE + os.fsencode(name)
 
-    async def _on_view(self, event: unisono.View) -> ProvenView | None:
+    async def _on_view(self, event: View) -> ProvenView | None:
         if event.joined:
             await self._hosts.keys.refresh(self._hosts.log)
             self._members.rekey(self._hosts.keys.secrets)
@@ -90,7 +89,7 @@ class _RecordsGroup(HostsGroup):
             self._hosts.barrier.on_marker(payload)
         return None
 
-    async def _on_ring(self, ring: unisono.Ring) -> None:
+    async def _on_ring(self, ring: Ring) -> None:
         self._hosts.barrier.resend()  # a reconnection also reports the ring
         if not self._members.is_complete:
             self._may_send.clear()

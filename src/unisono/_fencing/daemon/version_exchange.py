@@ -12,10 +12,9 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import asynccontextmanager, suppress
 from typing import Final
 
-import unisono
 from unisono._base.errors import ClusterError, UsageError
 from unisono._base.levels import common
-from unisono._base.values import Batch
+from unisono._base.values import Batch, Gap, View
 from unisono._fencing.core.versions import HostVersion, Roster
 from unisono._fencing.daemon.guest_keys import GuestKeys
 from unisono._fencing.daemon.sealed_hosts import HostsGroup, SealedHosts
@@ -50,7 +49,7 @@ class _VersionsGroup(HostsGroup):
     def _on_claim(self, sender: Process, claim: bytes) -> None:
         self.versions[sender] = HostVersion.decode(claim)
 
-    async def _on_view(self, event: unisono.View) -> ProvenView | None:
+    async def _on_view(self, event: View) -> ProvenView | None:
         for member in {*self.versions, *self._hosts.mismatches}.difference(event.members):
             self.versions.pop(member, None)
             self._hosts.mismatches.pop(member, None)
@@ -88,7 +87,7 @@ async def exchange_versions(
     async def receive(group: _VersionsGroup) -> None:
         async for event in group.batches():
             match event:
-                case unisono.View(members=members):
+                case View(members=members):
                     roster.on_view(members)
                     guest_keys.on_view([each.node_id for each in members], hosts.keys.secrets)
                     for member in members:
@@ -96,7 +95,7 @@ async def exchange_versions(
                 case Batch(sender=sender, payloads=[*_, latest]):
                     guest_keys.on_announcement(sender.node_id, bytes(latest))
                     continue
-                case unisono.Gap():
+                case Gap():
                     roster.on_view(())
             if roster.is_settled:
                 is_settled.set()

@@ -10,8 +10,9 @@ from collections.abc import Collection, Coroutine
 from contextlib import suppress
 from typing import Any, Final
 
-import unisono
 from unisono._base.errors import ClusterError, UsageError
+from unisono._base.values import Message, View
+from unisono._client.aio.group import Group
 from unisono._client.aio.node import connect
 from unisono._fencing.core.backend import Backend, Outcome, Result
 from unisono._fencing.core.operations import Listing
@@ -35,7 +36,7 @@ class VirtdPeer:
         self._name = name
         self._log_message = group.log
         self._hosts = VirtdHosts(node=0, first_sequence=1)
-        self._group: unisono.Group | None = None
+        self._group: Group | None = None
         self._tasks: asyncio.TaskGroup | None = None
         self._replied = asyncio.Event()
 
@@ -94,14 +95,14 @@ class VirtdPeer:
             self._wake_requests()
             await asyncio.sleep(RETRY_SECONDS)
 
-    async def _receive(self, group: unisono.Group, backend: Backend) -> None:
+    async def _receive(self, group: Group, backend: Backend) -> None:
         async for event in group:
             match event:
-                case unisono.View(members=members, left=left):
+                case View(members=members, left=left):
                     self._hosts.on_view(
                         (member.node_id for member in members), (member.node_id for member in left)
                     )
-                case unisono.Message(sender=sender, data=data):
+                case Message(sender=sender, data=data):
                     self._hosts.receive(data, sender.node_id)
                     while self._hosts.jobs:
                         job = self._hosts.jobs.popleft()

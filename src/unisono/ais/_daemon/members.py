@@ -5,9 +5,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
-import unisono
 from unisono._base.errors import CsError, UnisonoError, WireError
 from unisono._base.ids import SECOND
+from unisono._base.values import Ring
 from unisono._runtime.blocking_calls import BlockingCalls
 from unisono.ais._services.clm import Membership
 from unisono.ais._services.context import RequestError
@@ -49,7 +49,7 @@ class Members:
 
     def watch(self, event: object) -> None:
         """Handle a group event, starting a view change if it announces a new ring."""
-        if isinstance(event, unisono.Ring):
+        if isinstance(event, Ring):
             for node in self._booted.keys() - set(event.members):
                 del self._booted[node]  # it may have rebooted by the time it rejoins
             task = self._loop.create_task(self._change(event.ring_id.seq, event.members))

@@ -10,11 +10,11 @@ from contextlib import suppress
 from struct import Struct
 from typing import Final, Self
 
-import unisono
 from unisono._base.errors import WireError
 from unisono._base.lease_timing import FAILURE_DETECTION_SECONDS, default_lease
 from unisono._base.levels import Levels
 from unisono._base.values import Batch, Ring
+from unisono._client.aio.group import Group
 from unisono._client.aio.node import Node
 from unisono._client.quorum_watch import QuorumWatch
 from unisono._os.entropy import random_bytes
@@ -85,7 +85,7 @@ class AisNode(SealedNode):
 class _AisGroup(SealedGroup):
     """Adds versions, boot times and quorum over libqb to the sealed group."""
 
-    def __init__(self, owner: AisNode, group: unisono.Group) -> None:
+    def __init__(self, owner: AisNode, group: Group) -> None:
         super().__init__(group)
         self._owner = owner
         self._ring = 0

@@ -10,9 +10,9 @@ from functools import partial
 from math import inf
 from pathlib import Path
 
-import unisono
 from unisono._base.errors import CommitUnknown, CsError
 from unisono._base.levels import Levels
+from unisono._base.values import Gap, View
 from unisono._runtime.logs.log_messages import Level
 from unisono.ais._daemon.clocks import Clocks
 from unisono.ais._daemon.deadline_timer import DeadlineTimer
@@ -561,11 +561,11 @@ class SharedState:
     def _handle_group_event(self, event: object) -> None:
         self._on_group_event(event)
         match event:
-            case unisono.View(quorate=False):
+            case View(quorate=False):
                 self._suspend_service(NO_QUORUM)
                 if self.driver and self.driver.explain_lost_peer():
                     self._log(Level.NOTICE, f"Waiting for other daemons: {self.unavailable_reason}")
-            case unisono.Gap():
+            case Gap():
                 self._suspend_service(RING_LOST)
             case Waiting(nodes=missing, reason=reason):
                 self._suspend_service(TOO_FEW_DAEMONS if missing else NO_STATE)
