@@ -3,6 +3,9 @@
     python tools/generate_blocking.py            write every stale file
     python tools/generate_blocking.py --check    exit with status 1 if a file is stale
 
+A module in a `sync` package is generated if it starts with "# Generated". To add one, create it
+with that line.
+
 The generator removes `async` and `await`, renames a few identifiers, adapts the docstrings and
 formats the result. It edits the source text rather than the syntax tree, so comments are preserved.
 Lines and sections marked "only with an event loop" are omitted.
@@ -22,31 +25,6 @@ import tokenize
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-FILES = {
-    "src/unisono/_client": (
-        "retry.py",
-        "session.py",
-        "group.py",
-        "node.py",
-        "admin.py",
-        "cluster.py",
-        "connect.py",
-    ),
-    "src/unisono/ais/_client": (
-        "session.py",
-        "link.py",
-        "notices.py",
-        "named_object.py",
-        "checkpoints.py",
-        "events.py",
-        "queues.py",
-        "locks.py",
-        "timers.py",
-    ),
-}
-"""The modules that are generated from `aio/` into `sync/`, by package."""
-STORE = "src/unisono/replicated/_client"
-"""All modules of this package are generated, except for those with a hand-written counterpart."""
 HEADER = "# Generated from {source} by tools/generate_blocking.py.\n"
 NAMES = {
     "__aenter__": "__enter__",
@@ -186,27 +164,21 @@ def format_source(source: str, target: Path) -> str:
     return source
 
 
-def generate(package: str, name: str) -> str:
-    """Return the blocking version of a module in the package's `aio` directory."""
-    path = f"{package}/aio/{name}"
-    source = rename_identifiers(strip_keywords(strip_async_only((ROOT / path).read_text())))
-    source = unwrap_awaitables(source)
+def generate(target: Path) -> str:
+    """Return the contents of a module in `sync`, from the one of the same name in `aio`."""
+    name = f"../aio/{target.name}"
+    source = (target.parent / name).read_text()
+    source = unwrap_awaitables(rename_identifiers(strip_keywords(strip_async_only(source))))
     for pattern, replacement in PHRASES.items():
         source = re.sub(pattern, replacement, source)
     source = re.sub(r'(?s)"""(.*?)"""', adapt_docstring, source)
-    return format_source(
-        HEADER.format(source=f"../aio/{name}") + source, ROOT / package / "sync" / name
-    )
+    return format_source(HEADER.format(source=name) + source, target)
 
 
-def list_modules() -> list[tuple[str, str]]:
-    """Return the package and the name of each module to generate."""
-    modules = [(package, name) for package, names in FILES.items() for name in names]
-    for source in sorted((ROOT / STORE / "aio").glob("*.py")):
-        target = ROOT / STORE / "sync" / source.name
-        if not target.exists() or target.read_text().startswith("# Generated"):
-            modules.append((STORE, source.name))
-    return modules
+def list_targets() -> list[Path]:
+    """Return the modules that are generated, as opposed to written by hand."""
+    modules = sorted(ROOT.glob("src/**/sync/*.py"))
+    return [path for path in modules if path.read_text().startswith("# Generated")]
 
 
 def main() -> int:
@@ -217,11 +189,10 @@ def main() -> int:
     parser.add_argument("names", nargs="*", help="file names, such as group.py (default: all)")
     options = parser.parse_args()
     check, stale = options.check, []
-    for package, name in list_modules():
-        if options.names and name not in options.names:
+    for target in list_targets():
+        if options.names and target.name not in options.names:
             continue
-        target, expected = ROOT / package / "sync" / name, generate(package, name)
-        if not target.exists() or target.read_text() != expected:
+        if target.read_text() != (expected := generate(target)):
             stale.append(str(target.relative_to(ROOT)))
             if not check:
                 target.write_text(expected)
