@@ -39,8 +39,7 @@ from unisono._base.config.settings import (
     TransportSettings,
 )
 from unisono._base.ids import NodeId
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.daemon.node import Node
 from unisono._runtime.blackbox.recorder import Blackbox
 from unisono._runtime.instance import Instance

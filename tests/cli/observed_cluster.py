@@ -8,8 +8,7 @@ from tests.simulation.gray.cluster import GrayCluster, gray_cluster
 from tests.simulation.gray.deployment import Deployment
 from unisono._base.config.failover import recommended_timeout_ns
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._cli.doctor.report import Commands, Report
 from unisono._cli.doctor.ring_rules import examine
 from unisono._engine.diagnosis import Observer, Reading

@@ -18,7 +18,7 @@ from prometheus_client.parser import text_string_to_metric_families as parse_tex
 from prometheus_client.samples import Sample
 
 from tests.support import forked
-from unisono._client.metrics.metric_table import SECTIONS, measure_status
+from unisono._client.metrics.store_table import SECTIONS, measure_status
 
 __all__ = [
     "NAMES",

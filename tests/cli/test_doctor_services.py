@@ -33,8 +33,9 @@ from unisono._cli.local_cluster import (
 )
 from unisono._cli.main import main
 from unisono._client.daemon_status import read_status
-from unisono._client.discovery import ais_status_endpoint, fenced_endpoint
+from unisono._fencing.paths import fenced_endpoint
 from unisono._linux.process import lock_holder
+from unisono.ais.paths import ais_status_endpoint
 from unisono.replicated._log.protocol.pair import BOTH_WROTE
 
 HOW_TO = Path(__file__).parents[2] / "docs" / "how-to" / "fence-virtual-machines.md"

@@ -26,7 +26,11 @@ from tests.cli.scrapes import (
 from tests.support.cases import in_one_test
 from unisono import Message, blocking
 from unisono._cli import http_server
-from unisono._cli.limits import HTTP_REQUEST_BYTES_MAX, HTTP_REQUEST_SECONDS_MAX, HTTP_REQUESTS_MAX
+from unisono._cli.http_server import (
+    HTTP_REQUEST_BYTES_MAX,
+    HTTP_REQUEST_SECONDS_MAX,
+    HTTP_REQUESTS_MAX,
+)
 from unisono._cli.local_cluster import Daemon, configuration, free_network, make_key
 from unisono._cli.metrics import status_cache
 from unisono._client.metrics.metrics import Kind

@@ -13,13 +13,12 @@ from pathlib import Path
 import pytest
 
 from unisono._cli import http_server as server_module
-from unisono._cli.http_server import Server
-from unisono._cli.limits import HTTP_REQUEST_BYTES_MAX, HTTP_REQUESTS_MAX
+from unisono._cli.http_server import HTTP_REQUEST_BYTES_MAX, HTTP_REQUESTS_MAX, Server
 from unisono._cli.metrics import status_cache as cache_module
 from unisono._cli.metrics.scrape import serve_scrapes
 from unisono._cli.metrics.status_cache import StatusCache
-from unisono._client.metrics.metric_table import measure_down, measure_status
 from unisono._client.metrics.metrics import Measured
+from unisono._client.metrics.store_table import measure_down, measure_status
 from unisono._linux import acceptor
 from unisono._linux.listen_socket import Listener
 

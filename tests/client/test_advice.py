@@ -10,6 +10,7 @@ import unisono
 from tests.replicated.support.real_members import members
 from unisono import blocking
 from unisono._client import url
+from unisono._client.instance import INSTANCE_VARIABLE
 from unisono.replicated._server.gateway import connection
 from unisono.replicated._wire import messages
 
@@ -25,7 +26,7 @@ async def test_missing_member_is_named_before_missing_daemon(
             pass
 
     monkeypatch.delenv(url.URL_VARIABLE, raising=False)
-    monkeypatch.delenv(url.INSTANCE_VARIABLE, raising=False)
+    monkeypatch.delenv(INSTANCE_VARIABLE, raising=False)
     monkeypatch.setattr(url, "MEMBER_RUN_DIR", tmp_path)
     for api in ("aio", "sync"):
         monkeypatch.setattr(f"unisono._client.{api}.node.Node.ensure_open", fail)

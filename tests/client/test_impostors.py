@@ -19,7 +19,9 @@ from unisono._fencing.core.hook_script import render_hook
 from unisono._fencing.daemon.hypervisors.hypervisor import HypervisorError
 from unisono._fencing.daemon.hypervisors.qemu_processes import explain_impostor
 from unisono._fencing.daemon.hypervisors.qmp import Qmp
+from unisono._fencing.paths import fenced_control_path, fenced_endpoint
 from unisono._linux.qb.endpoint import Endpoint
+from unisono.ais.paths import ais_endpoint, ais_status_endpoint
 from unisono.replicated._server.admin.control_socket import SOCKET_NAME, admin_endpoint
 
 pytestmark = [pytest.mark.root, pytest.mark.long]
@@ -112,7 +114,7 @@ def test_command_refuses_impostor(impostor: Impostor, command: str) -> None:
         lambda path: blocking.connect(path, protocol="stream", timeout=1).__enter__(),
         lambda path: blocking.connect(path, protocol="qb", timeout=1).__enter__(),
         lambda path: ais.blocking.connect(path, timeout=1).open(),
-        lambda path: read_status(discovery.fenced_endpoint(path), 1),
+        lambda path: read_status(fenced_endpoint(path), 1),
     ],
     ids=["store", "stream", "qb", "ais", "fenced"],
 )
@@ -132,7 +134,7 @@ def test_abstract_socket_of_another_user_is_refused(impostor: Impostor) -> None:
 
 
 def test_hook_refuses_impostor(impostor: Impostor) -> None:
-    path = discovery.fenced_control_path(impostor.directory)
+    path = fenced_control_path(impostor.directory)
     script = render_hook(sys.executable, path, unused=path, package=path)
     command = "sh", "-c", script, "hook", "web", "prepare"
     result = subprocess.run(command, input="", capture_output=True, text=True, timeout=30)
@@ -154,10 +156,10 @@ def test_accounts_are_trusted_where_root_has_placed_them(
     directory = impostor.directory
     directory.parent.chmod(0o755)
     with pytest.raises(unisono.ClusterError, match="run the client as that user"):
-        discovery.connect_stream(discovery.ais_endpoint(directory))
+        discovery.connect_stream(ais_endpoint(directory))
     monkeypatch.setattr(discovery, "AIS_RUN_DIR", directory)
-    discovery.connect_stream(discovery.ais_endpoint(None)).close()
-    discovery.connect_stream(discovery.ais_status_endpoint(None)).close()
+    discovery.connect_stream(ais_endpoint(None)).close()
+    discovery.connect_stream(ais_status_endpoint(None)).close()
     admin_endpoint(directory).connect(1).close()
     with pytest.raises(unisono.Unavailable):
         blocking.connect(f"unix:{directory}/member.sock", timeout=0.2).__enter__()

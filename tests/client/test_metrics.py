@@ -17,18 +17,10 @@ from unisono._base.errors import WireError
 from unisono._base.limits import LINKS_MAX, NODES_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.status import Status
-from unisono._client.limits import METRIC_SAMPLES_MAX
 from unisono._client.metrics import metrics
-from unisono._client.metrics.metric_table import (
-    FAMILIES,
-    RING_STATES,
-    SECTIONS,
-    SYNC_STATES,
-    UP,
-    measure_down,
-    measure_status,
-)
-from unisono._client.metrics.metrics import Family, Kind, find, measure
+from unisono._client.metrics.metric_table import RING_STATES, SYNC_STATES, UP
+from unisono._client.metrics.metrics import METRIC_SAMPLES_MAX, Family, Kind, find, measure
+from unisono._client.metrics.store_table import FAMILIES, SECTIONS, measure_down, measure_status
 from unisono._engine.services.sync import SyncState
 from unisono._engine.totem import State
 

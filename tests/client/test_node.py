@@ -20,7 +20,7 @@ from unisono._base.wire.announcement import Announcement
 from unisono._cli.reload import request_reload
 from unisono._client.aio.node import connect
 from unisono._client.discovery import libqb_endpoint, stream_endpoint
-from unisono._client.url import find_instance
+from unisono._client.instance import find_instance
 
 
 async def test_open_node_reports_id_protocol_and_status(tmp_path: Path) -> None:

@@ -26,7 +26,7 @@ from unisono._base.wire import batch, relay
 from unisono._base.wire import stream_protocol as stream
 from unisono._base.wire.announcement import Announcement
 from unisono._base.wire.service import extension, keyring, reload
-from unisono._client.metrics import metric_table
+from unisono._client.metrics.store_table import FAMILIES
 from unisono._engine.daemon import nodelist_check
 from unisono._engine.diagnosis import wire as diagnosis
 from unisono._engine.diagnosis.history import Incident, Subject
@@ -226,7 +226,7 @@ def list_status_keys() -> Iterator[str]:
             yield from walk(argument, path)
 
     yield from walk(status.Status, "status")
-    yield from (family.name for family in metric_table.FAMILIES)
+    yield from (family.name for family in FAMILIES)
 
 
 def list_events() -> Iterator[str]:

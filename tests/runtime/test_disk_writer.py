@@ -4,8 +4,7 @@ import asyncio
 import threading
 from pathlib import Path
 
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._runtime import disk_writer
 from unisono._runtime.disk_writer import DiskWriter
 

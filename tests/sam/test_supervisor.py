@@ -15,8 +15,8 @@ from tests.sam import programs
 from tests.sam.trees import TIMEOUT_SECONDS, Tree, lines, running, wait_until
 from tests.support import forked
 from unisono import ClusterError, ConnectionLost, UsageError
+from unisono._base.config.directive import ValueType
 from unisono._base.ids import SECOND
-from unisono._base.wire.ipc.cmap import ValueType
 from unisono._cli.local_cluster import free_network
 from unisono._client.cmap_client import CmapClient, Value
 from unisono._client.qb_client import CONNECT_SECONDS

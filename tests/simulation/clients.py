@@ -11,6 +11,7 @@ from itertools import count
 from typing import Final
 
 from tests.simulation.workload import ClientAction
+from unisono._base.control import Credentials
 from unisono._base.errors import CsError, WireError, explain_uncertain_commit
 from unisono._base.ids import MS, ClientId, NodeId, Pid
 from unisono._base.ipc_interface import (
@@ -18,7 +19,6 @@ from unisono._base.ipc_interface import (
     ClientConnected,
     ClientDisconnected,
     ClientRequest,
-    Credentials,
     Disconnect,
     Notify,
     Reply,

@@ -13,8 +13,9 @@ from random import Random
 from types import MethodType
 from typing import Any, Final
 
-from unisono._base.ids import Nanos, NodeId
-from unisono._base.ring_interface import Buffer, Delivered, Guarantee, Log, Multicast
+from unisono._base.ids import Buffer, Nanos, NodeId
+from unisono._base.log_events import Log
+from unisono._base.ring_interface import Delivered, Guarantee, Multicast
 from unisono._engine.core.node_core import FastPath
 from unisono._engine.totem import Totem
 from unisono._engine.totem.wire.single import MCAST_START

@@ -9,8 +9,7 @@ from functools import partial
 from typing import Any, Generic, Protocol, TypeVar
 
 from unisono._base.ids import MS, Nanos
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.core import run_effects
 
 HOP_NS = 50_000

@@ -6,9 +6,11 @@ header under "control", and "error" if the command failed. A status socket has o
 say, so it responds without waiting for a request.
 """
 
-from typing import Final
+from typing import Final, TypedDict
 
-from unisono._base.errors import WireError
+from unisono._base.errors import CsError, WireError
+from unisono._base.event import event
+from unisono._base.ids import ClientId, Pid
 from unisono._base.levels import Levels, clean_release, common, describe_mismatch
 from unisono._base.limits import KIB, MIB
 from unisono._base.version import VERSION
@@ -48,3 +50,54 @@ def _decode_header(header: object) -> tuple[str, Levels]:
         case {"release": str(release), "levels": [int(low), int(high)]}:
             return clean_release(release), Levels(low, high)
     raise WireError("the control message states no version")
+
+
+@event
+class Credentials:
+    """A client's credentials as reported by the kernel (SCM_CREDENTIALS or SO_PEERCRED)."""
+
+    pid: Pid
+    uid: int
+    gid: int
+
+
+@event
+class DumpReport:
+    """The result of a `DumpRequested`. `text` is the path of the dump or an error message."""
+
+    client: ClientId
+    request: int
+    error: CsError
+    text: bytes = b""
+
+
+@event
+class DumpRequested:
+    """An authorised client's request to dump the blackbox, to be answered with `DumpReport`."""
+
+    client: ClientId
+    request: int
+    for_libqb: bool = False
+    """Whether the client intends to read the dump with libqb's tools."""
+
+
+class RecorderStatus(TypedDict):
+    """The state of the blackbox."""
+
+    on: bool
+    bytes: int
+    missed: int
+    dumper: int
+    """Process ID of the crash dump helper, or 0 if it is not running."""
+
+
+class DiskWriteStatus(TypedDict):
+    """The state of a file that the node writes in the background."""
+
+    path: str
+    pending_ms: int
+    """How long the write in flight has taken so far, or 0 if there is none."""
+    last_ms: int
+    """The duration of the last completed write."""
+    error: str
+    """The error of the last write, or "" if it succeeded."""

@@ -4,7 +4,7 @@ Sequence numbers wrap around at 32 bits. All comparisons must use the functions 
 which follow `sq_lt_compare` in Corosync's include/corosync/sq.h.
 """
 
-from typing import Final, NamedTuple, NewType
+from typing import Final, NamedTuple, NewType, TypeAlias
 
 NodeId = NewType("NodeId", int)
 """A 32-bit node ID. Zero is reserved: in a header, it marks a leave message."""
@@ -92,3 +92,6 @@ def seq_min(a: int, b: int) -> int:
 def seq_distance(start: int, end: int) -> int:
     """Return the number of increments from `start` to `end`, modulo 2**32."""
     return (end - start) & SEQ_MASK
+
+
+Buffer: TypeAlias = bytes | bytearray | memoryview

@@ -7,11 +7,10 @@ exec/ipc_glue.c plays this role.
 from enum import IntEnum
 from typing import TYPE_CHECKING, Final
 
-from unisono._base.errors import CsError
+from unisono._base.control import Credentials
 from unisono._base.event import event
-from unisono._base.ids import ClientId, Pid
+from unisono._base.ids import Buffer, ClientId
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Buffer
 
 if TYPE_CHECKING:
     from unisono._base.wire.stream_protocol import ToClient, ToDaemon
@@ -33,15 +32,6 @@ CONTROL_SERVICES: Final = frozenset((Service.CMAP, Service.CFG, Service.QUORUM, 
 
 A change can take a long time if a quorum device is unresponsive.
 """
-
-
-@event
-class Credentials:
-    """A client's credentials as reported by the kernel (SCM_CREDENTIALS or SO_PEERCRED)."""
-
-    pid: Pid
-    uid: int
-    gid: int
 
 
 # -- Events from the IPC servers to the services ---------------------------------------------------
@@ -72,16 +62,6 @@ class DirectRequest:
 
     client: ClientId
     request: "ToDaemon"
-
-
-@event
-class DumpReport:
-    """The result of a `DumpRequested`. `text` is the path of the dump or an error message."""
-
-    client: ClientId
-    request: int
-    error: CsError
-    text: bytes = b""
 
 
 @event
@@ -189,16 +169,6 @@ class ReleaseClient:
     """A request to undo one `HoldClient`."""
 
     client: ClientId
-
-
-@event
-class DumpRequested:
-    """An authorised client's request to dump the blackbox, to be answered with `DumpReport`."""
-
-    client: ClientId
-    request: int
-    for_libqb: bool = False
-    """Whether the client intends to read the dump with libqb's tools."""
 
 
 @event

@@ -114,3 +114,18 @@ BLACKBOX_CELLS_MAX: Final = 1 << 21
 # -- AIS services ----------------------------------------------------------------------------------
 AIS_GROUPS_MAX: Final = 256
 """Maximum number of supplementary groups per user, limited by what Python reads from a socket."""
+
+
+# -- logging (specific to Unisono) ----------------------------------------------------------------
+LOG_LINES_PER_EVENT: Final = 5
+"""Maximum lines per log event within LOG_WINDOW_SECONDS. Further lines are only counted."""
+LOG_SUBJECTS_MAX: Final = 256
+"""Maximum number of nodes, links and settings with their own rate limit; the rest share one."""
+LOG_TEXT_CHARACTERS_MAX: Final = 512
+"""Maximum length of a log message. Longer ones are truncated, as in Corosync."""
+LOG_QUEUE_LINES_MAX: Final = 2_000
+"""Maximum lines queued per target. Further lines are dropped, and their number is logged later."""
+LOG_COMMANDS_MAX: Final = 64
+"""Extra queue slots per target for commands such as reopening or reconfiguring."""
+LOG_FLUSH_SECONDS_MAX: Final = 1
+"""Maximum time that a clean shutdown waits for queued lines to be written."""

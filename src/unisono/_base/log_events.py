@@ -6,6 +6,8 @@ events to the range of their subsystem.
 
 from enum import IntEnum, unique
 
+from unisono._base.event import event
+
 
 @unique
 class LogEvent(IntEnum):
@@ -183,3 +185,13 @@ class LogEvent(IntEnum):
     TOKEN_LOADED = 910
     WINDOW_REDUCED = 911
     MESSAGE_SLICED = 912
+
+
+@event
+class Log:
+    """An occurrence of a log event, to be counted, logged and recorded in the blackbox."""
+
+    event: LogEvent
+    a: int = 0
+    b: int = 0
+    text: str = ""

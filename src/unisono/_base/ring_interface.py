@@ -8,14 +8,10 @@ Single-Ring Ordering and Membership Protocol".
 from collections.abc import Mapping
 from dataclasses import field
 from enum import Enum, IntEnum
-from typing import TypeAlias
 
 from unisono._base.event import event
-from unisono._base.ids import NodeId, RingId, Seq
-from unisono._base.log_events import LogEvent
+from unisono._base.ids import Buffer, NodeId, RingId, Seq
 from unisono._base.quorum import Electorate
-
-Buffer: TypeAlias = bytes | bytearray | memoryview
 
 
 class Guarantee(IntEnum):
@@ -218,16 +214,6 @@ class StoreRingSeq:
     """A request to persist a ring sequence reservation in the background, and then confirm it."""
 
     seq: int
-
-
-@event
-class Log:
-    """An occurrence of a log event, to be counted, logged and recorded in the blackbox."""
-
-    event: LogEvent
-    a: int = 0
-    b: int = 0
-    text: str = ""
 
 
 @event

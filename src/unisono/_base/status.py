@@ -12,6 +12,7 @@ keys that are a stable interface.
 from collections.abc import Sequence
 from typing import Literal, NotRequired, TypedDict
 
+from unisono._base.control import DiskWriteStatus, RecorderStatus
 from unisono._base.ids import NodeId
 
 
@@ -160,28 +161,6 @@ class ClientBacklog(TypedDict):
     bytes: int
     reads: bool
     """Whether the client is still reading."""
-
-
-class RecorderStatus(TypedDict):
-    """The state of the blackbox."""
-
-    on: bool
-    bytes: int
-    missed: int
-    dumper: int
-    """Process ID of the crash dump helper, or 0 if it is not running."""
-
-
-class DiskWriteStatus(TypedDict):
-    """The state of a file that the node writes in the background."""
-
-    path: str
-    pending_ms: int
-    """How long the write in flight has taken so far, or 0 if there is none."""
-    last_ms: int
-    """The duration of the last completed write."""
-    error: str
-    """The error of the last write, or "" if it succeeded."""
 
 
 class DaemonStatus(TypedDict, total=False):

@@ -23,13 +23,11 @@ from unisono._cli.client_command import add_location, find_url
 from unisono._cli.local_config import state_directory
 from unisono._client.core import cs_error
 from unisono._client.daemon_status import find_process
-from unisono._client.discovery import ais_status_endpoint, fenced_endpoint, status_endpoint
+from unisono._client.discovery import status_endpoint
+from unisono._client.instance import find_instance
 from unisono._client.request import REQUEST_ID, call
-from unisono._client.url import (
-    MEMBER_RUN_DIR,
-    SYSTEM_MEMBER_SOCKET,
-    find_instance,
-)
+from unisono._client.url import MEMBER_RUN_DIR, SYSTEM_MEMBER_SOCKET
+from unisono._fencing.paths import fenced_endpoint
 from unisono._os.process_identity import boot_id, start_ticks
 from unisono._runtime.blackbox.dump_directory import (
     DUMP_SIGNAL,
@@ -46,6 +44,7 @@ from unisono._runtime.blackbox.wire.entry import PRIORITIES, Entry
 from unisono._runtime.blackbox.wire.libqb import decode_libqb, encode_libqb, is_libqb
 from unisono._runtime.cli_arguments import EXIT_FAILED, CommandParser, report_error
 from unisono._runtime.limits import LIBQB_DUMP_BYTES_MAX
+from unisono.ais.paths import ais_status_endpoint
 
 EXIT_DAMAGED: Final = 2
 _MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun",

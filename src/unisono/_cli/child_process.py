@@ -15,7 +15,7 @@ from typing import Final
 
 import unisono._linux
 from unisono._base.errors import UnisonoError
-from unisono._cli.main import find_program
+from unisono._linux.command import find_program
 
 START_SECONDS_MAX: Final = 60.0
 STOP_SECONDS_MAX: Final = 5.0

@@ -16,13 +16,8 @@ from unisono._base.errors import (
     UsageError,
 )
 from unisono._cli.lock.statuses import UNAVAILABLE
-from unisono._client.url import (
-    INSTANCE_VARIABLE,
-    SYSTEM_MEMBER_SOCKET,
-    URL_VARIABLE,
-    Url,
-    resolve_url,
-)
+from unisono._client.instance import INSTANCE_VARIABLE
+from unisono._client.url import SYSTEM_MEMBER_SOCKET, URL_VARIABLE, Url, resolve_url
 from unisono._linux.command import between
 from unisono._runtime.cli_arguments import EXIT_USAGE, add_instance, report_error
 from unisono._runtime.printable import printable

@@ -14,8 +14,16 @@ from typing import Final, NamedTuple, TypeAlias
 
 import h11
 
-from unisono._cli.limits import HTTP_REQUEST_BYTES_MAX, HTTP_REQUEST_SECONDS_MAX, HTTP_REQUESTS_MAX
+from unisono._base.limits import KIB
 from unisono._linux.acceptor import Acceptor
+
+HTTP_REQUESTS_MAX: Final = 8
+"""Maximum number of concurrent HTTP connections. A new one evicts the oldest."""
+HTTP_REQUEST_BYTES_MAX: Final = 8 * KIB
+"""Maximum size of an HTTP request line and its headers."""
+HTTP_REQUEST_SECONDS_MAX: Final = 5
+"""Time limit for a whole HTTP exchange. It must exceed the timeouts for metrics."""
+
 
 PLAIN_TEXT: Final = "text/plain; charset=utf-8"
 

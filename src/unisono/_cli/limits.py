@@ -2,20 +2,12 @@
 
 from typing import Final
 
-from unisono._base.limits import KIB
-
 METRICS_QUERY_INTERVAL_SECONDS: Final = 0.1
 """Minimum interval between status queries. Scrapes within it share the previous result."""
 METRICS_TIMEOUT_SECONDS: Final = 2
 """Time after which an unresponsive daemon is reported as down."""
 METRICS_MEMBER_TIMEOUT_SECONDS: Final = 4.7
 """The same for a member, which may first wait 2 s for a commit and 2 s for a lagging peer."""
-HTTP_REQUESTS_MAX: Final = 8
-"""Maximum number of concurrent HTTP connections. A new one evicts the oldest."""
-HTTP_REQUEST_BYTES_MAX: Final = 8 * KIB
-"""Maximum size of an HTTP request line and its headers."""
-HTTP_REQUEST_SECONDS_MAX: Final = 5
-"""Time limit for a whole HTTP exchange. It must exceed the timeouts for metrics."""
 WATCH_EVENTS_MAX: Final = 200
 """Number of recent events that `unisono view` and `unisono status --watch` keep."""
 WATCH_GROUPS_MAX: Final = 100

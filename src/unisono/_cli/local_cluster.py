@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Final, cast
 from unisono._base.errors import ClusterError, CsError, UnisonoError
 from unisono._cli.child_process import ChildProcess
 from unisono._client.daemon_status import read_status
-from unisono._client.discovery import ais_status_endpoint
 from unisono._client.sync.node import connect
 from unisono._client.url import member_socket
+from unisono.ais.paths import ais_status_endpoint
 from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
 
 if TYPE_CHECKING:

@@ -8,7 +8,6 @@ import os
 import sys
 from collections.abc import Callable, Sequence
 from importlib import import_module
-from pathlib import Path
 from typing import Final, NamedTuple
 
 from unisono._base.version import VERSION
@@ -109,14 +108,6 @@ def usage(group: str = "") -> str:
         f"usage: {program} COMMAND [ARGUMENT ...]\n\n{rows}\n\n"
         f"Run `{program} COMMAND --help` for details.{hint}"
     )
-
-
-def find_program(name: str) -> str | None:
-    """Find a program next to the current interpreter or on PATH. Return None if it is missing."""
-    import shutil  # slow to import: it loads all compression modules
-
-    sibling = Path(sys.executable).parent / name
-    return str(sibling) if sibling.exists() else shutil.which(name)
 
 
 def _load(module: str) -> Callable[[Sequence[str]], int]:

@@ -12,6 +12,7 @@ from typing import Final
 
 from unisono._base.errors import UnisonoError, UsageError
 from unisono._base.fencing_evidence import NEVER
+from unisono._client.instance import find_instance
 from unisono._client.pair_setup import (
     LOG,
     WATCHED,
@@ -21,7 +22,6 @@ from unisono._client.pair_setup import (
     read_pair_settings,
 )
 from unisono._client.quorum_watch import QuorumWatch
-from unisono._client.url import find_instance
 from unisono._linux.fencing_sources import (
     FENCE_AGENTS_FILE,
     Host,

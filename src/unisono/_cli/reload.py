@@ -15,8 +15,8 @@ from unisono._base.errors import ClusterError, ConnectionLost, CsError, UnisonoE
 from unisono._base.wire import stream_protocol
 from unisono._base.wire.service.reload import body_from_wire
 from unisono._client.core import cs_error
+from unisono._client.instance import find_instance
 from unisono._client.request import REQUEST_ID, call
-from unisono._client.url import find_instance
 from unisono._runtime.cli_arguments import CommandParser, add_instance, report_error
 
 TIMEOUT_SECONDS: Final = 60.0

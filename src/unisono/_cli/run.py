@@ -24,7 +24,8 @@ from unisono._cli.local_cluster import (
     make_daemons,
     member_status,
 )
-from unisono._client.url import INSTANCE_VARIABLE, URL_VARIABLE
+from unisono._client.instance import INSTANCE_VARIABLE
+from unisono._client.url import URL_VARIABLE
 from unisono._linux.command import between
 from unisono._runtime.cli_arguments import EXIT_FAILED, CommandParser
 

@@ -20,9 +20,7 @@ from unisono._base.errors import (
 )
 from unisono._cli.client_command import add_location, connect, find_url
 from unisono._client.discovery import connect_stream, libqb_endpoint, stream_endpoint
-from unisono._client.url import (
-    find_instance,
-)
+from unisono._client.instance import find_instance
 from unisono._linux.command import between
 from unisono._linux.qb.endpoint import Endpoint
 from unisono._runtime.instance import Instance

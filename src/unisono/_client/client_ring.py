@@ -8,7 +8,7 @@ interrupted, calling it again completes the work.
 from collections import deque
 from typing import Final
 
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import Buffer
 from unisono._base.wire.ipc.shm import READ_OFFSET, SEMAPHORE_OFFSET
 from unisono._linux.futex import ADD_MAX
 from unisono._linux.qb.ring import Consumer, Producer, Ring, RingBroken

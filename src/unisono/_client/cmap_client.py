@@ -3,23 +3,24 @@
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from unisono._base.config.directive import ValueType
 from unisono._base.errors import ClusterError, CsError
 from unisono._base.wire.ipc import cmap
 from unisono._client.service import CALL_SECONDS_MAX, Service, check
 
 TYPE_NAMES: Final = {
-    "i8": cmap.ValueType.INT8,
-    "u8": cmap.ValueType.UINT8,
-    "i16": cmap.ValueType.INT16,
-    "u16": cmap.ValueType.UINT16,
-    "i32": cmap.ValueType.INT32,
-    "u32": cmap.ValueType.UINT32,
-    "i64": cmap.ValueType.INT64,
-    "u64": cmap.ValueType.UINT64,
-    "flt": cmap.ValueType.FLOAT,
-    "dbl": cmap.ValueType.DOUBLE,
-    "str": cmap.ValueType.STRING,
-    "bin": cmap.ValueType.BINARY,
+    "i8": ValueType.INT8,
+    "u8": ValueType.UINT8,
+    "i16": ValueType.INT16,
+    "u16": ValueType.UINT16,
+    "i32": ValueType.INT32,
+    "u32": ValueType.UINT32,
+    "i64": ValueType.INT64,
+    "u64": ValueType.UINT64,
+    "flt": ValueType.FLOAT,
+    "dbl": ValueType.DOUBLE,
+    "str": ValueType.STRING,
+    "bin": ValueType.BINARY,
 }
 """Value types by the names that corosync-cmapctl uses."""
 _NAMES: Final = {int(kind): name for name, kind in TYPE_NAMES.items()}

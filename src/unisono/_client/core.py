@@ -30,9 +30,8 @@ from unisono._base.errors import (
     explain_uncertain_commit,
 )
 from unisono._base.event import event
-from unisono._base.ids import NodeId, Pid
+from unisono._base.ids import Buffer, NodeId, Pid
 from unisono._base.limits import GROUP_NAME_BYTES_MAX, MESSAGE_BYTES_MAX
-from unisono._base.ring_interface import Buffer
 from unisono._base.values import REASONS, Batch, BatchEvent, Gap, GroupMember, Reason, Ring, View
 from unisono._base.wire.announcement import Announcement
 from unisono._base.wire.batch import count_batch, decode_batch, single_payload

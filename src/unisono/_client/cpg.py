@@ -12,9 +12,8 @@ from typing import Final
 
 from unisono._base.errors import ClusterError, CsError, WireError
 from unisono._base.event import event
-from unisono._base.ids import Pid
+from unisono._base.ids import Buffer, Pid
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX, CPG_ATOMIC_BYTES_MAX, MESSAGE_BYTES_MAX
-from unisono._base.ring_interface import Buffer
 from unisono._base.values import Batch, GroupMember, Ring
 from unisono._base.wire.ipc import cpg, qb
 from unisono._base.wire.ipc.fragments import Assembler

@@ -19,7 +19,3 @@ PARTIAL_MESSAGE_BYTES_MAX: Final = 64 * MIB
 """The largest message reassembled from fragments. libcpg itself imposes no limit on senders."""
 PARTIAL_SENDERS_MAX: Final = 128
 """The maximum number of messages being reassembled at once: one per CPG group member."""
-
-# -- metrics ---------------------------------------------------------------------------------------
-METRIC_SAMPLES_MAX: Final = 4_096
-"""The maximum number of samples per metric, enough for eight links to each of 384 nodes."""

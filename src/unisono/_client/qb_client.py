@@ -21,6 +21,7 @@ from errno import EACCES, EAGAIN, ENOSYS
 from pathlib import Path
 from typing import Final
 
+from unisono._base.control import Credentials
 from unisono._base.errors import (
     ClusterError,
     ClusterTimeout,
@@ -29,9 +30,8 @@ from unisono._base.errors import (
     UsageError,
     WireError,
 )
-from unisono._base.ipc_interface import Credentials
+from unisono._base.ids import Buffer
 from unisono._base.limits import IPC_MESSAGE_BYTES_MAX, IPC_MESSAGE_BYTES_MIN
-from unisono._base.ring_interface import Buffer
 from unisono._base.wire.ipc import qb
 from unisono._base.wire.ipc.shm import (
     CONTROL,

@@ -19,9 +19,9 @@ from unisono._base.errors import (
     WireError,
 )
 from unisono._base.wire.ipc import qb
+from unisono._client.instance import find_instance
 from unisono._client.qb_client import connect
 from unisono._client.sync.retry import is_try_again, retry
-from unisono._client.url import find_instance
 from unisono._linux.qb.endpoint import default_endpoint, instance_endpoint
 
 CALL_SECONDS_MAX: Final = 30.0

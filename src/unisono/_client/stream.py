@@ -12,8 +12,8 @@ from itertools import accumulate, dropwhile, islice
 from typing import Final, assert_never, cast
 
 from unisono._base.errors import WireError
+from unisono._base.ids import Buffer
 from unisono._base.limits import BATCH_BYTES_MAX, CLIENT_UNSENT_BYTES_MAX, MESSAGE_BYTES_MAX
-from unisono._base.ring_interface import Buffer
 from unisono._base.values import GroupMember, Ring
 from unisono._base.wire import relay, stream_protocol
 from unisono._base.wire.batch import (

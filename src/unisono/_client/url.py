@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple, TypedDict
 from urllib.parse import quote, unquote
 
 from unisono._base.errors import UsageError
+from unisono._client.instance import find_instance
 from unisono._os.trusted_path import find_own_directory
 from unisono.replicated._client.member_options import DEFAULT_NAMESPACE, parse_member_options
 from unisono.replicated._wire.addresses import UNIX, parse_address
@@ -20,8 +21,6 @@ from unisono.replicated._wire.addresses import UNIX, parse_address
 URL_VARIABLE: Final = "UNISONO_URL"
 TEST_URL_VARIABLE: Final = "UNISONO_TEST_URL"
 """Set by the pytest plugin. It overrides the settings of Django and Celery, in subprocesses too."""
-INSTANCE_VARIABLE: Final = "UNISONO_INSTANCE"
-"""The environment variable that names the default instance directory."""
 CREDENTIALS_VARIABLE: Final = "UNISONO_CREDENTIALS"
 DAEMON: Final = "daemon:"
 TLS: Final = "tls://"
@@ -92,12 +91,6 @@ _DAEMON_OPTIONS: Final[Mapping[str, Callable[[str], object]]] = {
     "protocol": str,
     "reconnect": _BOOLEANS.__getitem__,
 }
-
-
-def find_instance(instance: str | os.PathLike[str] | None) -> Path | None:
-    """Return the instance directory to use, or None for the system-wide daemon."""
-    directory = instance or os.environ.get(INSTANCE_VARIABLE)
-    return Path(directory) if directory else None
 
 
 def member_socket(directory: Path | None, namespace: str) -> Path:

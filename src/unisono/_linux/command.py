@@ -9,6 +9,7 @@ import io
 import os
 import sys
 from collections.abc import Callable
+from pathlib import Path
 from typing import Final, TypeVar
 
 EXIT_FAILED: Final = 1
@@ -60,3 +61,11 @@ def _discard_output() -> None:
     """Redirect stdout to /dev/null, so that the final flush at exit does not fail again."""
     if sys.stdout is not None:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
+def find_program(name: str) -> str | None:
+    """Find a program next to the current interpreter or on PATH. Return None if it is missing."""
+    import shutil  # slow to import: it loads all compression modules
+
+    sibling = Path(sys.executable).parent / name
+    return str(sibling) if sibling.exists() else shutil.which(name)

@@ -13,11 +13,11 @@ from unisono._base.control import (
     LEVELS,
     REQUEST_BYTES_MAX,
     RESPONSE_BYTES_MAX,
+    Credentials,
     find_mismatch,
     make_header,
 )
 from unisono._base.errors import UnisonoError, WireError
-from unisono._base.ipc_interface import Credentials
 from unisono._base.levels import Levels, clean_release
 from unisono._base.version import VERSION
 from unisono._linux.acceptor import Acceptor

@@ -5,8 +5,8 @@ from mmap import mmap
 from struct import Struct
 from typing import Final
 
+from unisono._base.control import Credentials
 from unisono._base.ids import Pid
-from unisono._base.ipc_interface import Credentials
 
 _UCRED: Final = Struct("=iII")
 assert _UCRED.size == 12

@@ -6,7 +6,7 @@ The stream protocol and the AIS protocol each have a core. `unisono._os.socket_d
 
 from typing import Protocol
 
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import Buffer
 
 
 class SocketCore(Protocol):

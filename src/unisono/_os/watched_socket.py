@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Protocol, TypeAlias
 
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import Buffer
 
 Watcher: TypeAlias = Callable[[], object] | None
 

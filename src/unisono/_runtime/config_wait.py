@@ -7,22 +7,17 @@ joins once its address appears. Each attempt rereads the file, so edits take eff
 `report_errors` and `await_configuration` run before the event loop starts.
 """
 
-import asyncio
 import sys
 import time
 from collections.abc import Callable
 from typing import Final, TypeVar
 
 from unisono._base.config.diagnostics import ConfigErrors
-from unisono._base.config.settings import Settings
 from unisono._linux.notify import Notifier
 from unisono._linux.process import ReadyPipe
-from unisono._linux.sockets import is_bindable, socket_address
 from unisono._runtime.readiness import READY_TIMEOUT_SECONDS
 
 RETRY_INTERVAL_SECONDS: Final = 1.0
-ADDRESS_ATTEMPTS_MAX: Final = 10
-ADDRESS_RETRY_SECONDS: Final = 0.1
 ConfigT = TypeVar("ConfigT")
 
 
@@ -63,20 +58,3 @@ def await_configuration(
             return config, [f"Waited {waited:.0f} s for this host. {text}"]
         if ready is not None and waited >= READY_TIMEOUT_SECONDS:
             ready.report_status(0, f"{name}: running in the background. {text}")
-
-
-async def await_addresses(settings: Settings, stopped: "asyncio.Future[int]") -> None:
-    """Wait up to a second for one of the local node's addresses to become bindable."""
-    local_node = next(node for node in settings.nodes if node.node_id == settings.node_id)
-    addresses = [address for address in local_node.addresses if address]
-    for _ in range(ADDRESS_ATTEMPTS_MAX):
-        if stopped.done() or any(map(_is_usable, addresses)):
-            return
-        await asyncio.sleep(ADDRESS_RETRY_SECONDS)
-
-
-def _is_usable(address: str) -> bool:
-    try:
-        return is_bindable(socket_address(address, 0))
-    except OSError:  # the interface of a link-local address does not exist
-        return False

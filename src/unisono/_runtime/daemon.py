@@ -24,8 +24,7 @@ from typing import Any, Final, Protocol, TypeAlias
 from unisono._base.config.diagnostics import ConfigErrors
 from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.errors import AddressUnavailable, ConfigError, UnisonoError
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._linux.acceptor import on_socket_lost
 from unisono._linux.control_server import EVERYONE, ControlServer, Response
 from unisono._linux.listen_socket import ListenError

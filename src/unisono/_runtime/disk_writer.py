@@ -13,12 +13,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, Generic, NamedTuple, TypeVar
 
 from unisono._base.errors import UnisonoError
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._runtime.errno_hints import errno_hint
 
 if TYPE_CHECKING:
-    from unisono._base.status import DiskWriteStatus
+    from unisono._base.control import DiskWriteStatus
 
 SLOW_SECONDS: Final = 1.0
 """Duration after which a write is reported as slow. The report repeats at doubling intervals."""

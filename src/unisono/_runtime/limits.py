@@ -2,21 +2,10 @@
 
 from typing import Final
 
-from unisono._base.limits import KIB, MIB
-
-# -- logging (specific to Unisono) ----------------------------------------------------------------
-LOG_LINES_PER_EVENT: Final = 5
-"""Maximum lines per log event within LOG_WINDOW_SECONDS. Further lines are only counted."""
-LOG_SUBJECTS_MAX: Final = 256
-"""Maximum number of nodes, links and settings with their own rate limit; the rest share one."""
-LOG_TEXT_CHARACTERS_MAX: Final = 512
-"""Maximum length of a log message. Longer ones are truncated, as in Corosync."""
-LOG_QUEUE_LINES_MAX: Final = 2_000
-"""Maximum lines queued per target. Further lines are dropped, and their number is logged later."""
-LOG_COMMANDS_MAX: Final = 64
-"""Extra queue slots per target for commands such as reopening or reconfiguring."""
-LOG_FLUSH_SECONDS_MAX: Final = 1
-"""Maximum time that a clean shutdown waits for queued lines to be written."""
+from unisono._base.limits import (
+    KIB,
+    MIB,
+)
 
 # -- blackbox (compare libqb's lib/log_blackbox.c and lib/ringbuffer.c) ---------------------------
 BLACKBOX_CELLS: Final = 104_448
@@ -53,17 +42,3 @@ LIBQB_ENTRY_BYTES_MAX: Final = 64 * KIB
 """Maximum size of an entry in a libqb dump. Genuine entries are a few kilobytes at most."""
 PRINTF_WIDTH_MAX: Final = 1_024
 """Maximum printf width or precision, so that a corrupt dump cannot allocate gigabytes."""
-
-SEALED_AUTH_TIMEOUT_SECONDS: Final = 1.0
-"""The time that the members of a sealed group have to authenticate.
-
-Each group change in the meantime grants half of this time.
-"""
-SEALED_NONCES_MAX: Final = 4
-"""The maximum number of nonces accepted per member during authentication.
-
-Besides its current nonce, a member may have sent some before it lost its ring daemon. Each nonce
-forces all members to authenticate again.
-"""
-SEALED_HELLO_BYTES_MAX: Final = 64
-"""How much is kept of a member's unauthenticated hello: enough for its versions and release."""

@@ -4,6 +4,7 @@ A running daemon reports this about itself. For one that does not respond, `unis
 it from the configuration file.
 """
 
+import asyncio
 import os
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,11 +13,13 @@ from typing import TYPE_CHECKING, Final
 from unisono._base.config.settings import Settings
 from unisono._base.ids import MS
 from unisono._base.limits import IPC_MESSAGE_BYTES_MAX, MIB
+from unisono._linux.sockets import is_bindable, socket_address
 from unisono._runtime.instance import Instance
 from unisono._runtime.logs.routes import log_files
 
 if TYPE_CHECKING:
     from unisono._base.status import SetupStatus
+
 
 SHARED_MEMORY: Final = Path("/dev/shm")  # noqa: S108  where libqb keeps its rings
 CLIENT_BYTES: Final = 4 * IPC_MESSAGE_BYTES_MAX
@@ -85,3 +88,24 @@ def _shortage(directory: Path, needed_bytes: int = 0) -> str:
     if usage.f_files and usage.f_favail < FREE_INODES_MIN:
         return f"is out of inodes ({usage.f_favail} of {usage.f_files:,} free)"
     return ""
+
+
+ADDRESS_ATTEMPTS_MAX: Final = 10
+ADDRESS_RETRY_SECONDS: Final = 0.1
+
+
+async def await_addresses(settings: Settings, stopped: "asyncio.Future[int]") -> None:
+    """Wait up to a second for one of the local node's addresses to become bindable."""
+    local_node = next(node for node in settings.nodes if node.node_id == settings.node_id)
+    addresses = [address for address in local_node.addresses if address]
+    for _ in range(ADDRESS_ATTEMPTS_MAX):
+        if stopped.done() or any(map(_is_usable, addresses)):
+            return
+        await asyncio.sleep(ADDRESS_RETRY_SECONDS)
+
+
+def _is_usable(address: str) -> bool:
+    try:
+        return is_bindable(socket_address(address, 0))
+    except OSError:  # the interface of a link-local address does not exist
+        return False

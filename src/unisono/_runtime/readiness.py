@@ -9,9 +9,9 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
+from unisono._base.limits import LOG_FLUSH_SECONDS_MAX
 from unisono._linux.notify import Notifier
 from unisono._linux.process import ReadyPipe
-from unisono._runtime.limits import LOG_FLUSH_SECONDS_MAX
 
 READY_TIMEOUT_SECONDS: Final = 60.0
 """Time after which the invoking process is told that the daemon is running but not ready."""

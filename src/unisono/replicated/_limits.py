@@ -4,14 +4,6 @@ from typing import Final
 
 from unisono._base.limits import KIB, MIB
 
-# -- replicated state ------------------------------------------------------------------------------
-OPERATIONS_BYTES_MAX: Final = 4 * MIB
-"""Maximum total size of one replica's pending operations. Further writers wait."""
-READ_ROUNDS_MAX: Final = 64
-"""Maximum number of one replica's rounds of reads in flight. Further reads share the next one."""
-READS_MAX: Final = 65_536
-"""Maximum number of one replica's reads that wait for a round. Further readers wait."""
-
 # -- replicated objects ----------------------------------------------------------------------------
 PLAIN_DEPTH_MAX: Final = 32
 """Maximum nesting depth of containers in a value or an object."""
@@ -35,8 +27,6 @@ BATCHES_IN_FLIGHT_MAX: Final = 4
 """Maximum number of batches in flight per replica. More would only make each batch smaller."""
 COMMANDS_WAITING_MAX: Final = 100_000
 """Maximum number of queued commands per replica. Further commands are rejected."""
-SESSIONS_MAX: Final = 1_024
-"""Number of clients whose last request is remembered. The longest absent is discarded."""
 
 # -- locks -----------------------------------------------------------------------------------------
 LOCK_VALUE_BYTES_MAX: Final = 2 * KIB

@@ -10,6 +10,7 @@ import os
 import time
 from typing import Final
 
+from unisono._base.config.directive import ValueType
 from unisono._base.errors import ClusterError, ClusterTimeout, CsError
 from unisono._base.ids import MS, SECOND, Nanos
 from unisono._base.wire.ipc import cmap
@@ -86,18 +87,16 @@ class StateKeys:
             self.close()
             self._retry_at = Nanos(time.monotonic_ns() + WRITE_RETRY_NS)
 
-    def _values(self, state: PublishedState | None) -> list[tuple[str, cmap.ValueType, int | str]]:
+    def _values(self, state: PublishedState | None) -> list[tuple[str, ValueType, int | str]]:
         recovery = "quit" if self._policy.restart is Restart.NEVER else "restart"
         return [
-            ("recovery", cmap.ValueType.STRING, recovery),
-            ("poll_period", cmap.ValueType.UINT64, self._policy.interval_ns // MS),
-            ("last_updated", cmap.ValueType.UINT64, self._updated_ns),
-            ("state", cmap.ValueType.STRING, state.value if state else ""),
+            ("recovery", ValueType.STRING, recovery),
+            ("poll_period", ValueType.UINT64, self._policy.interval_ns // MS),
+            ("last_updated", ValueType.UINT64, self._updated_ns),
+            ("state", ValueType.STRING, state.value if state else ""),
         ]
 
-    def _write(
-        self, name: str, value_type: cmap.ValueType, value: int | str, *, keep: bool
-    ) -> None:
+    def _write(self, name: str, value_type: ValueType, value: int | str, *, keep: bool) -> None:
         assert self._keys is not None
         if keep:
             raw = Value(value_type, cmap.encode_value(value_type, value))

@@ -21,9 +21,9 @@ from unisono._base.ids import MS, SECOND, Pid
 from unisono._base.lease_timing import FAILURE_DETECTION_SECONDS, default_lease
 from unisono._base.wire.ipc import cpg, qb
 from unisono._client.cmap_settings import count_configured_nodes, read_failure_detection_ms
+from unisono._client.instance import find_instance
 from unisono._client.quorum_watch import QuorumWatch
 from unisono._client.service import Service
-from unisono._client.url import find_instance
 from unisono._linux.guardian import now
 from unisono.sam.cluster import is_unresponsive
 from unisono.sam.lease import Lease

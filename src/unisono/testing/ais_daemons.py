@@ -11,9 +11,9 @@ from pathlib import Path
 from socket import socket
 from typing import Any, Final, cast
 
+from unisono._base.control import Credentials
 from unisono._base.errors import ConnectionLost
 from unisono._base.ids import SECOND, NodeId, Pid
-from unisono._base.ipc_interface import Credentials
 from unisono._runtime.logs.log_messages import Level
 from unisono.ais._daemon.admission import Admission
 from unisono.ais._daemon.host import Host

@@ -11,9 +11,9 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Final
 
+from unisono._base.control import Credentials
 from unisono._base.errors import ConfigError
 from unisono._base.ids import Pid
-from unisono._base.ipc_interface import Credentials
 from unisono._base.permissions import UNRESTRICTED
 from unisono._os.watched_socket import Socket, WatchedSocket
 from unisono.replicated._server.clients import Principal

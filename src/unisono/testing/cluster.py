@@ -24,7 +24,8 @@ from unisono._base.errors import UsageError
 from unisono._base.ids import MS, SECOND, NodeId, Pid
 from unisono._base.inline_calls import run_inline
 from unisono._client.aio.backend import Connection, opener
-from unisono._client.url import MEMBER_RUN_DIR, find_instance
+from unisono._client.instance import find_instance
+from unisono._client.url import MEMBER_RUN_DIR
 from unisono._engine.embedded.running_member import MemberSpec, starter
 from unisono._engine.embedded.settings import parse_failover
 from unisono._engine.services import ServiceManager

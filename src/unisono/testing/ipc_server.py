@@ -9,6 +9,7 @@ from collections.abc import Callable
 from functools import partial
 from itertools import count
 
+from unisono._base.control import Credentials
 from unisono._base.errors import CsError, explain_uncertain_commit
 from unisono._base.ids import ClientId, Pid
 from unisono._base.ipc_interface import (
@@ -16,7 +17,6 @@ from unisono._base.ipc_interface import (
     ClientConnected,
     ClientDisconnected,
     ClientRequest,
-    Credentials,
     Disconnect,
     Notify,
     Reply,

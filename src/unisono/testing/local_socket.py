@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterable
 from struct import Struct
 from typing import Any, Final
 
-from unisono._base.ipc_interface import Credentials
-from unisono._base.ring_interface import Buffer
+from unisono._base.control import Credentials
+from unisono._base.ids import Buffer
 from unisono.testing.simulated_socket import SOCKET_BYTES, Direction, WatchableSocket
 
 _UCRED: Final = Struct("=iII")

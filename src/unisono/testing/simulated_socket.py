@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from contextvars import copy_context
 from typing import Any, Final
 
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import Buffer
 from unisono._base.wire.stream_protocol import split_frames
 from unisono._os.watched_socket import Watcher
 

@@ -1,7 +1,7 @@
 """Tests for the format and rate limiting of the audit log."""
 
 from unisono._base.ids import SECOND
-from unisono._runtime.limits import LOG_TEXT_CHARACTERS_MAX
+from unisono._base.limits import LOG_TEXT_CHARACTERS_MAX
 from unisono.ais._limits import AIS_AUDIT_LINES_MAX, AIS_AUDIT_OBJECTS_MAX, AIS_AUDIT_USERS_MAX
 from unisono.ais._services.audit import AuditLog
 from unisono.ais._wire.identity import Principal

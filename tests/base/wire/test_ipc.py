@@ -11,6 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.support.cases import in_one_test
+from unisono._base.config.directive import ValueType
 from unisono._base.errors import CsError, UsageError, WireError
 from unisono._base.ids import NodeId, Pid, RingId, RingSeq
 from unisono._base.limits import CMAP_VALUE_BYTES_MAX
@@ -654,20 +655,20 @@ def test_totem_confchg_without_trailing_padding_is_accepted() -> None:
     assert cpg.decode_totem_confchg(memoryview(message)).members == [1, 2]
 
 
-@in_one_test("kind", list(cmap.ValueType))
-def test_cmap_values_round_trip(kind: cmap.ValueType) -> None:
+@in_one_test("kind", list(ValueType))
+def test_cmap_values_round_trip(kind: ValueType) -> None:
     value: int | float | str | bytes = 5
-    if kind is cmap.ValueType.STRING:
+    if kind is ValueType.STRING:
         value = "udpu"
-    elif kind is cmap.ValueType.BINARY:
+    elif kind is ValueType.BINARY:
         value = b"\0\1"
     assert cmap.decode_value(kind, cmap.encode_value(kind, value)) == value
 
 
 def test_invalid_cmap_values_are_rejected() -> None:
     with pytest.raises(UsageError):
-        cmap.encode_value(cmap.ValueType.UINT8, 256)
+        cmap.encode_value(ValueType.UINT8, 256)
     with pytest.raises(WireError):
-        cmap.decode_value(cmap.ValueType.UINT32, b"\0")
+        cmap.decode_value(ValueType.UINT32, b"\0")
     with pytest.raises(WireError):
         cmap.decode_value(77, b"\0")

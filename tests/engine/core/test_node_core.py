@@ -2,11 +2,11 @@
 
 from typing import Any, NamedTuple
 
+from unisono._base.control import Credentials
 from unisono._base.ids import MS, ClientId, Nanos, NodeId, RingId, RingSeq, Seq
 from unisono._base.ipc_interface import (
     ClientBehind,
     ClientConnected,
-    Credentials,
     HoldClient,
     Notify,
     PauseClients,
@@ -17,11 +17,10 @@ from unisono._base.ipc_interface import (
     ResumeControlClients,
     Service,
 )
-from unisono._base.log_events import LogEvent
+from unisono._base.log_events import Log, LogEvent
 from unisono._base.ring_interface import (
     Delivered,
     Leave,
-    Log,
     Multicast,
     SendAll,
     SubmitResult,

@@ -29,8 +29,7 @@ from unisono._base.config.settings import (
     TransportSettings,
 )
 from unisono._base.ids import MS, NodeId
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.daemon.node import Node
 from unisono._engine.driver import config_files
 from unisono._engine.driver.config_reloader import Load, no_config_file

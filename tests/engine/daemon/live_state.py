@@ -14,8 +14,7 @@ from unisono._base.config.reload_interface import ReadConfiguration
 from unisono._base.config.settings import Settings
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._base.wire.ipc.cmap import Map
 from unisono._engine.daemon.node import Node
 from unisono._engine.driver.config_files import make_config_loader

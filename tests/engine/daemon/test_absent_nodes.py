@@ -8,8 +8,7 @@ import pytest
 
 from tests.engine.daemon.conftest import Ring
 from unisono._base.ids import NodeId
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.daemon.absent_nodes import (
     ABSENCE_TIMEOUT_SECONDS,
     POLL_INTERVAL_SECONDS,

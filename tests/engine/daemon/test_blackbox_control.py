@@ -18,8 +18,7 @@ from tests.engine.daemon.conftest import Host, children
 from tests.engine.daemon.other_user import NOBODY, as_nobody
 from tests.support import forked
 from unisono._base.config.log_settings import LoggingSettings
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._cli.blackbox import run
 from unisono._linux.syscalls import pidfd_open
 from unisono._runtime.blackbox import save_driver

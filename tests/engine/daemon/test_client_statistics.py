@@ -4,8 +4,9 @@ import os
 from types import SimpleNamespace
 from typing import cast
 
+from unisono._base.control import Credentials
 from unisono._base.ids import Pid
-from unisono._base.ipc_interface import Credentials, Service
+from unisono._base.ipc_interface import Service
 from unisono._engine.daemon.client_statistics import (
     PAUSES_KEPT,
     ClientStatistics,

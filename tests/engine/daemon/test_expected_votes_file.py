@@ -7,7 +7,7 @@ import pytest
 
 from unisono._base.errors import StorageError
 from unisono._base.ipc_interface import ExpectedVotesStored, StoreExpectedVotes
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log
 from unisono._engine.daemon.expected_votes_file import ExpectedVotesFile
 
 

@@ -6,8 +6,7 @@ import pytest
 
 from unisono._base.config.settings import WatchdogSettings
 from unisono._base.ids import SECOND, Nanos
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.daemon.host_monitor import (
     Arm,
     Armed,

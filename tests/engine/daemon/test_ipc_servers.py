@@ -5,8 +5,8 @@ import os
 from pathlib import Path
 from unittest.mock import Mock
 
+from unisono._base.control import Credentials
 from unisono._base.ids import Pid
-from unisono._base.ipc_interface import Credentials
 from unisono._engine.daemon.ipc_servers import IpcServers
 from unisono._engine.ipc.directory import ConnectionDirectory
 from unisono._runtime.instance import Instance

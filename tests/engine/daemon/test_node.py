@@ -10,9 +10,10 @@ import unisono
 from tests.engine.daemon.conftest import LONG_TIMEOUTS
 from tests.support.loopback import LOOP
 from unisono._base.config.settings import WatchdogSettings
+from unisono._base.control import Credentials
 from unisono._base.errors import ConfigError
 from unisono._base.ids import Pid
-from unisono._base.ipc_interface import Credentials, Service, ShutDown
+from unisono._base.ipc_interface import Service, ShutDown
 from unisono._base.log_events import LogEvent
 from unisono._engine.daemon import ring_id_file
 from unisono._engine.daemon.ring_id_file import RingIdFile

@@ -2,8 +2,7 @@
 
 from tests.engine.services.bus import settings
 from unisono._base.ids import NodeId
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.daemon.nodelist_check import NodelistCheck
 from unisono._engine.net.links.events import ControlReceived, SendControl, Topic
 

@@ -1,7 +1,6 @@
 """Tests of the summary that `systemctl status` shows."""
 
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.daemon.status_line import StatusLine
 
 

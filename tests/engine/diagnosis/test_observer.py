@@ -8,8 +8,7 @@ from tests.cli.status_model import assert_matches_model
 from tests.support.cases import in_one_test
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.incidents import Kind
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._base.status import Diagnosis
 from unisono._base.wire.stream_protocol import ANSWER_BYTES_MAX
 from unisono._engine.diagnosis import Observer, Reading

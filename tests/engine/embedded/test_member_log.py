@@ -5,8 +5,7 @@ import re
 
 import pytest
 
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.embedded.member_log import TEMPLATES, MemberLog
 
 

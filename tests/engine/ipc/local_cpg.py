@@ -16,16 +16,11 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+from unisono._base.control import Credentials
 from unisono._base.errors import CsError, WireError
 from unisono._base.ids import ClientId, NodeId, Pid, RingId, RingSeq
-from unisono._base.ipc_interface import (
-    ClientConnected,
-    ClientDisconnected,
-    ClientRequest,
-    Credentials,
-    Service,
-)
-from unisono._base.ring_interface import Log
+from unisono._base.ipc_interface import ClientConnected, ClientDisconnected, ClientRequest, Service
+from unisono._base.log_events import Log
 from unisono._base.wire.ipc import cfg, cpg, qb
 from unisono._base.wire.ipc.shm import HEADER_BYTES
 from unisono._engine.ipc.budget import DescriptorBudget

@@ -5,8 +5,9 @@ from unittest.mock import Mock
 
 import pytest
 
+from unisono._base.control import Credentials
 from unisono._base.ids import ClientId, Pid
-from unisono._base.ipc_interface import Credentials, Service
+from unisono._base.ipc_interface import Service
 from unisono._base.log_events import LogEvent
 from unisono._engine.ipc.connection import Connection, ConnectionOwner, QbConnection
 from unisono._engine.ipc.stream import StreamServer

@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from unisono._base.control import Credentials
 from unisono._base.ids import ClientId
-from unisono._base.ipc_interface import ClientDisconnected, ClientRequest, Credentials, Service
+from unisono._base.ipc_interface import ClientDisconnected, ClientRequest, Service
 from unisono._base.wire.ipc import cpg
 from unisono._client.qb_client import QbClient, connect
 from unisono._engine.ipc import shm

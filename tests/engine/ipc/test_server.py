@@ -19,9 +19,9 @@ import pytest
 
 from tests.engine.ipc.peers import ServerProcess, do_handshake, receive_reply, run_server
 from tests.support.cases import in_one_test
+from unisono._base.control import Credentials
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
 from unisono._base.ids import Pid
-from unisono._base.ipc_interface import Credentials
 from unisono._base.wire.ipc import cpg, qb
 from unisono._client.qb_client import QbClient, ShmClient, connect
 from unisono._engine.ipc.directory import ConnectionDirectory, sweep

@@ -11,19 +11,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from unisono._base.control import Credentials
 from unisono._base.errors import CsError, WireError
-from unisono._base.ids import ClientId
+from unisono._base.ids import Buffer, ClientId
 from unisono._base.ipc_interface import (
     ClientBehind,
     ClientConnected,
     ClientDisconnected,
     ClientRequest,
-    Credentials,
     Service,
 )
 from unisono._base.limits import STREAM_FRAME_BYTES_MAX
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Buffer, Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._base.wire import stream_protocol
 from unisono._base.wire.framing import FrameDecoder
 from unisono._engine.ipc.stream import StreamServer

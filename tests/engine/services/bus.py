@@ -13,7 +13,7 @@ from math import inf
 from typing import Any, NamedTuple, TypeAlias
 
 from unisono._base.config.changes import Changes
-from unisono._base.config.directive import KeyValue
+from unisono._base.config.directive import KeyValue, ValueType
 from unisono._base.config.reload_interface import ReadConfiguration, SettingsChanged
 from unisono._base.config.settings import (
     UDPU,
@@ -23,12 +23,12 @@ from unisono._base.config.settings import (
     Settings,
     TransportSettings,
 )
+from unisono._base.control import Credentials
 from unisono._base.ids import ClientId, Nanos, NodeId, Pid, RingId, RingSeq, Seq
 from unisono._base.ipc_interface import (
     ClientConnected,
     ClientDisconnected,
     ClientRequest,
-    Credentials,
     Disconnect,
     ExpectedVotesStored,
     HoldClient,
@@ -40,7 +40,7 @@ from unisono._base.ipc_interface import (
     StoreExpectedVotes,
 )
 from unisono._base.ipc_interface import Service as ServiceId
-from unisono._base.log_events import LogEvent
+from unisono._base.log_events import Log, LogEvent
 from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import (
     ConfigurationChanged,
@@ -48,7 +48,6 @@ from unisono._base.ring_interface import (
     Delivered,
     Guarantee,
     Leave,
-    Log,
     Multicast,
     ReformRing,
     SubmitResult,
@@ -57,7 +56,6 @@ from unisono._base.ring_interface import (
 from unisono._base.wire import stream_protocol as stream
 from unisono._base.wire.batch import decode_batch, encode_batch
 from unisono._base.wire.ipc import cpg as ipc
-from unisono._base.wire.ipc.cmap import ValueType
 from unisono._base.wire.ipc.qb import check_reply, message_id
 from unisono._base.wire.service.header import GROUP_EXTENSION
 from unisono._engine.core import NodeCore, run_effects

@@ -11,13 +11,15 @@ from tests.engine.services.bus import Bus, Node, cluster, settings
 from tests.engine.services.test_commands import RequestClient, value
 from tests.support.cases import in_one_test
 from unisono._base.config.changes import Changes
+from unisono._base.config.directive import ValueType
 from unisono._base.config.reload_interface import ConfigurationRead, ReloadRequested
 from unisono._base.config.settings import ConfigTexts
+from unisono._base.control import Credentials, DumpReport, DumpRequested
 from unisono._base.errors import CsError
 from unisono._base.ids import NodeId, Pid
-from unisono._base.ipc_interface import Credentials, DumpReport, DumpRequested, KeysChanged, Service
+from unisono._base.ipc_interface import KeysChanged, Service
 from unisono._base.wire.ipc import cmap
-from unisono._base.wire.ipc.cmap import Change, Track, ValueType
+from unisono._base.wire.ipc.cmap import Change, Track
 from unisono._base.wire.ipc.qb import decode_status
 from unisono._engine.limits import (
     CMAP_BYTES_PER_USER_MAX,

@@ -7,11 +7,13 @@ from ipaddress import ip_address
 from tests.engine.services.bus import Bus, Client, Node, cluster, settings
 from tests.support.cases import in_one_test
 from unisono._base.config.changes import Changes
+from unisono._base.config.directive import ValueType
 from unisono._base.config.reload_interface import ConfigurationRead, ReloadRequested
 from unisono._base.config.settings import KNET, AccessSettings, KnetSettings, TransportSettings
+from unisono._base.control import Credentials
 from unisono._base.errors import CsError
 from unisono._base.ids import NodeId, Pid
-from unisono._base.ipc_interface import Credentials, Service, ShutDown
+from unisono._base.ipc_interface import Service, ShutDown
 from unisono._base.link_state import LinkState
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Guarantee, Multicast
@@ -124,7 +126,7 @@ def test_killnode_stops_only_target() -> None:
 
 def test_admitted_user_cannot_kill_a_node() -> None:
     bus = cluster(2)
-    grant = cmap.encode_set(b"uidgid.uid.1001", cmap.ValueType.UINT8, b"\1")
+    grant = cmap.encode_set(b"uidgid.uid.1001", ValueType.UINT8, b"\1")
     assert decode_status(RequestClient(bus, 1, Service.CMAP).get(grant)) == CsError.OK
     user = RequestClient(bus, 1, Service.CFG, uid=1001)
     assert decode_status(user.get(cfg_ipc.encode_killnode(2, b"why"))) == CsError.ACCESS
@@ -379,7 +381,7 @@ def test_overlong_key_is_name_too_long() -> None:
 def test_short_key_is_rejected_as_name_too_long(key: bytes) -> None:
     """Applications depend on Corosync's error codes."""
     client = RequestClient(cluster(1), 1, Service.CMAP)
-    setting = cmap.encode_set(key, cmap.ValueType.UINT8, b"1")
+    setting = cmap.encode_set(key, ValueType.UINT8, b"1")
     assert decode_status(client.get(setting)) == CsError.NAME_TOO_LONG
     assert decode_status(client.get(cmap.encode_get(key, 64))) == CsError.NOT_EXIST
 

@@ -4,13 +4,13 @@ from tests.engine.services.bus import Bus, cluster
 from tests.engine.services.test_cmap import MapClient
 from tests.engine.services.test_commands import RequestClient
 from tests.support.cases import in_one_test
+from unisono._base.config.directive import ValueType
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.ipc_interface import Service, ShutDown
 from unisono._base.log_events import LogEvent
 from unisono._base.wire.ipc import cfg
 from unisono._base.wire.ipc.cfg import ShutdownFlag
-from unisono._base.wire.ipc.cmap import ValueType
 from unisono._base.wire.ipc.qb import decode_status
 
 

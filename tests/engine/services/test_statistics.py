@@ -6,11 +6,12 @@ import pytest
 
 from tests.engine.services.bus import Bus, cluster
 from tests.engine.services.test_cmap import EVERYTHING, MapClient, guest_of, notifications
+from unisono._base.config.directive import ValueType
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, Nanos, NodeId
 from unisono._base.link_state import LinkState
 from unisono._base.wire.ipc import cmap
-from unisono._base.wire.ipc.cmap import Map, Track, ValueType
+from unisono._base.wire.ipc.cmap import Map, Track
 from unisono._base.wire.ipc.qb import decode_status
 from unisono._engine.services.cmap import RingStatistics
 from unisono._engine.services.cmap.link_statistics import LinkStatistics

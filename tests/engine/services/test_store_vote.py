@@ -2,11 +2,11 @@
 
 from tests.engine.services.bus import StreamClient, cluster
 from tests.engine.services.test_cmap import MapClient
+from unisono._base.config.directive import ValueType
 from unisono._base.errors import CsError
 from unisono._base.ids import NodeId
 from unisono._base.ring_interface import StoreVote
 from unisono._base.wire import stream_protocol as stream
-from unisono._base.wire.ipc.cmap import ValueType
 
 VOTE = stream.encode_query(1, stream.QueryType.VOTE, b"\2")
 

@@ -8,14 +8,16 @@ from tests.base.wire.test_ipc import VECTORS, load
 from tests.engine.services.bus import Bus, Node, cluster, settings
 from tests.engine.services.libvotequorum import DeviceProgram, VotequorumClient
 from tests.support.cases import in_one_test
+from unisono._base.config.directive import ValueType
 from unisono._base.config.settings import QuorumSettings
+from unisono._base.control import Credentials
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, SECOND, NodeId, Pid, RingId, RingSeq
-from unisono._base.ipc_interface import ClientConnected, ClientRequest, Credentials, Service
+from unisono._base.ipc_interface import ClientConnected, ClientRequest, Service
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import Leave
 from unisono._base.wire.ipc import votequorum as ipc
-from unisono._base.wire.ipc.cmap import ValueType, encode_set
+from unisono._base.wire.ipc.cmap import encode_set
 from unisono._base.wire.ipc.qb import decode_status, message_id
 from unisono._base.wire.ipc.quorum import TRACK_CHANGES, TRACK_CHANGES_ONLY, TRACK_CURRENT
 from unisono._base.wire.ipc.votequorum import InfoFlag, NodeState, Request

@@ -11,8 +11,8 @@ from unisono._base.config.settings import QuorumSettings
 from unisono._base.errors import CsError
 from unisono._base.ids import NO_RING, NodeId, Seq
 from unisono._base.ipc_interface import Service
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Delivered, Log, Multicast
+from unisono._base.log_events import Log, LogEvent
+from unisono._base.ring_interface import Delivered, Multicast
 from unisono._base.wire.ipc import quorum as ipc
 from unisono._base.wire.ipc import votequorum
 from unisono._base.wire.ipc.qb import decode_status, encode_request, message_id

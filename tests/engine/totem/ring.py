@@ -6,7 +6,7 @@ from typing import Any
 from tests.support.harness import Harness
 from unisono._base.config.settings import RingSettings
 from unisono._base.ids import MS, NodeId
-from unisono._base.log_events import LogEvent
+from unisono._base.log_events import Log, LogEvent
 from unisono._base.ring_interface import (
     ConfigurationChanged,
     ConfigurationKind,
@@ -14,7 +14,6 @@ from unisono._base.ring_interface import (
     Discard,
     Guarantee,
     Left,
-    Log,
     Multicast,
     SendAll,
     SendTo,

@@ -14,7 +14,7 @@ from tests.support import harness
 from tests.support.cases import examples, in_one_test, one_in
 from tests.support.harness import HOP_NS
 from unisono._base.ids import MS, SEQ_MASK, Nanos, NodeId, RingId, RingSeq
-from unisono._base.log_events import LogEvent
+from unisono._base.log_events import Log, LogEvent
 from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import (
     ConfigurationChanged,
@@ -22,7 +22,6 @@ from unisono._base.ring_interface import (
     Delivered,
     Leave,
     Left,
-    Log,
     Multicast,
     NodeDown,
     ReformRing,

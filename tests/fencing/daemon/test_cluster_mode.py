@@ -14,15 +14,13 @@ import pytest
 
 from tests.fencing.core.simulation import Disk
 from unisono._base.config.diagnostics import ConfigErrors
-from unisono._base.control import make_header
+from unisono._base.control import Credentials, make_header
 from unisono._base.errors import StorageError, UsageError
 from unisono._base.fencing_evidence import Reading
 from unisono._base.ids import Nanos, Pid
-from unisono._base.ipc_interface import Credentials
 from unisono._base.values import View
 from unisono._base.version import VERSION
 from unisono._client import pair_setup
-from unisono._client.discovery import fenced_control_path
 from unisono._fencing.cli.command import run
 from unisono._fencing.core.backend import Outcome, Result
 from unisono._fencing.core.cluster import Cluster
@@ -45,6 +43,7 @@ from unisono._fencing.daemon.confirmation import Confirmer
 from unisono._fencing.daemon.host_group import HostGroup
 from unisono._fencing.daemon.host_keys import HostKeys
 from unisono._fencing.daemon.local_backend import LocalBackend
+from unisono._fencing.paths import fenced_control_path
 from unisono._fencing.wire.protocol import OFF
 from unisono._linux import control_server, source_watch
 from unisono._linux.fencing_sources import Host

@@ -12,6 +12,7 @@ from unisono._client import discovery
 from unisono._fencing.core.configuration import load
 from unisono._fencing.daemon import host_claim, report_channel
 from unisono._fencing.daemon.host_claim import choose_name, claim
+from unisono._fencing.paths import find_fenced_instances
 from unisono._runtime.daemon import STATUS_RUNNING, StartupError
 from unisono._runtime.instance import Instance
 
@@ -81,9 +82,9 @@ def test_further_daemons_are_found_until_their_directory_is_deleted(tmp_path: Pa
     for _ in range(2):
         with claim(directory, directory, CLUSTER):
             pass
-    assert discovery.find_fenced_instances() == [directory, tmp_path / "state-web"]
+    assert find_fenced_instances() == [directory, tmp_path / "state-web"]
     directory.rmdir()
-    assert discovery.find_fenced_instances() == [tmp_path / "state-web"]
+    assert find_fenced_instances() == [tmp_path / "state-web"]
 
 
 def test_daemon_on_the_same_host_is_not_taken_for_another_host(

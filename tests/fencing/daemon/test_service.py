@@ -16,7 +16,6 @@ from tests.fencing.daemon.test_protection import make_tcp_request
 from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.errors import AddressUnavailable, ConnectionLost
 from unisono._cli.metrics.status_cache import measure_fenced
-from unisono._client.discovery import fenced_endpoint
 from unisono._client.metrics.metrics import Sample
 from unisono._fencing.core.replays import FINGERPRINT_BYTES
 from unisono._fencing.daemon import health_check, local_backend, replay_file
@@ -26,6 +25,7 @@ from unisono._fencing.daemon.replay_file import FILE_NAME, ReplayFile, read_fing
 from unisono._fencing.daemon.service import FencingService
 from unisono._fencing.daemon.sessions import Sessions
 from unisono._fencing.limits import FENCING_POWER_REPLAY_CACHE_MAX
+from unisono._fencing.paths import fenced_endpoint
 from unisono._fencing.wire.protocol import (
     BLOCK_BYTES,
     OFF,

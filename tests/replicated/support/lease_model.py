@@ -13,8 +13,8 @@ from typing import Any, NamedTuple, TypeAlias, cast
 from unittest.mock import patch
 
 import unisono
+from unisono._base.ids import Buffer
 from unisono._base.permissions import UNRESTRICTED
-from unisono._base.ring_interface import Buffer
 from unisono._client.aio.route import Route
 from unisono._client.destination import Destination
 from unisono._os.lease_host import LeaseHost, ProcessIdentity, lease_host

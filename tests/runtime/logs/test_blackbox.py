@@ -10,8 +10,7 @@ from pathlib import Path
 import pytest
 
 from unisono._base.errors import UsageError
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._runtime.blackbox import recorder as module
 from unisono._runtime.blackbox.formatting import format_records
 from unisono._runtime.blackbox.recorder import Blackbox

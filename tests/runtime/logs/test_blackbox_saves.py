@@ -11,8 +11,7 @@ from functools import partial
 import pytest
 
 from unisono._base.ids import MS, SECOND
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._cli.blackbox import newest_dump
 from unisono._cli.doctor import last_minute
 from unisono._cli.doctor.last_minute import format_last_minute, read_last_minutes

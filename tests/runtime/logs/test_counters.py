@@ -1,7 +1,6 @@
 """Tests for the log event counters."""
 
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._runtime.logs.counters import Counters
 
 

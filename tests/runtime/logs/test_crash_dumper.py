@@ -17,8 +17,7 @@ from pathlib import Path
 import pytest
 
 import unisono
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._linux.syscalls import pidfd_open
 from unisono._runtime.blackbox import crash_dumper, crash_dumper_process
 from unisono._runtime.blackbox.crash_dumper import CrashDumper, DumpFailed, DumpWritten

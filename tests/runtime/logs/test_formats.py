@@ -17,8 +17,7 @@ from hypothesis import strategies as st
 from tests.base.config.texts import conf, read
 from tests.support.cases import in_one_test
 from unisono._base.config.log_settings import LoggingSettings
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._runtime.logs.formats import file_formatter, stream_formatter, syslog_formatter
 from unisono._runtime.logs.log_messages import Level
 

@@ -7,10 +7,13 @@ import socket
 import pytest
 
 from unisono._base.config.log_settings import LoggingSettings, SubsystemLogging
-from unisono._base.limits import LOG_WINDOW_SECONDS
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
-from unisono._runtime.limits import LOG_LINES_PER_EVENT, LOG_SUBJECTS_MAX, LOG_TEXT_CHARACTERS_MAX
+from unisono._base.limits import (
+    LOG_LINES_PER_EVENT,
+    LOG_SUBJECTS_MAX,
+    LOG_TEXT_CHARACTERS_MAX,
+    LOG_WINDOW_SECONDS,
+)
+from unisono._base.log_events import Log, LogEvent
 from unisono._runtime.logs.daemon_log import DaemonLog
 from unisono._runtime.logs.log_messages import LOG_MESSAGES, Level
 

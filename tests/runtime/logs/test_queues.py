@@ -7,7 +7,7 @@ import time
 import pytest
 
 from tests.runtime.logs.conftest import SECONDS_MAX, SILENT
-from unisono._runtime.limits import LOG_COMMANDS_MAX, LOG_QUEUE_LINES_MAX
+from unisono._base.limits import LOG_COMMANDS_MAX, LOG_QUEUE_LINES_MAX
 from unisono._runtime.logs.daemon_log import DaemonLog
 from unisono._runtime.logs.log_messages import Level
 from unisono._runtime.logs.targets import Target, TargetHandler

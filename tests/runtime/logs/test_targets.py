@@ -16,7 +16,7 @@ import pytest
 
 from tests.runtime.logs.conftest import SECONDS_MAX
 from unisono._base.config.log_settings import LoggingSettings
-from unisono._runtime.limits import LOG_FLUSH_SECONDS_MAX, LOG_QUEUE_LINES_MAX
+from unisono._base.limits import LOG_FLUSH_SECONDS_MAX, LOG_QUEUE_LINES_MAX
 from unisono._runtime.logs.daemon_log import DaemonLog
 from unisono._runtime.logs.log_messages import Level
 from unisono._runtime.logs.targets import LineStream

@@ -5,11 +5,11 @@ from typing import Final
 
 from tests.simulation.checkers.splits import QuorumNotified
 from tests.simulation.clients import SimulatedIpc
+from unisono._base.control import Credentials
 from unisono._base.ids import SECOND, ClientId, NodeId, Pid, RingId, RingSeq
 from unisono._base.ipc_interface import (
     ClientConnected,
     ClientRequest,
-    Credentials,
     Disconnect,
     Notify,
     Reply,

@@ -5,7 +5,15 @@ from collections.abc import Mapping
 from unisono._base.config.diagnostics import Diagnostics
 from unisono._base.config.directive import Directive
 from unisono._base.config.grammar import Location, printable
-from unisono._base.config.repeated_keys import describe_repeat
+
+
+def describe_repeat(first: Location, last: Location, value: str | None) -> str:
+    """Describe a key that is set twice. `value` is the last one, or None if it may be secret."""
+    shown = "" if value is None else f" ({printable(value)})"
+    return (
+        f"set twice, on lines {first.line} and {last.line}; the value on line {last.line}{shown} "
+        "wins"
+    )
 
 
 class Block:

@@ -5,11 +5,28 @@
 """
 
 from collections.abc import Callable
-from enum import Enum
+from enum import Enum, IntEnum
 from typing import Any, Final, NamedTuple
 
 from unisono._base.ids import MS, SECOND
-from unisono._base.wire.ipc.cmap import ValueType
+
+
+class ValueType(IntEnum):
+    """The type of a CMAP value (cmap_value_types_t)."""
+
+    INT8 = 1
+    UINT8 = 2
+    INT16 = 3
+    UINT16 = 4
+    INT32 = 5
+    UINT32 = 6
+    INT64 = 7
+    UINT64 = 8
+    FLOAT = 9
+    DOUBLE = 10
+    STRING = 11
+    BINARY = 12
+
 
 TIMEOUT_MS_MIN: Final = 30
 """Corosync's MINIMUM_TIMEOUT: three clock ticks at HZ=100."""

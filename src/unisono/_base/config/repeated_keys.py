@@ -6,8 +6,9 @@ appears to have no effect.
 
 from typing import Final
 
+from unisono._base.config.block import describe_repeat
 from unisono._base.config.diagnostics import Diagnostics
-from unisono._base.config.grammar import Entry, Location, Section, printable
+from unisono._base.config.grammar import Entry, Section, printable
 from unisono._base.config.schema import find
 
 _ACCUMULATING: Final = frozenset(("uidgid", "totem.interface.member"))
@@ -41,12 +42,3 @@ class RepeatedKeys:
                 value = None if row is None or row.is_secret else entry.value
                 reason = describe_repeat(earlier.location, entry.location, value)
                 self._report.warning(entry.location, f"{entry.path}.{printable(entry.key)}", reason)
-
-
-def describe_repeat(first: Location, last: Location, value: str | None) -> str:
-    """Describe a key that is set twice. `value` is the last one, or None if it may be secret."""
-    shown = "" if value is None else f" ({printable(value)})"
-    return (
-        f"set twice, on lines {first.line} and {last.line}; the value on line {last.line}{shown} "
-        "wins"
-    )

@@ -9,7 +9,7 @@ from typing import Final
 from cryptography.hazmat.primitives.hashes import SHA256, Hash
 from cryptography.hazmat.primitives.hmac import HMAC
 
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import Buffer
 
 HASH_BYTES: Final = 32
 _ALGORITHM: Final = SHA256()

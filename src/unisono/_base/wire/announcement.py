@@ -7,8 +7,8 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from unisono._base.errors import WireError
+from unisono._base.ids import Buffer
 from unisono._base.levels import Levels, clean_release, common, describe_mismatch
-from unisono._base.ring_interface import Buffer
 from unisono._base.version import VERSION
 
 RING_LEVELS: Final = Levels(2, 3)

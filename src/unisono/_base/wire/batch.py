@@ -13,7 +13,7 @@ from struct import Struct
 from typing import Final, TypeVar
 
 from unisono._base.errors import WireError
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import Buffer
 
 _Bytes = TypeVar("_Bytes", bytes, memoryview)
 _WORD: Final = Struct("<I")

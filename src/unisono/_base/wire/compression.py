@@ -10,8 +10,8 @@ from importlib import import_module
 from typing import Any, Final, NamedTuple
 
 from unisono._base.errors import UsageError, WireError
+from unisono._base.ids import Buffer
 from unisono._base.limits import KNET_LZMA_BYTES_MAX, KNET_MESSAGE_BYTES_MAX
-from unisono._base.ring_interface import Buffer
 
 
 class _Model(NamedTuple):

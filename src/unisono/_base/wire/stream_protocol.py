@@ -13,10 +13,9 @@ from typing import Final, NamedTuple, TypeAlias
 
 from unisono._base.errors import CsError, UsageError, WireError
 from unisono._base.event import event
-from unisono._base.ids import NodeId, Pid, RingId, RingSeq
+from unisono._base.ids import Buffer, NodeId, Pid, RingId, RingSeq
 from unisono._base.levels import Levels
 from unisono._base.limits import GROUP_NAME_BYTES_MAX, NODES_MAX, STREAM_FRAME_BYTES_MAX
-from unisono._base.ring_interface import Buffer
 from unisono._base.wire.announcement import (
     Announcement,
     decode_announcement,

@@ -9,7 +9,7 @@ from typing import Final
 
 from unisono._base.version import VERSION
 from unisono._cli.corosync.options import fail, print_json, tool_parser
-from unisono._cli.main import find_program
+from unisono._linux.command import find_program
 from unisono._runtime.cli_arguments import CommandParser
 
 COMPATIBLE_VERSION: Final = "3.1.7"

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from unisono._base.config.directive import ValueType
 from unisono._base.errors import ClusterError, CsError, UnisonoError, UsageError
 from unisono._base.wire.ipc import cmap
 from unisono._cli.corosync.options import (
@@ -117,11 +118,11 @@ def parse_value(type_name: str, text: str) -> Value:
     kind = TYPE_NAMES.get(type_name)
     if kind is None:
         raise UsageError(f"Unknown type {type_name}")
-    if kind is cmap.ValueType.STRING:  # no trailing NUL, as in libcmap: the daemon adds it
+    if kind is ValueType.STRING:  # no trailing NUL, as in libcmap: the daemon adds it
         return Value(kind, text.encode(errors="surrogateescape"))
-    if kind is cmap.ValueType.BINARY:
+    if kind is ValueType.BINARY:
         return Value(kind, _read_binary(text))
-    if kind in (cmap.ValueType.FLOAT, cmap.ValueType.DOUBLE):
+    if kind in (ValueType.FLOAT, ValueType.DOUBLE):
         return Value(kind, _encode_real(kind, type_name, text))
     try:
         return Value(kind, cmap.encode_value(kind, _integer(text)))
@@ -136,7 +137,7 @@ def _integer(text: str) -> int:
     return value
 
 
-def _encode_real(kind: cmap.ValueType, type_name: str, text: str) -> bytes:
+def _encode_real(kind: ValueType, type_name: str, text: str) -> bytes:
     try:
         return cmap.encode_value(kind, float("" if "_" in text else text))
     except (OverflowError, ValueError):

@@ -10,7 +10,8 @@ from typing import Final
 
 from unisono._base.errors import UnisonoError, UsageError
 from unisono._cli.corosync.options import fail, tool_parser
-from unisono._cli.main import TOOLS, find_program
+from unisono._cli.main import TOOLS
+from unisono._linux.command import find_program
 from unisono._runtime.cli_arguments import CommandParser
 
 AGENTS: Final = ("fence_virt", "fence_xvm")

@@ -8,14 +8,14 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
+from unisono._base.config.directive import ValueType
 from unisono._base.errors import ClusterError, UnisonoError
-from unisono._base.wire.ipc.cmap import ValueType
 from unisono._cli.blackbox import decode_any_dump, describe, read_file
 from unisono._cli.corosync.options import add_common_options, fail, print_json, tool_parser
 from unisono._cli.local_config import state_directory
 from unisono._client.cmap_client import CmapClient, Value
+from unisono._client.instance import find_instance
 from unisono._client.service import error_name
-from unisono._client.url import find_instance
 from unisono._runtime.cli_arguments import CommandParser
 
 DUMP_KEYS: Final = ("runtime.blackbox.dump_state", "runtime.blackbox.dump_flight_data")

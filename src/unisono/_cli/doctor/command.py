@@ -29,7 +29,7 @@ from unisono._cli.doctor.ring_rules import RECENT_MINUTES
 from unisono._cli.local_config import state_directory
 from unisono._cli.target import Reading, Target, add_target
 from unisono._cli.watch.store_panel import format_panel, summarize_store
-from unisono._client.discovery import find_fenced_instances
+from unisono._fencing.paths import find_fenced_instances
 from unisono._linux.command import between
 from unisono._runtime.cli_arguments import CommandParser, report_error
 from unisono._runtime.printable import printable

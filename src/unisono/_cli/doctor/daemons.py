@@ -22,21 +22,15 @@ from unisono._cli.doctor.service_rules import examine_ais, examine_fencing
 from unisono._cli.doctor.tools import find_tool
 from unisono._cli.doctor.unit_rules import check_units, read_units, ring_unit, uses_sbd
 from unisono._cli.local_config import configuration_file
-from unisono._cli.main import find_program
 from unisono._client.daemon_status import find_process, read_status
-from unisono._client.discovery import (
-    FENCED_PID_FILES,
-    FENCED_STATE_DIR,
-    ais_status_endpoint,
-    connect_stream,
-    fenced_endpoint,
-    libqb_endpoint,
-    status_endpoint,
-)
+from unisono._client.discovery import connect_stream, libqb_endpoint, status_endpoint
+from unisono._fencing.paths import FENCED_PID_FILES, FENCED_STATE_DIR, fenced_endpoint
+from unisono._linux.command import find_program
 from unisono._linux.process import lock_holder
 from unisono._runtime.instance import Instance
 from unisono.ais import blocking
 from unisono.ais._cli.objects import list_objects
+from unisono.ais.paths import ais_status_endpoint
 
 PROBE_SECONDS: Final = 5.0
 """Time limit for a test request to unisono-aisd."""

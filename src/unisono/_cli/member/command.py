@@ -238,7 +238,7 @@ def _admit(user: str, instance: Path | None) -> int:
     """Grant access through CMAP, so that no file has to be edited and no daemon reloaded."""
     from unisono._base.wire.stream_protocol import MEMBER_GRANT_PREFIX
     from unisono._client.cmap_client import TYPE_NAMES, CmapClient, Value
-    from unisono._client.url import find_instance
+    from unisono._client.instance import find_instance
 
     try:
         uid = pwd.getpwnam(user).pw_uid

@@ -14,8 +14,7 @@ from typing import Final, Generic, TypeVar
 from unisono._base.errors import UnisonoError
 from unisono._cli.http_server import PLAIN_TEXT, HttpError, Request, Response, is_loopback
 from unisono._cli.metrics.scrape import MISSING_DEPENDENCY, PATH
-from unisono._client.metrics.metric_table import measure_status
-from unisono._client.metrics.store_table import measure_store
+from unisono._client.metrics.store_table import measure_status, measure_store
 from unisono.replicated._server.member import Member
 from unisono.replicated._server.queries.monitoring import measure_replica, summarize_member
 

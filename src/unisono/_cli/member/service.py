@@ -15,10 +15,10 @@ from unisono._base.errors import StorageError, UnisonoError, UsageError
 from unisono._cli.http_server import Server as HttpServer
 from unisono._cli.member.health import Health, preload_metrics
 from unisono._cli.member.output import announce, start_logging
+from unisono._client.instance import find_instance
 from unisono._client.url import (
     DAEMON,
     SYSTEM_MEMBER_SOCKET,
-    find_instance,
     format_url,
     member_socket,
     private_socket,

@@ -7,9 +7,15 @@ from pathlib import Path
 from unisono._base.errors import ConnectionLost
 from unisono._cli.metrics.status_cache import StatusCache, measure_daemon, measure_fenced
 from unisono._cli.target import Target
-from unisono._client.metrics.metric_table import UP, measure_down, measure_status
+from unisono._client.metrics.metric_table import UP
 from unisono._client.metrics.metrics import Measured
-from unisono._client.metrics.store_table import STORE_FAMILIES, STORE_UP, measure_store
+from unisono._client.metrics.store_table import (
+    STORE_FAMILIES,
+    STORE_UP,
+    measure_down,
+    measure_status,
+    measure_store,
+)
 from unisono._runtime.printable import printable
 
 

@@ -13,9 +13,9 @@ from unisono._base.errors import ClusterError, CsError, UnisonoError
 from unisono._cli.limits import METRICS_QUERY_INTERVAL_SECONDS, METRICS_TIMEOUT_SECONDS
 from unisono._client.aio import node as aio
 from unisono._client.daemon_status import read_status
-from unisono._client.discovery import fenced_endpoint
-from unisono._client.metrics.metric_table import measure_down, measure_status
 from unisono._client.metrics.metrics import Measured
+from unisono._client.metrics.store_table import measure_down, measure_status
+from unisono._fencing.paths import fenced_endpoint
 
 Measure: TypeAlias = Callable[[Path | None], Awaitable[list[Measured]]]
 """A function that fetches the metrics of the daemon in an instance directory."""

@@ -21,6 +21,7 @@ from unisono.replicated._log.status import StoreStatus
 from unisono.replicated._log.storage.backup_file import save_backup
 from unisono.replicated._log.storage.records import storage_errors
 from unisono.replicated._server.admin import offline
+from unisono.replicated._server.admin.control_socket import NO_OBJECTS
 from unisono.replicated._server.admin.json_values import to_json
 from unisono.replicated._server.admin.overview import MemoryQuota
 from unisono.replicated._state.catalog import ObjectInfo, ObjectPage
@@ -105,7 +106,7 @@ def _objects(options: Namespace) -> _Outcome:
         if report.problems:
             raise StorageError(f"{options.path}: {report.problems[0]}")
         if report.service != "store":
-            raise UsageError(offline.NO_OBJECTS[report.service])
+            raise UsageError(NO_OBJECTS[report.service])
         objects = report.objects
     return _Outcome([each._asdict() for each in objects], format_objects(objects))
 

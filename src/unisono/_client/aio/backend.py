@@ -17,7 +17,7 @@ from contextvars import ContextVar
 from typing import Final, TypeAlias, TypeVar
 
 from unisono._base.errors import ClusterTimeout, ConnectionLost, WireError
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import Buffer
 from unisono._client import qb_client
 from unisono._client.aio.clock import now, sleep
 from unisono._client.aio.direct import DirectConnection

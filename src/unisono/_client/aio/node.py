@@ -21,7 +21,7 @@ from unisono._client.aio.group import Group
 from unisono._client.aio.session import open_session, wait_until
 from unisono._client.core import Core, Response, cs_error
 from unisono._client.discovery import parse_protocol
-from unisono._client.url import find_instance
+from unisono._client.instance import find_instance
 from unisono._os import forks
 
 TIMEOUT_SECONDS: Final = 15.0

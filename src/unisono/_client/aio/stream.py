@@ -10,8 +10,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Protocol, TypeVar
 
+from unisono._base.ids import Buffer
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
-from unisono._base.ring_interface import Buffer
 from unisono._client.commits import Commit
 from unisono._client.core import AddResult, Core
 from unisono._client.limits import (

@@ -4,7 +4,6 @@ A metric name is never reused with a different meaning. Units are seconds and by
 come only from the daemon's configuration or source code, which keeps their cardinality low.
 """
 
-from collections.abc import Mapping
 from typing import Final
 
 from unisono._base.log_events import LogEvent
@@ -13,11 +12,8 @@ from unisono._client.metrics.metrics import (
     Family,
     Kind,
     Labels,
-    Measured,
-    Sample,
     flag,
     length,
-    measure,
     microseconds,
     milliseconds,
     number,
@@ -26,7 +22,6 @@ from unisono._client.metrics.metrics import (
     presence,
     text_label,
 )
-from unisono._client.metrics.store_table import STORE_FAMILIES
 
 RING_STATES: Final = ("starting", "operational", "gather", "commit", "recovery", "left")
 """The values of Totem's `State`, duplicated because clients must not import the engine."""
@@ -349,28 +344,3 @@ _FENCING: Final = (
         "Hosts whose libvirt hook is known to be active.",
     ),
 )  # fmt: skip
-
-SECTIONS: Final[Mapping[str, tuple[Family, ...]]] = {
-    "Store": STORE_FAMILIES,
-    "Daemon": (UP, *_DAEMON),
-    "Ring": _RING,
-    "Transport": _TRANSPORT,
-    "Peers and links (`transport: ust` and `knet`)": _PEERS,
-    "Exclusions (`transport: ust` and `knet`)": _EXCLUSIONS,
-    "Records": _LOGGING,
-    "Fencing host daemon (`unisono metrics --fenced`)": _FENCING,
-}
-"""All metric families, grouped and ordered as on the reference page."""
-
-FAMILIES: Final = tuple(family for part in SECTIONS.values() for family in part if family.source)
-"""The metric families that are derived from the status."""
-
-
-def measure_status(status: Mapping[str, object]) -> list[Measured]:
-    """Return the metrics for a daemon's status. Raises WireError if the status is malformed."""
-    return [Measured(UP, [Sample((), 1.0)]), *measure(FAMILIES, status)]
-
-
-def measure_down() -> list[Measured]:
-    """Return the metrics for a daemon that did not respond, which is only `unisono_up 0`."""
-    return [Measured(UP, [Sample((), 0.0)])]

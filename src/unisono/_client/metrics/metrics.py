@@ -11,7 +11,11 @@ from enum import Enum
 from typing import Final, NamedTuple, TypeAlias
 
 from unisono._base.errors import WireError
-from unisono._client.limits import METRIC_SAMPLES_MAX
+
+# -- metrics ---------------------------------------------------------------------------------------
+METRIC_SAMPLES_MAX: Final = 4_096
+"""The maximum number of samples per metric, enough for eight links to each of 384 nodes."""
+
 
 Labels: TypeAlias = tuple[str, ...]
 SUM: Final = "sum"

@@ -9,7 +9,17 @@ from itertools import accumulate
 from operator import attrgetter
 from typing import Final, TypeAlias
 
-from unisono._client.metrics.metrics import SUM, Family, Kind, Measured, Sample, number
+from unisono._client.metrics.metric_table import (
+    _DAEMON,
+    _EXCLUSIONS,
+    _FENCING,
+    _LOGGING,
+    _PEERS,
+    _RING,
+    _TRANSPORT,
+    UP,
+)
+from unisono._client.metrics.metrics import SUM, Family, Kind, Measured, Sample, measure, number
 from unisono.replicated._log.latency import BUCKET_SECONDS, Latency
 from unisono.replicated._server.admin.overview import Overview
 
@@ -151,3 +161,29 @@ def measure_store(store: Overview | None) -> list[Measured]:
         elif value is not None:
             measured.append(Measured(family, [Sample((), float(value))]))
     return measured
+
+
+SECTIONS: Final[Mapping[str, tuple[Family, ...]]] = {
+    "Store": STORE_FAMILIES,
+    "Daemon": (UP, *_DAEMON),
+    "Ring": _RING,
+    "Transport": _TRANSPORT,
+    "Peers and links (`transport: ust` and `knet`)": _PEERS,
+    "Exclusions (`transport: ust` and `knet`)": _EXCLUSIONS,
+    "Records": _LOGGING,
+    "Fencing host daemon (`unisono metrics --fenced`)": _FENCING,
+}
+"""All metric families, grouped and ordered as on the reference page."""
+
+FAMILIES: Final = tuple(family for part in SECTIONS.values() for family in part if family.source)
+"""The metric families that are derived from the status."""
+
+
+def measure_status(status: Mapping[str, object]) -> list[Measured]:
+    """Return the metrics for a daemon's status. Raises WireError if the status is malformed."""
+    return [Measured(UP, [Sample((), 1.0)]), *measure(FAMILIES, status)]
+
+
+def measure_down() -> list[Measured]:
+    """Return the metrics for a daemon that did not respond, which is only `unisono_up 0`."""
+    return [Measured(UP, [Sample((), 0.0)])]

@@ -116,8 +116,7 @@ class Admin:
             raise UsageError(
                 "metrics() requires the prometheus-client package: install it with pip"
             ) from None
-        from unisono._client.metrics.metric_table import measure_status
-        from unisono._client.metrics.store_table import measure_store
+        from unisono._client.metrics.store_table import measure_status, measure_store
 
         if not self._has_store():
             return expose(measure_status(self.status()))[0].decode()
@@ -518,8 +517,11 @@ class Admin:
     def _call_locally(
         self, method: str, arguments: tuple[object, ...], work: Callable[[StoreAdmin], Any]
     ) -> Any:
-        from unisono.replicated._server.admin.live import REQUESTS, AdminRequest
-        from unisono.replicated._server.audit import describe_call
+        from unisono.replicated._server.admin.control_socket import (
+            REQUESTS,
+            AdminRequest,
+            describe_call,
+        )
         from unisono.replicated._server.clients import EMBEDDED_NAME
 
         def start(member: Any) -> Any:

@@ -21,7 +21,7 @@ from unisono._base.errors import (
     UsageError,
     WireError,
 )
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import Buffer
 from unisono._client import qb_client
 from unisono._client.commits import Commit
 from unisono._client.core import AddResult, Core, State

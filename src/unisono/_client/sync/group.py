@@ -23,8 +23,7 @@ from unisono._base.errors import (
     CsError,
     UsageError,
 )
-from unisono._base.ids import RingId
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import Buffer, RingId
 from unisono._base.values import (
     Batch,
     BatchEvent,

@@ -15,11 +15,11 @@ from unisono._base.ids import NodeId
 from unisono._base.values import GroupMember
 from unisono._client.core import Core, Response, cs_error
 from unisono._client.discovery import parse_protocol
+from unisono._client.instance import find_instance
 from unisono._client.sync.backend import Connection, now
 from unisono._client.sync.backend import Lock as Mutex
 from unisono._client.sync.group import Group
 from unisono._client.sync.session import open_session, wait_until
-from unisono._client.url import find_instance
 from unisono._os import forks
 
 TIMEOUT_SECONDS: Final = 15.0

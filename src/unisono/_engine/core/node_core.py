@@ -21,14 +21,14 @@ from unisono._base.config.reload_interface import (
     NamesResolvable,
     ReloadRequested,
 )
-from unisono._base.ids import MS, ClientId, Nanos, NodeId
+from unisono._base.control import DumpReport
+from unisono._base.ids import MS, Buffer, ClientId, Nanos, NodeId
 from unisono._base.ipc_interface import (
     ClientBehind,
     ClientConnected,
     ClientDisconnected,
     ClientRequest,
     DirectRequest,
-    DumpReport,
     ExpectedVotesStored,
     KeysChanged,
     PauseClients,
@@ -37,17 +37,15 @@ from unisono._base.ipc_interface import (
     ResumeControlClients,
     ShutDown,
 )
-from unisono._base.log_events import LogEvent
+from unisono._base.log_events import Log, LogEvent
 from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import (
-    Buffer,
     ConfigurationChanged,
     ConfigurationKind,
     Delivered,
     LeaseChanged,
     LeasesRefused,
     Leave,
-    Log,
     Multicast,
     ReformRing,
     RingInstalled,

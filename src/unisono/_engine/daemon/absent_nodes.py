@@ -11,8 +11,7 @@ from typing import Final
 from unisono._base.config.settings import NodeSettings, Settings
 from unisono._base.ids import NodeId
 from unisono._base.limits import NODES_MAX
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 
 ABSENCE_TIMEOUT_SECONDS: Final = 30
 POLL_INTERVAL_SECONDS: Final = 5

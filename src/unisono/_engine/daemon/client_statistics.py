@@ -10,9 +10,8 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
-from unisono._base.config.directive import I32, STRING, U32, U64
+from unisono._base.config.directive import I32, STRING, U32, U64, ValueType
 from unisono._base.ids import ClientId
-from unisono._base.wire.ipc.cmap import ValueType
 from unisono._engine.ipc.clients import Clients
 from unisono._engine.ipc.connection import Connection, QbConnection
 from unisono._engine.ipc.processes import process_name

@@ -12,8 +12,7 @@ from typing import Final
 
 from unisono._base.errors import StorageError
 from unisono._base.ipc_interface import ExpectedVotesStored, StoreExpectedVotes
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._linux.atomic_file import write_atomically
 from unisono._runtime.disk_writer import DiskWriter
 from unisono._runtime.errno_hints import errno_hint

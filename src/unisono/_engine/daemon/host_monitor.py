@@ -8,13 +8,11 @@ exec/mon.c and exec/wd.c.
 from enum import Enum
 from typing import Final, TypeAlias
 
-from unisono._base.config.directive import I32, STRING, U64
+from unisono._base.config.directive import I32, STRING, U64, ValueType
 from unisono._base.config.settings import WatchdogSettings
 from unisono._base.event import event
 from unisono._base.ids import SECOND, Nanos
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
-from unisono._base.wire.ipc.cmap import ValueType
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.services.cmap import Keys
 
 RESOURCES: Final = "resources.system."

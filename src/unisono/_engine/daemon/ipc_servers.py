@@ -9,7 +9,7 @@ from typing import Final, TypeAlias
 
 from unisono._base.errors import ConfigError
 from unisono._base.ipc_interface import CONTROL_SERVICES, Service
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log
 from unisono._client.discovery import libqb_endpoint, stream_endpoint
 from unisono._engine.ipc.budget import DescriptorBudget
 from unisono._engine.ipc.clients import Clients

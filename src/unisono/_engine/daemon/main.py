@@ -34,7 +34,6 @@ from unisono._engine.services.service import EXIT_KILLED
 from unisono._linux.memory import disable_core_dumps
 from unisono._linux.process_name import rename_process
 from unisono._runtime.arguments import DaemonParser, exit_statuses
-from unisono._runtime.config_wait import await_addresses
 from unisono._runtime.daemon import (
     EXIT_FATAL_ERROR,
     STATUS_FAILURE,
@@ -46,6 +45,7 @@ from unisono._runtime.daemon import (
 )
 from unisono._runtime.instance import Instance
 from unisono._runtime.logs.log_messages import Level
+from unisono._runtime.node_setup import await_addresses
 
 COROSYNC: Final = "corosync"
 EXIT_COROSYNC_CONFIG: Final = 8

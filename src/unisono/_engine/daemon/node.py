@@ -16,13 +16,11 @@ from typing import TYPE_CHECKING, Final
 
 from unisono._base.config.reload_interface import NamesResolvable, ReloadRequested, SettingsChanged
 from unisono._base.config.settings import NodeSettings, Settings
+from unisono._base.control import Credentials, DumpReport, DumpRequested
 from unisono._base.errors import ConfigError
 from unisono._base.ids import Nanos, NodeId
 from unisono._base.ipc_interface import (
     CONTROL_SERVICES,
-    Credentials,
-    DumpReport,
-    DumpRequested,
     ExpectedVotesStored,
     KeysChanged,
     ReopenLogs,
@@ -31,8 +29,8 @@ from unisono._base.ipc_interface import (
     StoreExpectedVotes,
 )
 from unisono._base.limits import MIB
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Leave, Left, Log, NodeDown, StoreRingSeq
+from unisono._base.log_events import Log, LogEvent
+from unisono._base.ring_interface import Leave, Left, NodeDown, StoreRingSeq
 from unisono._base.version import VERSION
 from unisono._client.discovery import status_endpoint
 from unisono._engine.daemon.absent_nodes import AbsentNodes
@@ -66,7 +64,8 @@ from unisono._runtime.logs.daemon_log import DaemonLog, failure_text
 from unisono._runtime.node_setup import describe_setup
 
 if TYPE_CHECKING:
-    from unisono._base.status import ClientBacklog, DaemonStatus, DiskWriteStatus, Status
+    from unisono._base.control import DiskWriteStatus
+    from unisono._base.status import ClientBacklog, DaemonStatus, Status
 
 BACKLOG_REPORT_BYTES_MIN: Final = MIB
 """Unread bytes above which a client is listed in the status report."""

@@ -11,8 +11,7 @@ from typing import Final
 
 from unisono._base.config.settings import Settings
 from unisono._base.ids import NodeId
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.net.links.events import CONTROL_BYTES_MAX, ControlReceived, SendControl, Topic
 
 _MEMBERS: Final = b"\x01"

@@ -23,8 +23,8 @@ from typing import Final
 
 from unisono._base.errors import UnisonoError
 from unisono._base.ids import NodeId
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log, StoreRingSeq
+from unisono._base.log_events import Log, LogEvent
+from unisono._base.ring_interface import StoreRingSeq
 from unisono._engine.limits import RING_SEQ_STORED_MAX
 from unisono._engine.totem.ring_sequence import Incarnation, next_incarnation
 from unisono._linux.atomic_file import sync_directory, write_atomically

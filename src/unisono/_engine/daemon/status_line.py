@@ -2,8 +2,7 @@
 
 from collections.abc import Callable
 
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 
 
 class StatusLine:

@@ -4,8 +4,7 @@ from enum import Enum, auto
 from typing import Final, NamedTuple
 
 from unisono._base.incidents import Kind
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.diagnosis.history import Subject
 
 

@@ -6,8 +6,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from unisono._base.ids import MS, SECOND, Nanos, NodeId, RingId, RingSeq
 from unisono._base.incidents import SELF_CHECK_KINDS, Kind
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._base.scaling import stretch
 from unisono._engine.core.membership_log import parse_membership
 from unisono._engine.diagnosis.exchange import Exchange

@@ -14,8 +14,7 @@ from typing import TYPE_CHECKING
 from unisono._base.config.reload_interface import ReadConfiguration
 from unisono._base.config.settings import NodeSettings, Settings
 from unisono._base.ids import NodeId
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.core import NodeCore
 from unisono._engine.diagnosis import Reading
 from unisono._engine.driver.config_reloader import ConfigReloader, Load, no_config_file

@@ -10,7 +10,7 @@ import os
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, cast
 
-from unisono._base.ids import SECOND, ClientId, Nanos, NodeId
+from unisono._base.ids import SECOND, Buffer, ClientId, Nanos, NodeId
 from unisono._base.ipc_interface import (
     ClientBehind,
     ClientConnected,
@@ -27,8 +27,8 @@ from unisono._base.ipc_interface import (
     ResumeClients,
     ResumeControlClients,
 )
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Buffer, Discard, Log, SendAll, SendTo
+from unisono._base.log_events import Log, LogEvent
+from unisono._base.ring_interface import Discard, SendAll, SendTo
 from unisono._engine.core import NodeCore
 from unisono._engine.driver.local_clients import LocalClients
 from unisono._engine.net.links.events import DIRECT_PREFIX

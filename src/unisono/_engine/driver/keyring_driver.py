@@ -14,9 +14,10 @@ from typing import Final, Protocol, TypeAlias, assert_never
 
 from unisono._base.config.settings import SecureSettings
 from unisono._base.errors import ConfigError
-from unisono._base.ids import SECOND, ClientId, Nanos, NodeId
+from unisono._base.ids import SECOND, Buffer, ClientId, Nanos, NodeId
 from unisono._base.keyring_interface import KeyringDelivered, KeyringRequested, KeyringView
-from unisono._base.ring_interface import Buffer, Log, Multicast
+from unisono._base.log_events import Log
+from unisono._base.ring_interface import Multicast
 from unisono._base.wire import stream_protocol
 from unisono._engine.core import run_effects
 from unisono._engine.net.ust.authkeys import Authkey, Authkeys

@@ -21,8 +21,8 @@ from unisono._base.config.reload_interface import (
 )
 from unisono._base.config.settings import KnetSettings, Settings
 from unisono._base.ids import Nanos, NodeId
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log, NodeDown
+from unisono._base.log_events import Log, LogEvent
+from unisono._base.ring_interface import NodeDown
 from unisono._engine.driver.config_reloader import ConfigReloader, Load
 from unisono._engine.driver.driver import NodeDriver
 from unisono._engine.net.knet.context import KnetContext

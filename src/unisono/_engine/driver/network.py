@@ -14,11 +14,8 @@ from unisono._base.config.load import LoadedConfig
 from unisono._base.config.reload_interface import ReadConfiguration
 from unisono._base.config.settings import KnetSettings, Settings
 from unisono._base.link_state import LinkStates
-from unisono._base.ring_interface import (
-    Exclude,
-    LeaseReceived,
-    Log,
-)
+from unisono._base.log_events import Log
+from unisono._base.ring_interface import Exclude, LeaseReceived
 from unisono._engine.driver.config_reloader import Load
 from unisono._engine.driver.driver import NodeDriver
 from unisono._engine.driver.local_clients import LocalClients
@@ -29,7 +26,8 @@ from unisono._engine.services.cmap.link_statistics import LinkStatistics
 from unisono._engine.services.cmap.statistics import Source
 
 if TYPE_CHECKING:
-    from unisono._base.status import DiskWriteStatus, TransportStatus
+    from unisono._base.control import DiskWriteStatus
+    from unisono._base.status import TransportStatus
     from unisono._engine.driver.keyring_driver import KeyringDriver, KeyStore
     from unisono._engine.driver.knet_network import KnetNetwork
     from unisono._engine.driver.secure_network import SecureNetwork

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from unisono._base.ids import SECOND, Nanos, NodeId
 from unisono._base.incidents import Kind
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log
 from unisono._engine.diagnosis import Observer, Reading
 from unisono._engine.net.links.events import ControlReceived, SendControl, Topic
 from unisono._os.wall_clock import wall_time

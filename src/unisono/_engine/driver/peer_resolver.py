@@ -17,8 +17,7 @@ from typing import Final, TypeAlias
 
 from unisono._base.config.settings import Settings
 from unisono._base.ids import NodeId
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.limits import CONCURRENT_LOOKUPS_MAX
 from unisono._linux.sockets import family_of
 

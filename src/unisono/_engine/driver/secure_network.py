@@ -17,8 +17,8 @@ from unisono._base.config.settings import SecureSettings, Settings
 from unisono._base.errors import ConfigError
 from unisono._base.ids import MS, NodeId
 from unisono._base.keyring_interface import KeyringDelivered, KeyringRequested, KeyringView
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log, NodeDown
+from unisono._base.log_events import Log, LogEvent
+from unisono._base.ring_interface import NodeDown
 from unisono._engine.driver.driver import NodeDriver
 from unisono._engine.driver.key_files import derive_static_keys, load_authkeys, read_private_key
 from unisono._engine.driver.keyring_driver import KeyFiles, KeyringDriver, KeyStore
@@ -31,7 +31,7 @@ from unisono._engine.net.ust.sender_keys import CIPHERS
 from unisono._os.wall_clock import wall_time
 
 if TYPE_CHECKING:
-    from unisono._base.status import DiskWriteStatus
+    from unisono._base.control import DiskWriteStatus
 
 BOOT_BYTES: Final = 16
 

@@ -11,18 +11,17 @@ import os
 import socket
 from collections.abc import Callable, Sequence
 
-from unisono._base.ids import Pid
+from unisono._base.control import Credentials
+from unisono._base.ids import Buffer, Pid
 from unisono._base.ipc_interface import (
     ClientConnected,
     ClientDisconnected,
-    Credentials,
     DirectEvent,
     DirectRequest,
     Service,
 )
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Buffer, Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._base.wire.stream_protocol import ToClient
 from unisono._client.aio.direct import DirectConnection, DirectCore
 from unisono._client.limits import CLIENT_INBOX_BYTES_MAX

@@ -12,19 +12,18 @@ from typing import TYPE_CHECKING, Any, Final
 
 from unisono._base.config.reload_interface import SettingsChanged
 from unisono._base.config.settings import Settings
+from unisono._base.control import Credentials, DumpRequested
 from unisono._base.errors import ConfigError, ConnectionLost
 from unisono._base.ids import SECOND, NodeId
 from unisono._base.ipc_interface import (
-    Credentials,
     DirectEvent,
-    DumpRequested,
     ReopenLogs,
     Service,
     ShutDown,
     StoreExpectedVotes,
 )
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Leave, Left, Log, NodeDown
+from unisono._base.log_events import Log, LogEvent
+from unisono._base.ring_interface import Leave, Left, NodeDown
 from unisono._base.version import VERSION
 from unisono._base.wire.stream_protocol import Verb
 from unisono._engine.driver.builder import build_node

@@ -10,8 +10,7 @@ import re
 import time
 from typing import Final, NamedTuple
 
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._runtime.logs.log_messages import LOG_MESSAGES, Level
 from unisono._runtime.logs.rate_limit import RateLimit
 

@@ -7,9 +7,8 @@ are sent by the next `flush`.
 
 from collections.abc import Sequence
 
-from unisono._base.ids import ClientId
+from unisono._base.ids import Buffer, ClientId
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Buffer
 from unisono._engine.ipc.budget import DescriptorBudget
 from unisono._engine.ipc.connection import Connection
 from unisono._engine.ipc.processes import ClientProcesses

@@ -13,17 +13,11 @@ from collections import deque
 from collections.abc import Sequence
 from typing import ClassVar, Final, Protocol
 
+from unisono._base.control import Credentials
 from unisono._base.errors import CsError, WireError
-from unisono._base.ids import ClientId
-from unisono._base.ipc_interface import (
-    CONTROL_SERVICES,
-    ClientBehind,
-    ClientRequest,
-    Credentials,
-    Service,
-)
+from unisono._base.ids import Buffer, ClientId
+from unisono._base.ipc_interface import CONTROL_SERVICES, ClientBehind, ClientRequest, Service
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Buffer
 from unisono._base.wire.ipc import cpg, qb
 from unisono._engine.ipc.handler import Handler
 from unisono._engine.ipc.zero_copy import ZeroCopyBuffers

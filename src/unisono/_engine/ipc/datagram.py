@@ -14,8 +14,8 @@ from contextlib import suppress
 from mmap import MAP_PRIVATE, mmap
 from typing import Final
 
+from unisono._base.control import Credentials
 from unisono._base.ids import ClientId
-from unisono._base.ipc_interface import Credentials
 from unisono._base.log_events import LogEvent
 from unisono._base.wire.ipc import qb
 from unisono._base.wire.ipc.shm import CONTROL, CONTROL_FLOW_OFFSET, FLOW_CRITICAL, FLOW_OPEN

@@ -7,17 +7,17 @@ It corresponds to libqb's struct qb_ipcs_service_handlers. Each `ClientConnected
 from collections.abc import Iterable
 from typing import Protocol
 
+from unisono._base.control import Credentials
 from unisono._base.ids import ClientId
 from unisono._base.ipc_interface import (
     ClientBehind,
     ClientConnected,
     ClientDisconnected,
     ClientRequest,
-    Credentials,
     DirectRequest,
     Service,
 )
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log
 
 
 class Handler(Protocol):

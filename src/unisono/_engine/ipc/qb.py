@@ -12,10 +12,11 @@ from collections.abc import Callable
 from errno import EACCES, EMFILE, EPERM
 from typing import Final
 
+from unisono._base.control import Credentials
 from unisono._base.errors import WireError
-from unisono._base.ipc_interface import Credentials, Service
+from unisono._base.ipc_interface import Service
 from unisono._base.limits import HANDSHAKE_SECONDS_MAX, IPC_MESSAGE_BYTES_MAX, IPC_MESSAGE_BYTES_MIN
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log
 from unisono._base.wire.ipc import qb
 from unisono._engine.ipc.clients import Clients
 from unisono._engine.ipc.datagram import DatagramConnection

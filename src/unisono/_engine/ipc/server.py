@@ -15,11 +15,11 @@ from collections.abc import Callable, Collection
 from errno import EACCES, EAGAIN, EMFILE
 from typing import Any, ClassVar, Final, Generic, TypeVar
 
+from unisono._base.control import Credentials
 from unisono._base.errors import WireError
-from unisono._base.ipc_interface import ClientConnected, ClientDisconnected, Credentials, Service
+from unisono._base.ipc_interface import ClientConnected, ClientDisconnected, Service
 from unisono._base.limits import HANDSHAKE_SECONDS_MAX
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.ipc.budget import REFUSED
 from unisono._engine.ipc.clients import Clients
 from unisono._engine.ipc.connection import Connection, SocketConnection

@@ -16,9 +16,9 @@ from collections import deque
 from contextlib import suppress
 from typing import Final
 
+from unisono._base.control import Credentials
 from unisono._base.errors import WireError
 from unisono._base.ids import ClientId
-from unisono._base.ipc_interface import Credentials
 from unisono._base.log_events import LogEvent
 from unisono._base.wire.ipc import qb
 from unisono._base.wire.ipc.shm import FLOW_CRITICAL, FLOW_OPEN

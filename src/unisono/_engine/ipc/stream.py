@@ -15,11 +15,11 @@ from itertools import islice
 from struct import Struct
 from typing import Final, TypeAlias
 
+from unisono._base.control import Credentials
 from unisono._base.errors import CsError, WireError
-from unisono._base.ids import ClientId
-from unisono._base.ipc_interface import ClientRequest, Credentials
+from unisono._base.ids import Buffer, ClientId
+from unisono._base.ipc_interface import ClientRequest
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Buffer
 from unisono._base.wire import stream_protocol
 from unisono._base.wire.framing import FrameDecoder
 from unisono._base.wire.relay import DATAGRAM, KIND_OFFSET

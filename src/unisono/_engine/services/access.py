@@ -7,7 +7,7 @@ services. See cs_ipcs_connection_accept in Corosync's exec/ipc_glue.c.
 from enum import Enum
 
 from unisono._base.config.settings import AccessSettings
-from unisono._base.ipc_interface import Credentials
+from unisono._base.control import Credentials
 
 
 class Role(Enum):

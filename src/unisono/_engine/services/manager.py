@@ -17,6 +17,7 @@ from unisono._base.config.reload_interface import (
     ReloadRequested,
 )
 from unisono._base.config.settings import AccessSettings, Settings
+from unisono._base.control import DumpReport
 from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import MS, ClientId, Nanos, NodeId
 from unisono._base.ipc_interface import (
@@ -25,7 +26,6 @@ from unisono._base.ipc_interface import (
     ClientRequest,
     DirectRequest,
     Disconnect,
-    DumpReport,
     ExpectedVotesStored,
     KeysChanged,
     ReadersBehind,

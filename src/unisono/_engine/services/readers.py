@@ -19,8 +19,7 @@ from typing import Final, NamedTuple, Protocol
 
 from unisono._base.ids import MS, SECOND, ClientId, Nanos, NodeId, Pid
 from unisono._base.ipc_interface import Disconnect
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.limits import (
     CLIENT_OUTPUT_BYTES_SLOW,
     CLIENT_PROGRESS_BYTES_MIN,

@@ -20,14 +20,12 @@ from unisono._base.config.reload_interface import (
     SettingsChanged,
 )
 from unisono._base.config.settings import Failover, Settings
+from unisono._base.control import Credentials, DumpReport, DumpRequested
 from unisono._base.errors import CsError
-from unisono._base.ids import NO_RING, ClientId, Nanos, NodeId, RingId
+from unisono._base.ids import NO_RING, Buffer, ClientId, Nanos, NodeId, RingId
 from unisono._base.ipc_interface import (
-    Credentials,
     DirectEvent,
     Disconnect,
-    DumpReport,
-    DumpRequested,
     HoldClient,
     Notify,
     NotifyAll,
@@ -38,15 +36,13 @@ from unisono._base.ipc_interface import (
     StoreExpectedVotes,
 )
 from unisono._base.keyring_interface import KeyringDelivered, KeyringRequested, KeyringView
-from unisono._base.log_events import LogEvent
+from unisono._base.log_events import Log, LogEvent
 from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import (
-    Buffer,
     Delivered,
     Guarantee,
     LeasesRefused,
     Leave,
-    Log,
     Multicast,
     ReformRing,
     StoreVote,

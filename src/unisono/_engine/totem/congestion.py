@@ -17,8 +17,7 @@ from collections import deque
 from typing import Final
 
 from unisono._base.ids import MS, SECOND, Nanos, seq_add, seq_less
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.limits import CARGO_BYTES_MAX, RTR_ENTRIES_MAX
 from unisono._engine.totem.sort_queue import SortQueue
 from unisono._engine.totem.wire.srp import Mcast, Token

@@ -11,8 +11,8 @@ from collections.abc import Collection
 
 from unisono._base.errors import WireError
 from unisono._base.ids import SEQ_MASK, NodeId, RingId, Seq, seq_add, seq_less
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import ConfigurationChanged, ConfigurationKind, Delivered, Log
+from unisono._base.log_events import Log, LogEvent
+from unisono._base.ring_interface import ConfigurationChanged, ConfigurationKind, Delivered
 from unisono._engine.totem.sort_queue import SortQueue
 from unisono._engine.totem.totempg_assembly import Assembler
 from unisono._engine.totem.wire.pg import decode_prefix

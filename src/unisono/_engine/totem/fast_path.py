@@ -9,13 +9,14 @@ The simulator checks that both paths produce the same effects and the same state
 
 from unisono._base.ids import (
     SEQ_MASK,
+    Buffer,
     Nanos,
     NodeId,
     Seq,
     seq_less,
 )
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Buffer, Delivered, Log, SendAll
+from unisono._base.log_events import Log, LogEvent
+from unisono._base.ring_interface import Delivered, SendAll
 from unisono._engine.limits import STORED_MESSAGES_MAX
 from unisono._engine.totem.context import Context
 from unisono._engine.totem.delivery import Delivery

@@ -9,8 +9,7 @@ from typing import Final
 
 from unisono._base.config.settings import RingSettings
 from unisono._base.ids import seq_distance
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.limits import STORED_MESSAGES_MAX
 from unisono._engine.totem.sort_queue import SortQueue
 from unisono._engine.totem.wire.srp import Token

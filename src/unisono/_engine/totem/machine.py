@@ -10,15 +10,13 @@ from typing import TypeAlias
 from unisono._base.config.settings import RingSettings
 from unisono._base.errors import WireError
 from unisono._base.event import event
-from unisono._base.ids import Nanos, NodeId, RingId, RingSeq
-from unisono._base.log_events import LogEvent
+from unisono._base.ids import Buffer, Nanos, NodeId, RingId, RingSeq
+from unisono._base.log_events import Log, LogEvent
 from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import (
-    Buffer,
     Exclude,
     LeaseReceived,
     Leave,
-    Log,
     Multicast,
     NodeDown,
     ReformRing,

@@ -22,8 +22,8 @@ from unisono._base.ids import (
     seq_less,
     seq_min,
 )
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log, SendAll, SyncFinished
+from unisono._base.log_events import Log, LogEvent
+from unisono._base.ring_interface import SendAll, SyncFinished
 from unisono._engine.limits import STORED_MESSAGES_MAX
 from unisono._engine.totem.congestion import Congestion
 from unisono._engine.totem.context import Context

@@ -8,8 +8,8 @@ Corosync's exec/totemsrp.c.
 from typing import Final
 
 from unisono._base.ids import MS, Nanos
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Discard, Log
+from unisono._base.log_events import Log, LogEvent
+from unisono._base.ring_interface import Discard
 from unisono._engine.totem.context import Context
 from unisono._engine.totem.timers import NEVER, Timer
 

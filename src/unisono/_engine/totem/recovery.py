@@ -18,8 +18,7 @@ from unisono._base.ids import (
     seq_less,
     seq_less_equal,
 )
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.totem.context import Context
 from unisono._engine.totem.sort_queue import SortQueue
 from unisono._engine.totem.wire.srp import (

@@ -8,8 +8,8 @@ exec/totemsrp.c.
 from typing import Final
 
 from unisono._base.ids import MS, Nanos, seq_less
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log, SendAll
+from unisono._base.log_events import Log, LogEvent
+from unisono._base.ring_interface import SendAll
 from unisono._engine.limits import RTR_ENTRIES_MAX
 from unisono._engine.totem.congestion import Congestion
 from unisono._engine.totem.context import Context

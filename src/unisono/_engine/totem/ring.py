@@ -11,12 +11,11 @@ from typing import Final, TypeAlias
 
 from unisono._base.ids import MS, NO_NODE, NO_RING, Nanos, NodeId, RingId, RingSeq, seq_less
 from unisono._base.limits import NODES_MAX
-from unisono._base.log_events import LogEvent
+from unisono._base.log_events import Log, LogEvent
 from unisono._base.ring_interface import (
     ConfigurationKind,
     Exclude,
     Left,
-    Log,
     NodeDown,
     RingInstalled,
     SendAll,

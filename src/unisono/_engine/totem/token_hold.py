@@ -16,8 +16,8 @@ from unisono._base.ids import (
     Nanos,
     seq_less,
 )
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log, SendAll
+from unisono._base.log_events import Log, LogEvent
+from unisono._base.ring_interface import SendAll
 from unisono._engine.totem.acknowledgements import ACK_TIMEOUT_NS, Acknowledgements
 from unisono._engine.totem.batching import Batching
 from unisono._engine.totem.context import Context

@@ -13,8 +13,8 @@ from unisono._base.ids import (
     Nanos,
     NodeId,
 )
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log, SendTo
+from unisono._base.log_events import Log, LogEvent
+from unisono._base.ring_interface import SendTo
 from unisono._engine.totem.context import Context
 from unisono._engine.totem.ordering import Ordering
 from unisono._engine.totem.timers import NEVER, Timer

@@ -16,8 +16,8 @@ from unisono._base.ids import (
     NodeId,
     seq_less,
 )
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log, SendAll, SyncFinished
+from unisono._base.log_events import Log, LogEvent
+from unisono._base.ring_interface import SendAll, SyncFinished
 from unisono._engine.totem.acknowledgements import Acknowledgements
 from unisono._engine.totem.batching import BATCH_INTERVAL_NS, Batching
 from unisono._engine.totem.context import Context

@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Final
 
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import Buffer
 from unisono._engine.limits import MULTICAST_BYTES_MAX, SEND_QUEUE_BYTES_MAX
 from unisono._engine.totem.wire.pg import (
     LENGTH_BYTES,

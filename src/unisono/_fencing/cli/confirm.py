@@ -14,9 +14,9 @@ from typing import Any, Final, NamedTuple
 
 from unisono._base.errors import ClusterError, UnisonoError, UsageError
 from unisono._client.control import ControlError, NotRunning, send_request
-from unisono._client.discovery import fenced_control_path, find_fenced_instances
-from unisono._client.url import find_instance
+from unisono._client.instance import find_instance
 from unisono._fencing.limits import FENCING_CONTROL_SECONDS_MAX
+from unisono._fencing.paths import fenced_control_path, find_fenced_instances
 from unisono._linux.qb.endpoint import Endpoint
 from unisono._runtime.printable import printable
 

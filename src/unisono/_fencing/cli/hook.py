@@ -12,9 +12,9 @@ from tempfile import TemporaryFile
 from typing import Final, NamedTuple
 
 from unisono._client.control import ControlError, NotRunning
-from unisono._client.discovery import fenced_control_path, fenced_suffix, unused_hook_path
 from unisono._fencing.cli.confirm import send_command
 from unisono._fencing.core.hook_script import HOOK_PATH, render_hook
+from unisono._fencing.paths import fenced_control_path, fenced_suffix, unused_hook_path
 from unisono._linux.atomic_file import write_atomically
 
 OPERATIONS: Final = ("install", "remove", "status")

@@ -7,7 +7,7 @@ from typing import Any
 from unisono._base.errors import UsageError
 from unisono._base.levels import Levels
 from unisono._client.daemon_status import read_status
-from unisono._client.discovery import fenced_endpoint
+from unisono._fencing.paths import fenced_endpoint
 
 
 def read_versions(directory: Path | None) -> dict[str, Any]:

@@ -6,8 +6,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from unisono._base.errors import UnisonoError
-from unisono._client.discovery import FENCED_RUN_DIR, fenced_suffix, unused_hook_path
-from unisono._client.url import find_instance
+from unisono._client.instance import find_instance
 from unisono._fencing.core.decision import Presence
 from unisono._fencing.core.hook_script import HOOK_PATH
 from unisono._fencing.core.settings import ClusterSettings
@@ -28,6 +27,7 @@ from unisono._fencing.daemon.owners_file import StateDirectory
 from unisono._fencing.daemon.reachability import is_reachable
 from unisono._fencing.daemon.ring_shutdown import follow_shutdowns
 from unisono._fencing.daemon.virtd_peer import VirtdPeer
+from unisono._fencing.paths import FENCED_RUN_DIR, fenced_suffix, unused_hook_path
 from unisono._linux.control_server import ControlServer
 from unisono._linux.fencing_sources import make_sources
 from unisono._linux.listen_socket import ListenError

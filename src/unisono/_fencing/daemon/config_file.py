@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from unisono._base.config.diagnostics import ConfigErrors
 from unisono._base.errors import ConfigError
 from unisono._base.limits import CONFIG_BYTES_MAX
-from unisono._client.url import find_instance
+from unisono._client.instance import find_instance
 from unisono._fencing.core.auth import Key
 from unisono._fencing.core.configuration import load
 from unisono._fencing.core.settings import (

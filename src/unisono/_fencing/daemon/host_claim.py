@@ -10,11 +10,11 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from urllib.parse import quote
 
-from unisono._client.discovery import FENCED_PID_FILES, FENCED_RUN_DIR, fenced_link_path
-from unisono._client.url import find_instance
+from unisono._client.instance import find_instance
 from unisono._fencing.core.settings import ClusterSettings
 from unisono._fencing.daemon.config_file import DEFAULT_FILE
 from unisono._fencing.daemon.state_format import LOCK_NAME
+from unisono._fencing.paths import FENCED_PID_FILES, FENCED_RUN_DIR, fenced_link_path
 from unisono._linux.process import AlreadyRunning, PidFile
 from unisono._runtime.daemon import STATE_DIR_MODE, STATUS_RUNNING, StartupError
 from unisono._runtime.instance import Instance

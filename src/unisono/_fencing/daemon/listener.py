@@ -4,8 +4,7 @@ import socket
 from collections.abc import Callable
 from typing import Any, Protocol
 
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._fencing.core.admission import Admission, Admitted, DropReason, Refused, Rules
 from unisono._fencing.core.auth import Challenges, KeyRing
 from unisono._fencing.core.settings import SignedSettings

@@ -15,13 +15,13 @@ from typing import Final
 
 from unisono._base.errors import StorageError
 from unisono._base.version import VERSION
-from unisono._client.discovery import fenced_endpoint
 from unisono._fencing.core.schema import BACKENDS, LISTENERS
 from unisono._fencing.daemon.config_file import DEFAULT_FILE, Configuration, read_configuration
 from unisono._fencing.daemon.host_claim import choose_name, claim
 from unisono._fencing.daemon.initial_config import add_config_options, write_initial_config
 from unisono._fencing.daemon.service import FencingService
 from unisono._fencing.daemon.state_format import STATE_FILES, check_state_format
+from unisono._fencing.paths import fenced_endpoint
 from unisono._linux.memory import disable_core_dumps
 from unisono._runtime.arguments import DaemonParser, exit_statuses
 from unisono._runtime.daemon import STATUS_TRY_AGAIN, Daemon, RunningDaemon, StartupError

@@ -19,8 +19,7 @@ from functools import partial
 from typing import Any, Final, TypeAlias
 
 from unisono._base.limits import READS_PER_WAKE_UP_MAX, SOCKET_BUFFER_BYTES
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._fencing.core.admission import Admitted, DropReason, Rules, callback_validator
 from unisono._fencing.core.announcements import (
     REPORT_BYTES_MAX,

@@ -13,10 +13,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from unisono._base.errors import AddressUnavailable, ConfigError
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._base.version import VERSION
-from unisono._client.discovery import fenced_control_path
 from unisono._fencing.core.access import Access
 from unisono._fencing.core.admission import Admission
 from unisono._fencing.core.auth import Challenges, KeyRing
@@ -51,6 +49,7 @@ from unisono._fencing.daemon.standalone import ADVICE, StandaloneBackend
 from unisono._fencing.daemon.statistics import Statistics
 from unisono._fencing.daemon.stream_listener import StreamListener
 from unisono._fencing.limits import FENCING_INVENTORY_SECONDS_MAX
+from unisono._fencing.paths import fenced_control_path
 from unisono._runtime.blocking_calls import BlockingCalls
 from unisono._runtime.file_reload import reload_file
 from unisono._runtime.logs.daemon_log import DaemonLog

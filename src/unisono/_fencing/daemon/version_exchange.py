@@ -19,10 +19,10 @@ from unisono._fencing.core.versions import HostVersion, Roster
 from unisono._fencing.daemon.guest_keys import GuestKeys
 from unisono._fencing.daemon.sealed_hosts import HostsGroup, SealedHosts
 from unisono._os.entropy import random_bytes
-from unisono._runtime.limits import SEALED_AUTH_TIMEOUT_SECONDS
 from unisono._runtime.sealed.group_seal import Process
 from unisono._runtime.sealed.proven_members import ProvenView
 from unisono._runtime.sealed.sealed_members import SealedMembers
+from unisono.replicated._log.limits import SEALED_AUTH_TIMEOUT_SECONDS
 
 GROUP_SUFFIX: Final = b"/versions"
 PREFIX_BYTES_MAX: Final = 100

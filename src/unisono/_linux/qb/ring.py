@@ -12,7 +12,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final, TypeAlias
 
 from unisono._base.errors import WireError
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import Buffer
 from unisono._base.wire.ipc.shm import (
     CHUNK,
     COMMITTED,

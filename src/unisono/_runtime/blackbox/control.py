@@ -12,11 +12,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from unisono._base.config.log_settings import LoggingSettings
+from unisono._base.control import DumpReport, DumpRequested
 from unisono._base.errors import CsError
-from unisono._base.ipc_interface import DumpReport, DumpRequested
 from unisono._base.limits import BLACKBOX_CELLS_MAX
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._runtime.blackbox.crash_dumper import (
     CrashDumper,
     DumpRendered,
@@ -31,7 +30,7 @@ from unisono._runtime.blackbox.wire.ring import TEXT_CELLS_MAX
 from unisono._runtime.logs.log_messages import Level
 
 if TYPE_CHECKING:
-    from unisono._base.status import DiskWriteStatus, RecorderStatus
+    from unisono._base.control import DiskWriteStatus, RecorderStatus
 
 DUMPER_RESTART_SECONDS: Final = 10.0
 """Delay before a crash dumper that has exited is restarted."""

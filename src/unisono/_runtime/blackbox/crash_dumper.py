@@ -16,8 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.event import event
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._linux.spawn import reap_child, spawn_module
 from unisono._linux.syscalls import pidfd_open
 from unisono._os import forks

@@ -14,11 +14,12 @@ from pathlib import Path
 from struct import Struct
 from typing import Final
 
+from unisono._base.limits import LOG_FLUSH_SECONDS_MAX
 from unisono._os import forks
 from unisono._runtime.blackbox.control import PRIORITIES
 from unisono._runtime.blackbox.recorder import Blackbox
 from unisono._runtime.blackbox.wire.dump_file import DIED, REQUESTED, encode_dump
-from unisono._runtime.limits import FAULT_REPORT_BYTES, LOG_FLUSH_SECONDS_MAX
+from unisono._runtime.limits import FAULT_REPORT_BYTES
 from unisono._runtime.logs.log_messages import Level
 
 CURRENT: Final = "member.blackbox"

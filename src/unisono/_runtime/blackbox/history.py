@@ -9,8 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 from unisono._base.ids import SECOND
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._runtime.blackbox.recorder import Blackbox
 from unisono._runtime.logs.log_messages import LOG_MESSAGES, Level
 

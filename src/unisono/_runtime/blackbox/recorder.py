@@ -16,8 +16,7 @@ from typing import Final, NamedTuple, Protocol, TypeAlias
 
 from unisono._base.errors import UsageError
 from unisono._base.limits import BLACKBOX_CELLS_MAX
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._linux.sealed_memory import SealedMemory
 from unisono._os import forks
 from unisono._os.process_identity import boot_id, start_ticks

@@ -7,8 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from unisono._base.ids import MS, SECOND
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._runtime.blackbox.crash_dumper import CrashDumper, SaveFinished
 from unisono._runtime.blackbox.history import History
 from unisono._runtime.blackbox.save_directory import SUBDIRECTORY
@@ -16,7 +15,7 @@ from unisono._runtime.blackbox.save_schedule import NEVER, SaveSchedule
 from unisono._runtime.limits import BLACKBOX_STALL_SECONDS
 
 if TYPE_CHECKING:
-    from unisono._base.status import DiskWriteStatus
+    from unisono._base.control import DiskWriteStatus
 
 HEARTBEAT_INTERVAL_NS: Final = BLACKBOX_STALL_SECONDS * SECOND // 2
 SAVE_SECONDS_MAX: Final = 10

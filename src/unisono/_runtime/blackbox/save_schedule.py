@@ -8,8 +8,7 @@ limits their rate. Half of the bucket is reserved for losses.
 from typing import Final
 
 from unisono._base.ids import MS, SECOND
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._runtime.limits import BLACKBOX_INCIDENT_SECONDS
 
 NEVER: Final = 1 << 63

@@ -16,11 +16,10 @@ from logging import Logger, LogRecord
 from typing import TYPE_CHECKING, Final
 
 from unisono._base.config.log_settings import LoggingSettings
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.limits import LOG_FLUSH_SECONDS_MAX, LOG_TEXT_CHARACTERS_MAX
+from unisono._base.log_events import Log, LogEvent
 from unisono._linux.notify import is_stderr_the_journal
 from unisono._runtime.disk_writer import SLOW_SECONDS
-from unisono._runtime.limits import LOG_FLUSH_SECONDS_MAX, LOG_TEXT_CHARACTERS_MAX
 from unisono._runtime.logs.formats import file_formatter, stream_formatter, syslog_formatter
 from unisono._runtime.logs.log_messages import LOG_MESSAGES, Level, LogMessage
 from unisono._runtime.logs.rate_limit import RateLimit
@@ -28,7 +27,7 @@ from unisono._runtime.logs.routes import STANDARD_ERROR, SYSLOG, is_file, routes
 from unisono._runtime.logs.targets import LogFile, StandardError, Syslog, Target, TargetHandler
 
 if TYPE_CHECKING:
-    from unisono._base.status import DiskWriteStatus
+    from unisono._base.control import DiskWriteStatus
 
 SYSLOG_SOCKET: Final = "/dev/log"
 FRAMES_MAX: Final = 20

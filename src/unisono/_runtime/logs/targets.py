@@ -19,13 +19,12 @@ from queue import Queue
 from socket import SOCK_DGRAM
 from typing import TYPE_CHECKING, Any, Final
 
-from unisono._base.limits import LOG_WINDOW_SECONDS
-from unisono._runtime.limits import LOG_COMMANDS_MAX, LOG_QUEUE_LINES_MAX
+from unisono._base.limits import LOG_COMMANDS_MAX, LOG_QUEUE_LINES_MAX, LOG_WINDOW_SECONDS
 from unisono._runtime.logs.formats import LEVEL_NAMES
 from unisono._runtime.logs.log_messages import Level
 
 if TYPE_CHECKING:
-    from unisono._base.status import DiskWriteStatus
+    from unisono._base.control import DiskWriteStatus
 
 FILE_MODE: Final = 0o640
 DIRECTORY_MODE: Final = 0o755

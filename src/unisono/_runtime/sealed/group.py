@@ -22,10 +22,10 @@ from unisono._base.values import Batch, BatchEvent, Gap, GroupMember, Reason, Ri
 from unisono._client.aio.group import Group
 from unisono._client.aio.node import Node
 from unisono._client.aio.stream import DatagramReceiver
-from unisono._runtime.limits import SEALED_AUTH_TIMEOUT_SECONDS
 from unisono._runtime.sealed.group_seal import Process
 from unisono._runtime.sealed.proven_members import ProvenView
 from unisono._runtime.sealed.sealed_members import SealedMembers
+from unisono.replicated._log.limits import SEALED_AUTH_TIMEOUT_SECONDS
 
 HALVINGS_MAX: Final = 6
 """How often the authentication timeout can be halved. The minimum of 16 ms fits a few messages."""

@@ -19,8 +19,8 @@ from hashlib import sha256
 from struct import Struct
 from typing import Final, NamedTuple
 
-from unisono._runtime.limits import SEALED_NONCES_MAX
 from unisono._runtime.sealed.group_seal import Process
+from unisono.replicated._log.limits import SEALED_NONCES_MAX
 
 _MEMBER: Final = Struct("<II")
 

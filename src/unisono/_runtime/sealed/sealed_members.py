@@ -9,9 +9,9 @@ view, which `proven_members` computes.
 from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
-from unisono._runtime.limits import SEALED_HELLO_BYTES_MAX
 from unisono._runtime.sealed.group_seal import PROOF, REKEYED_PROOF, SALT_BYTES, GroupSeal, Process
 from unisono._runtime.sealed.proven_members import PHASE_BYTES, ProvenMembers, ProvenView, phase_id
+from unisono.replicated._log.limits import SEALED_HELLO_BYTES_MAX
 
 NONCE: Final = b"n"
 """The type byte of an unencrypted message that carries a phase ID, a nonce and a hello.

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from unisono._base.errors import UnisonoError, UsageError
-from unisono._client.url import find_instance
+from unisono._client.instance import find_instance
 from unisono._runtime.cli_arguments import EXIT_FAILED, CommandParser, add_instance, report_error
 from unisono._runtime.printable import printable
 from unisono.ais import blocking

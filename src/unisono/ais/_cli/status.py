@@ -7,8 +7,8 @@ from typing import Any
 from unisono._base.errors import WireError
 from unisono._base.levels import Levels
 from unisono._client import daemon_status
-from unisono._client.discovery import ais_status_endpoint
-from unisono._client.url import find_instance
+from unisono._client.instance import find_instance
+from unisono.ais.paths import ais_status_endpoint
 
 
 def read_status(instance: str | os.PathLike[str] | None = None) -> dict[str, Any]:

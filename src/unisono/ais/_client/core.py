@@ -11,8 +11,8 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from unisono._base.errors import ClusterError, ClusterTimeout, ConnectionLost, CsError, WireError
+from unisono._base.ids import Buffer
 from unisono._base.levels import Levels, describe_mismatch
-from unisono._base.ring_interface import Buffer
 from unisono._client.core import cs_error
 from unisono._client.receive_buffer import ReceiveBuffer
 from unisono.ais._client.handle_table import (

@@ -16,7 +16,6 @@ from typing import Final
 
 from unisono._base.errors import ConfigError, StorageError, UnisonoError
 from unisono._base.version import VERSION
-from unisono._client.discovery import ais_endpoint, ais_status_endpoint
 from unisono._linux.atomic_file import create_directory
 from unisono._linux.memory import disable_core_dumps
 from unisono._os.trusted_path import Role, explain_distrust
@@ -36,6 +35,7 @@ from unisono._runtime.logs.log_messages import Level
 from unisono.ais._daemon.config_file import DEFAULT_FILE, Configuration, read_configuration
 from unisono.ais._daemon.service import AisService, LogFunction
 from unisono.ais._daemon.storage import STATE_DIR, find_state_dir
+from unisono.ais.paths import ais_endpoint, ais_status_endpoint
 
 NAME: Final = "unisono-aisd"
 EXIT_STATUSES: Final = exit_statuses(

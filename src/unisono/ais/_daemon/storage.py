@@ -6,11 +6,11 @@ from typing import Final
 
 from unisono._base.errors import StorageError
 from unisono._base.inline_calls import run_inline
-from unisono._client.discovery import AIS_RUN_DIR
 from unisono._linux.atomic_file import create_directory
 from unisono._os.trusted_path import Role, explain_distrust
 from unisono.ais._services.daemons import DaemonProcess, Daemons
 from unisono.ais._services.settings import DaemonSettings
+from unisono.ais.paths import AIS_RUN_DIR
 from unisono.replicated._log import (
     ViewRecord,
 )

@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
 from unisono._base.ids import SECOND
-from unisono._client.url import find_instance
+from unisono._client.instance import find_instance
 from unisono._os import forks
 from unisono.ais._client.core import Refusal
 from unisono.ais._client.inbox import Inbox

@@ -25,12 +25,12 @@ from unisono._base.values import Batch, BatchEvent, Gap, Reason, Ring, View
 from unisono._os import forks
 from unisono._os.entropy import random_bytes
 from unisono._os.wall_clock import wall_time
-from unisono.replicated._limits import READS_MAX
 from unisono.replicated._log.envelope import SEALED_HELLO, unwrap, wrap
 from unisono.replicated._log.events import Synced, Waiting, Watch
 from unisono.replicated._log.host_names import HostNames
 from unisono.replicated._log.interfaces import GroupProvider, OrderedGroup, Store
 from unisono.replicated._log.latency import LatencyMeter
+from unisono.replicated._log.limits import READS_MAX
 from unisono.replicated._log.links import MARKER, Links
 from unisono.replicated._log.pacing import run_in_slices
 from unisono.replicated._log.protocol.client import CommitCallback

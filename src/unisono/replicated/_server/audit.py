@@ -97,21 +97,6 @@ class Audit:
         self.report("lost sessions", session.identity, text)
 
 
-def describe_call(method: str, arguments: object) -> str:
-    """Return a request as it is logged. Bytes may be secret, so only their size is shown."""
-    values = arguments if isinstance(arguments, list | tuple) else [arguments]
-    return " ".join([method, *map(_describe_argument, values[:8])])
-
-
-def _describe_argument(value: object) -> str:
-    if isinstance(value, bytes):
-        return f"<{len(value)} bytes>"
-    is_plain = isinstance(value, str | float | None) or (
-        isinstance(value, int) and value.bit_length() <= 64
-    )
-    return f"{value!r:.200}" if is_plain else f"<{type(value).__name__}>"
-
-
 def _clean(text: str) -> str:
     text = text[:LINE_CHARS_MAX]
     return text if text.isprintable() else repr(text)[1:-1]

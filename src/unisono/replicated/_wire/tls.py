@@ -29,7 +29,7 @@ from unisono._os.trusted_path import (
 from unisono.replicated._wire.messages import Rejected
 
 if TYPE_CHECKING:
-    from unisono._base.ring_interface import Buffer
+    from unisono._base.ids import Buffer
 
 ACCEPTED: Final = b"\x01"
 """The member's first byte. In TLS 1.3, a client's handshake ends before it has been verified."""

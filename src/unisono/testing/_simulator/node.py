@@ -38,7 +38,7 @@ from unisono._base.ipc_interface import (
     ShutDown,
     StoreExpectedVotes,
 )
-from unisono._base.log_events import LogEvent
+from unisono._base.log_events import Log, LogEvent
 from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import (
     ConfigurationChanged,
@@ -50,7 +50,6 @@ from unisono._base.ring_interface import (
     LeaseChanged,
     Leave,
     Left,
-    Log,
     Multicast,
     RingInstalled,
     SendAll,

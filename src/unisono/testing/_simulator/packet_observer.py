@@ -9,8 +9,7 @@ from struct import Struct
 from typing import Final
 
 from unisono._base.errors import WireError
-from unisono._base.ids import NO_RING, NodeId, RingId, RingSeq
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import NO_RING, Buffer, NodeId, RingId, RingSeq
 from unisono._base.wire.service import votequorum
 from unisono._base.wire.service.header import GROUP_SERVICES, GROUP_SYNC, ID
 from unisono._engine.services import ServiceManager

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from random import Random
 from typing import Any, Final
 
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import Buffer
 from unisono._engine.net.ust.sender_keys import Aead, Cipher
 from unisono.testing._simulator import trace
 

@@ -8,9 +8,10 @@ from typing import Any
 from tests.support.harness import Harness, M
 from unisono._base.config.settings import LinkSettings
 from unisono._base.datagram_batch import DatagramBatch
-from unisono._base.ids import SECOND, NodeId
+from unisono._base.ids import SECOND, Buffer, NodeId
 from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
-from unisono._base.ring_interface import Buffer, Exclude, Log, SendAll, SendTo
+from unisono._base.log_events import Log
+from unisono._base.ring_interface import Exclude, SendAll, SendTo
 from unisono._base.wire.announcement import Announcement
 from unisono._engine.net.links.events import (
     Begin,

@@ -6,8 +6,7 @@ from dataclasses import dataclass
 
 from unisono._base.config.settings import LinkSettings
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.net.links.events import Transmit
 from unisono._engine.net.links.links import Links, Probe
 from unisono._engine.net.links.path_mtu import IDLE_FRAMES_MAX

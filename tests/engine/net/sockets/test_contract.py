@@ -17,9 +17,8 @@ from tests.support.cases import examples
 from tests.support.loopback import LOOP
 from unisono._base.config.settings import UDP, UDPU, NodeSettings, Settings, TransportSettings
 from unisono._base.errors import ConfigError
-from unisono._base.ids import NodeId
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Buffer, Log
+from unisono._base.ids import Buffer, NodeId
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.limits import DATAGRAM_BYTES_MAX, GSO_BYTES_MAX, GSO_SEGMENTS_MAX
 from unisono._engine.net.sockets.factory import open_transport
 from unisono._engine.net.sockets.interface import Transport

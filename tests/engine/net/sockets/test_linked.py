@@ -15,8 +15,8 @@ from unisono._base.config.settings import NodeSettings, Settings
 from unisono._base.errors import ConfigError
 from unisono._base.ids import MS, Nanos, NodeId
 from unisono._base.limits import SECURE_FRAME_BYTES_MAX
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log, SendTo
+from unisono._base.log_events import Log, LogEvent
+from unisono._base.ring_interface import SendTo
 from unisono._engine.net.links.events import (
     Begin,
     PathLimit,

@@ -4,8 +4,7 @@ from collections.abc import Sequence
 from random import Random
 
 from tests.engine.net.links.network import joined
-from unisono._base.ids import MS, Nanos, NodeId
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import MS, Buffer, Nanos, NodeId
 from unisono._engine.net.ust.frames import FrameOpener, FrameSealer
 from unisono._engine.net.ust.sender_keys import CIPHERS, OwnKey, PeerKeys
 from unisono._engine.net.ust.wire.fragments import FRAGMENT_HEADER_BYTES

@@ -11,8 +11,8 @@ from random import Random
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND, ClientId, Nanos, NodeId
 from unisono._base.keyring_interface import KeyringDelivered, KeyringRequested, KeyringView
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log, Multicast
+from unisono._base.log_events import Log, LogEvent
+from unisono._base.ring_interface import Multicast
 from unisono._base.wire.service.extension import HEADER_BYTES
 from unisono._base.wire.stream_protocol import Verb
 from unisono._engine.core import run_effects

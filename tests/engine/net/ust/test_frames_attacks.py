@@ -10,8 +10,7 @@ from hypothesis import strategies as st
 
 from tests.engine.net.ust.line import PREFIX_BYTES, SENDER, Line
 from tests.support.cases import examples, in_one_test
-from unisono._base.ids import MS, Nanos, NodeId
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import MS, Buffer, Nanos, NodeId
 from unisono._engine.limits import SECURE_PARTIAL_BYTES_MAX, SECURE_PARTIAL_FRAMES_MAX
 from unisono._engine.net.ust.frames import LOSS_AGE_NS
 from unisono._engine.net.ust.sender_keys import OwnKey

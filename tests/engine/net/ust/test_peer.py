@@ -9,8 +9,7 @@ from tests.support.cases import examples, in_one_test
 from unisono._base.crypto.keys import ClusterKeys, derive
 from unisono._base.errors import WireError
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.net.ust.context import Context, Keyring
 from unisono._engine.net.ust.cookies import CookieJar, first_mac
 from unisono._engine.net.ust.peer import (

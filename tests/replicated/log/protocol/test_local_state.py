@@ -20,7 +20,7 @@ from tests.replicated.log.protocol.builders import (
     voters,
 )
 from unisono._base.errors import CommitUnknown, StorageError, WireError
-from unisono.replicated._limits import SESSIONS_MAX
+from unisono.replicated._log.limits import SESSIONS_MAX
 from unisono.replicated._log.protocol.catch_up import CatchUp, is_busy
 from unisono.replicated._log.protocol.client import Client
 from unisono.replicated._log.protocol.executor import Executor

@@ -25,10 +25,10 @@ import pytest
 import unisono
 from tests.support.loopback import LOOP
 from unisono import Counter, Dict, PermissionDenied, UsageError, blocking
+from unisono._base.control import Credentials
 from unisono._base.crypto.certificates import NEVER, Authority
 from unisono._base.errors import ConfigError
 from unisono._base.ids import Pid
-from unisono._base.ipc_interface import Credentials
 from unisono._cli import credentials as command
 from unisono.replicated._client.keeper import Keeper
 from unisono.replicated._client.remote import dial

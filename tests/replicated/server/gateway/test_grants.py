@@ -14,9 +14,9 @@ import unisono
 from bench import connections
 from tests.replicated.server.gateway.test_authentication import HOST, KEY, Site, until, visit
 from unisono import Counter, PermissionDenied, UsageError, blocking
+from unisono._base.control import Credentials
 from unisono._base.crypto.certificates import NEVER, Authority, read_permissions
 from unisono._base.ids import Pid
-from unisono._base.ipc_interface import Credentials
 from unisono._base.permissions import READ_WRITE, UNRESTRICTED, Permissions, parse_uris
 from unisono._cli import credentials as command
 from unisono.replicated._server.clients import EMBEDDED_NAME, name_certificate

@@ -8,9 +8,10 @@ from struct import Struct
 from struct import error as StructError
 from typing import Final
 
+from unisono._base.config.directive import ValueType
 from unisono._base.errors import CsError, UsageError, WireError
 from unisono._base.event import event
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import Buffer
 from unisono._base.wire.ipc import qb
 
 
@@ -60,23 +61,6 @@ class Map(IntEnum):
 
     ICMAP = 0
     STATS = 1
-
-
-class ValueType(IntEnum):
-    """The type of a CMAP value (cmap_value_types_t)."""
-
-    INT8 = 1
-    UINT8 = 2
-    INT16 = 3
-    UINT16 = 4
-    INT32 = 5
-    UINT32 = 6
-    INT64 = 7
-    UINT64 = 8
-    FLOAT = 9
-    DOUBLE = 10
-    STRING = 11
-    BINARY = 12
 
 
 KEY_BYTES_MAX: Final = 255

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from unisono._base.errors import UsageError, WireError
 from unisono._base.event import event
-from unisono._base.ids import NodeId, Pid, RingId, RingSeq
+from unisono._base.ids import Buffer, NodeId, Pid, RingId, RingSeq
 from unisono._base.limits import (
     CPG_ATOMIC_BYTES_MAX,
     CPG_MEMBERS_MAX,
@@ -19,7 +19,6 @@ from unisono._base.limits import (
     IPC_MESSAGE_BYTES_MAX,
     NODES_MAX,
 )
-from unisono._base.ring_interface import Buffer
 from unisono._base.wire.ipc import qb
 
 

@@ -8,7 +8,7 @@ incomplete message, which cannot grow beyond its declared size. Corosync reassem
 from typing import Final, TypeAlias
 
 from unisono._base.errors import WireError
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import Buffer
 from unisono._base.wire.ipc.cpg import Fragment
 
 Sender: TypeAlias = tuple[int, int]

@@ -9,7 +9,7 @@ from typing import Final
 
 from unisono._base.errors import CsError, WireError
 from unisono._base.event import event
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import Buffer
 
 AUTHENTICATE: Final = -1
 NEW_EVENT_SOCKET: Final = -2

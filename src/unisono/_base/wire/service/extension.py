@@ -10,10 +10,9 @@ from typing import Final
 
 from unisono._base.errors import UsageError, WireError
 from unisono._base.event import event
-from unisono._base.ids import NodeId, Pid, RingId, RingSeq
+from unisono._base.ids import Buffer, NodeId, Pid, RingId, RingSeq
 from unisono._base.ipc_interface import Service
 from unisono._base.limits import GROUP_NAME_BYTES_MAX, HELD_GROUPS_MAX
-from unisono._base.ring_interface import Buffer
 from unisono._base.wire.announcement import (
     THIS_NODE,
     Announcement,

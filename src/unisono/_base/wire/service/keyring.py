@@ -10,8 +10,8 @@ from typing import Final
 
 from unisono._base.errors import WireError
 from unisono._base.event import event
+from unisono._base.ids import Buffer
 from unisono._base.limits import KEYS_RETIRED_MAX
-from unisono._base.ring_interface import Buffer
 
 KID_BYTES: Final = 4
 _COMMAND: Final = Struct("<B3x4s")

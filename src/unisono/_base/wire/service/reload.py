@@ -13,9 +13,8 @@ from typing import Any, Final
 
 from unisono._base.errors import WireError
 from unisono._base.event import event
-from unisono._base.ids import NodeId
+from unisono._base.ids import Buffer, NodeId
 from unisono._base.limits import RELOAD_REPORT_BYTES_MAX
-from unisono._base.ring_interface import Buffer
 
 _PROPOSAL: Final = Struct("<B3xI")
 _REPORT: Final = Struct("<BB2xII")

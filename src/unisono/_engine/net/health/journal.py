@@ -4,8 +4,7 @@ from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, Final
 
 from unisono._base.ids import Nanos, NodeId
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.net.health.exclusions import Exclusions
 from unisono._engine.net.health.peer import PeerHealth
 from unisono._engine.net.health.reports import BROKEN, DEGRADED, UNRESPONSIVE, Report, Verdict

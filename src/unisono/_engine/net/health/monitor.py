@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, TypeAlias
 from unisono._base.errors import WireError
 from unisono._base.event import event
 from unisono._base.ids import MS, Nanos, NodeId
+from unisono._base.log_events import Log
 from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import (
     DeadlineMissed,
     Exclude,
     LeasesRefused,
-    Log,
     NodeDown,
     RingInstalled,
     SendLease,

@@ -1,6 +1,6 @@
 """Classification of packets that cannot be decrypted with this node's knet settings."""
 
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import Buffer
 from unisono._engine.net.knet.wire.packets import is_clear
 from unisono._engine.net.links.rejected_packets import Reason, classify
 from unisono._engine.net.ust.wire import header as ust

@@ -12,9 +12,8 @@ from typing import Final
 
 from unisono._base.config.settings import LinkSettings
 from unisono._base.errors import WireError
-from unisono._base.ids import Nanos, NodeId
+from unisono._base.ids import Buffer, Nanos, NodeId
 from unisono._base.limits import KNET_MESSAGE_BYTES_MAX
-from unisono._base.ring_interface import Buffer
 from unisono._base.wire.compression import decompress
 from unisono._engine.limits import PINGS_OUTSTANDING_MAX
 from unisono._engine.net.knet.control import ControlChannel

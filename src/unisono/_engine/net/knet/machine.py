@@ -11,16 +11,10 @@ from typing import TYPE_CHECKING, Final
 
 from unisono._base.datagram_batch import DatagramBatch
 from unisono._base.errors import UsageError, WireError
-from unisono._base.ids import MS, SECOND, Nanos, NodeId
+from unisono._base.ids import MS, SECOND, Buffer, Nanos, NodeId
 from unisono._base.link_state import LinkStates
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import (
-    Buffer,
-    LeaseReceived,
-    Log,
-    SendAll,
-    SendTo,
-)
+from unisono._base.log_events import Log, LogEvent
+from unisono._base.ring_interface import LeaseReceived, SendAll, SendTo
 from unisono._base.wire.announcement import decode_announcement, encode_announcement
 from unisono._engine.net.health.monitor import HealthMonitor, PingPeer
 from unisono._engine.net.health.timing import NEVER

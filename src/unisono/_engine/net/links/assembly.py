@@ -7,8 +7,7 @@ bounded, and the oldest is evicted first. Authentication is left to the caller.
 from collections.abc import Hashable, Iterable
 from typing import Final, Generic, NamedTuple, TypeVar
 
-from unisono._base.ids import SECOND, Nanos
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import SECOND, Buffer, Nanos
 from unisono._engine.limits import SECURE_PARTIAL_BYTES_MAX, SECURE_PARTIAL_FRAMES_MAX
 
 REASSEMBLY_TIMEOUT_NS: Final = SECOND

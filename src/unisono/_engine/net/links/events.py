@@ -8,15 +8,14 @@ from enum import IntEnum
 from typing import Final, TypeAlias
 
 from unisono._base.event import event
-from unisono._base.ids import NodeId
+from unisono._base.ids import Buffer, NodeId
+from unisono._base.log_events import Log
 from unisono._base.quorum import Electorate
 from unisono._base.ring_interface import (
-    Buffer,
     DeadlineMissed,
     Exclude,
     LeaseReceived,
     LeasesRefused,
-    Log,
     NodeDown,
     RingInstalled,
     SendAll,

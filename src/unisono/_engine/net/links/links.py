@@ -13,8 +13,7 @@ from unisono._base.errors import UsageError
 from unisono._base.ids import MS, Nanos, NodeId
 from unisono._base.limits import LINKS_MAX
 from unisono._base.link_state import LinkState
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.limits import (
     LINK_CHANGES_MAX,
     PAYLOAD_BYTES_BASE,

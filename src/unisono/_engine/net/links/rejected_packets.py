@@ -8,9 +8,8 @@ with spoofed source addresses. Only key fingerprints are ever logged.
 from enum import Enum
 from typing import TYPE_CHECKING, Final
 
-from unisono._base.ids import SECOND, Nanos, NodeId
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Buffer, Log
+from unisono._base.ids import SECOND, Buffer, Nanos, NodeId
+from unisono._base.log_events import Log, LogEvent
 from unisono._base.wire.announcement import RING_PROTOCOL, Announcement
 from unisono._engine.limits import BAD_PACKET_LOG_LINES_MAX, BAD_PACKET_SOURCES_MAX
 from unisono._engine.net.ust.wire import header as ust

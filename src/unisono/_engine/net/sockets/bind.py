@@ -6,8 +6,7 @@ from typing import Final
 
 from unisono._base.errors import AddressUnavailable, ConfigError
 from unisono._base.limits import SOCKET_BUFFER_BYTES
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.net.sockets.interface import OnLog
 from unisono._linux.sockets import SocketAddress, grow_buffers, open_udp, socket_address
 

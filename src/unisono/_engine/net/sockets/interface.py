@@ -7,8 +7,8 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Protocol, TypeAlias, cast
 
 from unisono._base.config.settings import Settings
-from unisono._base.ids import NodeId
-from unisono._base.ring_interface import Buffer, Log
+from unisono._base.ids import Buffer, NodeId
+from unisono._base.log_events import Log
 
 if TYPE_CHECKING:
     from unisono._base.status import TransportStatus

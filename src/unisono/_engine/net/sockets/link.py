@@ -18,8 +18,7 @@ from typing import TypeAlias
 
 from unisono._base.ids import NodeId
 from unisono._base.limits import READS_PER_WAKE_UP_MAX
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.limits import BUSY_READ_BYTES, DATAGRAM_BYTES_MAX, SOURCE_CACHE_ENTRIES_MAX
 from unisono._engine.net.sockets.bind import bind_ring_socket, own_address
 from unisono._engine.net.sockets.interface import OnLog, TransportCounters

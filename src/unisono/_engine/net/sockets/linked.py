@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, cast
 
 from unisono._base.config.settings import KNET, LinkSettings, NodeSettings, Settings
 from unisono._base.errors import ConfigError
-from unisono._base.ids import MS, SECOND, Nanos, NodeId
+from unisono._base.ids import MS, SECOND, Buffer, Nanos, NodeId
 from unisono._base.link_state import LinkStates
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Buffer, Exclude, LeaseReceived, Log, SendAll, SendTo
+from unisono._base.log_events import Log, LogEvent
+from unisono._base.ring_interface import Exclude, LeaseReceived, SendAll, SendTo
 from unisono._engine.limits import PAUSE_NS_MIN, ROUNDS_PER_ITERATION_MAX, ROUTE_CACHE_ENTRIES_MAX
 from unisono._engine.net.links.events import (
     ALL_NODES,

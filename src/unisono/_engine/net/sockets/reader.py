@@ -13,8 +13,7 @@ from typing import Any, Final
 from unisono._base.datagram_batch import DatagramBatch
 from unisono._base.ids import NodeId
 from unisono._base.limits import READS_PER_WAKE_UP_MAX
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.limits import BAD_PACKET_SOURCES_MAX, DATAGRAM_BYTES_MAX, DISCARD_READS_MAX
 from unisono._engine.net.sockets.interface import OnLog, Receive, TransportCounters
 from unisono._linux.sockets import (

@@ -8,8 +8,7 @@ from typing import TypeAlias
 
 from unisono._base.config.settings import Settings
 from unisono._base.ids import Nanos, NodeId
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.net.links.link_config import make_link_config
 from unisono._engine.net.sockets.interface import OnLog, Receive
 from unisono._engine.net.sockets.linked import LinkedTransport

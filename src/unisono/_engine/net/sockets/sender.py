@@ -11,8 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Final, TypeAlias
 
 from unisono._base.datagram_batch import DatagramBatch
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.limits import GSO_BYTES_MAX, GSO_SEGMENTS_MAX
 from unisono._engine.net.sockets.interface import OnLog, TransportCounters
 from unisono._linux.sockets import Ancillary, SocketAddress, segment_ancillary

@@ -15,10 +15,9 @@ from typing import TYPE_CHECKING, Final
 
 from unisono._base.config.settings import Settings
 from unisono._base.errors import ConfigError
-from unisono._base.ids import NodeId
+from unisono._base.ids import Buffer, NodeId
 from unisono._base.limits import READS_PER_WAKE_UP_MAX
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Buffer, Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.net.sockets.bind import bind_ring_socket, own_address, socket_error
 from unisono._engine.net.sockets.interface import OnLog, Receive, TransportCounters
 from unisono._engine.net.sockets.reader import DatagramReader, Sources

@@ -10,8 +10,7 @@ from typing import TYPE_CHECKING
 
 from unisono._base.config.settings import Settings
 from unisono._base.ids import NodeId
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.net.sockets.bind import bind_ring_socket, own_address
 from unisono._engine.net.sockets.interface import OnLog, Receive, TransportCounters
 from unisono._engine.net.sockets.reader import DatagramReader, Sources

@@ -8,9 +8,8 @@ from typing import TYPE_CHECKING, Final
 
 from unisono._base.config.settings import LinkSettings
 from unisono._base.datagram_batch import DatagramBatch
-from unisono._base.ids import MS, Nanos, NodeId
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Buffer, Log
+from unisono._base.ids import MS, Buffer, Nanos, NodeId
+from unisono._base.log_events import Log, LogEvent
 from unisono._engine.net.links.events import TOPICS, PeerGone, Topic, Transmit
 from unisono._engine.net.links.links import Links
 from unisono._engine.net.ust.context import Context

@@ -13,8 +13,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from unisono._base.crypto.hashing import constant_time_equal, hmac_sha256
 from unisono._base.crypto.keys import ClusterKeys
 from unisono._base.errors import WireError
-from unisono._base.ids import SECOND, Nanos
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import SECOND, Buffer, Nanos
 from unisono._engine.net.ust.wire.handshake import MAC_BYTES, NO_MAC, Cookie
 
 COOKIE_LIFETIME_NS: Final = 120 * SECOND

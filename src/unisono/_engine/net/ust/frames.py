@@ -11,8 +11,7 @@ from typing import Final, TypeAlias
 
 from unisono._base.datagram_batch import DatagramBatch
 from unisono._base.errors import WireError
-from unisono._base.ids import MS, SECOND, Nanos, NodeId
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import MS, SECOND, Buffer, Nanos, NodeId
 from unisono._engine.net.links.assembly import Assembly, Sizes
 from unisono._engine.net.ust.context import Entropy
 from unisono._engine.net.ust.sender_keys import OwnKey, PeerKeys

@@ -8,8 +8,7 @@ from typing import Final
 
 from unisono._base.crypto.keys import ClusterKeys
 from unisono._base.errors import WireError
-from unisono._base.ids import SECOND, Nanos
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import SECOND, Buffer, Nanos
 from unisono._engine.net.links.rejected_packets import Reason
 from unisono._engine.net.ust.context import Context
 from unisono._engine.net.ust.cookies import NONCE_BYTES, SECRET_BYTES, CookieJar, is_first_mac

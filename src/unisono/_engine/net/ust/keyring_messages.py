@@ -6,7 +6,8 @@ from unisono._base.errors import CsError
 from unisono._base.event import event
 from unisono._base.ids import ClientId
 from unisono._base.keyring_interface import KeyringDelivered, KeyringRequested, KeyringView
-from unisono._base.ring_interface import Log, Multicast
+from unisono._base.log_events import Log
+from unisono._base.ring_interface import Multicast
 from unisono._engine.net.ust.authkeys import Authkeys
 from unisono._engine.net.ust.events import KeyReceived, KeysChanged, SendRecord, SessionEstablished
 

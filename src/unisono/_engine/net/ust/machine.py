@@ -9,17 +9,11 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from unisono._base.datagram_batch import DatagramBatch
-from unisono._base.ids import Nanos, NodeId
+from unisono._base.ids import Buffer, Nanos, NodeId
 from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
 from unisono._base.link_state import LinkStates
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import (
-    Buffer,
-    LeaseReceived,
-    Log,
-    SendAll,
-    SendTo,
-)
+from unisono._base.log_events import Log, LogEvent
+from unisono._base.ring_interface import LeaseReceived, SendAll, SendTo
 from unisono._engine.net.health.monitor import HealthMonitor, PingPeer
 from unisono._engine.net.links.events import (
     ALL_NODES,

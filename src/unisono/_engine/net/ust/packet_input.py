@@ -8,9 +8,8 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from unisono._base.errors import WireError
-from unisono._base.ids import Nanos, NodeId
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Buffer, Log
+from unisono._base.ids import Buffer, Nanos, NodeId
+from unisono._base.log_events import Log, LogEvent
 from unisono._base.wire.announcement import Announcement
 from unisono._engine.limits import BAD_PACKET_SOURCES_MAX
 from unisono._engine.net.links.events import Transmit

@@ -12,8 +12,7 @@ from typing import Final
 from unisono._base.crypto.keys import ClusterKeys
 from unisono._base.errors import WireError
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log
+from unisono._base.log_events import Log, LogEvent
 from unisono._base.scaling import stretch
 from unisono._engine.net.ust.context import Context
 from unisono._engine.net.ust.events import SessionEstablished

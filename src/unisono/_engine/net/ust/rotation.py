@@ -12,8 +12,8 @@ from typing import Final
 from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import SECOND, Nanos, NodeId
 from unisono._base.keyring_interface import KeyringRequested, KeyringView
-from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Log, Multicast
+from unisono._base.log_events import Log, LogEvent
+from unisono._base.ring_interface import Multicast
 from unisono._base.wire.service.extension import encode_keyring
 from unisono._base.wire.service.header import GROUP_EXTENSION
 from unisono._base.wire.service.keyring import (

@@ -14,8 +14,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 from unisono._base.crypto.keys import KEY_BYTES, group_key
 from unisono._base.crypto.replay import ReplayWindow
 from unisono._base.errors import UsageError
-from unisono._base.ids import Nanos, NodeId
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import Buffer, Nanos, NodeId
 from unisono._engine.net.ust.wire.header import (
     HEADER_BYTES,
     NONCE_BYTES,

@@ -8,8 +8,7 @@ from cryptography.exceptions import InvalidTag
 from unisono._base.crypto.noise import Secrets
 from unisono._base.crypto.replay import ReplayWindow
 from unisono._base.errors import WireError
-from unisono._base.ids import SECOND, Nanos, NodeId
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import SECOND, Buffer, Nanos, NodeId
 from unisono._engine.net.ust.sender_keys import Cipher
 from unisono._engine.net.ust.wire.handshake import Payload
 from unisono._engine.net.ust.wire.header import HEADER_BYTES, Header, PacketType, encode_nonce

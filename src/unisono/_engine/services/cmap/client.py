@@ -5,9 +5,10 @@ An iteration returns a snapshot of the map, in ascending key order.
 
 from itertools import count
 
+from unisono._base.config.directive import ValueType
+from unisono._base.control import Credentials
 from unisono._base.ids import ClientId
-from unisono._base.ipc_interface import Credentials
-from unisono._base.wire.ipc.cmap import Map, ValueType
+from unisono._base.wire.ipc.cmap import Map
 from unisono._engine.services.service import Connection, Service
 
 

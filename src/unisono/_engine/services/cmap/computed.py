@@ -8,12 +8,11 @@ from collections.abc import Callable, Iterable
 from dataclasses import fields
 from typing import Final, TypeAlias
 
-from unisono._base.config.directive import I32, STRING, U8, U16, U32, U64
+from unisono._base.config.directive import I32, STRING, U8, U16, U32, U64, ValueType
 from unisono._base.config.schema import directive
 from unisono._base.config.settings import KNET, UDP, UST, KnetSettings
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, SECOND
-from unisono._base.wire.ipc.cmap import ValueType
 from unisono._engine.services.cfg import Cfg
 from unisono._engine.services.config_version import ConfigVersion
 from unisono._engine.services.service import Service

@@ -6,10 +6,9 @@ ust publishes them too, under the same names. See cs_knet_stats in Corosync's ex
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from unisono._base.config.directive import U8, U32, U64
+from unisono._base.config.directive import U8, U32, U64, ValueType
 from unisono._base.ids import NodeId
 from unisono._base.link_state import LinkState, LinkStates
-from unisono._base.wire.ipc.cmap import ValueType
 from unisono._engine.services.cmap.computed import Keys
 
 LINKS_PREFIX: Final = "stats.knet."

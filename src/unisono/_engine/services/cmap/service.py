@@ -11,16 +11,16 @@ from collections import Counter
 from json import dumps
 from typing import Final
 
-from unisono._base.config.directive import U8
+from unisono._base.config.directive import U8, ValueType
 from unisono._base.config.key_map import runtime_directive
 from unisono._base.config.settings import AccessSettings
+from unisono._base.control import DumpReport, DumpRequested
 from unisono._base.errors import CsError, WireError
-from unisono._base.ipc_interface import DumpReport, DumpRequested
 from unisono._base.limits import CMAP_VALUE_BYTES_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import ReformRing
 from unisono._base.wire.ipc import cmap as ipc
-from unisono._base.wire.ipc.cmap import Map, Request, Response, Track, ValueType
+from unisono._base.wire.ipc.cmap import Map, Request, Response, Track
 from unisono._base.wire.ipc.qb import encode_status
 from unisono._engine.limits import CMAP_LISTED_KEYS_PER_USER_MAX, ITERATIONS_PER_CLIENT_MAX
 from unisono._engine.services.access import Role

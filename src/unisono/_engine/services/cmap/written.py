@@ -6,9 +6,10 @@ that wrote it. See Corosync's exec/icmap.c.
 
 from collections import Counter
 
+from unisono._base.config.directive import ValueType
 from unisono._base.errors import CsError
 from unisono._base.limits import CMAP_VALUE_BYTES_MAX
-from unisono._base.wire.ipc.cmap import ValueType, encode_value
+from unisono._base.wire.ipc.cmap import encode_value
 from unisono._engine.limits import CMAP_BYTES_PER_USER_MAX, CMAP_KEYS_PER_USER_MAX
 
 Value = tuple[ValueType, float | str | bytes]

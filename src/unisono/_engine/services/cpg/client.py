@@ -2,8 +2,8 @@
 
 from itertools import count
 
+from unisono._base.control import Credentials
 from unisono._base.ids import ClientId, NodeId, Pid
-from unisono._base.ipc_interface import Credentials
 from unisono._base.wire.ipc.cpg import encode_totem_confchg
 from unisono._engine.services.cpg.groups import Group
 from unisono._engine.services.cpg.member import GroupChange, LocalMember

@@ -9,8 +9,8 @@ from collections import deque
 from collections.abc import Sequence
 from enum import Enum
 
+from unisono._base.control import Credentials
 from unisono._base.ids import ClientId
-from unisono._base.ipc_interface import Credentials
 from unisono._base.limits import CPG_MEMBERS_MAX
 from unisono._base.ring_interface import Guarantee
 from unisono._base.wire.ipc.cpg import Member, encode_confchg

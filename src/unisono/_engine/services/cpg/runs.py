@@ -7,7 +7,8 @@ layer, the core and the services would cost more than everything else that a dae
 from collections.abc import Iterable
 
 from unisono._base.errors import WireError
-from unisono._base.ring_interface import Buffer, Delivered
+from unisono._base.ids import Buffer
+from unisono._base.ring_interface import Delivered
 from unisono._base.wire.ipc.cpg import agreed_payload
 from unisono._base.wire.service import cpg as wire
 from unisono._base.wire.service.cpg import MCAST_BYTES

@@ -14,11 +14,11 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final
 
 from unisono._base.errors import CsError, WireError
-from unisono._base.ids import Nanos, NodeId, Pid
+from unisono._base.ids import Buffer, Nanos, NodeId, Pid
 from unisono._base.ipc_interface import DirectEvent, Notify, NotifyAll, ReadersBehind
 from unisono._base.ipc_interface import Service as ServiceId
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Buffer, Delivered, Guarantee, Multicast
+from unisono._base.ring_interface import Delivered, Guarantee, Multicast
 from unisono._base.wire.batch import encode_batch
 from unisono._base.wire.ipc import cpg as ipc
 from unisono._base.wire.ipc.cpg import Member, Reason, Request, Response

@@ -7,9 +7,9 @@ exec/vsf_quorum.c.
 
 from typing import Final
 
+from unisono._base.control import Credentials
 from unisono._base.errors import CsError
 from unisono._base.ids import NO_RING, ClientId, NodeId, RingId
-from unisono._base.ipc_interface import Credentials
 from unisono._base.ipc_interface import Service as ServiceId
 from unisono._base.log_events import LogEvent
 from unisono._base.ring_interface import LeaseChanged

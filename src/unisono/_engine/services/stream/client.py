@@ -4,8 +4,9 @@ Each view is sent together with the quorum state that applies to it, so views ar
 services synchronise.
 """
 
+from unisono._base.control import Credentials
 from unisono._base.ids import ClientId
-from unisono._base.ipc_interface import Credentials, DirectEvent
+from unisono._base.ipc_interface import DirectEvent
 from unisono._base.wire import stream_protocol as stream
 from unisono._engine.services.cpg.groups import Group
 from unisono._engine.services.cpg.member import GroupChange, LocalMember, MemberState

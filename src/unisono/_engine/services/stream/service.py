@@ -12,14 +12,15 @@ from itertools import islice
 from json import dumps
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
+from unisono._base.control import DumpReport, DumpRequested
 from unisono._base.errors import CsError, WireError
-from unisono._base.ids import ClientId, Nanos, NodeId, Pid
-from unisono._base.ipc_interface import DirectRequest, DumpReport, DumpRequested, Notify
+from unisono._base.ids import Buffer, ClientId, Nanos, NodeId, Pid
+from unisono._base.ipc_interface import DirectRequest, Notify
 from unisono._base.ipc_interface import Service as ServiceId
 from unisono._base.keyring_interface import KeyringDelivered, KeyringRequested, KeyringView
 from unisono._base.limits import BATCH_BYTES_MAX, CPG_ATOMIC_BYTES_MAX
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Buffer, Delivered, Guarantee, Multicast, StoreVote
+from unisono._base.ring_interface import Delivered, Guarantee, Multicast, StoreVote
 from unisono._base.wire import stream_protocol as stream
 from unisono._base.wire.announcement import STORE_VOTE_LEVEL
 from unisono._base.wire.batch import HEADER_BYTES, WORD_BYTES, count_batch, decode_batch

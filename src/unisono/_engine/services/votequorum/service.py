@@ -9,17 +9,16 @@ See votequorum(5) and Corosync's exec/votequorum.c.
 from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING, Final
 
-from unisono._base.config.directive import U8, U32
+from unisono._base.config.directive import U8, U32, ValueType
 from unisono._base.config.settings import Settings
 from unisono._base.errors import CsError
-from unisono._base.ids import Nanos, NodeId
+from unisono._base.ids import Buffer, Nanos, NodeId
 from unisono._base.ipc_interface import ExpectedVotesStored, StoreExpectedVotes
 from unisono._base.ipc_interface import Service as ServiceId
 from unisono._base.log_events import LogEvent
 from unisono._base.quorum import Electorate
-from unisono._base.ring_interface import Buffer, Delivered, Leave
+from unisono._base.ring_interface import Delivered, Leave
 from unisono._base.wire.ipc import votequorum as ipc
-from unisono._base.wire.ipc.cmap import ValueType
 from unisono._base.wire.ipc.qb import encode_status
 from unisono._base.wire.ipc.votequorum import InfoFlag, Request, Response
 from unisono._base.wire.service import votequorum as wire

@@ -5,9 +5,9 @@ See votequorum_exec_send_*_notification in Corosync's exec/votequorum.c, and lib
 
 from collections.abc import Callable
 
+from unisono._base.control import Credentials
 from unisono._base.errors import CsError
 from unisono._base.ids import ClientId, NodeId
-from unisono._base.ipc_interface import Credentials
 from unisono._base.wire.ipc import votequorum as ipc
 from unisono._base.wire.ipc.qb import check_request, encode_status
 from unisono._base.wire.ipc.quorum import TRACK_CHANGES, TRACK_CHANGES_ONLY, TRACK_CURRENT

@@ -9,7 +9,7 @@ from struct import Struct
 from typing import Final
 
 from unisono._base.errors import WireError
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import Buffer
 
 PACKET_LAYOUT: Final = Struct("<HHBBH")
 assert PACKET_LAYOUT.size == 8

@@ -7,7 +7,7 @@ and `pg` produce together.
 from struct import Struct
 from typing import Final
 
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import Buffer
 from unisono._engine.totem.wire.pg import LENGTH_BYTES, PACKET_LAYOUT
 from unisono._engine.totem.wire.srp import MAGIC, MCAST_HEADER_BYTES, PLAIN, TYPE_MCAST, VERSION
 

@@ -12,9 +12,8 @@ from typing import Final, TypeAlias
 
 from unisono._base.errors import WireError
 from unisono._base.event import event
-from unisono._base.ids import NO_RING, NodeId, RingId, RingSeq
+from unisono._base.ids import NO_RING, Buffer, NodeId, RingId, RingSeq
 from unisono._base.limits import NODES_MAX
-from unisono._base.ring_interface import Buffer
 from unisono._engine.limits import DATAGRAM_BYTES_MAX, RTR_ENTRIES_MAX, TOKEN_BYTES_MAX
 
 MAGIC: Final = 0xC070

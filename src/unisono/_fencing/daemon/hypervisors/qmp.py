@@ -12,7 +12,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Final
 
-from unisono._base.ipc_interface import Credentials
+from unisono._base.control import Credentials
 from unisono._fencing.daemon.hypervisors.hypervisor import HypervisorError
 from unisono._fencing.daemon.hypervisors.qemu_processes import (
     CommandLine,

@@ -18,7 +18,7 @@ from unisono._base.errors import ClusterTimeout
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
 from unisono._client.aio.clock import now, sleep
 from unisono._client.aio.retry import is_try_again, retry
-from unisono._client.discovery import ais_endpoint, connect_stream
+from unisono._client.discovery import connect_stream
 from unisono._os.leaks import call
 from unisono._os.lease_host import lease_host
 from unisono._os.socket_driver import SocketDriver
@@ -26,6 +26,7 @@ from unisono._os.waiters import resolve
 from unisono._os.watched_socket import RawSocket, WatchedSocket
 from unisono.ais._client.core import Core
 from unisono.ais._limits import AIS_REQUEST_WINDOW
+from unisono.ais.paths import ais_endpoint
 
 __all__ = ["Connection", "Mutex", "now", "open_connection", "sleep"]
 

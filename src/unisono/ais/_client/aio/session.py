@@ -8,7 +8,7 @@ from types import TracebackType
 from typing import Self
 
 from unisono._base.errors import ClusterError
-from unisono._client.url import find_instance
+from unisono._client.instance import find_instance
 from unisono.ais._client.aio.checkpoints import Checkpoint
 from unisono.ais._client.aio.events import Channel
 from unisono.ais._client.aio.link import TIMEOUT_SECONDS, Link

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from unisono._base.errors import ClusterError, ClusterTimeout, CsError
-from unisono._client.discovery import ais_endpoint, connect_stream
+from unisono._client.discovery import connect_stream
 from unisono._client.sync.clock import now, sleep
 from unisono._client.sync.driver import SocketDriver
 from unisono._client.sync.retry import is_try_again, retry
@@ -29,6 +29,7 @@ from unisono._os import forks
 from unisono._os.lease_host import lease_host
 from unisono.ais._client.core import Core
 from unisono.ais._limits import AIS_REQUEST_WINDOW
+from unisono.ais.paths import ais_endpoint
 
 __all__ = ["Connection", "Mutex", "now", "open_connection", "sleep"]
 

@@ -9,7 +9,7 @@ from types import TracebackType
 from typing import Self
 
 from unisono._base.errors import ClusterError
-from unisono._client.url import find_instance
+from unisono._client.instance import find_instance
 from unisono.ais._client.inbox import CLUSTER
 from unisono.ais._client.sync.checkpoints import Checkpoint
 from unisono.ais._client.sync.events import Channel

@@ -27,7 +27,7 @@ from unisono.replicated._wire.addresses import TcpAddress, parse_address
 if TYPE_CHECKING:
     import ssl
 
-    from unisono._base.ring_interface import Buffer
+    from unisono._base.ids import Buffer
     from unisono._os.watched_socket import RawSocket, Socket
 
 T = TypeVar("T")

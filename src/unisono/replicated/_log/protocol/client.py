@@ -6,7 +6,7 @@ from typing import Final, TypeAlias
 
 from unisono._base.errors import ClusterError, CommitUnknown, CsError
 from unisono._base.limits import CPG_ATOMIC_BYTES_MAX
-from unisono.replicated._limits import OPERATIONS_BYTES_MAX
+from unisono.replicated._log.limits import OPERATIONS_BYTES_MAX
 from unisono.replicated._log.protocol.log import ENTRY_OVERHEAD_BYTES
 from unisono.replicated._log.protocol.messages import BATCH_BYTES, Request
 from unisono.replicated._log.protocol.snapshot import ClientRow

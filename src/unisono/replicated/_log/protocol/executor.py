@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Protocol
 
-from unisono.replicated._limits import SESSIONS_MAX
+from unisono.replicated._log.limits import SESSIONS_MAX
 from unisono.replicated._log.protocol.configuration import Configuration
 from unisono.replicated._log.protocol.log import (
     ORIGIN,

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from unisono._base.errors import CommitUnknown
-from unisono.replicated._limits import READ_ROUNDS_MAX
+from unisono.replicated._log.limits import READ_ROUNDS_MAX
 from unisono.replicated._log.protocol.client import CommitCallback
 from unisono.replicated._log.protocol.configuration import ProcessId
 from unisono.replicated._log.protocol.messages import Addressed, CheckView, ViewOk, encode_message

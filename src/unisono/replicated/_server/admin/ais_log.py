@@ -7,9 +7,13 @@ from pathlib import Path
 
 from unisono._base.inline_calls import run_inline
 from unisono.replicated._log.driver import ReplicaDriver
-from unisono.replicated._server.admin.control_socket import LOG, serve_admin
-from unisono.replicated._server.admin.live import LogAdmin
-from unisono.replicated._server.admin.offline import AIS_LOG_NAME, NO_OBJECTS
+from unisono.replicated._server.admin.control_socket import (
+    AIS_LOG_NAME,
+    LOG,
+    NO_OBJECTS,
+    LogAdmin,
+    serve_admin,
+)
 
 __all__ = ["AIS_LOG_NAME", "serve_admin_socket"]
 

@@ -3,157 +3,73 @@
 from __future__ import annotations
 
 import asyncio
-import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
-from dataclasses import replace
 from heapq import merge
 from itertools import groupby, islice, takewhile
 from operator import methodcaller
-from pathlib import Path
-from typing import Any, Final, NamedTuple
-
-from msgspec import ValidationError, convert
+from typing import Any
 
 from unisono._base.errors import CommitUnknown, UsageError
+from unisono._base.levels import clean_release
 from unisono.replicated import _limits as limits
 from unisono.replicated._log.driver import ReplicaDriver
 from unisono.replicated._log.protocol.configuration import Reconfiguration
-from unisono.replicated._log.status import StoreStatus, list_waits
-from unisono.replicated._server.admin import backup
-from unisono.replicated._server.admin.backup import Downloads
+from unisono.replicated._log.status import StoreStatus, describe_cluster
+from unisono.replicated._server.admin.control_socket import (
+    TIMEOUT_SECONDS,
+    LogAdmin,
+)
 from unisono.replicated._server.admin.json_values import to_json
 from unisono.replicated._server.admin.key_rotation import KeyCensus, rotate, take_census
 from unisono.replicated._server.admin.overview import MemoryQuota
 from unisono.replicated._server.admin.reconfiguration import (
-    change_voters,
-    move_primary,
-    raise_level,
+    RETRY_SECONDS,
+    propose,
 )
-from unisono.replicated._server.admin.waiting import observe, time_limit, wait_until
+from unisono.replicated._server.admin.waiting import catch_up, observe, time_limit, wait_until
 from unisono.replicated._server.keyring import Keyring
 from unisono.replicated._state.catalog import Catalog, ObjectPage
+from unisono.replicated._state.lease_records import LeaseRecord
 from unisono.replicated._state.operations import Delete, EndDelay, SetQuota, encode_operation
 
-TIMEOUT_SECONDS: Final = 30.0
+
+async def raise_level(driver: ReplicaDriver, catalog: Catalog) -> None:
+    """Raise the log to the highest level that this member supports, and wait for the commit.
+
+    Raises:
+        UsageError: If a voter is absent, or a member or a connected client lacks that level.
+    """
+    level = driver.core.settings.levels.high
+    while True:
+        await catch_up(driver)
+        status = await observe(driver)
+        if status.level >= level:
+            return
+        if status.is_available and driver.core.reconfiguration is None:
+            if obstacles := _list_obstacles(level, status, catalog.leases.sessions.values()):
+                raise UsageError(
+                    f"cannot raise the format level from {status.level} to {level}: "
+                    f"{'; '.join(obstacles)}"
+                )
+            await propose(driver, Reconfiguration(level=level))
+        if describe_cluster(driver).level < level:
+            await asyncio.sleep(RETRY_SECONDS)  # for example, another primary has won
 
 
-class AdminRequest(NamedTuple):
-    """The types of a request's arguments, and whether it is only for administrators."""
-
-    arguments: object = tuple[()]
-    is_restricted: bool = True
-
-
-REQUESTS: Final = {
-    "status": AdminRequest(is_restricted=False),
-    "objects": AdminRequest(tuple[bytes], is_restricted=False),
-    "delete_object": AdminRequest(tuple[str]),
-    "quota": AdminRequest(is_restricted=False),
-    "download": AdminRequest(tuple[bytes, int], is_restricted=False),  # it needs a ticket instead
-    "show": AdminRequest(tuple[str]),
-    "flush": AdminRequest(),
-    "begin_backup": AdminRequest(tuple[bool]),
-    "blackbox": AdminRequest(tuple[bool]),
-    "add_member": AdminRequest(tuple[str]),
-    "remove_member": AdminRequest(tuple[str]),
-    "replace_member": AdminRequest(tuple[str, str]),
-    "move_primary": AdminRequest(tuple[str]),
-    "raise_level": AdminRequest(),
-    "end_lock_delay": AdminRequest(),
-    "keys": AdminRequest(),
-    "rotate_key": AdminRequest(tuple[str, bytes, bool]),
-    "set_quota": AdminRequest(tuple[int]),
-}
-"""The methods of `StoreAdmin` that clients and the control socket may call."""
-
-
-def parse_request(request: object) -> tuple[str, tuple[Any, ...], float | None]:
-    """Return the method, the arguments and the timeout of a request. Raises UsageError."""
-    try:
-        method, arguments, timeout = convert(request, tuple[str, object, float | None])
-        return method, convert(arguments, REQUESTS[method].arguments), timeout
-    except (KeyError, ValidationError) as error:
-        raise UsageError(f"invalid administrative request: {error}") from None
-
-
-class LogAdmin:
-    """The requests that every durable log answers: its status, its voters and its backups."""
-
-    def __init__(self, driver: ReplicaDriver, log_name: bytes, refusal: str = "") -> None:
-        """Prepare to administer a replica. `refusal` is the error for all other requests."""
-        self._driver = driver
-        self._log_name = log_name
-        self._refusal = refusal
-        self._downloads = Downloads()
-
-    async def call(self, method: str, arguments: Any, timeout: float | None) -> Any:
-        """Call a method by its name."""
-        if not hasattr(self, method):
-            raise UsageError(self._refusal)
-        if method in ("status", "download", "blackbox"):  # these never wait for a majority
-            return await getattr(self, method)(*arguments)
-        return await getattr(self, method)(*arguments, timeout=timeout)
-
-    async def status(self) -> StoreStatus:
-        """Return the state of the cluster as this member sees it, even without a majority."""
-        return replace(await observe(self._driver), waits=list_waits(self._driver))
-
-    async def add_member(
-        self, name: str, *, timeout: float | None = TIMEOUT_SECONDS
-    ) -> StoreStatus:
-        """Make a running member a voter, as soon as it has caught up."""
-        return await change_voters(self._driver, Reconfiguration(add=(name,)), timeout)
-
-    async def remove_member(
-        self, name: str, *, timeout: float | None = TIMEOUT_SECONDS
-    ) -> StoreStatus:
-        """Take away a member's vote, so that it can be switched off."""
-        return await change_voters(self._driver, Reconfiguration(remove=(name,)), timeout)
-
-    async def replace_member(
-        self, old: str, new: str, *, timeout: float | None = TIMEOUT_SECONDS
-    ) -> StoreStatus:
-        """Atomically remove one voter and add another."""
-        return await change_voters(
-            self._driver, Reconfiguration(add=(new,), remove=(old,)), timeout
+def _list_obstacles(level: int, status: StoreStatus, clients: Iterable[LeaseRecord]) -> list[str]:
+    obstacles = [*status.mismatches]
+    for member in status.members:
+        if member.levels is None:
+            obstacles.append(f"{member.name} is not running, so start or remove it")
+        elif member.levels[1] < level:
+            obstacles.append(f"{member.name} runs release {member.release}, so upgrade it")
+    if old := [each for each in clients if each.level_max < level]:
+        obstacles.append(
+            f"upgrade the connected clients that lack it ({len(old)}), such as process "
+            f"{old[0].process[1]} with release {clean_release(old[0].release)}"
         )
-
-    async def move_primary(
-        self, name: str, *, timeout: float | None = TIMEOUT_SECONDS
-    ) -> StoreStatus:
-        """Make a voter the primary, as soon as it has caught up."""
-        async with time_limit(self._driver, timeout, "move the primary"):
-            await move_primary(self._driver, name)
-        return await self.status()
-
-    async def flush(self, *, timeout: float | None) -> int:
-        """Wait until the member has stored all committed writes, and return the last index."""
-        async with time_limit(self._driver, timeout, "start a backup"):
-            return await backup.flush(self._driver)
-
-    async def begin_backup(self, is_stale: bool, *, timeout: float | None) -> bytes:
-        """Return a ticket for a backup."""
-        if not is_stale:
-            await self.flush(timeout=timeout)
-        return self._downloads.open(backup.stream_backup(self._driver, self._log_name))
-
-    async def backup(
-        self,
-        path: str | os.PathLike[str],
-        *,
-        stale: bool = False,
-        timeout: float | None = TIMEOUT_SECONDS,
-        progress: Callable[[int, int], None] | None = None,
-    ) -> None:
-        """Write all objects and the lock table to a file, while the cluster goes on serving."""
-        if not stale:
-            await self.flush(timeout=timeout)
-        await backup.write_backup(self._driver, self._log_name, Path(path), progress)
-
-    async def download(self, ticket: bytes, number: int) -> bytes:
-        """Return a part of the result for which another request has returned a ticket."""
-        return self._downloads.read(ticket, number)
+    return obstacles
 
 
 class StoreAdmin(LogAdmin):

@@ -4,7 +4,7 @@ import os
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, Literal, TypeAlias, cast
+from typing import Any, Literal, TypeAlias, cast
 
 from unisono._base.errors import StorageError, UsageError, WireError
 from unisono._base.limits import REPLICA_GROUP_PREFIX
@@ -14,18 +14,12 @@ from unisono.replicated._log.protocol.negotiation import check_level
 from unisono.replicated._log.status import StoreMember, StoreStatus
 from unisono.replicated._log.storage import maintenance
 from unisono.replicated._log.storage.backup_file import NamedLog
+from unisono.replicated._server.admin.control_socket import AIS_LOG_NAME, NO_OBJECTS
 from unisono.replicated._state.catalog import Catalog, ObjectInfo
 
 StrPath: TypeAlias = str | os.PathLike[str]
 Progress: TypeAlias = Callable[[int, int], None]
 Service: TypeAlias = Literal["store", "ais", "application"]
-
-AIS_LOG_NAME: Final = b"unisono-aisd"
-"""The name of the AIS daemon's log, whose entries only that daemon can execute."""
-NO_OBJECTS: Final = {
-    "ais": "this is the state of unisono-aisd: use `unisono ais list` to see its objects",
-    "application": "this is the state of a `replicate()` group: only its application can read it",
-}
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,19 +6,15 @@ is the check that the connected clients support a new level.
 """
 
 import asyncio
-from collections.abc import Iterable
 from contextlib import suppress
 from math import inf
 from typing import Final
 
 from unisono._base.errors import UsageError
-from unisono._base.levels import clean_release
 from unisono.replicated._log.driver import ReplicaDriver
 from unisono.replicated._log.protocol.configuration import Reconfiguration, majority
 from unisono.replicated._log.status import StoreStatus, describe_cluster
 from unisono.replicated._server.admin.waiting import catch_up, observe, time_limit, wait_until
-from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.lease_records import LeaseRecord
 
 RETRY_SECONDS: Final = 0.5
 """The delay between attempts, each of which pauses all writers for a view change."""
@@ -164,41 +160,3 @@ async def move_primary(driver: ReplicaDriver, name: str) -> None:
                 await propose(driver, Reconfiguration(primary=name))
         if describe_cluster(driver).primary != name:
             await asyncio.sleep(RETRY_SECONDS)
-
-
-async def raise_level(driver: ReplicaDriver, catalog: Catalog) -> None:
-    """Raise the log to the highest level that this member supports, and wait for the commit.
-
-    Raises:
-        UsageError: If a voter is absent, or a member or a connected client lacks that level.
-    """
-    level = driver.core.settings.levels.high
-    while True:
-        await catch_up(driver)
-        status = await observe(driver)
-        if status.level >= level:
-            return
-        if status.is_available and driver.core.reconfiguration is None:
-            if obstacles := _list_obstacles(level, status, catalog.leases.sessions.values()):
-                raise UsageError(
-                    f"cannot raise the format level from {status.level} to {level}: "
-                    f"{'; '.join(obstacles)}"
-                )
-            await propose(driver, Reconfiguration(level=level))
-        if describe_cluster(driver).level < level:
-            await asyncio.sleep(RETRY_SECONDS)  # for example, another primary has won
-
-
-def _list_obstacles(level: int, status: StoreStatus, clients: Iterable[LeaseRecord]) -> list[str]:
-    obstacles = [*status.mismatches]
-    for member in status.members:
-        if member.levels is None:
-            obstacles.append(f"{member.name} is not running, so start or remove it")
-        elif member.levels[1] < level:
-            obstacles.append(f"{member.name} runs release {member.release}, so upgrade it")
-    if old := [each for each in clients if each.level_max < level]:
-        obstacles.append(
-            f"upgrade the connected clients that lack it ({len(old)}), such as process "
-            f"{old[0].process[1]} with release {clean_release(old[0].release)}"
-        )
-    return obstacles

@@ -12,9 +12,9 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontext
 from contextvars import ContextVar
 from typing import Any, Final, TypeAlias
 
+from unisono._base.control import Credentials
 from unisono._base.errors import ConfigError, UsageError
 from unisono._base.ids import Pid
-from unisono._base.ipc_interface import Credentials
 from unisono._base.permissions import Permissions
 from unisono._linux.acceptor import Acceptor
 from unisono._linux.credentials import peer_credentials, peer_groups

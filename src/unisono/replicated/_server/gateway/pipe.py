@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Final
 
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import Buffer
 from unisono._os.watched_socket import Watcher
 
 UNREAD_WRITES_MAX: Final = 16

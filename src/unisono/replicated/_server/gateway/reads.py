@@ -17,7 +17,7 @@ from unisono._base.errors import (
     WireError,
 )
 from unisono.replicated._limits import RESULT_BYTES_MAX
-from unisono.replicated._server.audit import describe_call
+from unisono.replicated._server.admin.control_socket import describe_call
 from unisono.replicated._server.changes import Waiters, complete
 from unisono.replicated._server.gateway import limits
 from unisono.replicated._server.gateway.host import Peer

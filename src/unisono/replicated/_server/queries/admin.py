@@ -8,8 +8,7 @@ from __future__ import annotations
 from msgspec import msgpack
 
 from unisono._base.errors import ClusterTimeout, PermissionDenied, Unavailable
-from unisono.replicated._server.admin.live import REQUESTS, parse_request
-from unisono.replicated._server.audit import describe_call
+from unisono.replicated._server.admin.control_socket import REQUESTS, describe_call, parse_request
 from unisono.replicated._server.queries import Need, Query, answers
 
 

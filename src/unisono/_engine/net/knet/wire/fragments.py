@@ -7,9 +7,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from unisono._base.errors import UsageError
-from unisono._base.ids import NodeId
+from unisono._base.ids import Buffer, NodeId
 from unisono._base.limits import KNET_MESSAGE_BYTES_MAX
-from unisono._base.ring_interface import Buffer
 from unisono._engine.net.knet.wire.packets import (
     DATA_HEAD_BYTES,
     FRAGMENTS_MAX,

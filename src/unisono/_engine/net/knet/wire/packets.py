@@ -9,10 +9,9 @@ from struct import Struct
 from typing import Final, NamedTuple, TypeAlias
 
 from unisono._base.errors import UsageError, WireError
-from unisono._base.ids import NodeId
+from unisono._base.ids import Buffer, NodeId
 from unisono._base.levels import Levels
 from unisono._base.limits import LINKS_MAX
-from unisono._base.ring_interface import Buffer
 from unisono._base.wire.announcement import RING_LEVELS
 from unisono._engine.net.links.events import CONTROL_BYTES_MAX
 

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from unisono._base.datagram_batch import DatagramBatch
 from unisono._base.errors import UsageError, WireError
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import Buffer
 
 _LAYOUT: Final = Struct(">QHHI")
 FRAGMENT_HEADER_BYTES: Final = 16

@@ -7,8 +7,7 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from unisono._base.errors import WireError
-from unisono._base.ids import NodeId
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import Buffer, NodeId
 from unisono._base.wire.announcement import (
     ANNOUNCEMENT_BYTES,
     THIS_NODE,

@@ -5,8 +5,7 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from unisono._base.errors import WireError
-from unisono._base.ids import NodeId
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import Buffer, NodeId
 
 MAGIC: Final = 0x55
 VERSION: Final = 2

@@ -10,7 +10,7 @@ from struct import Struct
 from typing import Final, NamedTuple, TypeAlias
 
 from unisono._base.errors import WireError
-from unisono._base.ring_interface import Buffer
+from unisono._base.ids import Buffer
 from unisono._engine.net.links.events import CONTROL_BYTES_MAX
 
 _HEAD: Final = Struct(">BBH")
