@@ -18,18 +18,18 @@ from collections.abc import Callable, Iterator
 from struct import Struct
 from typing import Final, TypeVar
 
-from unisono.ais._wire.ckpt import (
+from unisono.ais.wire.ckpt import (
     CheckpointAttributes,
     CreateSection,
     OpenCheckpoint,
     Overwrite,
     SectionName,
 )
-from unisono.ais._wire.evt import OpenChannel, Publish
-from unisono.ais._wire.lck import Lock, Locked, LockMode, OpenResource, Unlock
-from unisono.ais._wire.messages import DONE_RESPONSE, decode_message, encode_message
-from unisono.ais._wire.objects import Done, Opened
-from unisono.ais._wire.stream import (
+from unisono.ais.wire.evt import OpenChannel, Publish
+from unisono.ais.wire.lck import Lock, Locked, LockMode, OpenResource, Unlock
+from unisono.ais.wire.messages import DONE_RESPONSE, decode_message, encode_message
+from unisono.ais.wire.objects import Done, Opened
+from unisono.ais.wire.stream import (
     HEADER,
     FrameKind,
     FrameReader,

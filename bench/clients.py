@@ -24,11 +24,11 @@ from typing import Any
 
 import unisono
 from unisono import Dict
-from unisono._base.crypto.certificates import NEVER, Authority
-from unisono._linux.process import raise_descriptor_limit
-from unisono.replicated._levels import LEVELS
-from unisono.replicated._wire import messages, tls
-from unisono.replicated._wire.plain_values import encode
+from unisono._os.linux.process import raise_descriptor_limit
+from unisono.replication.levels import LEVELS
+from unisono.store.server.certificates import NEVER, Authority
+from unisono.store.wire import messages, tls
+from unisono.store.wire.plain_values import encode
 
 KEY = bytes(range(256))
 MEMBERS = 3

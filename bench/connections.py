@@ -21,11 +21,11 @@ from tempfile import TemporaryDirectory
 from typing import BinaryIO, Final, NamedTuple
 
 from unisono import blocking
-from unisono._base.crypto.certificates import NEVER, Authority
-from unisono.replicated._levels import LEVELS
-from unisono.replicated._wire import messages, tls
-from unisono.replicated._wire.payloads import Failure, decode_results
-from unisono.replicated._wire.plain_values import encode
+from unisono.replication.levels import LEVELS
+from unisono.store.server.certificates import NEVER, Authority
+from unisono.store.wire import messages, tls
+from unisono.store.wire.payloads import Failure, decode_results
+from unisono.store.wire.plain_values import encode
 
 COUNTS: Final = (5_000, 20_000)
 THREADS: Final = 16

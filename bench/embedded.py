@@ -20,7 +20,7 @@ from tempfile import TemporaryDirectory
 from typing import Any, Final
 
 from bench.processes import cpu_seconds, resident_mb
-from unisono._cli.local_cluster import await_members, free_network, make_daemons
+from unisono.cli.demo.local_cluster import await_members, free_network, make_daemons
 
 LOAD: Final = Path(__file__).with_name("stream_load.py")
 NODES: Final = 3

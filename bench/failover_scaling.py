@@ -17,11 +17,11 @@ from typing import Final, TypedDict
 
 from tests.simulation.gray.cluster import GrayCluster, gray_cluster
 from tests.simulation.gray.deployment import Deployment
-from unisono._base.config.failover import recommended_timeout_ns
 from unisono._base.ids import MS, SECOND, NodeId
-from unisono._engine.net.ust.wire.header import PacketType
-from unisono.testing._simulator.checkers import Liveness
-from unisono.testing._simulator.fabric import packet_type
+from unisono.engine.config.failover import recommended_timeout_ns
+from unisono.engine.net.ust.wire.header import PacketType
+from unisono.testing.simulator.checkers import Liveness
+from unisono.testing.simulator.fabric import packet_type
 
 RESULTS: Final = Path(__file__).with_suffix(".json")
 SIZES: Final = (3, 5, 8, 16, 32, 64)

@@ -14,7 +14,7 @@ import sys
 import time
 from pathlib import Path
 
-from unisono._fencing.wire.protocol import (
+from unisono.fencing.wire.protocol import (
     BLOCK_BYTES,
     FAMILY_IPV4,
     STATUS,

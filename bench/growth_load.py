@@ -19,13 +19,13 @@ from typing import Any, Final
 
 from msgspec import msgpack
 
-IS_BASELINE: Final = find_spec("unisono.replicated._state") is None
+IS_BASELINE: Final = find_spec("unisono.store.state") is None
 CLIENT: Final = bytes(20)
 REPEATS: Final = 3
 
 
 def _load(package: str, *names: str) -> list[Any]:
-    return [import_module(f"unisono.replicated.{package}.{each}") for each in names]
+    return [import_module(f"unisono.replication.{package}.{each}") for each in names]
 
 
 catalogs, operations = _load("_core" if IS_BASELINE else "_state", "catalog", "operations")
@@ -37,7 +37,7 @@ if IS_BASELINE:
     programs, builtin_types = _load("_core", "program", "builtin_types")
     LEVEL, PROGRAM = 1, programs.describe_program(builtin_types.BUILTIN_TYPES["Dict"])
 else:
-    LEVEL = import_module("unisono.replicated._levels").LEVELS.high
+    LEVEL = import_module("unisono.replication.levels").LEVELS.high
 
 
 class Replica:

@@ -31,19 +31,19 @@ from bench.ring import (
 from tests.interop.lab import Lab
 from tests.interop.secure_lab import secure
 from unisono._base.config.log_settings import LoggingSettings
-from unisono._base.config.settings import (
+from unisono._base.ids import NodeId
+from unisono._base.log_events import Log, LogEvent
+from unisono._daemon.instance import Instance
+from unisono._daemon.logs.daemon_log import DaemonLog
+from unisono.blackbox.recorder import Blackbox
+from unisono.engine.config.settings import (
     UDPU,
     NodeSettings,
     RingSettings,
     Settings,
     TransportSettings,
 )
-from unisono._base.ids import NodeId
-from unisono._base.log_events import Log, LogEvent
-from unisono._engine.daemon.node import Node
-from unisono._runtime.blackbox.recorder import Blackbox
-from unisono._runtime.instance import Instance
-from unisono._runtime.logs.daemon_log import DaemonLog
+from unisono.engine.daemon.node import Node
 
 CALLS_PER_ROUND: Final = 5_000
 REPEATS: Final = 300

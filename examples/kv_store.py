@@ -14,7 +14,7 @@ import sys
 from collections.abc import Iterator
 
 import unisono
-from unisono import replicated
+from unisono import replication
 
 
 def report(*words: object) -> None:
@@ -41,7 +41,7 @@ class Store:
         self.data = dict(map(json.loads, records))
 
 
-async def read_commands(store: Store, replica: replicated.Replica) -> None:
+async def read_commands(store: Store, replica: replication.Replica) -> None:
     reader = asyncio.StreamReader()
     if sys.stdin.seekable():  # the event loop cannot wait for a file
         reader.feed_data(sys.stdin.buffer.read())
@@ -74,13 +74,13 @@ async def main(instance: str | None = None) -> None:
         match event:
             case unisono.View(members):
                 report("members:", *members)
-            case replicated.Waiting(reason=reason):
+            case replication.Waiting(reason=reason):
                 report("waiting:", reason)
-            case replicated.Synced():
+            case replication.Synced():
                 report(f"ready, {len(store.data)} keys")
 
     async with unisono.connect(instance, reconnect=True) as cluster:
-        async with replicated.replicate(cluster, "kv-store", store, watch=watch) as replica:
+        async with replication.replicate(cluster, "kv-store", store, watch=watch) as replica:
             await read_commands(store, replica)
 
 

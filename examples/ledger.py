@@ -16,7 +16,7 @@ import sys
 from collections.abc import Iterator
 
 import unisono
-from unisono import replicated
+from unisono import replication
 
 PEERS = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"]
 BANK = "bank"
@@ -50,7 +50,7 @@ class Ledger:
         self.balances, self.outcomes = map(json.loads, records)
 
 
-async def execute(words: list[str], ledger: Ledger, replica: replicated.Replica) -> str:
+async def execute(words: list[str], ledger: Ledger, replica: replication.Replica) -> str:
     """Execute one command and return the answer."""
     match words:
         case ["pay", payment, payer, payee, amount] if amount.isdecimal():
@@ -65,9 +65,9 @@ async def execute(words: list[str], ledger: Ledger, replica: replicated.Replica)
 
 def watch(event: object) -> None:
     match event:
-        case replicated.Waiting(reason=reason):
+        case replication.Waiting(reason=reason):
             print("waiting:", reason, flush=True)
-        case replicated.Synced():
+        case replication.Synced():
             print("ready", flush=True)
 
 
@@ -86,7 +86,7 @@ async def main(arguments: argparse.Namespace) -> None:
             peers=arguments.peers,
             key_file=arguments.key_file,
         ) as cluster,
-        replicated.replicate(
+        replication.replicate(
             cluster, "ledger", ledger, data_dir=arguments.data_dir, watch=watch
         ) as replica,
     ):

@@ -1,4 +1,4 @@
-/* The ownership of one VM among two or three hosts (unisono._fencing.core).
+/* The ownership of one VM among two or three hosts (unisono.fencing.core).
  *
  * One step is a fault, a repair, or a change to the VM. After each, the daemons that can reach each
  * other do all that they can, and the invariants ask how each would answer a request. A daemon that

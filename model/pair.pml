@@ -1,4 +1,4 @@
-/* Two voters, either of which may continue alone (unisono.replicated._log.protocol.pair).
+/* Two voters, either of which may continue alone (unisono.replication.protocol.pair).
  *
  * Each replica reads the group's events from a queue. One that is delayed does so, and writes to its
  * disk, at any pace. Start at `main`, at the end. */

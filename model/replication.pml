@@ -1,4 +1,4 @@
-/* Viewstamped Replication as implemented in unisono.replicated._log.protocol, in majority mode.
+/* Viewstamped Replication as implemented in unisono.replication.protocol, in majority mode.
  *
  * One step is a fault, a catch-up, or a whole view: its view change, how far each participant gets,
  * and what that commits. README.md explains why this covers views that overlap in time.

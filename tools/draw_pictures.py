@@ -27,8 +27,8 @@ from termios import TIOCSWINSZ
 from typing import Final
 
 from unisono import blocking
-from unisono._cli.child_process import private_directory
-from unisono._cli.local_cluster import await_members, make_daemons
+from unisono.cli.demo.child_process import private_directory
+from unisono.cli.demo.local_cluster import await_members, make_daemons
 from unisono.testing import Cluster, Process
 
 PROGRAM: Final = Path(sys.executable).with_name("unisono")

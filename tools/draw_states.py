@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from xml.sax.saxutils import escape
 
 from tools.pages import ROOT, finish
-from unisono._engine.totem import TABLE, Input, State
+from unisono.engine.totem import TABLE, Input, State
 
 FOLDER = ROOT / "docs" / "explanation"
 WIDTH, HEIGHT = 960, 540
@@ -95,7 +95,7 @@ def drawing() -> str:
     return f"""\
 <svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {HEIGHT}" role="img">
 <title>States of a ring member and what moves it between them</title>
-<!-- Written by tools/draw_states.py from unisono._engine.totem.ring; do not edit. -->
+<!-- Written by tools/draw_states.py from unisono.engine.totem.ring; do not edit. -->
 <style>
 text {{ font-family: sans-serif; fill: #1b2a38; }}
 .name {{ font-size: 16px; font-weight: bold; }}
@@ -119,7 +119,7 @@ def table() -> str:
         for (state, trigger), (target, action) in TABLE.items()
     ]
     head = [
-        "<!-- Written by tools/draw_states.py from unisono._engine.totem.ring; do not edit. -->",
+        "<!-- Written by tools/draw_states.py from unisono.engine.totem.ring; do not edit. -->",
         "",
         "| state | input | next state | action |",
         "|---|---|---|---|",

@@ -10,11 +10,11 @@ from types import NoneType
 from typing import Any, get_args, get_origin, get_type_hints
 
 from tools.pages import REFERENCE, finish
-from unisono.ais._wire import ckpt, clm, evt, identity, lck, msg
-from unisono.ais._wire.messages import MESSAGES
-from unisono.ais._wire.objects import Response
-from unisono.ais._wire.stream import FrameKind, Goodbye, Hello, Welcome
-from unisono.ais._wire.versions import CLIENT_LEVELS
+from unisono.ais.wire import ckpt, clm, evt, identity, lck, msg
+from unisono.ais.wire.messages import MESSAGES
+from unisono.ais.wire.objects import Response
+from unisono.ais.wire.stream import FrameKind, Goodbye, Hello, Welcome
+from unisono.ais.wire.versions import CLIENT_LEVELS
 
 TARGET = REFERENCE / "ais-protocol.md"
 FRAMES = {
@@ -34,7 +34,7 @@ FLAGS = (
 )  # fmt: skip
 """The enumerations whose values are combined as bit flags in integer fields."""
 HEAD = f"""\
-<!-- Written by tools/generate_ais_protocol.py from unisono.ais._wire; do not edit. -->
+<!-- Written by tools/generate_ais_protocol.py from unisono.ais.wire; do not edit. -->
 # Stream protocol of the AIS services
 
 Clients in other languages can use checkpoints, events, queues and locks without a library. They
@@ -98,7 +98,7 @@ MESSAGES_HEAD = """
 ## Messages
 
 A message is a two-byte number followed by its record. [The design of the AIS
-services](../explanation/ais.md) describes the requests, and the docstrings in `unisono.ais._wire`
+services](../explanation/ais.md) describes the requests, and the docstrings in `unisono.ais.wire`
 describe their fields.
 
 The daemons apply the default checks to every client. An empty `expect` accepts only the caller's

@@ -8,9 +8,9 @@ from collections.abc import Iterable, Iterator
 
 from tools.pages import REFERENCE, finish
 from unisono._base.config.directive import Directive, Hazard, SectionSchema, Status
-from unisono._base.config.schema import SECTIONS
-from unisono._fencing.core.schema import SECTIONS as FENCING_SECTIONS
-from unisono.ais._services.schema import SECTIONS as AIS_SECTIONS
+from unisono.ais.services.schema import SECTIONS as AIS_SECTIONS
+from unisono.engine.config.schema import SECTIONS
+from unisono.fencing.core.schema import SECTIONS as FENCING_SECTIONS
 
 AIS_HEADER = """\
 <!-- Written by tools/generate_configuration.py from the schema; do not edit. -->

@@ -16,17 +16,17 @@ import shtab
 from tools.generate_configuration import reload_label
 from tools.pages import ROOT, finish
 from unisono._base.config.directive import SectionSchema, Status
-from unisono._base.config.schema import SECTIONS
-from unisono._cli.main import COMMANDS, TOOLS, list_commands
-from unisono._engine.daemon import main as daemon
-from unisono._fencing.agent.manual import ABOUT as ABOUT_AGENT
-from unisono._fencing.agent.manual import PARAMETERS, REBOOT_NOTE, STATUSES, default_of
-from unisono._fencing.agent.options import ALL_KEYS, FLAGS, SWITCHES
-from unisono._fencing.core.schema import SECTIONS as FENCING_SECTIONS
-from unisono._fencing.daemon import main as fenced
-from unisono._runtime.cli_arguments import CommandParser
-from unisono.ais._daemon import main as aisd
-from unisono.ais._services.schema import SECTIONS as AIS_SECTIONS
+from unisono._os.cli_arguments import CommandParser
+from unisono.ais.daemon import main as aisd
+from unisono.ais.services.schema import SECTIONS as AIS_SECTIONS
+from unisono.cli.main import COMMANDS, TOOLS, list_commands
+from unisono.engine.config.schema import SECTIONS
+from unisono.engine.daemon import main as daemon
+from unisono.fencing.agent.manual import ABOUT as ABOUT_AGENT
+from unisono.fencing.agent.manual import PARAMETERS, REBOOT_NOTE, STATUSES, default_of
+from unisono.fencing.agent.options import ALL_KEYS, FLAGS, SWITCHES
+from unisono.fencing.core.schema import SECTIONS as FENCING_SECTIONS
+from unisono.fencing.daemon import main as fenced
 
 TARGET = ROOT / "packaging"
 INSTANCE: Final = (
@@ -173,7 +173,7 @@ def programs() -> Iterator[Program]:
     """Yield the subcommands of `unisono`, followed by the daemons."""
     for name, command in COMMANDS.items():
         own = (
-            import_module(command.module, "unisono._cli").parser()
+            import_module(command.module, "unisono.cli").parser()
             if command.module
             else group_parser(name)
         )
@@ -293,7 +293,7 @@ def manual(program: Program) -> str:
             usage = escape(f"See {program.page}-{verb}(1).")
         parts += [f".SS {verb}: {escape(summary)}", usage, *options(actions)]
     if program.name == "unisono corosync link-tools":
-        modules = {name: f"unisono._cli.corosync.{module}" for name, module in TOOLS.items()}
+        modules = {name: f"unisono.engine.commands.{module}" for name, module in TOOLS.items()}
         tools = {name: import_module(module).parser() for name, module in modules.items()}
         descriptions = {name: " ".join(tool.description.split()) for name, tool in tools.items()}
         parts.append(f".SH TOOLS\n{table(descriptions)}")

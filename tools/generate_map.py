@@ -34,10 +34,10 @@ the same code as the daemon. [Sans-I/O](explanation/machines.md) describes their
 
 ## Where to start reading
 
-* `_engine/totem/states.py` has the states of a ring member and the transitions between them.
-* `_engine/totem/ordering.py` is the ordering protocol; `token_visit.py` adds our optimisations.
-* `_engine/services/cpg/` implements process groups on top of the ring.
-* `_client/aio/cluster.py` is the entry point of the Python API.
+* `engine/totem/states.py` has the states of a ring member and the transitions between them.
+* `engine/totem/ordering.py` is the ordering protocol; `token_visit.py` adds our optimisations.
+* `engine/services/cpg/` implements process groups on top of the ring.
+* `store/client/aio/cluster.py` is the entry point of the Python API.
 * `tests/scenarios/` shows, as plain text, how a cluster reacts when nodes and links fail.
 {walks}"""
 
@@ -46,9 +46,9 @@ WALKS = """
 
 This is `await items.set("key", "value")`, from a client of a backup. Paths are below `replicated/`.
 
-1. **The client** encodes the command in {_client/aio/dictionary.py Dict.set}, and
-   {_client/aio/session.py Session.write} adds the deadline and the tokens of enclosing locks.
-   {_client/remote/core.py ClientCore.submit} queues it, and {_client/remote/writer.py flush}
+1. **The client** encodes the command in {engine/client/aio/dictionary.py Dict.set}, and
+   {engine/client/aio/session.py Session.write} adds the deadline and the tokens of enclosing locks.
+   {engine/client/remote/core.py ClientCore.submit} queues it, and {engine/client/remote/writer.py flush}
    batches and numbers it. It keeps the batch until it is answered.
 2. **The gateway** of its member reads the frame in {_server/gateway/connection.py
    Connection.serve}. {_server/gateway/writes.py Writes.write} checks its number and the client's
@@ -69,7 +69,7 @@ This is `await items.set("key", "value")`, from a client of a backup. Paths are 
 8. **The answer returns.** {_server/member.py Member.apply} acts on the catalog's effects, such as
    waking watches, and keeps the outcome for the gateway.
    {_server/gateway/writes.py Writes._on_executed} sends it, and
-   {_client/remote/writer.py on_answer} completes the call.
+   {engine/client/remote/writer.py on_answer} completes the call.
 
 `python -m tests.replicated.write_path --functions` lists everything that runs.
 
@@ -79,13 +79,13 @@ The host of the primary loses power. One of its member's clients is on another h
 in flight. Another was on the same host, and held a lock. Paths are below `replicated/`, unless they
 start with `_engine`.
 
-1. **The others notice.** Their pings go unanswered, and {_engine/net/health/peer.py
-   PeerHealth.judge} gives up on the node. {_engine/net/health/exclusions.py Exclusions.update}
+1. **The others notice.** Their pings go unanswered, and {engine/net/health/peer.py
+   PeerHealth.judge} gives up on the node. {engine/net/health/exclusions.py Exclusions.update}
    excludes it once their reports agree.
-2. **A new ring forms**, through the transitions in `_engine/totem/ring.py`. It waits for
-   {_engine/totem/gate.py Gate.awaited}, until the lost node must have given up its quorum.
-   {_engine/totem/recovery.py Recovery} then gives all survivors the same messages.
-3. **The group changes.** {_engine/services/cpg/service.py Cpg.sync_activate} removes the node's
+2. **A new ring forms**, through the transitions in `engine/totem/ring.py`. It waits for
+   {engine/totem/gate.py Gate.awaited}, until the lost node must have given up its quorum.
+   {engine/totem/recovery.py Recovery} then gives all survivors the same messages.
+3. **The group changes.** {engine/services/cpg/service.py Cpg.sync_activate} removes the node's
    processes, and {_log/driver.py ReplicaDriver._handle} passes the new members to
    {_log/protocol/replica.py ReplicaCore.on_members}, which proposes a view.
 4. **The replicas change their view.** Each stores its promise and reports its log.
@@ -95,7 +95,7 @@ start with `_engine`.
 5. **Writes resume** when {_log/protocol/normal_operation.py ActiveView.on_started} has committed
    the view's record, and with it all earlier entries. The members send their own pending requests
    again, from {_log/protocol/client.py start_view}.
-6. **The surviving client moves.** {_client/remote/channel.py Channel.on_timer} finds its member
+6. **The surviving client moves.** {engine/client/remote/channel.py Channel.on_timer} finds its member
    silent, and dials the next. There, {_server/gateway/writes.py Writes.resume} takes over its
    session, which fences the old connection. The client resends its write, and
    {_server/gateway/writes.py Writes.write} repeats the reply if the write had committed.

@@ -6,8 +6,8 @@ Usage: python -m tools.generate_metrics [--check]
 import sys
 
 from tools.pages import REFERENCE, finish
-from unisono._client.metrics.metrics import Family
-from unisono._client.metrics.store_table import SECTIONS
+from unisono._daemon.metrics import Family
+from unisono.store.metrics import SECTIONS
 
 TARGET = REFERENCE / "metrics.md"
 HEAD = """\

@@ -9,7 +9,7 @@ import sys
 
 from tests.simulation.checkers import all_checkers
 from tools.pages import REFERENCE, ROOT, finish
-from unisono.testing._simulator.checkers import Checker
+from unisono.testing.simulator.checkers import Checker
 
 TARGET = REFERENCE / "properties.md"
 RESULTS = ROOT / "tests" / "mutants" / "results.json"
@@ -26,7 +26,7 @@ P1 to P23 are the guarantees of extended virtual synchrony (Moser, Amir, Melliar
 Totem Single-Ring Ordering and Membership Protocol*, ACM TOCS 1995). The other properties cover the
 services and the secure transport.
 
-The checkers are in `src/unisono/testing/_simulator/checkers`. Those for the secure transport, cuts
+The checkers are in `src/unisono/testing/simulator/checkers`. Those for the secure transport, cuts
 and availability run only in the project's own campaigns, and are in `tests/simulation/checkers`. A
 run also fails if a state machine raises an exception, the simulation livelocks, a client receives
 an unexpected error, or the ring's fast path behaves differently from its general path.

@@ -9,7 +9,7 @@ import time
 from pathlib import Path
 from typing import Any, Final
 
-from unisono._cli.main import main
+from unisono.cli.main import main
 
 RECORDED_MS_MIN: Final = 5
 

@@ -1,4 +1,4 @@
-<!-- Written by tools/draw_states.py from unisono._engine.totem.ring; do not edit. -->
+<!-- Written by tools/draw_states.py from unisono.engine.totem.ring; do not edit. -->
 
 | state | input | next state | action |
 |---|---|---|---|

@@ -15,7 +15,7 @@ from unisono._base.lazy import lazy_exports
 
 TYPE_CHECKING = False  # importing typing would slow down the fence agent
 if TYPE_CHECKING:
-    from unisono import admin, ais, blocking, replicated, sam
+    from unisono import admin, ais, blocking, replication, sam
     from unisono._base.errors import (
         ClusterError,
         ClusterTimeout,
@@ -32,20 +32,20 @@ if TYPE_CHECKING:
         UnisonoError,
         UsageError,
     )
-    from unisono._base.values import Batch, Gap, GroupMember, Message, Reason, Ring, View
     from unisono._base.version import __version__
-    from unisono._client.aio.cluster import Cluster
-    from unisono._client.aio.connect import connect
-    from unisono._client.aio.group import Group
-    from unisono._engine.embedded.api import embedded
-    from unisono.replicated._client.aio.collection_types import Counter, Set
-    from unisono.replicated._client.aio.dictionary import Dict
-    from unisono.replicated._client.aio.job_queue import Queue
-    from unisono.replicated._client.aio.lease import Lease
-    from unisono.replicated._client.aio.locks import Lock
-    from unisono.replicated._client.deadlines import timeout
-    from unisono.replicated._client.entries import Entry, KeyEvent, Put
-    from unisono.replicated._client.job import Job
+    from unisono.engine.client.aio.group import Group
+    from unisono.engine.values import Batch, Gap, GroupMember, Message, Reason, Ring, View
+    from unisono.store.client.aio.cluster import Cluster
+    from unisono.store.client.aio.collection_types import Counter, Set
+    from unisono.store.client.aio.connect import connect
+    from unisono.store.client.aio.dictionary import Dict
+    from unisono.store.client.aio.job_queue import Queue
+    from unisono.store.client.aio.lease import Lease
+    from unisono.store.client.aio.locks import Lock
+    from unisono.store.client.deadlines import timeout
+    from unisono.store.client.entries import Entry, KeyEvent, Put
+    from unisono.store.client.job import Job
+    from unisono.store.embedded.api import embedded
 else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
@@ -66,7 +66,7 @@ else:
                 "UnisonoError",
                 "UsageError",
             ),
-            "unisono._base.values": (
+            "unisono.engine.values": (
                 "Batch",
                 "Gap",
                 "GroupMember",
@@ -76,22 +76,22 @@ else:
                 "View",
             ),
             "unisono._base.version": ("__version__",),
-            "unisono._client.aio.cluster": ("Cluster",),
-            "unisono._client.aio.connect": ("connect",),
-            "unisono._client.aio.group": ("Group",),
-            "unisono._engine.embedded.api": ("embedded",),
+            "unisono.store.client.aio.cluster": ("Cluster",),
+            "unisono.store.client.aio.connect": ("connect",),
+            "unisono.engine.client.aio.group": ("Group",),
+            "unisono.store.embedded.api": ("embedded",),
             "unisono.admin": (),
             "unisono.ais": (),
             "unisono.blocking": (),
-            "unisono.replicated": (),
-            "unisono.replicated._client.aio.collection_types": ("Counter", "Set"),
-            "unisono.replicated._client.aio.dictionary": ("Dict",),
-            "unisono.replicated._client.aio.lease": ("Lease",),
-            "unisono.replicated._client.aio.locks": ("Lock",),
-            "unisono.replicated._client.aio.job_queue": ("Queue",),
-            "unisono.replicated._client.deadlines": ("timeout",),
-            "unisono.replicated._client.job": ("Job",),
-            "unisono.replicated._client.entries": ("Entry", "KeyEvent", "Put"),
+            "unisono.replication": (),
+            "unisono.store.client.aio.collection_types": ("Counter", "Set"),
+            "unisono.store.client.aio.dictionary": ("Dict",),
+            "unisono.store.client.aio.lease": ("Lease",),
+            "unisono.store.client.aio.locks": ("Lock",),
+            "unisono.store.client.aio.job_queue": ("Queue",),
+            "unisono.store.client.deadlines": ("timeout",),
+            "unisono.store.client.job": ("Job",),
+            "unisono.store.client.entries": ("Entry", "KeyEvent", "Put"),
             "unisono.sam": (),
         },
     )
@@ -136,7 +136,7 @@ __all__ = [
     "blocking",
     "connect",
     "embedded",
-    "replicated",
+    "replication",
     "sam",
     "timeout",
 ]

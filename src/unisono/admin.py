@@ -5,9 +5,9 @@ from typing import TYPE_CHECKING
 from unisono._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
-    from unisono._client.aio.admin import Admin
-    from unisono.replicated._log.status import StoreMember, StoreStatus, StoreWait
-    from unisono.replicated._server.admin.offline import (
+    from unisono.replication.status import StoreMember, StoreStatus, StoreWait
+    from unisono.store.client.aio.admin import Admin
+    from unisono.store.server.admin.offline import (
         StoreReport,
         backup_store,
         force_new_cluster,
@@ -15,17 +15,17 @@ if TYPE_CHECKING:
         read_object,
         restore_backup,
     )
-    from unisono.replicated._server.admin.overview import MemoryQuota
-    from unisono.replicated._state.catalog import ObjectInfo
-    from unisono.replicated._wire.lock_info import LockHolder, LockInfo
+    from unisono.store.server.admin.overview import MemoryQuota
+    from unisono.store.state.catalog import ObjectInfo
+    from unisono.store.wire.lock_info import LockHolder, LockInfo
 else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
         {
-            "unisono._client.aio.admin": ("Admin",),
-            "unisono.replicated._wire.lock_info": ("LockHolder", "LockInfo"),
-            "unisono.replicated._log.status": ("StoreMember", "StoreStatus", "StoreWait"),
-            "unisono.replicated._server.admin.offline": (
+            "unisono.store.client.aio.admin": ("Admin",),
+            "unisono.store.wire.lock_info": ("LockHolder", "LockInfo"),
+            "unisono.replication.status": ("StoreMember", "StoreStatus", "StoreWait"),
+            "unisono.store.server.admin.offline": (
                 "StoreReport",
                 "backup_store",
                 "force_new_cluster",
@@ -33,8 +33,8 @@ else:
                 "read_object",
                 "restore_backup",
             ),
-            "unisono.replicated._server.admin.overview": ("MemoryQuota",),
-            "unisono.replicated._state.catalog": ("ObjectInfo",),
+            "unisono.store.server.admin.overview": ("MemoryQuota",),
+            "unisono.store.state.catalog": ("ObjectInfo",),
         },
     )
 

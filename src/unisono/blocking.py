@@ -29,19 +29,19 @@ if TYPE_CHECKING:
         UnisonoError,
         UsageError,
     )
-    from unisono._base.values import Batch, Gap, GroupMember, Message, Reason, Ring, View
-    from unisono._client.sync.cluster import Cluster
-    from unisono._client.sync.connect import connect
-    from unisono._client.sync.group import Group
-    from unisono._engine.embedded.blocking_api import embedded
-    from unisono.replicated._client.deadlines import timeout
-    from unisono.replicated._client.entries import Entry, KeyEvent, Put
-    from unisono.replicated._client.job import Job
-    from unisono.replicated._client.sync.collection_types import Counter, Set
-    from unisono.replicated._client.sync.dictionary import Dict
-    from unisono.replicated._client.sync.job_queue import Queue
-    from unisono.replicated._client.sync.lease import Lease
-    from unisono.replicated._client.sync.locks import Lock
+    from unisono.engine.client.sync.group import Group
+    from unisono.engine.values import Batch, Gap, GroupMember, Message, Reason, Ring, View
+    from unisono.store.client.deadlines import timeout
+    from unisono.store.client.entries import Entry, KeyEvent, Put
+    from unisono.store.client.job import Job
+    from unisono.store.client.sync.cluster import Cluster
+    from unisono.store.client.sync.collection_types import Counter, Set
+    from unisono.store.client.sync.connect import connect
+    from unisono.store.client.sync.dictionary import Dict
+    from unisono.store.client.sync.job_queue import Queue
+    from unisono.store.client.sync.lease import Lease
+    from unisono.store.client.sync.locks import Lock
+    from unisono.store.embedded.blocking_api import embedded
 else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
@@ -62,7 +62,7 @@ else:
                 "UnisonoError",
                 "UsageError",
             ),
-            "unisono._base.values": (
+            "unisono.engine.values": (
                 "Batch",
                 "Gap",
                 "GroupMember",
@@ -71,18 +71,18 @@ else:
                 "Ring",
                 "View",
             ),
-            "unisono._client.sync.cluster": ("Cluster",),
-            "unisono._client.sync.connect": ("connect",),
-            "unisono._client.sync.group": ("Group",),
-            "unisono._engine.embedded.blocking_api": ("embedded",),
-            "unisono.replicated._client.deadlines": ("timeout",),
-            "unisono.replicated._client.job": ("Job",),
-            "unisono.replicated._client.sync.collection_types": ("Counter", "Set"),
-            "unisono.replicated._client.sync.dictionary": ("Dict",),
-            "unisono.replicated._client.sync.lease": ("Lease",),
-            "unisono.replicated._client.sync.locks": ("Lock",),
-            "unisono.replicated._client.sync.job_queue": ("Queue",),
-            "unisono.replicated._client.entries": ("Entry", "KeyEvent", "Put"),
+            "unisono.store.client.sync.cluster": ("Cluster",),
+            "unisono.store.client.sync.connect": ("connect",),
+            "unisono.engine.client.sync.group": ("Group",),
+            "unisono.store.embedded.blocking_api": ("embedded",),
+            "unisono.store.client.deadlines": ("timeout",),
+            "unisono.store.client.job": ("Job",),
+            "unisono.store.client.sync.collection_types": ("Counter", "Set"),
+            "unisono.store.client.sync.dictionary": ("Dict",),
+            "unisono.store.client.sync.lease": ("Lease",),
+            "unisono.store.client.sync.locks": ("Lock",),
+            "unisono.store.client.sync.job_queue": ("Queue",),
+            "unisono.store.client.entries": ("Entry", "KeyEvent", "Put"),
         },
     )
 

@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from unisono._base.datagram_batch import DatagramBatch
 from unisono._base.errors import UsageError
+from unisono.engine.net.links.datagram_batch import DatagramBatch
 
 
 @given(st.binary(min_size=1, max_size=300), st.integers(1, 400))

@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
-from unisono._base.fencing_evidence import REQUESTERS_MAX, Ledger, Reading
 from unisono._base.ids import SECOND, Nanos
+from unisono.replication.takeover.evidence import REQUESTERS_MAX, Ledger, Reading
 
 NOTHING, ONE, TWO = Reading(), Reading({"a": 1}), Reading({"a": 2})
 PENDING, MEMBER = Reading(pending={"a"}), Reading(is_member=True)

@@ -10,7 +10,7 @@ import pytest
 from tests.cli.scrapes import await_pair
 from tests.support import forked
 from unisono import ClusterError, blocking
-from unisono._cli.local_cluster import Daemon, configuration, free_network, make_key
+from unisono.cli.demo.local_cluster import Daemon, configuration, free_network, make_key
 
 CONFIGURATION = Path(__file__).with_name("one-node.conf")
 START_SECONDS_MAX = 60.0
@@ -25,7 +25,7 @@ def instance(tmp_path: Path) -> Iterator[Path]:
     text.write_text(CONFIGURATION.read_text().replace("127.0.0.", free_network(1)))
     with (tmp_path / "log").open("wb") as log:
         daemon = forked.start(
-            *("-m", "unisono._engine.daemon", "-f", "-c", text, "--instance", directory),
+            *("-m", "unisono.engine.daemon", "-f", "-c", text, "--instance", directory),
             stdout=log,
             stderr=log,
         )

@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-import unisono._cli.member.service
-import unisono._engine.driver.secure_network
-import unisono._engine.embedded.api  # noqa: F401  # saves each forked process the imports
+import unisono.engine.driver.secure_network
+import unisono.store.commands.member.service
+import unisono.store.embedded.api  # noqa: F401  # saves each forked process the imports
 from tests.support import forked
 
 SECONDS_MAX = 60

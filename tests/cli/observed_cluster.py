@@ -6,16 +6,16 @@ from typing import Any
 
 from tests.simulation.gray.cluster import GrayCluster, gray_cluster
 from tests.simulation.gray.deployment import Deployment
-from unisono._base.config.failover import recommended_timeout_ns
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.log_events import Log, LogEvent
-from unisono._cli.doctor.report import Commands, Report
-from unisono._cli.doctor.ring_rules import examine
-from unisono._engine.diagnosis import Observer, Reading
-from unisono._engine.limits import PAUSE_NS_MIN
-from unisono._engine.net.links.events import ControlReceived, Topic
-from unisono.testing._simulator import trace
-from unisono.testing._simulator.checkers import Liveness
+from unisono.cli.doctor.report import Commands, Report
+from unisono.cli.doctor.ring_rules import examine
+from unisono.engine.config.failover import recommended_timeout_ns
+from unisono.engine.diagnosis import Observer, Reading
+from unisono.engine.limits import PAUSE_NS_MIN
+from unisono.engine.net.links.events import ControlReceived, Topic
+from unisono.testing.simulator import trace
+from unisono.testing.simulator.checkers import Liveness
 
 EPOCH_NS = 1_700_000_000 * SECOND
 SYSTEMD = Commands("unisonod", "unisono")

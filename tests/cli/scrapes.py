@@ -18,7 +18,7 @@ from prometheus_client.parser import text_string_to_metric_families as parse_tex
 from prometheus_client.samples import Sample
 
 from tests.support import forked
-from unisono._client.metrics.store_table import SECTIONS, measure_status
+from unisono.store.metrics import SECTIONS, measure_status
 
 __all__ = [
     "NAMES",
@@ -44,7 +44,7 @@ Values = dict[tuple[str, ...], float]
 
 
 def command(*arguments: str | Path) -> list[str]:
-    return ["-m", "unisono._cli.main", "metrics", *map(str, arguments)]
+    return ["-m", "unisono.cli.main", "metrics", *map(str, arguments)]
 
 
 def run_metrics(*arguments: str | Path) -> "subprocess.CompletedProcess[str]":
@@ -129,7 +129,7 @@ def run_server(
 
 
 def query_status(directory: Path) -> dict:
-    arguments = ["-m", "unisono._cli.main", "status", "--json", "--seconds", "0"]
+    arguments = ["-m", "unisono.cli.main", "status", "--json", "--seconds", "0"]
     result = forked.run(*arguments, "--instance", directory)
     return json.loads(result.stdout) if result.stdout else {}
 

@@ -7,10 +7,10 @@ from dataclasses import dataclass, field
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
 from unisono._base.ids import NodeId, Pid, RingId, RingSeq
-from unisono._base.wire.ipc import cfg, cfg_status, cmap, cpg, qb, quorum, votequorum
-from unisono._base.wire.ipc.votequorum import InfoFlag
-from unisono._client.cmap_client import TYPE_NAMES
-from unisono._linux.qb.endpoint import Endpoint
+from unisono._os.linux.endpoint import Endpoint
+from unisono.engine.client.cmap_client import TYPE_NAMES
+from unisono.engine.wire.ipc import cfg, cfg_status, cmap, cpg, qb, quorum, votequorum
+from unisono.engine.wire.ipc.votequorum import InfoFlag
 
 LINE = re.compile(r"(\S+) \((\w+)\) = (.*)")
 NODES = (1, 2, 3)

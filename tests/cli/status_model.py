@@ -1,9 +1,9 @@
-"""A run-time check of a decoded JSON status against the types in `unisono._base.status`."""
+"""A run-time check of a decoded JSON status against the types in `unisono.engine.status`."""
 
 from types import UnionType
 from typing import Any, Literal, Union, get_args, get_origin, get_type_hints, is_typeddict
 
-from unisono._base.status import Status
+from unisono.engine.status import Status
 
 
 def assert_matches_model(value: Any, expected: Any = Status, path: str = "status") -> None:

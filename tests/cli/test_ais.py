@@ -9,9 +9,9 @@ import pytest
 from tests.ais.client.threaded import ThreadedCluster, in_thread
 from tests.support.cases import in_one_test
 from unisono import ais
-from unisono.ais._cli import audit
-from unisono.ais._cli.audit import parse_line
-from unisono.ais._cli.command import run
+from unisono.ais.commands import audit
+from unisono.ais.commands.audit import parse_line
+from unisono.ais.commands.command import run
 
 
 @pytest.fixture

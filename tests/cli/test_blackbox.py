@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 
 from unisono._base.errors import UnisonoError
-from unisono._cli.blackbox import describe, newest_dump, request_dump, run
 from unisono._os.process_identity import boot_id, start_ticks
-from unisono._runtime.blackbox.formatting import NO_SIGNAL_MESSAGE
-from unisono._runtime.blackbox.wire.dump_file import DIED, REQUESTED, encode_dump
-from unisono._runtime.blackbox.wire.entry import PRIORITIES, Entry
-from unisono._runtime.blackbox.wire.libqb import decode_libqb, encode_libqb
-from unisono._runtime.blackbox.wire.ring import (
+from unisono.blackbox.formatting import NO_SIGNAL_MESSAGE
+from unisono.blackbox.limits import FAULT_REPORT_BYTES
+from unisono.blackbox.wire.dump_file import DIED, REQUESTED, encode_dump
+from unisono.blackbox.wire.entry import PRIORITIES, Entry
+from unisono.blackbox.wire.libqb import decode_libqb, encode_libqb
+from unisono.blackbox.wire.ring import (
     CELL_BYTES,
     CELL_LAYOUT,
     KIND_EVENT,
@@ -26,7 +26,7 @@ from unisono._runtime.blackbox.wire.ring import (
     encode_header,
     encode_record,
 )
-from unisono._runtime.limits import FAULT_REPORT_BYTES
+from unisono.cli.blackbox import describe, newest_dump, request_dump, run
 
 VECTORS = Path(__file__).parents[1] / "vectors" / "blackbox"
 CELLS = 64

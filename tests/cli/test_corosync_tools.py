@@ -15,11 +15,11 @@ import pytest
 from tests.cli.simulated_daemon import SimulatedDaemon, read_keys
 from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
-from unisono._base.wire.ipc import cfg, cmap, cpg, votequorum
-from unisono._cli.corosync import links
-from unisono._cli.main import TOOLS
-from unisono._client import service
-from unisono._client.cmap_client import CmapClient
+from unisono.cli import links
+from unisono.cli.main import TOOLS
+from unisono.engine.client import service
+from unisono.engine.client.cmap_client import CmapClient
+from unisono.engine.wire.ipc import cfg, cmap, cpg, votequorum
 
 VECTORS = Path(__file__).parents[1] / "vectors" / "tools"
 KEYS = read_keys((VECTORS / "cmapctl-all.txt").read_text())
@@ -184,7 +184,7 @@ def test_cmapctl_retries_while_daemon_is_starting(
         assert seconds == service.PAUSE_SECONDS
         daemon.injected_error = None
 
-    monkeypatch.setattr("unisono._client.sync.retry.sleep", start)
+    monkeypatch.setattr("unisono.engine.client.sync.retry.sleep", start)
     expected = ("totem.version (u32) = 2\n", "", 0)
     assert run(daemon, ["corosync-cmapctl", "-g", "totem.version"]) == expected
 
@@ -297,7 +297,7 @@ def test_link_tools_replaces_only_its_own_symlinks(
 def test_tools_do_not_import_slow_modules() -> None:
     script = (
         "import sys; sys.argv = ['corosync-cmapctl', '-g', 'no.key', '--instance', '/nowhere'];"
-        "from unisono._cli.main import main; main();"
+        "from unisono.cli.main import main; main();"
         "print({'asyncio', 'cryptography', 'json', 'shutil', 'subprocess'} & set(sys.modules))"
     )
     result = subprocess.run(

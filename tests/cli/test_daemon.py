@@ -13,8 +13,8 @@ import pytest
 from tests.cli.status_model import assert_matches_model
 from tests.support import forked
 from unisono import blocking
-from unisono._cli import status
-from unisono._cli.rates import rates
+from unisono.cli import status
+from unisono.cli.rates import rates
 
 ROOT = Path(__file__).resolve().parents[2]
 TUTORIAL = ROOT / "docs" / "tutorial" / "first-steps.md"
@@ -41,7 +41,7 @@ def test_status_shows_members_groups_and_rates(
     assert ["orders", "1", f"1:{os.getpid()}"] in rows
     assert any(row[:2] == ["ring", "token"] for row in rows)
 
-    result = _run(instance, "-m", "unisono._cli.main", "status", "--json", "--seconds", "0")
+    result = _run(instance, "-m", "unisono.cli.main", "status", "--json", "--seconds", "0")
     document = json.loads(result.stdout)
     assert document["members"] == [1]
     assert_matches_model(document)

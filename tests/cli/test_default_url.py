@@ -14,15 +14,15 @@ import pytest
 import unisono
 from tests.cli.member_process import SECONDS_MAX, command, member
 from unisono import Counter, Dict, Queue, blocking, testing
-from unisono._cli import client_command
-from unisono._cli.lock.command import parser as lock_parser
-from unisono._cli.member import command as member_command
-from unisono._cli.member import service
-from unisono._cli.status import parser as status_parser
-from unisono._cli.target import Target
-from unisono._client import url as urls
-from unisono._client.aio import node as aio_node
-from unisono._client.sync import node as sync_node
+from unisono.cli.status import parser as status_parser
+from unisono.cli.target import Target
+from unisono.engine.client.aio import node as aio_node
+from unisono.engine.client.sync import node as sync_node
+from unisono.store.client import url as urls
+from unisono.store.commands import client_command
+from unisono.store.commands.lock.command import parser as lock_parser
+from unisono.store.commands.member import command as member_command
+from unisono.store.commands.member import service
 
 SOCKETS = {
     "system": "member.sock",

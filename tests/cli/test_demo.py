@@ -16,8 +16,8 @@ from termios import TIOCSWINSZ
 
 import pytest
 
-from unisono._cli.demo.command import run
-from unisono._cli.demo.view import PHASE_WIDTH, PlainView, Progress, TerminalView
+from unisono.cli.demo.command import run
+from unisono.cli.demo.view import PHASE_WIDTH, PlainView, Progress, TerminalView
 
 pytestmark = pytest.mark.timeout(150)
 STOP_SECONDS_MAX = 30.0
@@ -32,7 +32,7 @@ def _restore_sigint() -> None:
 
 def start_demo(folder: Path, *arguments: str | Path, **environment: str) -> "subprocess.Popen[str]":
     return subprocess.Popen(
-        [sys.executable, "-m", "unisono._cli.main", "dev", "demo", *arguments],
+        [sys.executable, "-m", "unisono.cli.main", "dev", "demo", *arguments],
         env={**os.environ, "TMPDIR": str(folder), **environment},
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
@@ -75,7 +75,7 @@ def test_demo_ends_with_identical_replicas(tmp_path: Path) -> None:
 def test_demo_display_fits_80_columns(tmp_path: Path) -> None:
     terminal, side = pty.openpty()
     ioctl(side, TIOCSWINSZ, struct.pack("HHHH", 24, 80, 0, 0))
-    command = [sys.executable, "-m", "unisono._cli.main", "dev", "demo", "--seconds", "4"]
+    command = [sys.executable, "-m", "unisono.cli.main", "dev", "demo", "--seconds", "4"]
     environ = {**os.environ, "TMPDIR": str(tmp_path), "TERM": "xterm"}
     environ.pop("COLUMNS", None)
     output = b""

@@ -15,8 +15,8 @@ import pytest
 
 from tests.cli.test_demo import STOP_SECONDS_MAX, processes_of, start_demo
 from tests.support import forked
-from unisono._cli.child_process import ChildProcess
-from unisono._cli.demo import command, scenario
+from unisono.cli.demo import command, scenario
+from unisono.cli.demo.child_process import ChildProcess
 
 pytestmark = pytest.mark.timeout(240)
 
@@ -85,7 +85,7 @@ def test_spoiled_outcome_fails_the_demo(name: str, folder: Path, tmp_path: Path)
     script = tmp_path / "sabotage.py"
     script.write_text(
         f"import tempfile; tempfile.tempdir = {str(folder)!r}\n"
-        f"from unisono._cli.demo import command, {name}\n{sabotage}\n"
+        f"from unisono.cli.demo import command, {name}\n{sabotage}\n"
         f"raise SystemExit(command.run([{name!r}, '--json']))\n"
     )
     demo = forked.run(script)

@@ -65,7 +65,7 @@ class Machines:
                 assert service.returncode == 0
             case ["unisono", *arguments, "&"]:
                 self._services[DRILL] = forked.start(
-                    "-m", "unisono._cli.main", *arguments, cwd=root, text=True
+                    "-m", "unisono.cli.main", *arguments, cwd=root, text=True
                 )
             case ["kill", *_]:
                 self.run(DRILL, "systemctl stop shop", "")
@@ -83,7 +83,7 @@ class Machines:
 
     def read_keys(self, machine: int) -> set[str]:
         data_dir, file = self.directory / f"m{machine}/var/lib/shop", self.directory / "check"
-        result = forked.run("-m", "unisono._cli.main", "admin", "backup", data_dir, file)
+        result = forked.run("-m", "unisono.cli.main", "admin", "backup", data_dir, file)
         assert result.returncode == 0, result.stderr
         return {*admin.read_object(file, "load")}
 
@@ -109,7 +109,7 @@ class Machines:
         deadline = time.monotonic() + (0 if arguments[1] in RUN_ONCE else SECONDS_MAX)
         flags = doctest.ELLIPSIS | doctest.NORMALIZE_WHITESPACE
         while True:
-            result = forked.run("-m", "unisono._cli.main", *arguments, cwd=root)
+            result = forked.run("-m", "unisono.cli.main", *arguments, cwd=root)
             output = result.stderr + result.stdout
             if result.returncode == status:
                 if doctest.OutputChecker().check_output(expected, output, flags):

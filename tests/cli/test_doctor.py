@@ -13,12 +13,12 @@ from tests.cli.observed_cluster import SYSTEMD
 from tests.cli.view_status import START, health, healthy, incident, ring
 from tests.support.cases import in_one_test
 from unisono._base.errors import ClusterError, CsError
-from unisono._cli.doctor import daemons
-from unisono._cli.doctor.daemons import RING, check_daemon
-from unisono._cli.doctor.report import Commands, Finding, Report, State
-from unisono._cli.doctor.ring_rules import examine
-from unisono._cli.main import main
-from unisono._client.discovery import libqb_endpoint
+from unisono.cli.doctor import daemons
+from unisono.cli.doctor.daemons import RING, check_daemon
+from unisono.cli.doctor.report import Commands, Finding, Report, State
+from unisono.cli.doctor.ring_rules import examine
+from unisono.cli.main import main
+from unisono.engine.client.discovery import libqb_endpoint
 
 HEALTHY: dict[str, Any] = {
     "node_id": 1,
@@ -164,7 +164,7 @@ def test_corosync_is_no_problem_under_another_of_our_daemons(
         listener.listen()
         assert main(["doctor", "--instance", str(tmp_path)]) == 1
         fencing = daemons.FENCING._replace(examine=lambda *_: Report(State.HEALTHY))
-        monkeypatch.setattr("unisono._cli.doctor.command.FENCING", fencing)
+        monkeypatch.setattr("unisono.cli.doctor.command.FENCING", fencing)
         assert main(["doctor", "--instance", str(tmp_path)]) == 0
     assert "Note on unisonod: This node is running Corosync" in capsys.readouterr().out
 

@@ -7,8 +7,8 @@ import pytest
 from tests.cli.observed_cluster import SYSTEMD, ObservedCluster
 from unisono._base.ids import SECOND, NodeId
 from unisono._base.log_events import Log, LogEvent
-from unisono._cli.doctor.ring_rules import examine
-from unisono._client.metrics.store_table import measure_status
+from unisono.cli.doctor.ring_rules import examine
+from unisono.store.metrics import measure_status
 
 ALL = (1, 2, 3, 4, 5)
 FAULTS = {

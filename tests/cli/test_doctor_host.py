@@ -11,19 +11,19 @@ import pytest
 from tests.cli.observed_cluster import SYSTEMD
 from tests.cli.view_status import START, healthy, incident, ring
 from tests.support.cases import in_one_test
-from unisono._cli.child_process import stop_all
-from unisono._cli.doctor import manager_rules, process_rules, tools
-from unisono._cli.doctor.daemons import RING, check_daemon
-from unisono._cli.doctor.evidence import Evidence
-from unisono._cli.doctor.firewall import Extent, Firewall, Packet
-from unisono._cli.doctor.host_network import HostNetwork, LocalLink, inspect_network
-from unisono._cli.doctor.probes import Flow
-from unisono._cli.doctor.ring_rules import examine
-from unisono._cli.local_cluster import await_members, make_daemons
-from unisono._engine.diagnosis.history import History
-from unisono._engine.diagnosis.missed_messages import MissedMessages
-from unisono._linux.key_file import write_key_file
-from unisono._runtime import node_setup
+from unisono._os.linux.key_file import write_key_file
+from unisono.cli.demo.child_process import stop_all
+from unisono.cli.demo.local_cluster import await_members, make_daemons
+from unisono.cli.doctor import manager_rules, process_rules, tools
+from unisono.cli.doctor.daemons import RING, check_daemon
+from unisono.cli.doctor.evidence import Evidence
+from unisono.cli.doctor.firewall import Extent, Firewall, Packet
+from unisono.cli.doctor.host_network import HostNetwork, LocalLink, inspect_network
+from unisono.cli.doctor.probes import Flow
+from unisono.cli.doctor.ring_rules import examine
+from unisono.engine import node_setup
+from unisono.engine.diagnosis.history import History
+from unisono.engine.diagnosis.missed_messages import MissedMessages
 
 DROP, ACCEPT = {"drop": None}, {"accept": None}
 ETH0 = {

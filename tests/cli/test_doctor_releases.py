@@ -13,12 +13,12 @@ from tests.simulation import knet_node
 from unisono._base.errors import ClusterError, WireError
 from unisono._base.ids import NodeId
 from unisono._base.version import VERSION
-from unisono._base.wire.announcement import Announcement
-from unisono._cli.doctor.ring_rules import examine
-from unisono._cli.status import describe
-from unisono._cli.watch.summary import summarize_status
-from unisono._client.daemon_status import check_ring_status
-from unisono.testing._simulator import secure_node
+from unisono.cli.doctor.ring_rules import examine
+from unisono.cli.status import describe
+from unisono.cli.watch.summary import summarize_status
+from unisono.engine.client.daemon_status import check_ring_status
+from unisono.engine.wire.announcement import Announcement
+from unisono.testing.simulator import secure_node
 
 
 def status_beside(announcement: Announcement) -> Any:

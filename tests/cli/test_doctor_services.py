@@ -16,14 +16,10 @@ from typing import Any
 import pytest
 
 from unisono._base.errors import ClusterError, CsError
-from unisono._cli.child_process import ChildProcess, stop_all
-from unisono._cli.doctor import command as doctor
-from unisono._cli.doctor import daemons
-from unisono._cli.doctor.command import diagnose
-from unisono._cli.doctor.daemons import AIS, FENCING, Daemon, check_daemon
-from unisono._cli.doctor.report import Commands, State
-from unisono._cli.doctor.service_rules import examine_ais, examine_fencing
-from unisono._cli.local_cluster import (
+from unisono._os.linux.process import lock_holder
+from unisono.ais.paths import ais_status_endpoint
+from unisono.cli.demo.child_process import ChildProcess, stop_all
+from unisono.cli.demo.local_cluster import (
     await_members,
     await_service,
     free_network,
@@ -31,12 +27,16 @@ from unisono._cli.local_cluster import (
     make_daemons,
     make_key,
 )
-from unisono._cli.main import main
-from unisono._client.daemon_status import read_status
-from unisono._fencing.paths import fenced_endpoint
-from unisono._linux.process import lock_holder
-from unisono.ais.paths import ais_status_endpoint
-from unisono.replicated._log.protocol.pair import BOTH_WROTE
+from unisono.cli.doctor import command as doctor
+from unisono.cli.doctor import daemons
+from unisono.cli.doctor.command import diagnose
+from unisono.cli.doctor.daemons import AIS, FENCING, Daemon, check_daemon
+from unisono.cli.doctor.report import Commands, State
+from unisono.cli.doctor.service_rules import examine_ais, examine_fencing
+from unisono.cli.main import main
+from unisono.engine.client.daemon_status import read_status
+from unisono.fencing.paths import fenced_endpoint
+from unisono.replication.protocol.pair import BOTH_WROTE
 
 HOW_TO = Path(__file__).parents[2] / "docs" / "how-to" / "fence-virtual-machines.md"
 FENCED = Commands("unisono-fenced", "unisono-fenced")

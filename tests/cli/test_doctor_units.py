@@ -2,9 +2,9 @@
 
 import pytest
 
-from unisono._cli.doctor import daemons, unit_rules
-from unisono._cli.doctor.report import Cause, Report, State
-from unisono._cli.doctor.unit_rules import check_units, read_units, ring_unit
+from unisono.cli.doctor import daemons, unit_rules
+from unisono.cli.doctor.report import Cause, Report, State
+from unisono.cli.doctor.unit_rules import check_units, read_units, ring_unit
 
 ENABLED = {"UnitFileState": "enabled"}
 

@@ -13,18 +13,12 @@ from tests.fencing.agent.clock import AgentClock
 from tests.fencing.agent.daemon import Daemon, running_daemon
 from tests.fencing.agent.host import HANG_SECONDS, KEY, SHA256, MulticastHost, authenticate, running
 from tests.support.cases import in_one_test
-from unisono._fencing.agent import multicast, transports
-from unisono._fencing.agent.options import Options
-from unisono._fencing.cli.command import parser
-from unisono._fencing.cli.command import run as fence
-from unisono._fencing.wire.protocol import (
-    HOST_LIST,
-    HOSTS_END,
-    STATUS_OFF,
-    SUCCESS,
-    encode_host,
-)
-from unisono._linux.connection_attempts import ConnectionAttempts
+from unisono.fencing.agent import multicast, transports
+from unisono.fencing.agent.options import Options
+from unisono.fencing.commands.command import parser
+from unisono.fencing.commands.command import run as fence
+from unisono.fencing.commands.connection_attempts import ConnectionAttempts
+from unisono.fencing.wire.protocol import HOST_LIST, HOSTS_END, STATUS_OFF, SUCCESS, encode_host
 
 Run: TypeAlias = Callable[..., tuple[int, str, str]]
 ONE_ATTEMPT = ("--timeout", "1")
@@ -248,7 +242,7 @@ def test_check_warns_about_independent_hosts(monkeypatch: pytest.MonkeyPatch, ru
             response.host, response.machines = f"192.0.2.{number}", [("vm", UUID, number == 1)]
         return responses
 
-    monkeypatch.setattr("unisono._fencing.cli.machines.send_request_to_all", two_hosts)
+    monkeypatch.setattr("unisono.fencing.commands.machines.send_request_to_all", two_hosts)
     status, output, _ = run("check")
     assert status == 0
     assert "WARNING hosts      several hosts answer independently (192.0.2.1, 192.0.2.2)" in output

@@ -11,8 +11,8 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from tests.support.cases import in_one_test
 from unisono._base.crypto.keys import derive
 from unisono._base.errors import ConfigError
-from unisono._cli.keygen import run
-from unisono._linux.key_file import read_key_file
+from unisono._os.linux.key_file import read_key_file
+from unisono.engine.commands.keygen import run
 
 CONFIG = "totem {\n    version: 2\n    cluster_name: demo\n}\n"
 
@@ -233,7 +233,7 @@ def test_short_random_file_produces_no_node_key(tmp_path: Path) -> None:
 def test_key_elsewhere_is_not_taken_for_the_daemons(
     config: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("unisono._cli.keygen.configuration_file", lambda _: config)
+    monkeypatch.setattr("unisono.engine.commands.keygen.configuration_file", lambda _: config)
     for name, is_named in ("authkey", True), ("home/shop.key", False):
         assert run(["-k", str(config.parent / name)]) == 0
         assert ("'demo'" in capsys.readouterr().out) == is_named

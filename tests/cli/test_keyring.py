@@ -6,9 +6,9 @@ import pytest
 
 from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
-from unisono._base.wire.stream_protocol import Verb
-from unisono._cli import keyring
-from unisono._client.keyring import KeyringResponse
+from unisono.cli import keyring
+from unisono.engine.client.keyring import KeyringResponse
+from unisono.engine.wire.stream_protocol import Verb
 
 
 @in_one_test(

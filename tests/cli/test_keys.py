@@ -14,10 +14,10 @@ import pytest
 import unisono
 from tests.cli.member_process import Member, member
 from unisono import blocking
-from unisono._cli.keys import dead_letters, delete, get, watch
-from unisono._cli.keys import set as set_key
-from unisono._cli.member import ready
 from unisono.blocking import Dict
+from unisono.store.commands.data import dead_letters, delete, get, watch
+from unisono.store.commands.data import set as set_key
+from unisono.store.commands.member import ready
 
 Run: TypeAlias = Callable[[str], tuple[int, str]]
 COMMANDS = {"get": get, "set": set_key, "delete": delete, "watch": watch, "ready": ready}

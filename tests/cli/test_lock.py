@@ -16,14 +16,14 @@ from typing import Any, TypeAlias
 
 import pytest
 
-import unisono._cli.lock.holder
+import unisono.store.commands.lock.holder
 from tests.cli.member_process import member
 from tests.sam.trees import TIMEOUT_SECONDS, Run, Tree, lines, wait_until
 from tests.support import forked
 from unisono._base.lease_timing import CLOCK_RATE_RATIO_MAX
-from unisono._cli.local_cluster import Daemon, await_members, make_daemons
-from unisono._cli.main import main
-from unisono.sam.locked_command import KILL_MARGIN_SECONDS
+from unisono.cli.demo.local_cluster import Daemon, await_members, make_daemons
+from unisono.cli.main import main
+from unisono.store.commands.lock.locked_command import KILL_MARGIN_SECONDS
 
 Start: TypeAlias = Callable[..., "subprocess.Popen[str]"]
 Node: TypeAlias = tuple[str, ...]
@@ -36,7 +36,7 @@ def start() -> Iterator[Start]:
     with ExitStack() as stack:
 
         def start(*arguments: str | Path, **options: Any) -> "subprocess.Popen[str]":
-            command = ("-m", "unisono._cli.main", "lock", "job", *arguments)
+            command = ("-m", "unisono.cli.main", "lock", "job", *arguments)
             process = forked.start(*command, start_new_session=True, text=True, **options)
             stack.enter_context(process)
             stack.callback(process.kill)
@@ -171,7 +171,7 @@ def test_command_reads_the_terminal_and_handles_ctrl_c_itself(tmp_path: Path) ->
     log = tmp_path / "log"
     script = f"""exec >{log}; trap 'echo interrupted' INT; echo ready
         until read line; do :; done; echo $line; trap - INT; echo waiting; read line"""
-    command = ["-m", "unisono._cli.main", "lock", "job", "--grace", "0"]
+    command = ["-m", "unisono.cli.main", "lock", "job", "--grace", "0"]
     command += ["--restart", "always", "--", "sh", "-c", script]
 
     def take_terminal() -> None:
@@ -275,7 +275,7 @@ def test_refusal_is_a_conflict_even_if_the_view_then_changes(
     start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Members may join and leave while the refusal is being reported."""
-    monkeypatch.setattr(unisono._cli.lock.holder, "_explain", lambda *_: "a view change")
+    monkeypatch.setattr(unisono.store.commands.lock.holder, "_explain", lambda *_: "a view change")
     tree = Tree(tmp_path)
     start("--", *tree.command())
     tree.wait_for_runs(1)
@@ -314,7 +314,7 @@ def test_holder_with_frozen_daemon_stops_before_the_lock_moves(
 def test_default_lease_lets_a_killed_holders_lock_move_in_ten_seconds(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    holder, leases = unisono._cli.lock.holder, []
+    holder, leases = unisono.store.commands.lock.holder, []
     connect = holder.connect
 
     def record(*arguments: Any, **options: Any) -> Any:

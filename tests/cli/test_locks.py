@@ -10,8 +10,8 @@ import pytest
 
 from tests.cli.member_process import member
 from unisono import blocking
-from unisono._cli.lock import listing
-from unisono.replicated._server.gateway.access import UnixAccounts
+from unisono.store.commands.lock import listing
+from unisono.store.server.gateway.access import UnixAccounts
 
 
 def test_locks_are_listed_and_broken(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -12,13 +12,13 @@ import pytest
 from tests.support import forked
 from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError
-from unisono._cli import main as umbrella
-from unisono._cli.demo import source
-from unisono._linux.command import EXIT_PIPE_CLOSED
+from unisono._os.command import EXIT_PIPE_CLOSED
+from unisono.cli import main as umbrella
+from unisono.cli.demo import source
 
 
 def _run(*arguments: str) -> subprocess.CompletedProcess[str]:
-    return forked.run("-m", "unisono._cli.main", *arguments)
+    return forked.run("-m", "unisono.cli.main", *arguments)
 
 
 def test_no_arguments_lists_all_commands() -> None:
@@ -75,8 +75,8 @@ def test_help_lists_exit_statuses_within_80_columns(
 
 def test_version_does_not_import_asyncio() -> None:
     script = (
-        "import sys; from unisono._cli.main import main; status = main(['version']);"
-        "heavy = {'asyncio', 'unisono._client.aio', 'unisono._engine.daemon'} & set(sys.modules);"
+        "import sys; from unisono.cli.main import main; status = main(['version']);"
+        "heavy = {'asyncio', 'unisono.engine.client.aio', 'unisono.engine.daemon'} & set(sys.modules);"
         "sys.exit(status or ','.join(heavy) or 0)"
     )
     result = subprocess.run(
@@ -98,7 +98,7 @@ def test_closed_stdout_exits_quietly() -> None:
     os.close(read_end)
     try:
         result = subprocess.run(
-            [sys.executable, "-m", "unisono._cli.main", "version"],
+            [sys.executable, "-m", "unisono.cli.main", "version"],
             check=False,
             stdout=write_end,
             stderr=subprocess.PIPE,

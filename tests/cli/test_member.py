@@ -19,12 +19,12 @@ from tests.engine.embedded.cluster import unique_addresses
 from tests.replicated.log.storage.model import create
 from tests.support.cases import in_one_test
 from unisono import Counter, Dict, LeaseLost, blocking
-from unisono._cli.member.command import parse
-from unisono._cli.member.health import Health
-from unisono._cli.member.service import choose_data_dir
-from unisono._runtime.cli_arguments import EXIT_REFUSED, EXIT_USAGE
-from unisono.replicated._log.protocol.replica import ReplicaCore
-from unisono.replicated._log.storage import records
+from unisono._os.cli_arguments import EXIT_REFUSED, EXIT_USAGE
+from unisono.replication.protocol.replica import ReplicaCore
+from unisono.replication.storage import records
+from unisono.store.commands.member.command import parse
+from unisono.store.commands.member.health import Health
+from unisono.store.commands.member.service import choose_data_dir
 from unisono.testing import Cluster
 
 KEY = "0123456789abcdef" * 4

@@ -14,9 +14,9 @@ from tests.cli.member_process import command, member
 from tests.engine.embedded.cluster import unique_addresses
 from tests.sam.trees import wait_until
 from unisono import Dict, admin, blocking
-from unisono._cli.member.health import Health
-from unisono._cli.member.output import _Formatter
-from unisono._engine.embedded.loop_monitor import LoopMonitor
+from unisono.store.commands.member.health import Health
+from unisono.store.commands.member.output import _Formatter
+from unisono.store.embedded.loop_monitor import LoopMonitor
 
 
 @pytest.fixture(autouse=True)

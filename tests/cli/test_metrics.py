@@ -20,9 +20,9 @@ from tests.cli.scrapes import (
 )
 from tests.cli.status_model import assert_matches_model
 from unisono import blocking
-from unisono._client.metrics.exposition import expose
-from unisono._client.metrics.metrics import Kind, find
-from unisono._client.metrics.store_table import FAMILIES, measure_down, measure_status
+from unisono._daemon.exposition import expose
+from unisono._daemon.metrics import Kind, find
+from unisono.store.metrics import FAMILIES, measure_down, measure_status
 
 ROOT = Path(__file__).resolve().parents[2]
 

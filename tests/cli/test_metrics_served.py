@@ -25,15 +25,15 @@ from tests.cli.scrapes import (
 )
 from tests.support.cases import in_one_test
 from unisono import Message, blocking
-from unisono._cli import http_server
-from unisono._cli.http_server import (
+from unisono._daemon import http_server
+from unisono._daemon.http_server import (
     HTTP_REQUEST_BYTES_MAX,
     HTTP_REQUEST_SECONDS_MAX,
     HTTP_REQUESTS_MAX,
 )
-from unisono._cli.local_cluster import Daemon, configuration, free_network, make_key
-from unisono._cli.metrics import status_cache
-from unisono._client.metrics.metrics import Kind
+from unisono._daemon.metrics import Kind
+from unisono.cli.demo.local_cluster import Daemon, configuration, free_network, make_key
+from unisono.cli.metrics import status_cache
 
 FLOOD_MESSAGES = 50
 SCRAPE = b"GET /metrics HTTP/1.1\r\nHost: a\r\n"

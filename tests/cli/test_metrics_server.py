@@ -12,15 +12,15 @@ from pathlib import Path
 
 import pytest
 
-from unisono._cli import http_server as server_module
-from unisono._cli.http_server import HTTP_REQUEST_BYTES_MAX, HTTP_REQUESTS_MAX, Server
-from unisono._cli.metrics import status_cache as cache_module
-from unisono._cli.metrics.scrape import serve_scrapes
-from unisono._cli.metrics.status_cache import StatusCache
-from unisono._client.metrics.metrics import Measured
-from unisono._client.metrics.store_table import measure_down, measure_status
-from unisono._linux import acceptor
-from unisono._linux.listen_socket import Listener
+from unisono._daemon import http_server as server_module
+from unisono._daemon.http_server import HTTP_REQUEST_BYTES_MAX, HTTP_REQUESTS_MAX, Server
+from unisono._daemon.metrics import Measured
+from unisono._daemon.scrape import serve_scrapes
+from unisono._os.linux import acceptor
+from unisono._os.linux.listen_socket import Listener
+from unisono.cli.metrics import status_cache as cache_module
+from unisono.cli.metrics.status_cache import StatusCache
+from unisono.store.metrics import measure_down, measure_status
 
 SECONDS_MAX = 30
 GET = b"GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n"

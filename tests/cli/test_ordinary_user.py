@@ -14,20 +14,20 @@ import pytest
 
 from tests.cli.conftest import CONFIGURATION, START_SECONDS_MAX
 from tests.support import forked
-from unisono._cli.local_cluster import free_network
+from unisono.cli.demo.local_cluster import free_network
 
 NOBODY = 65_534
 AS_USER = f"""\
 import os, sys
-import unisono.blocking, unisono._cli.main, unisono._cli.reload, unisono._cli.status
-import unisono._engine.daemon.main
+import unisono.blocking, unisono.cli.main, unisono.engine.commands.reload, unisono.cli.status
+import unisono.engine.daemon.main
 if os.geteuid() == 0:
     os.setgroups([])
     os.setresgid({NOBODY}, {NOBODY}, {NOBODY})
     os.setresuid({NOBODY}, {NOBODY}, {NOBODY})
 """
-DAEMON = f"{AS_USER}sys.exit(unisono._engine.daemon.main.main())"
-COMMAND = f"{AS_USER}sys.exit(unisono._cli.main.main())"
+DAEMON = f"{AS_USER}sys.exit(unisono.engine.daemon.main.main())"
+COMMAND = f"{AS_USER}sys.exit(unisono.cli.main.main())"
 PROGRAM = f"""{AS_USER}
 with unisono.blocking.connect(sys.argv[1]) as node, node.group("chat") as group:
     group.send(b"hello")

@@ -9,9 +9,9 @@ from types import SimpleNamespace
 import pytest
 
 from unisono._base.ids import NodeId, RingId, RingSeq
-from unisono._base.wire import stream_protocol
-from unisono._cli import reload
-from unisono._client import request
+from unisono.engine.client import request
+from unisono.engine.commands import reload
+from unisono.engine.wire import stream_protocol
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from tests.support import forked
 from tests.support.cases import in_one_test
 from tests.support.interrupts import interrupt_when_idle
 from unisono import ais
-from unisono._cli import child_process, run
+from unisono.cli.demo import child_process, run
 
 SECONDS_MAX = 40.0
 
@@ -31,7 +31,7 @@ def instance(tmp_path: Path) -> Iterator[Path]:
 def _command(*arguments: str | Path) -> Iterator["subprocess.Popen[str]"]:
     """Start a `unisono` command, and kill it when the block exits."""
     with forked.start(
-        *("-m", "unisono._cli.main", *arguments),
+        *("-m", "unisono.cli.main", *arguments),
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,

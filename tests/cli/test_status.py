@@ -2,8 +2,8 @@
 
 from tests.cli.view_status import health, healthy, incident, ring, troubled
 from tests.support.cases import in_one_test
-from unisono._cli.rates import counters
-from unisono._cli.status import describe
+from unisono.cli.rates import counters
+from unisono.cli.status import describe
 
 
 def lines(**status: object) -> dict[str, str]:

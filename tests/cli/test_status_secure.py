@@ -11,15 +11,15 @@ from pathlib import Path
 import pytest
 
 from tests.support.cases import in_one_test
-from unisono._cli import peers
-from unisono._cli.health import Names
-from unisono._cli.local_cluster import Daemon, configuration, free_network, make_key
+from unisono.cli import peers
+from unisono.cli.demo.local_cluster import Daemon, configuration, free_network, make_key
+from unisono.cli.health import Names
 
 SECONDS_MAX = 60.0
 
 
 def _status(directory: Path, *options: str) -> "subprocess.CompletedProcess[str]":
-    command = [sys.executable, "-m", "unisono._cli.main", "status", "--seconds", "0", *options]
+    command = [sys.executable, "-m", "unisono.cli.main", "status", "--seconds", "0", *options]
     return subprocess.run(
         [*command, "--instance", str(directory)], check=False, capture_output=True, text=True
     )

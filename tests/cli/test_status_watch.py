@@ -16,11 +16,11 @@ from rich.console import Console, Group
 from tests.cli.view_status import healthy, history_of, incident, troubled
 from tests.client.fake_daemon import daemon_in_thread
 from tests.support import forked
-from unisono._cli.watch.terminal import render
+from unisono.cli.watch.terminal import render
 
 SECONDS_MAX = 60
 COLUMNS, ROWS = 80, 24
-WATCH = ["-m", "unisono._cli.main", "status", "--watch", "--seconds", "0.001"]
+WATCH = ["-m", "unisono.cli.main", "status", "--watch", "--seconds", "0.001"]
 HOSTILE_NAME = "[bold]a[/bold]\x1b[2J\n\u202e"
 
 

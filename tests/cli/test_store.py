@@ -14,10 +14,10 @@ from tests.support.loopback import LOOP
 from unisono import Dict, admin, blocking
 from unisono._base.levels import Levels
 from unisono._base.version import VERSION
-from unisono._cli.store import command
-from unisono.replicated._levels import LEVELS
-from unisono.replicated._log.storage import records
-from unisono.replicated._server import member
+from unisono.cli.admin import command
+from unisono.replication.levels import LEVELS
+from unisono.replication.storage import records
+from unisono.store.server import member
 
 LISTEN = f"{LOOP}.73.1:17473"
 VALUE = {"bytes": b"\xff", "keys": {1: (2,)}, "nan": float("nan"), "text": "é\x1b\x9b\ud800"}
@@ -82,7 +82,7 @@ def test_quota_is_shown_and_changed(store: Store, node: blocking.Cluster, data_d
 def test_objects_are_listed_in_pages_and_deleted(
     store: Store, node: blocking.Cluster, data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("unisono.replicated._limits.OBJECT_PAGE_ROWS", 1)
+    monkeypatch.setattr("unisono.store.limits.OBJECT_PAGE_ROWS", 1)
     node.open("visits", blocking.Counter).add()
     node.open("tags", blocking.Set).add("a")
     sizes = [each["size"] for each in json.loads(store("objects", data_dir, "--json").out)]

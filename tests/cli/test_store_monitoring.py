@@ -141,7 +141,7 @@ def test_page_shows_the_store_and_its_failure(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_scrape_explains_a_missing_dependency(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delitem(sys.modules, "unisono._client.metrics.exposition", raising=False)
+    monkeypatch.delitem(sys.modules, "unisono._daemon.exposition", raising=False)
     monkeypatch.setitem(sys.modules, "prometheus_client.core", None)
     with member("--probe=127.0.0.1:0") as running:
         status, text = running.probe("/metrics")

@@ -13,22 +13,22 @@ import pytest
 
 import unisono
 from tests.cli.scrapes import read_values
-from unisono._cli.doctor.member import examine_member
-from unisono._cli.doctor.report import Cause, State
-from unisono._cli.doctor.store_rules import find_risks
-from unisono._cli.http_server import Request
-from unisono._cli.member.health import Health
-from unisono._cli.target import Reading
-from unisono._cli.watch.store_panel import format_panel, summarize_store
-from unisono._client.metrics.store_table import WAIT_KINDS
-from unisono.replicated import _limits
-from unisono.replicated._log.latency import LatencyMeter
-from unisono.replicated._log.protocol.pair import BOTH_WROTE
-from unisono.replicated._log.status import StoreWait
-from unisono.replicated._server.admin.overview import ClientSummary, Overview
-from unisono.replicated._server.queries import monitoring
-from unisono.replicated._server.queries.monitoring import summarize_member
-from unisono.replicated._state.catalog import Catalog
+from unisono._daemon.http_server import Request
+from unisono.cli.doctor.member import examine_member
+from unisono.cli.doctor.report import Cause, State
+from unisono.cli.doctor.store_rules import find_risks
+from unisono.cli.target import Reading
+from unisono.cli.watch.store_panel import format_panel, summarize_store
+from unisono.replication.latency import LatencyMeter
+from unisono.replication.protocol.pair import BOTH_WROTE
+from unisono.replication.status import StoreWait
+from unisono.store import limits
+from unisono.store.commands.member.health import Health
+from unisono.store.metrics import WAIT_KINDS
+from unisono.store.server.admin.overview import ClientSummary, Overview
+from unisono.store.server.queries import monitoring
+from unisono.store.server.queries.monitoring import summarize_member
+from unisono.store.state.catalog import Catalog
 from unisono.testing import Cluster
 
 
@@ -199,7 +199,7 @@ def test_queues_are_counted_exactly_and_listed_by_urgency(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """That includes packed queues, and those that are loaded from a snapshot."""
-    monkeypatch.setattr(_limits, "UNPACKED_OBJECTS_MAX", 2)
+    monkeypatch.setattr(limits, "UNPACKED_OBJECTS_MAX", 2)
     monkeypatch.setattr(monitoring, "ROWS_MAX", 4)
 
     async def work(node: unisono.Cluster) -> None:

@@ -20,10 +20,10 @@ from tests.cli.view_status import history_of, incident, serve, troubled
 from tests.support import forked
 from tests.support.cases import in_one_test
 from unisono import blocking
-from unisono._cli.http_server import HttpError, Request, is_loopback
-from unisono._cli.local_cluster import await_members, make_daemons, member_status
-from unisono._cli.watch.history import History, Timestamp
-from unisono._cli.watch.page_server import serve_page
+from unisono._daemon.http_server import HttpError, Request, is_loopback
+from unisono.cli.demo.local_cluster import await_members, make_daemons, member_status
+from unisono.cli.watch.history import History, Timestamp
+from unisono.cli.watch.page_server import serve_page
 
 SECONDS_MAX = 60
 PAUSE_SECONDS = 3.5
@@ -35,7 +35,7 @@ HANDLER = serve_page("secret", lambda: History(Timestamp(5.0, 0.0)).snapshot)
 @contextmanager
 def run_view(instance: Path, *arguments: str) -> Iterator[str]:
     """Run `unisono view` and yield its first line of output. It must exit with 0 on SIGINT."""
-    command = ["-m", "unisono._cli.main", "view", "--instance", str(instance)]
+    command = ["-m", "unisono.cli.main", "view", "--instance", str(instance)]
     with forked.start(*command, *arguments, stdout=subprocess.PIPE, text=True) as process:
         try:
             assert process.stdout
@@ -126,7 +126,7 @@ def test_url_contains_random_token(tmp_path: Path) -> None:
 
 
 def test_non_loopback_address_is_rejected(tmp_path: Path) -> None:
-    command = ["-m", "unisono._cli.main", "view", "--instance", str(tmp_path)]
+    command = ["-m", "unisono.cli.main", "view", "--instance", str(tmp_path)]
     response = forked.run(*command, "--listen", "0.0.0.0:0")
     assert response.returncode == 1
     assert "only loopback addresses" in response.stderr

@@ -16,14 +16,14 @@ from tests.cli.view_status import (
     troubled,
 )
 from tests.support.cases import in_one_test
-from unisono._base.wire.stream_protocol import STREAM_LEVELS
-from unisono._cli.events import read_events
-from unisono._cli.limits import WATCH_EVENTS_MAX, WATCH_GROUPS_MAX
-from unisono._cli.target import Target
-from unisono._cli.watch import poll, view
-from unisono._cli.watch.history import ALWAYS_SHOWN, History
-from unisono._cli.watch.snapshot import Measurement
-from unisono._cli.watch.summary import summarize_status
+from unisono.cli.events import read_events
+from unisono.cli.limits import WATCH_EVENTS_MAX, WATCH_GROUPS_MAX
+from unisono.cli.target import Target
+from unisono.cli.watch import poll, view
+from unisono.cli.watch.history import ALWAYS_SHOWN, History
+from unisono.cli.watch.snapshot import Measurement
+from unisono.cli.watch.summary import summarize_status
+from unisono.engine.wire.stream_protocol import STREAM_LEVELS
 
 
 def reporting(*incidents: Any, size: int = 5, **daemon: Any) -> Any:

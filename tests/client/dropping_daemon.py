@@ -19,8 +19,8 @@ from tests.client.fake_daemon import Client, FakeDaemon
 from tests.engine.ipc.local_cpg import LocalCpg, make_servers
 from unisono._base.control import Credentials
 from unisono._base.ids import ClientId, Pid
-from unisono._base.ipc_interface import ClientConnected, ClientDisconnected, ClientRequest, Service
-from unisono._base.wire import stream_protocol
+from unisono.engine.ipc_interface import ClientConnected, ClientDisconnected, ClientRequest, Service
+from unisono.engine.wire import stream_protocol
 
 FRAMES_MAX: Final = 8
 """The maximum number of frames or requests that a connection survives."""

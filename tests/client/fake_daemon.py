@@ -16,12 +16,12 @@ from typing import Self, TypeVar
 
 from unisono._base.errors import CsError, WireError
 from unisono._base.ids import NodeId, Pid, RingId, RingSeq
-from unisono._base.values import Reason
-from unisono._base.wire import stream_protocol
-from unisono._base.wire.announcement import Announcement
-from unisono._base.wire.batch import decode_batch
-from unisono._base.wire.stream_protocol import Member
-from unisono._linux.credentials import peer_credentials
+from unisono._os.linux.credentials import peer_credentials
+from unisono.engine.values import Reason
+from unisono.engine.wire import stream_protocol
+from unisono.engine.wire.announcement import Announcement
+from unisono.engine.wire.batch import decode_batch
+from unisono.engine.wire.stream_protocol import Member
 
 RECEIVE_BYTES = 256 * 1024
 T = TypeVar("T")

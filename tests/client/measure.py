@@ -16,7 +16,7 @@ from pathlib import Path
 import unisono
 import unisono.blocking
 from tests.client.fake_daemon import FakeDaemon
-from unisono._base.values import Batch
+from unisono.engine.values import Batch
 
 PAYLOAD = bytes(64)
 PINGS = 2_000
@@ -128,9 +128,9 @@ def report(name: str, times: list[float]) -> None:
 def in_memory(count: int) -> None:
     """Measure the core on its own, without a socket or an event loop."""
     from tests.client.test_stream_core import drain, feed, joined
-    from unisono._base.wire import stream_protocol
-    from unisono._base.wire.batch import encode_batch
-    from unisono._client.core import AddResult
+    from unisono.engine.client.core import AddResult
+    from unisono.engine.wire import stream_protocol
+    from unisono.engine.wire.batch import encode_batch
 
     core, full = joined(), AddResult.FULL
     start = time.process_time()

@@ -9,10 +9,10 @@ import pytest
 import unisono
 from tests.replicated.support.real_members import members
 from unisono import blocking
-from unisono._client import url
-from unisono._client.instance import INSTANCE_VARIABLE
-from unisono.replicated._server.gateway import connection
-from unisono.replicated._wire import messages
+from unisono.engine.client.instance import INSTANCE_VARIABLE
+from unisono.store.client import url
+from unisono.store.server.gateway import connection
+from unisono.store.wire import messages
 
 
 async def test_missing_member_is_named_before_missing_daemon(
@@ -29,7 +29,7 @@ async def test_missing_member_is_named_before_missing_daemon(
     monkeypatch.delenv(INSTANCE_VARIABLE, raising=False)
     monkeypatch.setattr(url, "MEMBER_RUN_DIR", tmp_path)
     for api in ("aio", "sync"):
-        monkeypatch.setattr(f"unisono._client.{api}.node.Node.ensure_open", fail)
+        monkeypatch.setattr(f"unisono.engine.client.{api}.node.Node.ensure_open", fail)
     expected = r"^No member answered .*UNISONO_URL is not set.*Cannot connect to unisonod"
     with pytest.raises(unisono.ConnectionLost, match=expected):
         async with unisono.connect():

@@ -17,12 +17,12 @@ from tests.client.waiting import block_until, record_retries
 from unisono import ClusterTimeout, blocking
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
 from unisono._base.limits import MESSAGE_BYTES_MAX
-from unisono._base.wire import stream_protocol
-from unisono._base.wire.batch import decode_batch, encode_batch
-from unisono._client.commits import CommitTracker
-from unisono._client.core import State
-from unisono._client.sync.backend import StreamConnection
 from unisono.blocking import Batch, Gap, Message, Reason, View
+from unisono.engine.client.commits import CommitTracker
+from unisono.engine.client.core import State
+from unisono.engine.client.sync.backend import StreamConnection
+from unisono.engine.wire import stream_protocol
+from unisono.engine.wire.batch import decode_batch, encode_batch
 
 
 @pytest.fixture
@@ -289,7 +289,7 @@ def test_join_retries_busy_daemon_and_times_out_on_silent_one(
 def test_send_times_out_if_events_are_never_read(
     daemon: ThreadedDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for module in ("_client.core", "_client.sync.backend"):
+    for module in ("engine.client.core", "engine.client.sync.backend"):
         monkeypatch.setattr(f"unisono.{module}.CLIENT_UNREAD_SECONDS_MAX", 0.01)
 
     def limit(fake: FakeDaemon) -> None:

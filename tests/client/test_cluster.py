@@ -4,6 +4,7 @@ import asyncio
 import os
 import subprocess
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -11,8 +12,8 @@ import pytest
 
 import unisono
 from unisono import Counter, UsageError, blocking, testing
-from unisono._base.permissions import READ_WRITE
-from unisono._client.url import Url, format_url, private_socket, resolve_url
+from unisono.store.client.url import Url, format_url, private_socket, resolve_url
+from unisono.store.wire.permissions import READ_WRITE
 
 
 @pytest.mark.parametrize(
@@ -183,6 +184,14 @@ with blocking.connect(sys.argv[1], timeout=60) as cluster, cluster.lock("report"
 def test_blocking_client_loads_nothing_of_a_member() -> None:
     with testing.Store() as store:
         output = subprocess.check_output([sys.executable, "-c", WORKER, store.url], text=True)
-    store_parts = ["_log", "_state.catalog", "_state.commands", "_server.member"]
-    heavy = {"asyncio", "cryptography", "ssl", "unisono._linux", "unisono._engine"}
-    assert not {*output.split()} & {*heavy, *(f"unisono.replicated.{x}" for x in store_parts)}
+    parts = ["_os.linux", "engine.core", "engine.net", "engine.services", "engine.totem"]
+    parts += ["replication.driver", "replication.protocol", "replication.storage"]
+    parts += [
+        "store.embedded",
+        "store.server.member",
+        "store.state.catalog",
+        "store.state.commands",
+    ]
+    heavy = {"asyncio", "cryptography", "ssl", *(f"unisono.{part}" for part in parts)}
+    assert all(map(find_spec, heavy))
+    assert not {*output.split()} & heavy

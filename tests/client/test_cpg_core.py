@@ -9,10 +9,10 @@ from hypothesis import strategies as st
 from unisono._base.errors import ClusterError, CsError, UsageError, WireError
 from unisono._base.ids import NodeId, Pid, RingId, RingSeq
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX, CPG_ATOMIC_BYTES_MAX, MESSAGE_BYTES_MAX
-from unisono._base.values import Batch, GroupMember, Reason, Ring, View
-from unisono._base.wire.ipc import cpg, qb
-from unisono._client.core import AddResult, State
-from unisono._client.cpg import CpgCore
+from unisono.engine.client.core import AddResult, State
+from unisono.engine.client.cpg import CpgCore
+from unisono.engine.values import Batch, GroupMember, Reason, Ring, View
+from unisono.engine.wire.ipc import cpg, qb
 
 ME = cpg.Member(NodeId(1), Pid(100))
 OTHER = cpg.Member(NodeId(2), Pid(200))

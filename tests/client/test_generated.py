@@ -14,9 +14,9 @@ import pytest
 
 import unisono
 from unisono import blocking
-from unisono._client.aio.node import Node as AsyncNode
-from unisono._client.sync.group import Group
-from unisono._client.sync.node import Node
+from unisono.engine.client.aio.node import Node as AsyncNode
+from unisono.engine.client.sync.group import Group
+from unisono.engine.client.sync.node import Node
 
 ROOT = Path(__file__).parents[2]
 GENERATOR = ROOT / "tools/generate_blocking.py"
@@ -35,7 +35,7 @@ def test_generator_detects_and_repairs_edited_file(tmp_path: Path) -> None:
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
     generator = tmp_path / "tools" / GENERATOR.name
     assert run(generator, "--check").returncode == 0
-    edited = tmp_path / "src/unisono/_client/sync" / name
+    edited = tmp_path / "src/unisono/engine/client/sync" / name
     edited.write_text(edited.read_text() + "\nEXTRA = 1\n")
     result = run(generator, "--check")
     assert result.returncode == 1

@@ -13,11 +13,11 @@ from tests.client.waiting import record_retries, run_until_idle, until
 from unisono import ClusterTimeout, Gap, GroupMember, Message, Reason, Ring, View
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX, MESSAGE_BYTES_MAX
-from unisono._base.values import Batch
-from unisono._base.wire import stream_protocol
-from unisono._base.wire.batch import encode_batch
-from unisono._client.limits import CLIENT_INBOX_BYTES_MAX
-from unisono._client.stream import StreamCore
+from unisono.engine.client.limits import CLIENT_INBOX_BYTES_MAX
+from unisono.engine.client.stream import StreamCore
+from unisono.engine.values import Batch
+from unisono.engine.wire import stream_protocol
+from unisono.engine.wire.batch import encode_batch
 
 
 @pytest.fixture
@@ -368,7 +368,7 @@ async def test_earlier_events_precede_connection_lost(
 async def test_unread_socket_data_precedes_gap(
     daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("unisono._client.aio.stream.CLIENT_INBOX_BYTES_MAX", 50)
+    monkeypatch.setattr("unisono.engine.client.aio.stream.CLIENT_INBOX_BYTES_MAX", 50)
     async with connect(daemon, reconnect=True) as node, node.group("g") as group:
         await group.next(timeout=60)
         for number in range(20):
@@ -463,7 +463,9 @@ async def test_join_gives_up_on_persistently_busy_daemon(
     daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     retries, loop = record_retries(monkeypatch), asyncio.get_running_loop()
-    monkeypatch.setattr("unisono._client.aio.retry.now", lambda: loop.time() + 400 * len(retries))
+    monkeypatch.setattr(
+        "unisono.engine.client.aio.retry.now", lambda: loop.time() + 400 * len(retries)
+    )
     async with connect(daemon, timeout=1000) as node:
         daemon.busy = 1000
         with pytest.raises(ClusterError) as caught:
@@ -569,7 +571,7 @@ async def test_closing_node_closes_its_groups(daemon: FakeDaemon) -> None:
 async def test_send_times_out_if_events_are_never_read(
     daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for module in ("_client.core", "_client.aio.stream"):
+    for module in ("engine.client.core", "engine.client.aio.stream"):
         monkeypatch.setattr(f"unisono.{module}.CLIENT_UNREAD_SECONDS_MAX", 0.01)
     async with connect(daemon) as node, node.group("g") as group:
         daemon.echo_limit = 1_000_000

@@ -13,16 +13,16 @@ import pytest
 import unisono
 from tests.support import forked
 from unisono import ais, blocking
-from unisono._client import discovery, qb_client
-from unisono._client.daemon_status import read_status
-from unisono._fencing.core.hook_script import render_hook
-from unisono._fencing.daemon.hypervisors.hypervisor import HypervisorError
-from unisono._fencing.daemon.hypervisors.qemu_processes import explain_impostor
-from unisono._fencing.daemon.hypervisors.qmp import Qmp
-from unisono._fencing.paths import fenced_control_path, fenced_endpoint
-from unisono._linux.qb.endpoint import Endpoint
+from unisono._os.linux.endpoint import Endpoint
 from unisono.ais.paths import ais_endpoint, ais_status_endpoint
-from unisono.replicated._server.admin.control_socket import SOCKET_NAME, admin_endpoint
+from unisono.engine.client import discovery, qb_client
+from unisono.engine.client.daemon_status import read_status
+from unisono.fencing.core.hook_script import render_hook
+from unisono.fencing.daemon.hypervisors.hypervisor import HypervisorError
+from unisono.fencing.daemon.hypervisors.qemu_processes import explain_impostor
+from unisono.fencing.daemon.hypervisors.qmp import Qmp
+from unisono.fencing.paths import fenced_control_path, fenced_endpoint
+from unisono.replication.admin.control_socket import SOCKET_NAME, admin_endpoint
 
 pytestmark = [pytest.mark.root, pytest.mark.long]
 

@@ -18,9 +18,9 @@ from tests.client.test_reconnect import run_dropping_daemon
 from tests.client.waiting import block_until
 from unisono import blocking
 from unisono._base.errors import ClusterError, UsageError
-from unisono._base.values import Batch
-from unisono._base.wire import stream_protocol
-from unisono._base.wire.batch import decode_batch, encode_batch
+from unisono.engine.values import Batch
+from unisono.engine.wire import stream_protocol
+from unisono.engine.wire.batch import decode_batch, encode_batch
 
 PACKAGE = str(Path(blocking.__file__).parents[1])
 PEER_ADDRESSES_MAX = 1_000

@@ -16,13 +16,13 @@ from tests.support.cases import in_one_test
 from unisono._base.errors import WireError
 from unisono._base.limits import LINKS_MAX, NODES_MAX
 from unisono._base.log_events import LogEvent
-from unisono._base.status import Status
-from unisono._client.metrics import metrics
-from unisono._client.metrics.metric_table import RING_STATES, SYNC_STATES, UP
-from unisono._client.metrics.metrics import METRIC_SAMPLES_MAX, Family, Kind, find, measure
-from unisono._client.metrics.store_table import FAMILIES, SECTIONS, measure_down, measure_status
-from unisono._engine.services.sync import SyncState
-from unisono._engine.totem import State
+from unisono._daemon import metrics
+from unisono._daemon.metrics import METRIC_SAMPLES_MAX, Family, Kind, find, measure
+from unisono.engine.metrics import RING_STATES, SYNC_STATES, UP
+from unisono.engine.services.sync import SyncState
+from unisono.engine.status import Status
+from unisono.engine.totem import State
+from unisono.store.metrics import FAMILIES, SECTIONS, measure_down, measure_status
 
 ROOT = Path(__file__).resolve().parents[2]
 NAME = re.compile(r"unisono_[a-z]+(_[a-z]+)*")

@@ -15,12 +15,12 @@ from unisono import blocking
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
 from unisono._base.levels import Levels
 from unisono._base.version import VERSION
-from unisono._base.wire import stream_protocol
-from unisono._base.wire.announcement import Announcement
-from unisono._cli.reload import request_reload
-from unisono._client.aio.node import connect
-from unisono._client.discovery import libqb_endpoint, stream_endpoint
-from unisono._client.instance import find_instance
+from unisono.engine.client.aio.node import connect
+from unisono.engine.client.discovery import libqb_endpoint, stream_endpoint
+from unisono.engine.client.instance import find_instance
+from unisono.engine.commands.reload import request_reload
+from unisono.engine.wire import stream_protocol
+from unisono.engine.wire.announcement import Announcement
 
 
 async def test_open_node_reports_id_protocol_and_status(tmp_path: Path) -> None:
@@ -104,7 +104,7 @@ def test_default_endpoint_is_abstract(
     monkeypatch.delenv("UNISONO_INSTANCE", raising=False)
     assert find_instance(None) is None
     assert stream_endpoint(None).address == b"\0unisono".ljust(108, b"\0")
-    assert str(libqb_endpoint(Path("/run/one"))) == "/run/one/cpg"
+    assert str(libqb_endpoint(Path("/run/one"), "cpg")) == "/run/one/cpg"
 
 
 async def test_connect_retries_busy_daemon(tmp_path: Path) -> None:
@@ -196,6 +196,6 @@ def test_import_is_lazy_and_never_loads_engine() -> None:
         "assert all(hasattr(unisono, name) for name in names)\n"
         "assert set(unisono.__all__) <= set(dir(unisono))\n"
         "assert not hasattr(unisono, 'nonsense')\n"
-        "assert 'unisono._engine' not in sys.modules\n"
+        "assert 'unisono.engine' not in sys.modules\n"
     )
     subprocess.run([sys.executable, "-c", code], check=True, env=dict(os.environ))

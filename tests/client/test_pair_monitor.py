@@ -10,22 +10,26 @@ from pathlib import Path
 import pytest
 
 from tests.simulation.replication.ledger import Ledger
-from unisono._base import fencing_evidence
 from unisono._base.ids import Nanos, NodeId, Pid
-from unisono._base.values import BatchEvent, Gap, GroupMember, Reason, View
-from unisono._cli import pair as command
-from unisono._client import pair_monitor, pair_setup
-from unisono._client.cmap_client import CmapClient
-from unisono._client.pair_setup import CONFIRMED, WATCHED, FencingReport, PairSettings, ReportFile
-from unisono._linux import source_watch
-from unisono._linux.fencing_sources import Command, Host
-from unisono._linux.source_watch import loop_time
-from unisono.replicated._log.driver import ReplicaDriver
-from unisono.replicated._log.protocol.configuration import Authority, Configuration, Voter
-from unisono.replicated._log.protocol.log import Participant, ViewRecord
-from unisono.replicated._log.protocol.messages import Takeover
-from unisono.replicated._log.protocol.pair import Pair, Setup
-from unisono.replicated._log.protocol.settings import ReplicaSettings
+from unisono.engine.client.cmap_client import CmapClient
+from unisono.engine.values import BatchEvent, Gap, GroupMember, Reason, View
+from unisono.replication.driver import ReplicaDriver
+from unisono.replication.protocol.configuration import Authority, Configuration, Voter
+from unisono.replication.protocol.log import Participant, ViewRecord
+from unisono.replication.protocol.messages import Takeover
+from unisono.replication.protocol.pair import Pair, Setup
+from unisono.replication.protocol.settings import ReplicaSettings
+from unisono.replication.takeover import command, pair_monitor, pair_setup, source_watch
+from unisono.replication.takeover import evidence as fencing_evidence
+from unisono.replication.takeover.pair_setup import (
+    CONFIRMED,
+    WATCHED,
+    FencingReport,
+    PairSettings,
+    ReportFile,
+)
+from unisono.replication.takeover.source_watch import loop_time
+from unisono.replication.takeover.sources import Command, Host
 
 Keys = dict[str, int | str]
 RING: Keys = {

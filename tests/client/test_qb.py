@@ -16,8 +16,8 @@ from unisono import Message, Ring, View
 from unisono._base.errors import ClusterError, CommitUnknown, ConnectionLost, CsError
 from unisono._base.ids import ClientId, NodeId, Pid, RingId, RingSeq
 from unisono._base.limits import MESSAGE_BYTES_MAX
-from unisono._base.values import GroupMember, Reason
-from unisono._base.wire.ipc import cpg
+from unisono.engine.values import GroupMember, Reason
+from unisono.engine.wire.ipc import cpg
 
 
 @pytest.fixture(params=["shm", "socket"])

@@ -6,8 +6,8 @@ from hypothesis import strategies as st
 
 from unisono._base.errors import WireError
 from unisono._base.limits import STREAM_FRAME_BYTES_MAX
-from unisono._base.wire import stream_protocol
-from unisono._client.receive_buffer import NORMAL_BYTES, SMALL_BYTES, ReceiveBuffer
+from unisono.engine.client.receive_buffer import NORMAL_BYTES, SMALL_BYTES, ReceiveBuffer
+from unisono.engine.wire import stream_protocol
 
 SHRINK_READS = 100
 """More reads than it takes for an enlarged buffer to shrink."""

@@ -3,15 +3,15 @@
 import pytest
 
 from unisono import ClusterError, ClusterTimeout, CsError
-from unisono._client.sync.retry import is_try_again, retry
+from unisono.engine.client.sync.retry import is_try_again, retry
 
 
 @pytest.fixture
 def delays(monkeypatch: pytest.MonkeyPatch, fast_retries: None) -> list[float]:
     """The pauses so far. Their sum is the current time."""
     delays: list[float] = []
-    monkeypatch.setattr("unisono._client.sync.retry.sleep", delays.append)
-    monkeypatch.setattr("unisono._client.sync.retry.now", lambda: sum(delays))
+    monkeypatch.setattr("unisono.engine.client.sync.retry.sleep", delays.append)
+    monkeypatch.setattr("unisono.engine.client.sync.retry.now", lambda: sum(delays))
     return delays
 
 

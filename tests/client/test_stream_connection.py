@@ -13,14 +13,14 @@ from tests.client.test_stream_core import ME, OTHER, RING
 from tests.client.waiting import until
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
-from unisono._base.values import Batch, View
-from unisono._base.wire import relay, stream_protocol
-from unisono._base.wire.batch import decode_batch, encode_batch
-from unisono._client.aio.stream import StreamConnection
-from unisono._client.core import State
-from unisono._client.limits import CLIENT_INBOX_BYTES_MAX
 from unisono._os.waiters import Waiters
 from unisono._os.watched_socket import WatchedSocket
+from unisono.engine.client.aio.stream import StreamConnection
+from unisono.engine.client.core import State
+from unisono.engine.client.limits import CLIENT_INBOX_BYTES_MAX
+from unisono.engine.values import Batch, View
+from unisono.engine.wire import relay, stream_protocol
+from unisono.engine.wire.batch import decode_batch, encode_batch
 
 SocketPair: TypeAlias = tuple[StreamConnection, socket.socket]
 LARGE = bytes(range(256)) * 400

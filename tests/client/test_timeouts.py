@@ -2,8 +2,8 @@
 
 from unisono import ClusterError, ClusterTimeout, CsError, ais
 from unisono._base.errors import error_from_code
-from unisono.ais._client.core import decode_response
-from unisono.ais._wire.objects import Response
+from unisono.ais.client.core import decode_response
+from unisono.ais.wire.objects import Response
 
 
 def test_timeout_is_both_cluster_error_and_timeout_error() -> None:

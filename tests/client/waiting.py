@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-from unisono._client.aio import retry as aio_retry
-from unisono._client.sync import retry as sync_retry
+from unisono.engine.client.aio import retry as aio_retry
+from unisono.engine.client.sync import retry as sync_retry
 
 HANG_SECONDS = 60
 

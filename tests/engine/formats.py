@@ -14,32 +14,32 @@ from types import ModuleType
 from typing import get_args, get_type_hints, is_typeddict
 
 from tests.engine.services.bus import settings
-from unisono._base import status
-from unisono._base.config.changes import FINGERPRINTED, Change, Changes, fingerprint
-from unisono._base.config.reload_interface import ConfigurationRead
-from unisono._base.config.settings import Failover, KnetSettings, QuorumSettings, RingSettings
 from unisono._base.crypto.keys import derive, group_key
 from unisono._base.ids import MS, Nanos, NodeId, Pid, RingId, RingSeq
 from unisono._base.levels import Levels
 from unisono._base.log_events import LogEvent
-from unisono._base.wire import batch, relay
-from unisono._base.wire import stream_protocol as stream
-from unisono._base.wire.announcement import Announcement
-from unisono._base.wire.service import extension, keyring, reload
-from unisono._client.metrics.store_table import FAMILIES
-from unisono._engine.daemon import nodelist_check
-from unisono._engine.diagnosis import wire as diagnosis
-from unisono._engine.diagnosis.history import Incident, Subject
-from unisono._engine.net.health import reports as health
-from unisono._engine.net.knet.wire import packets as knet
-from unisono._engine.net.links.events import Topic
-from unisono._engine.net.ust.wire import fragments, handshake, header, records
-from unisono._engine.services.cfg.reload_reports import make_report
-from unisono._engine.totem.leases import TERM_TICKS, TICKS_PER_TIMEOUT
-from unisono._engine.totem.refusals import Refusal, make_refusal, make_relay
-from unisono._engine.totem.wire import lease, srp
-from unisono._engine.totem.wire.srp import encode_join
-from unisono._runtime.blackbox.wire import dump_file, ring
+from unisono.blackbox.wire import dump_file, ring
+from unisono.engine import status
+from unisono.engine.config.changes import FINGERPRINTED, Change, Changes, fingerprint
+from unisono.engine.config.reload_interface import ConfigurationRead
+from unisono.engine.config.settings import Failover, KnetSettings, QuorumSettings, RingSettings
+from unisono.engine.daemon import nodelist_check
+from unisono.engine.diagnosis import wire as diagnosis
+from unisono.engine.diagnosis.history import Incident, Subject
+from unisono.engine.net.health import reports as health
+from unisono.engine.net.knet.wire import packets as knet
+from unisono.engine.net.links.events import Topic
+from unisono.engine.net.ust.wire import fragments, handshake, header, records
+from unisono.engine.services.cfg.reload_reports import make_report
+from unisono.engine.totem.leases import TERM_TICKS, TICKS_PER_TIMEOUT
+from unisono.engine.totem.refusals import Refusal, make_refusal, make_relay
+from unisono.engine.totem.wire import lease, srp
+from unisono.engine.totem.wire.srp import encode_join
+from unisono.engine.wire import batch, relay
+from unisono.engine.wire import stream_protocol as stream
+from unisono.engine.wire.announcement import Announcement
+from unisono.engine.wire.service import extension, keyring, reload
+from unisono.store.metrics import FAMILIES
 
 GOLDEN = Path(__file__).with_name("golden")
 ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)

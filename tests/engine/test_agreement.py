@@ -6,7 +6,7 @@ from typing import NamedTuple
 import pytest
 
 from unisono._base.ids import NodeId
-from unisono._engine.agreement import Agreement, select_version
+from unisono.engine.agreement import Agreement, select_version
 
 ONE, TWO, THREE = (NodeId(number) for number in (1, 2, 3))
 

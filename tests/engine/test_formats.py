@@ -3,8 +3,8 @@
 import pytest
 
 from tests.engine.formats import EXTENSIBLE, GOLDEN, LAYOUTS
-from unisono._base.wire.announcement import RING_LEVELS
-from unisono._base.wire.stream_protocol import STREAM_LEVELS
+from unisono.engine.wire.announcement import RING_LEVELS
+from unisono.engine.wire.stream_protocol import STREAM_LEVELS
 
 ADVICE = (
     "a format has changed: raise its level (see docs/decisions/0022), and record that with "

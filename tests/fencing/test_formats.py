@@ -20,20 +20,20 @@ from unisono._base.errors import StorageError
 from unisono._base.ids import Nanos
 from unisono._base.levels import Levels
 from unisono._base.version import VERSION
-from unisono._fencing.core.announcements import encode_announcement
-from unisono._fencing.core.cluster import Cluster
-from unisono._fencing.core.operations import Operation, decode_operation, encode_operation
-from unisono._fencing.core.records import Records
-from unisono._fencing.core.replays import FINGERPRINT_BYTES
-from unisono._fencing.core.versions import GROUP_LEVELS, STATE_LEVELS, HostVersion
-from unisono._fencing.daemon import replay_file
-from unisono._fencing.daemon.hypervisors.domain_set import DomainSet
-from unisono._fencing.daemon.hypervisors.libvirt_hypervisor import _set_directory
-from unisono._fencing.daemon.neighbours import Neighbours
-from unisono._fencing.daemon.owners_file import COPY_NAME, FILE_NAME, OwnersFile, StateDirectory
-from unisono._fencing.daemon.sealed_hosts import PURPOSE
-from unisono._fencing.daemon.state_format import check_state_format
-from unisono._fencing.daemon.version_exchange import GROUP_SUFFIX
+from unisono.fencing.core.announcements import encode_announcement
+from unisono.fencing.core.cluster import Cluster
+from unisono.fencing.core.operations import Operation, decode_operation, encode_operation
+from unisono.fencing.core.records import Records
+from unisono.fencing.core.replays import FINGERPRINT_BYTES
+from unisono.fencing.core.versions import GROUP_LEVELS, STATE_LEVELS, HostVersion
+from unisono.fencing.daemon import replay_file
+from unisono.fencing.daemon.hypervisors.domain_set import DomainSet
+from unisono.fencing.daemon.hypervisors.libvirt_hypervisor import _set_directory
+from unisono.fencing.daemon.neighbours import Neighbours
+from unisono.fencing.daemon.owners_file import COPY_NAME, FILE_NAME, OwnersFile, StateDirectory
+from unisono.fencing.daemon.sealed_hosts import PURPOSE
+from unisono.fencing.daemon.state_format import check_state_format
+from unisono.fencing.daemon.version_exchange import GROUP_SUFFIX
 
 GOLDEN = Path(__file__).with_name("golden")
 
@@ -43,7 +43,7 @@ def compare(name: str, lines: Iterable[str]) -> None:
     if not path.exists():
         path.write_text(text)
         pytest.fail(f"recorded a new level in {path}: commit it")
-    assert text == path.read_text(), "a format has changed: see unisono._fencing.core.versions"
+    assert text == path.read_text(), "a format has changed: see unisono.fencing.core.versions"
 
 
 def test_permanent_formats_are_unchanged() -> None:

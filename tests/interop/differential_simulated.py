@@ -11,17 +11,17 @@ from tests.interop.differential_client import DATA, MARK, payload
 from tests.interop.differential_driver import Burst, Event, Mark, Message, Ring, View
 from tests.interop.differential_scripts import FAIL_RECV_CONST
 from tests.simulation.clients import SimulatedClient, SimulatedIpc
-from unisono._base.config.settings import RingSettings
 from unisono._base.ids import MS, NodeId
-from unisono._base.ring_interface import ConfigurationChanged, Delivered
-from unisono._base.wire.service.header import GROUP_EXTENSION
-from unisono._engine.services import ServiceManager
-from unisono.testing._simulator import trace
-from unisono.testing._simulator.checkers import Checker, group_checkers, ring_checkers
-from unisono.testing._simulator.checkers.groups import GroupAgreement
-from unisono.testing._simulator.cluster import Cluster, engine_settings, ring_settings
-from unisono.testing._simulator.messages import key_of
-from unisono.testing._simulator.network import DatagramKind, NetworkOptions, Rule
+from unisono.engine.config.settings import RingSettings
+from unisono.engine.ring_interface import ConfigurationChanged, Delivered
+from unisono.engine.services import ServiceManager
+from unisono.engine.wire.service.header import GROUP_EXTENSION
+from unisono.testing.simulator import trace
+from unisono.testing.simulator.checkers import Checker, group_checkers, ring_checkers
+from unisono.testing.simulator.checkers.groups import GroupAgreement
+from unisono.testing.simulator.cluster import Cluster, engine_settings, ring_settings
+from unisono.testing.simulator.messages import key_of
+from unisono.testing.simulator.network import DatagramKind, NetworkOptions, Rule
 
 GROUP: Final = b"choir"
 TOKEN_MS: Final = 1_000

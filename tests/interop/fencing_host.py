@@ -18,7 +18,7 @@ from tests.interop.netns import Network
 
 SECONDS_MAX: Final = 60
 KEY: Final = b"unisono-throwaway-test-key-0032!"
-OURS: Final = (sys.executable, "-m", "unisono._fencing.daemon")
+OURS: Final = (sys.executable, "-m", "unisono.fencing.daemon")
 THEIRS: Final = ("stdbuf", "-oL", "fence_virtd")
 """fence_virtd with line-buffered output, so that its log can be followed."""
 _READY: Final = re.compile(r"Serving \d+ VMs|recv_sk: success|Success; fd =|Registered \S+ on \d")

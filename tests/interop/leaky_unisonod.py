@@ -21,6 +21,6 @@ os.urandom = leaky_urandom
 sys.argv[1:2] = []
 
 # Import after patching, so that `from os import urandom` gets the wrapper.
-from unisono._engine.daemon.main import main  # noqa: E402  after the patch on purpose
+from unisono.engine.daemon.main import main  # noqa: E402  after the patch on purpose
 
 sys.exit(main())

@@ -19,7 +19,7 @@ AISD_UID = 990
 PREAMBLE = """
 from pathlib import Path
 from unisono.ais import blocking
-from unisono._client import discovery
+from unisono.engine.client import discovery
 discovery.AIS_RUN_DIR = Path("/run/ais")
 """
 """Preamble that points client programs at the AIS daemon's run directory."""

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.runtime.logs.test_crash_dumper import DyingDaemon, wait_for_exit
-from unisono._cli.blackbox import run
+from unisono.cli.blackbox import run
 
 SOURCE = Path(__file__).parents[1] / "vectors" / "blackbox" / "entries.c"
 ENTRY = re.compile(r"(?:emerg|alert|crit|error|warning|notice|info|debug|trace) +\w{3} \d\d ")

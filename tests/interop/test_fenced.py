@@ -17,8 +17,8 @@ from tests.interop.fencing_host import OURS, SECONDS_MAX, THEIRS, FencingHost, w
 from tests.interop.libvirt_host import URI, Libvirtd, processes_of
 from tests.interop.netns import Network
 from unisono._base.config.diagnostics import ConfigErrors
-from unisono._fencing.core.grammar import parse
-from unisono._linux.syscalls import pidfd_open
+from unisono._os.linux.syscalls import pidfd_open
+from unisono.fencing.core.grammar import parse
 
 HUNG, MOVER = f"hung-{os.getpid()}", f"mover-{os.getpid()}"
 """Unique VM names, because `processes_of` also sees the VMs of concurrent test runs."""

@@ -21,7 +21,7 @@ backends {{ null {{ machines = "web1"; }} }}
 ARGUMENTS = ("-k", "{key}", "-n", "web1", "-o")
 OUR_AGENT = str(Path(sys.executable).with_name("unisono-fence-virt"))
 PROBE = """import asyncio, sys
-from unisono._fencing.daemon.reachability import is_reachable
+from unisono.fencing.daemon.reachability import is_reachable
 print(asyncio.run(is_reachable(sys.argv[1:])))"""
 
 

@@ -11,7 +11,7 @@ import pytest
 from tests.interop.fencing_host import OURS, FencingHost
 from tests.interop.libvirt_host import TOOLS, URI, Libvirtd, processes_of
 from tests.interop.netns import Network
-from unisono._fencing.daemon.hypervisors.libvirt_hypervisor import _set_directory
+from unisono.fencing.daemon.hypervisors.libvirt_hypervisor import _set_directory
 
 CONFIGURATION = f"""fence_virtd {{ listener = "multicast"; backend = "libvirt"; }}
 listeners {{ multicast {{ key_file = "{{key}}"; interface = "eth0"; }} }}

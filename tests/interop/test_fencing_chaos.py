@@ -44,8 +44,8 @@ HEALTHY = Conditions(powered=BOTH, listening=BOTH, groups=(BOTH,))
 LOST = Conditions(powered=FIRST, listening=FIRST, groups=(FIRST,))
 HOLDING_DAEMON = """
 import asyncio, os, sys
-from unisono._fencing.daemon.__main__ import run
-from unisono._fencing.daemon.local_backend import REBOOT, DEVSTATUS, LocalBackend
+from unisono.fencing.daemon.__main__ import run
+from unisono.fencing.daemon.local_backend import REBOOT, DEVSTATUS, LocalBackend
 
 async def hold(self, action, *arguments, execute=LocalBackend.execute):
     while action not in (REBOOT, DEVSTATUS) and not os.path.exists("/run/released"):

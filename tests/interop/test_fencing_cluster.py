@@ -10,7 +10,7 @@ import pytest
 
 from tests.interop.fencing_cluster import OFF, ON, TRIES_MAX, FencingCluster
 from tests.interop.lab import Lab
-from unisono._fencing.daemon.virtd_peer import POLL_INTERVAL_SECONDS
+from unisono.fencing.daemon.virtd_peer import POLL_INTERVAL_SECONDS
 
 TOOLS = ("fence_xvm", "qemu-system-x86_64")
 TEST_DRIVER_UUID = "6695eb01-f6a4-8304-79aa-97f2502e193f"

@@ -19,7 +19,7 @@ from tests.interop.two_hypervisors import (
     succeeds,
     write,
 )
-from unisono._fencing.core.hook_script import HOOK_PATH
+from unisono.fencing.core.hook_script import HOOK_PATH
 
 pytestmark = pytest.mark.slow
 TOOLS = (*libvirt_host.TOOLS, "pacemakerd", "pcs", "fence_ipmilan", "ipmitool", "ipmi_sim")

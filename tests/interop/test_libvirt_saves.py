@@ -7,8 +7,8 @@ from uuid import uuid4
 
 import pytest
 
-from unisono._fencing.daemon.hypervisors import libvirt_domains, libvirt_hypervisor
-from unisono._fencing.daemon.hypervisors.libvirt_hypervisor import LibvirtHypervisor
+from unisono.fencing.daemon.hypervisors import libvirt_domains, libvirt_hypervisor
+from unisono.fencing.daemon.hypervisors.libvirt_hypervisor import LibvirtHypervisor
 
 DOMAIN = "<domain type='test'><name>{}</name><memory>16</memory><os><type>hvm</type></os></domain>"
 

@@ -10,7 +10,7 @@ from tests.interop.lab import CONF_PATH, Lab
 from tests.interop.monitors import monitoring, read_until
 from tests.interop.secure_lab import UNISONO, status
 from tests.interop.two_links import CUT, filter_packets, form_with_all_links
-from unisono._client.metrics.store_table import measure_status
+from unisono.store.metrics import measure_status
 
 SLOW = pytest.mark.slow
 NOTIFIERS = (("corosync-notifyd",), (UNISONO, "corosync", "notifyd"))

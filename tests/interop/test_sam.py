@@ -193,7 +193,7 @@ def test_partitioned_holder_stops_before_the_lock_moves(
     has_daemons = kinds != "members"
     lab, tree = make_lab(kinds if has_daemons else "uuu"), Tree(tmp_path)
     peers = [f"{lab.network.addresses(n)[0]}:7000" for n in lab.nodes]
-    command = [sys.executable, "-m", "unisono._cli.main", "lock", "job", "--restart", "always"]
+    command = [sys.executable, "-m", "unisono.cli.main", "lock", "job", "--restart", "always"]
     command += ["--lease", "4", "--grace", "0.1"]
     member = [sys.executable, "-m", "unisono", "member"]
     member += ["--daemon"] if has_daemons else ["--peers", *peers, "--key-file", f"{tmp_path}/key"]

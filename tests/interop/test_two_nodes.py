@@ -14,7 +14,7 @@ import pytest
 
 from tests.interop.device_lab import PROGRAMS, DeviceLab
 from tests.interop.lab import Lab
-from unisono.replicated._log.protocol.pair import BOTH_WROTE
+from unisono.replication.protocol.pair import BOTH_WROTE
 
 pytestmark = [
     pytest.mark.slow,

@@ -207,8 +207,8 @@ def test_device_vote_keeps_survivor_quorate(make_lab: Callable[..., Lab], kinds:
 
 
 MEMBERS_PROGRAM = """
-from unisono._client.service import Service
-from unisono._base.wire.ipc import quorum
+from unisono.engine.client.service import Service
+from unisono.engine.wire.ipc import quorum
 with Service("quorum") as service:
     service.call(quorum.encode_model_gettype(1))
     service.execute(quorum.encode_trackstart(quorum.TRACK_CHANGES_ONLY))

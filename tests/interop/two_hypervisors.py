@@ -17,9 +17,9 @@ from tests.interop.conf import corosync_conf
 from tests.interop.fencing_chaos.host import CommandFailed, Host, wait_until
 from tests.interop.libvirt_host import CONFIGURATION, URI, USERS
 from tests.interop.netns import Network
-from unisono._client.daemon_status import read_status
-from unisono._client.discovery import Endpoint
-from unisono._fencing.paths import fenced_endpoint
+from unisono.engine.client.daemon_status import read_status
+from unisono.engine.client.discovery import Endpoint
+from unisono.fencing.paths import fenced_endpoint
 
 BIN: Final = Path(sys.executable).parent
 GUIDES: Final = Path(__file__).parents[2] / "docs" / "how-to"

@@ -9,8 +9,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from unisono._linux.acceptor import BACKOFF_SECONDS, Acceptor, on_socket_lost
-from unisono._linux.listen_socket import Listener
+from unisono._os.linux.acceptor import BACKOFF_SECONDS, Acceptor, on_socket_lost
+from unisono._os.linux.listen_socket import Listener
 
 
 class Harness:
@@ -100,7 +100,7 @@ def test_stop_from_callback_ends_batch() -> None:
 async def test_lost_socket_is_reported_and_restored(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("unisono._linux.acceptor.PATH_CHECK_SECONDS", 0.005)
+    monkeypatch.setattr("unisono._os.linux.acceptor.PATH_CHECK_SECONDS", 0.005)
     reports: asyncio.Queue[bool] = asyncio.Queue()
     accepted: asyncio.Queue[socket.socket] = asyncio.Queue()
     path = tmp_path / "run" / "a.sock"

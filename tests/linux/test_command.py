@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from tests.support.cases import in_one_test
-from unisono._linux.command import (
+from unisono._os.command import (
     EXIT_FAILED,
     EXIT_INTERRUPTED,
     EXIT_PIPE_CLOSED,
@@ -40,7 +40,7 @@ def test_interrupt_exits_silently(capsys: pytest.CaptureFixture[str]) -> None:
 
 def _print_to(output: int) -> subprocess.CompletedProcess[str]:
     script = (
-        "import sys; from unisono._linux.command import run_command;"
+        "import sys; from unisono._os.command import run_command;"
         "sys.exit(run_command('unisono', lambda: print('é') or 0))"
     )
     environment = {**os.environ, "PYTHONIOENCODING": "ascii"}

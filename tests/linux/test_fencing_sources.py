@@ -9,10 +9,12 @@ from unittest.mock import AsyncMock
 import pytest
 
 from unisono._base.errors import ConfigError
-from unisono._base.fencing_evidence import Evidence, Reading
 from unisono._base.ids import SECOND
-from unisono._linux import fencing_sources, source_watch
-from unisono._linux.fencing_sources import (
+from unisono._os import wall_clock
+from unisono.replication.takeover import source_watch, sources
+from unisono.replication.takeover.evidence import Evidence, Reading
+from unisono.replication.takeover.source_watch import Ledgers, SourceWatch
+from unisono.replication.takeover.sources import (
     Command,
     FenceAgents,
     Host,
@@ -22,8 +24,6 @@ from unisono._linux.fencing_sources import (
     make_sources,
     read_fence_agents,
 )
-from unisono._linux.source_watch import Ledgers, SourceWatch
-from unisono._os import wall_clock
 
 HOST = Host(2, "host2", is_present=True)
 HISTORY = """\
@@ -61,7 +61,7 @@ def tools(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         tmp_path, '[ "$1" != --history ] || [ "$3" = --verbose ] && cat ./$1 || exit 102'
     )
     for name in ("STONITH_ADMIN", "CIBADMIN"):
-        monkeypatch.setattr(fencing_sources, name, str(file))
+        monkeypatch.setattr(sources, name, str(file))
     return tmp_path
 
 
@@ -160,9 +160,9 @@ async def test_confirm_command_returns_its_fencing_or_raises(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, script: str, found: Reading | str
 ) -> None:
     wall_clock.clock.set(lambda: 1798032445 * SECOND)
-    monkeypatch.setattr(fencing_sources, "FENCING_SOURCE_BYTES_MAX", 1000)
+    monkeypatch.setattr(sources, "FENCING_SOURCE_BYTES_MAX", 1000)
     timeout = 0.001 if "sleep" in script else 60
-    monkeypatch.setattr(fencing_sources, "FENCING_SOURCE_SECONDS_MAX", timeout)
+    monkeypatch.setattr(sources, "FENCING_SOURCE_SECONDS_MAX", timeout)
     command = Command(f"'{program(tmp_path, script)}'")
     if isinstance(found, str):
         with pytest.raises(OSError, match=found):

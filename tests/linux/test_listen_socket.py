@@ -14,10 +14,10 @@ import pytest
 
 from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError
-from unisono._linux.listen_socket import BACKLOG, Listener, ListenError
+from unisono._os.linux.listen_socket import BACKLOG, Listener, ListenError
 
 Listen = Callable[[str], Listener]
-OPEN_AND_DIE = "import os, sys; from unisono._linux.listen_socket import Listener; "
+OPEN_AND_DIE = "import os, sys; from unisono._os.linux.listen_socket import Listener; "
 OPEN_AND_DIE += "Listener(sys.argv[1]); os._exit(0)"
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.cases import in_one_test
-from unisono._linux.notify import Notifier
+from unisono._os.linux.notify import Notifier
 
 
 @pytest.fixture(params=["file", "abstract"])

@@ -6,9 +6,9 @@ import subprocess
 
 import pytest
 
-from unisono._linux import syscalls
-from unisono._linux.process_table import ProcessTable
 from unisono._os.lease_host import LeaseHost, ProcessIdentity
+from unisono._os.linux import syscalls
+from unisono._os.linux.process_table import ProcessTable
 from unisono._os.process_identity import start_ticks
 
 

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from unisono._linux import syscalls
+from unisono._os.linux import syscalls
 
 
 @pytest.fixture

@@ -7,8 +7,8 @@ import sys
 
 import pytest
 
-from unisono._linux.interfaces import interface_of, local_addresses
-from unisono._linux.process import AlreadyRunning, PidFile, is_setuid
+from unisono._os.linux.interfaces import interface_of, local_addresses
+from unisono._os.linux.process import AlreadyRunning, PidFile, is_setuid
 
 SECONDS_MAX = 60
 
@@ -21,9 +21,7 @@ def run(code: str) -> subprocess.CompletedProcess[str]:
 
 
 def hold(path) -> subprocess.Popen[str]:
-    code = (
-        f"from unisono._linux.process import PidFile; PidFile({str(path)!r}); print(1, flush=True)"
-    )
+    code = f"from unisono._os.linux.process import PidFile; PidFile({str(path)!r}); print(1, flush=True)"
     process = subprocess.Popen(
         [sys.executable, "-c", code + "; input()"],
         stdin=subprocess.PIPE,
@@ -90,7 +88,7 @@ def test_ordinary_process_is_not_setuid():
 @pytest.mark.root
 @pytest.mark.parametrize("call", ["setresuid(65534, 0, 0)", "setresgid(65534, 0, 0)"])
 def test_daemon_refuses_to_run_setuid_or_setgid(call):
-    ran = run(f"import os; os.{call}; from unisono._engine.daemon.main import main; main(['-t'])")
+    ran = run(f"import os; os.{call}; from unisono.engine.daemon.main import main; main(['-t'])")
     assert ran.returncode == 0
     assert ran.stderr == "unisonod: refusing to run set-uid or set-gid\n"
 
@@ -102,7 +100,7 @@ def test_daemon_refuses_to_run_setuid_or_setgid(call):
 )
 def test_priority_applies_to_existing_threads(inherited, priority, nice):
     ran = run(
-        "import os, threading; from unisono._linux.process import set_priority as p\n"
+        "import os, threading; from unisono._os.linux.process import set_priority as p\n"
         f"os.setpriority(0, 0, {inherited})\n"
         "t = threading.Thread(target=threading.Event().wait, daemon=True); t.start()\n"
         f"print(p(real_time=False, priority={priority!r}), os.sched_getscheduler(0))\n"
@@ -114,7 +112,7 @@ def test_priority_applies_to_existing_threads(inherited, priority, nice):
 @pytest.mark.root
 def test_denied_priority_is_reported():
     ran = run(
-        "import os; from unisono._linux.process import set_priority as p\n"
+        "import os; from unisono._os.linux.process import set_priority as p\n"
         "os.setresuid(65534, 65534, 65534)\n"
         "print(p(real_time=False, priority='')); print(p(real_time=True, priority=''))"
     )
@@ -127,7 +125,7 @@ def test_denied_priority_is_reported():
 def test_refused_real_time_falls_back_to_highest_nice_value():
     """A kernel with CONFIG_RT_GROUP_SCHED refuses it even to root."""
     ran = run(
-        "import os; from unisono._runtime.daemon import request_priority\n"
+        "import os; from unisono._daemon.daemon import request_priority\n"
         "def refuse(*_): raise PermissionError(1, 'refused')\n"
         "os.sched_setscheduler = refuse; logged = []\n"
         "request_priority(logged.append, real_time=True, priority='5')\n"
@@ -138,7 +136,7 @@ def test_refused_real_time_falls_back_to_highest_nice_value():
 
 def test_descriptor_limit_is_raised_to_hard_limit():
     code = (
-        "import resource as r; from unisono._linux.process import raise_descriptor_limit;"
+        "import resource as r; from unisono._os.linux.process import raise_descriptor_limit;"
         "hard = r.getrlimit(r.RLIMIT_NOFILE)[1]; r.setrlimit(r.RLIMIT_NOFILE, (64, hard));"
         "raise_descriptor_limit(); assert r.getrlimit(r.RLIMIT_NOFILE) == (hard, hard)"
     )
@@ -149,7 +147,7 @@ def test_memory_is_not_locked_under_a_finite_limit():
     ran = run(
         "import os, resource\n"
         "resource.setrlimit(resource.RLIMIT_MEMLOCK, (65536, 65536))\n"
-        "from unisono._linux.memory import lock_memory\n"
+        "from unisono._os.linux.memory import lock_memory\n"
         "if os.geteuid() == 0: os.setresuid(65534, 65534, 65534)\n"
         "print(lock_memory()); len(bytearray(50_000_000))"
     )
@@ -162,7 +160,7 @@ def test_freed_memory_is_not_faulted_in_again():
     code = (
         "import resource\n"
         "faults = lambda: resource.getrusage(resource.RUSAGE_SELF).ru_minflt\n"
-        "from unisono._linux.memory import keep_freed_memory\n"
+        "from unisono._os.linux.memory import keep_freed_memory\n"
         "print(keep_freed_memory())\n"
         "for _ in range(3): bytearray(4 << 20)\n"
         "before = faults()\n"

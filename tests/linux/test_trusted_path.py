@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from unisono._base.errors import ConfigError, StorageError
-from unisono._linux.fencing_sources import Command, Host
-from unisono._linux.key_file import read_key_file
-from unisono._linux.listen_socket import Listener, ListenError
-from unisono._linux.qb.endpoint import check_instance_directory
+from unisono._daemon.host import warn_of_untrusted
 from unisono._os import trusted_path
+from unisono._os.linux.endpoint import check_instance_directory
+from unisono._os.linux.key_file import read_key_file
+from unisono._os.linux.listen_socket import Listener, ListenError
 from unisono._os.trusted_path import (
     Role,
     UntrustedPath,
@@ -21,10 +21,10 @@ from unisono._os.trusted_path import (
     find_own_directory,
     is_trusted_server,
 )
-from unisono._runtime.host import warn_of_untrusted
-from unisono.ais._daemon.storage import check_directory
-from unisono.replicated._server.gateway.access import read_revoked
-from unisono.replicated._wire.tls import load_credentials
+from unisono.ais.daemon.storage import check_directory
+from unisono.replication.takeover.sources import Command, Host
+from unisono.store.server.gateway.access import read_revoked
+from unisono.store.wire.tls import load_credentials
 
 STRANGER = 61_001
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from unisono._linux.watchdog import (
+from unisono.engine.daemon.watchdog import (
     WDIOC_SETOPTIONS,
     WDIOC_SETTIMEOUT,
     WDIOS_DISABLECARD,

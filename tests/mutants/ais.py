@@ -6,14 +6,14 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono._runtime.sealed.proven_members import ProvenMembers
-from unisono._runtime.sealed.sealed_members import SealedMembers
-from unisono.ais._services import policy
-from unisono.ais._services.collection import Collection
-from unisono.ais._services.context import Context
-from unisono.ais._services.evt import Channels
-from unisono.ais._services.lck import Resources
-from unisono.ais._services.state import Snapshot, State
+from unisono.ais.services import policy
+from unisono.ais.services.collection import Collection
+from unisono.ais.services.context import Context
+from unisono.ais.services.evt import Channels
+from unisono.ais.services.lck import Resources
+from unisono.ais.services.state import Snapshot, State
+from unisono.replication.sealed.proven_members import ProvenMembers
+from unisono.replication.sealed.sealed_members import SealedMembers
 
 AIS: Final = (
     Mutant(

@@ -3,8 +3,8 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono._engine.core import NodeCore
-from unisono._engine.core.fair_queue import FairQueue
+from unisono.engine.core import NodeCore
+from unisono.engine.core.fair_queue import FairQueue
 
 CORE: Final = (
     Mutant(

@@ -3,9 +3,9 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono._engine.services.cpg import Cpg
-from unisono._engine.services.cpg.groups import Groups
-from unisono._engine.services.stream.client import StreamClient
+from unisono.engine.services.cpg import Cpg
+from unisono.engine.services.cpg.groups import Groups
+from unisono.engine.services.stream.client import StreamClient
 
 CPG: Final = (
     Mutant(

@@ -3,9 +3,9 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono._engine.net.health.cliques import _CliqueSearch
-from unisono._engine.net.health.gossip import Gossip
-from unisono._engine.totem.leases import Leases
+from unisono.engine.net.health.cliques import _CliqueSearch
+from unisono.engine.net.health.gossip import Gossip
+from unisono.engine.totem.leases import Leases
 
 CUTS: Final = (
     Mutant(

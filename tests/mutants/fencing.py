@@ -3,15 +3,15 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono._base.fencing_evidence import Evidence
-from unisono._fencing.core import decision, inquiry
-from unisono._fencing.core.cluster import Cluster
-from unisono._fencing.core.decision import HostState
-from unisono._fencing.core.machine_records import MachineRecords
-from unisono._fencing.core.records import Records
-from unisono._fencing.core.tenure import Tenure
-from unisono._fencing.daemon.local_host import LocalHost
-from unisono._fencing.daemon.owners_file import OwnersFile
+from unisono.fencing.core import decision, inquiry
+from unisono.fencing.core.cluster import Cluster
+from unisono.fencing.core.decision import HostState
+from unisono.fencing.core.machine_records import MachineRecords
+from unisono.fencing.core.records import Records
+from unisono.fencing.core.tenure import Tenure
+from unisono.fencing.daemon.local_host import LocalHost
+from unisono.fencing.daemon.owners_file import OwnersFile
+from unisono.replication.takeover.evidence import Evidence
 
 FENCING: Final = (
     Mutant(

@@ -3,10 +3,10 @@
 from typing import Final, NamedTuple
 
 from tests.mutants.mutant import Mutant
-from unisono._engine.net.health.exclusions import Exclusions
-from unisono._engine.net.health.peer import PeerHealth
-from unisono._engine.net.health.quality import Quality
-from unisono._engine.totem.ring import Ring
+from unisono.engine.net.health.exclusions import Exclusions
+from unisono.engine.net.health.peer import PeerHealth
+from unisono.engine.net.health.quality import Quality
+from unisono.engine.totem.ring import Ring
 
 
 class GrayCase(NamedTuple):

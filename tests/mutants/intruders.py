@@ -3,8 +3,8 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono.replicated._log.protocol import planning, rivals, view_change
-from unisono.replicated._log.protocol.replica import ReplicaCore
+from unisono.replication.protocol import planning, rivals, view_change
+from unisono.replication.protocol.replica import ReplicaCore
 
 INTRUDERS: Final = {
     Mutant(

@@ -3,7 +3,7 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono._engine.totem.ring import Ring
+from unisono.engine.totem.ring import Ring
 
 MEMBERSHIP: Final = (
     Mutant(

@@ -45,20 +45,17 @@ class Mutant:
     def stack(self) -> str:
         """The simulator stack that exercises the mutated code."""
         stacks = {
-            "core": "services",
-            "crypto": "secure",
-            "_fencing": "fencing",
-            "fencing_evidence": "fencing",
-            "knet": "knet",
-            "links": "secure",
-            "quorum": "services",
-            "services": "services",
-            "ust": "secure",
+            "unisono._base.crypto": "secure",
+            "unisono.engine.core": "services",
+            "unisono.engine.net.knet": "knet",
+            "unisono.engine.net.links": "secure",
+            "unisono.engine.net.ust": "secure",
+            "unisono.engine.quorum": "services",
+            "unisono.engine.services": "services",
+            "unisono.fencing": "fencing",
+            "unisono.replication.takeover.evidence": "fencing",
         }
-        *packages, last = self.module.split(".")
-        if packages[-1] == "_base":  # it has no package per component
-            packages.append(last)
-        return next((stacks[name] for name in packages if name in stacks), "clear")
+        return next((stacks[name] for name in stacks if self.module.startswith(name)), "clear")
 
     @property
     def module(self) -> str:

@@ -3,16 +3,16 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono._engine.totem.acknowledgements import Acknowledgements
-from unisono._engine.totem.delivery import Delivery
-from unisono._engine.totem.fast_path import TotemFastPath
-from unisono._engine.totem.machine import Totem
-from unisono._engine.totem.ordering import Ordering
-from unisono._engine.totem.retransmission import Retransmission
-from unisono._engine.totem.ring import Ring
-from unisono._engine.totem.sort_queue import SortQueue
-from unisono._engine.totem.token_hold import TokenHold
-from unisono._engine.totem.token_visit import TokenVisit
+from unisono.engine.totem.acknowledgements import Acknowledgements
+from unisono.engine.totem.delivery import Delivery
+from unisono.engine.totem.fast_path import TotemFastPath
+from unisono.engine.totem.machine import Totem
+from unisono.engine.totem.ordering import Ordering
+from unisono.engine.totem.retransmission import Retransmission
+from unisono.engine.totem.ring import Ring
+from unisono.engine.totem.sort_queue import SortQueue
+from unisono.engine.totem.token_hold import TokenHold
+from unisono.engine.totem.token_visit import TokenVisit
 
 ORDERING: Final = (
     Mutant(

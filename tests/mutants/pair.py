@@ -5,10 +5,10 @@ from typing import Final
 
 from tests.mutants.mutant import Mutant
 from tests.simulation.replication import pair_scenarios as scenarios
-from unisono.replicated._log.protocol import reconfiguration, refill, view_change
-from unisono.replicated._log.protocol.local_state import LocalState
-from unisono.replicated._log.protocol.pair import Pair
-from unisono.replicated._log.protocol.replica import ReplicaCore
+from unisono.replication.protocol import reconfiguration, refill, view_change
+from unisono.replication.protocol.local_state import LocalState
+from unisono.replication.protocol.pair import Pair
+from unisono.replication.protocol.replica import ReplicaCore
 
 PAIR: Final[dict[Mutant, Callable[[], None]]] = {
     Mutant(

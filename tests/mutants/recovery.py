@@ -3,10 +3,10 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono._engine.totem.delivery import Delivery
-from unisono._engine.totem.ordering import Ordering
-from unisono._engine.totem.recovery import Recovery
-from unisono._engine.totem.ring import Ring
+from unisono.engine.totem.delivery import Delivery
+from unisono.engine.totem.ordering import Ordering
+from unisono.engine.totem.recovery import Recovery
+from unisono.engine.totem.ring import Ring
 
 RECOVERY: Final = (
     Mutant(

@@ -3,7 +3,7 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono.replicated._log.protocol import (
+from unisono.replication.protocol import (
     bootstrap,
     configuration,
     local_state,
@@ -12,14 +12,14 @@ from unisono.replicated._log.protocol import (
     refill,
     view_change,
 )
-from unisono.replicated._log.protocol.client import Client
-from unisono.replicated._log.protocol.configuration import Configuration
-from unisono.replicated._log.protocol.executor import Executor
-from unisono.replicated._log.protocol.local_state import LocalState
-from unisono.replicated._log.protocol.normal_operation import ActiveView, Backup, Primary
-from unisono.replicated._log.protocol.read_index import ReadIndex
-from unisono.replicated._log.protocol.replica import ReplicaCore
-from unisono.replicated._log.protocol.transfer import Donation, Fetch
+from unisono.replication.protocol.client import Client
+from unisono.replication.protocol.configuration import Configuration
+from unisono.replication.protocol.executor import Executor
+from unisono.replication.protocol.local_state import LocalState
+from unisono.replication.protocol.normal_operation import ActiveView, Backup, Primary
+from unisono.replication.protocol.read_index import ReadIndex
+from unisono.replication.protocol.replica import ReplicaCore
+from unisono.replication.protocol.transfer import Donation, Fetch
 
 REPLICATION: Final = (
     Mutant(

@@ -16,10 +16,10 @@ from tests.mutants.mutant import Mutant, SnippetMismatch
 from tests.simulation.conversation import run_conversation
 from tests.simulation.run import Request, run_seed
 from tests.testing.simulator.quorum_runs import run_votes, voting_plan
-from unisono._engine.services.votequorum import Votequorum
-from unisono.testing._simulator.checkers import Violation
-from unisono.testing._simulator.cluster import Cluster
-from unisono.testing._simulator.trace import Record
+from unisono.engine.services.votequorum import Votequorum
+from unisono.testing.simulator.checkers import Violation
+from unisono.testing.simulator.cluster import Cluster
+from unisono.testing.simulator.trace import Record
 
 SEEDS_MAX: Final = 2_000
 EXTRA_SEEDS: Final = 100

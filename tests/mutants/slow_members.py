@@ -3,11 +3,11 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono.replicated._log.protocol.local_state import LocalState
-from unisono.replicated._log.protocol.normal_operation import ActiveView, Primary
-from unisono.replicated._log.protocol.replica import ReplicaCore
-from unisono.replicated._log.protocol.window import Window
-from unisono.replicated._server.renewals import Renewals
+from unisono.replication.protocol.local_state import LocalState
+from unisono.replication.protocol.normal_operation import ActiveView, Primary
+from unisono.replication.protocol.replica import ReplicaCore
+from unisono.replication.protocol.window import Window
+from unisono.store.server.renewals import Renewals
 
 SLOW_MEMBERS: Final = {
     Mutant(

@@ -3,8 +3,8 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono._engine.services.cpg.joinlists import Joinlists
-from unisono._engine.services.sync import Sync
+from unisono.engine.services.cpg.joinlists import Joinlists
+from unisono.engine.services.sync import Sync
 
 SYNC: Final = (
     Mutant(

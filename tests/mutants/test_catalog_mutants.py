@@ -6,14 +6,14 @@ import pytest
 
 import unisono
 from tests.mutants.mutant import Mutant
-from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.job_queue import JobIndexes
-from unisono.replicated._state.leases import LeaseTable
-from unisono.replicated._state.lock_records import LockQueue
-from unisono.replicated._state.lock_table import LockTable
-from unisono.replicated._state.object_table import ObjectTable
-from unisono.replicated._state.tables import Table
-from unisono.replicated._state.timers import Timers
+from unisono.store.state.catalog import Catalog
+from unisono.store.state.job_queue import JobIndexes
+from unisono.store.state.leases import LeaseTable
+from unisono.store.state.lock_records import LockQueue
+from unisono.store.state.lock_table import LockTable
+from unisono.store.state.object_table import ObjectTable
+from unisono.store.state.tables import Table
+from unisono.store.state.timers import Timers
 from unisono.testing import Cluster, PropertyBroken
 
 CASES = {

@@ -6,7 +6,7 @@ from tests.mutants.cuts import CUTS
 from tests.mutants.mutant import Mutant
 from tests.simulation.cuts import Cut, one_way_cuts, run_cuts
 from unisono._base.ids import NodeId
-from unisono.testing._simulator.checkers import Violation
+from unisono.testing.simulator.checkers import Violation
 
 
 def is_caught(mutant: Mutant) -> bool:

@@ -5,7 +5,7 @@ import pytest
 from tests.mutants.gray import GRAY, GrayCase
 from tests.simulation.gray.cluster import gray_cluster
 from tests.simulation.gray.deployment import Deployment
-from unisono.testing._simulator.checkers import Violation
+from unisono.testing.simulator.checkers import Violation
 
 each_case = pytest.mark.parametrize("case", GRAY, ids=[case.mutant.name for case in GRAY])
 

@@ -8,9 +8,9 @@ import pytest
 from tests.engine.net.health.test_monitor import FAST
 from tests.engine.totem import test_leases as scenarios
 from tests.mutants.mutant import Mutant
-from unisono._engine.totem.gate import Gate
-from unisono._engine.totem.leases import Leases
-from unisono._engine.totem.ring import Ring
+from unisono.engine.totem.gate import Gate
+from unisono.engine.totem.leases import Leases
+from unisono.engine.totem.ring import Ring
 
 false_exit = partial(scenarios.test_false_report_of_an_exit_is_no_shortcut, FAST)
 CASES = [

@@ -6,9 +6,9 @@ import pytest
 
 from tests.engine.totem import test_overtime as scenarios
 from tests.mutants.mutant import Mutant
-from unisono._engine.totem.leases import Leases
-from unisono._engine.totem.pause import PauseDetector
-from unisono._engine.totem.ring import Ring
+from unisono.engine.totem.leases import Leases
+from unisono.engine.totem.pause import PauseDetector
+from unisono.engine.totem.ring import Ring
 
 Scenario = Callable[[pytest.MonkeyPatch], None]
 stays_alone = scenarios.test_resumed_node_that_stays_alone_reports_the_loss_in_time

@@ -7,8 +7,8 @@ import pytest
 from tests.mutants.mutant import Mutant
 from tests.replicated.server.gateway import test_gateway as gateway
 from tests.replicated.state import test_requests as requests
-from unisono.replicated._server.lease_expiry import LeaseExpiry
-from unisono.replicated._state.catalog import Catalog
+from unisono.store.server.lease_expiry import LeaseExpiry
+from unisono.store.state.catalog import Catalog
 
 CASES = [
     (

@@ -7,8 +7,8 @@ from tests.mutants.reload import FROZEN_TIE_BREAKER
 from tests.mutants.test_lease_mutants import CASES as LEASE_CASES
 from tests.simulation.splits.regressions import REGRESSIONS
 from tests.simulation.splits.run import Run
-from unisono._engine.net.health.exclusions import Exclusions
-from unisono.testing._simulator.checkers import Violation
+from unisono.engine.net.health.exclusions import Exclusions
+from unisono.testing.simulator.checkers import Violation
 
 OPEN_GATE = next(mutant for mutant, _ in LEASE_CASES if mutant.name == "gate-is-open")
 NO_STANDBY = Mutant(

@@ -3,8 +3,8 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono._base.quorum import Tally
-from unisono._engine.services.votequorum.state import QuorumState
+from unisono.engine.quorum import Tally
+from unisono.engine.services.votequorum.state import QuorumState
 
 VOTEQUORUM: Final = (
     Mutant(

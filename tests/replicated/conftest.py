@@ -4,8 +4,8 @@ from functools import partial
 
 import pytest
 
-from unisono.replicated._log.protocol.settings import ReplicaSettings, Tuning
-from unisono.replicated._server import member
+from unisono.replication.protocol.settings import ReplicaSettings, Tuning
+from unisono.store.server import member
 
 SMALL = Tuning(
     chunk_bytes=500,

@@ -5,11 +5,12 @@ from pathlib import Path
 from tests.replicated.write_path import trace_write
 
 MODULES_MAX = 45
-REAL_SOCKETS = "_client.remote.dial"
+REAL_SOCKETS = "store.client.remote.dial"
 """The module that the simulator replaces."""
 
 
 def test_one_write_runs_code_in_at_most_45_modules(tmp_path: Path) -> None:
     modules = {*trace_write(tmp_path), REAL_SOCKETS}
-    assert {"_client.aio.dictionary", "_log.storage.journal", "_state.dictionary"} <= modules
+    assert {"store.client.aio.dictionary", "store.state.dictionary"} <= modules
+    assert "replication.storage.journal" in modules
     assert len(modules) <= MODULES_MAX, sorted(modules)

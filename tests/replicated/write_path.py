@@ -16,11 +16,11 @@ from types import FrameType
 from typing import Final
 
 import unisono
-from unisono.replicated._log.driver import core_factory
-from unisono.replicated._log.protocol.replica import ReplicaCore
+from unisono.replication.driver import core_factory
+from unisono.replication.protocol.replica import ReplicaCore
 from unisono.testing import Cluster, Process
 
-PACKAGE: Final = "unisono.replicated."
+PACKAGES: Final = ("unisono.store.", "unisono.replication.")
 PEERS: Final = [f"10.0.0.{node}:7001" for node in (1, 2, 3)]
 WRITES: Final = 20
 
@@ -32,8 +32,8 @@ def trace_write(directory: Path) -> dict[str, list[str]]:
 
     def record(frame: FrameType, event: str, _argument: object) -> None:
         module, function = frame.f_globals.get("__name__", ""), frame.f_code.co_qualname
-        if event == "call" and module.startswith(PACKAGE) and not function.endswith(">"):
-            calls[module.removeprefix(PACKAGE), function] += 1
+        if event == "call" and module.startswith(PACKAGES) and not function.endswith(">"):
+            calls[module.removeprefix("unisono."), function] += 1
 
     async def serve(process: Process) -> None:
         core_factory.set(ReplicaCore)  # production checks no invariants

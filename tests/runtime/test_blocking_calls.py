@@ -6,7 +6,7 @@ from unittest.mock import patch
 
 import pytest
 
-from unisono._runtime.blocking_calls import BlockingCalls, TooManyCalls
+from unisono._os.blocking_calls import BlockingCalls, TooManyCalls
 
 
 async def test_run_returns_result_or_raises() -> None:

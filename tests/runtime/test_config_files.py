@@ -5,12 +5,12 @@ from pathlib import Path
 import pytest
 
 from tests.base.config.texts import conf, node
-from unisono._base.config.changes import compare
 from unisono._base.config.diagnostics import ConfigErrors
-from unisono._base.config.reload_interface import ReadConfiguration
-from unisono._engine.driver.config_files import make_config_loader, read_configuration
-from unisono._runtime.host import SystemResolver
-from unisono._runtime.instance import Instance
+from unisono._daemon.host import SystemResolver
+from unisono._daemon.instance import Instance
+from unisono.engine.config.changes import compare
+from unisono.engine.config.reload_interface import ReadConfiguration
+from unisono.engine.driver.config_files import make_config_loader, read_configuration
 
 LOG = "logging {\nlogfile: /no/such/directory/log\n}"
 

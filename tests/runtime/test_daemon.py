@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from unisono._linux.syscalls import pidfd_open, pidfd_send_signal
+from unisono._os.linux.syscalls import pidfd_open, pidfd_send_signal
 
 SECONDS_MAX = 60
 DAEMON = """
 import asyncio, sys
 from unisono._base.config.log_settings import LoggingSettings
-from unisono._runtime.daemon import Daemon
+from unisono._daemon.daemon import Daemon
 
 async def serve(running):
     stopped, ready = (asyncio.get_running_loop().create_future() for _ in range(2))

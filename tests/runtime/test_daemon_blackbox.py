@@ -6,13 +6,13 @@ from pathlib import Path
 import pytest
 
 from tests.support import forked
-from unisono._cli.blackbox import decode_any_dump
+from unisono.cli.blackbox import decode_any_dump
 
 SCRIPT = """\
 from pathlib import Path
-from unisono._fencing.core.configuration import load
-from unisono._runtime.daemon import Daemon, StartupError
-from unisono._runtime.logs.log_messages import Level
+from unisono.fencing.core.configuration import load
+from unisono._daemon.daemon import Daemon, StartupError
+from unisono._base.log_messages import Level
 
 async def serve(running):
     running.log.write(Level.DEBUG, "MAIN", "the last words")

@@ -5,8 +5,8 @@ import threading
 from pathlib import Path
 
 from unisono._base.log_events import Log, LogEvent
-from unisono._runtime import disk_writer
-from unisono._runtime.disk_writer import DiskWriter
+from unisono._daemon import disk_writer
+from unisono._daemon.disk_writer import DiskWriter
 
 
 class Disk:

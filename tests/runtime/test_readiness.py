@@ -3,8 +3,8 @@
 import asyncio
 from unittest.mock import Mock
 
-from unisono._linux.notify import Notifier
-from unisono._runtime.readiness import Readiness
+from unisono._daemon.readiness import Readiness
+from unisono._os.linux.notify import Notifier
 
 
 async def test_loop_keeps_running_until_the_log_is_flushed():

@@ -5,7 +5,7 @@ import signal
 import pytest
 
 from unisono._base.ids import SECOND, Nanos
-from unisono.sam._limits import (
+from unisono.sam.limits import (
     SAM_RESTART_DELAY_NS_MAX,
     SAM_RESTART_DELAY_NS_MIN,
     SAM_STABLE_UPTIME_NS,

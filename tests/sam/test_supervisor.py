@@ -17,10 +17,10 @@ from tests.support import forked
 from unisono import ClusterError, ConnectionLost, UsageError
 from unisono._base.config.directive import ValueType
 from unisono._base.ids import SECOND
-from unisono._cli.local_cluster import free_network
-from unisono._client.cmap_client import CmapClient, Value
-from unisono._client.qb_client import CONNECT_SECONDS
-from unisono._client.quorum_watch import QuorumWatch
+from unisono.cli.demo.local_cluster import free_network
+from unisono.engine.client.cmap_client import CmapClient, Value
+from unisono.engine.client.qb_client import CONNECT_SECONDS
+from unisono.engine.client.quorum_watch import QuorumWatch
 from unisono.sam import Outcome, Reason, Supervisor, attach
 
 CONFIGURATION = Path(__file__).parents[1] / "cli" / "one-node.conf"
@@ -127,7 +127,7 @@ def daemon(tmp_path: Path) -> Iterator[Daemon]:
     """Run a quorate single-node daemon."""
     text, instance = tmp_path / "one.conf", tmp_path / "one"
     text.write_text(CONFIGURATION.read_text().replace("127.0.0.", free_network(1)) + QUORUM)
-    command = ("-m", "unisono._engine.daemon", "-f", "-c", text, "--instance", instance)
+    command = ("-m", "unisono.engine.daemon", "-f", "-c", text, "--instance", instance)
     with (tmp_path / "log").open("wb") as log, forked.start(*command, stderr=log) as process:
         try:
             wait_until(lambda: is_listening(instance))

@@ -13,8 +13,8 @@ from tests.servers.service_hosts import (
     show,
     wait_for,
 )
-from unisono._runtime.cli_arguments import EXIT_REFUSED
-from unisono.replicated._log.storage.layout import RESTORE_MARKER
+from unisono._os.cli_arguments import EXIT_REFUSED
+from unisono.replication.storage.layout import RESTORE_MARKER
 
 pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(1800)]
 SET_UP = {

@@ -8,11 +8,11 @@ from typing import Any
 
 from tests.simulation.attacker import Attacker
 from unisono._base.ids import MS, NodeId, RingId, RingSeq
-from unisono.testing._simulator.linked_node import Origin
-from unisono.testing._simulator.network import NetworkOptions
-from unisono.testing._simulator.packet_crafting import counterfeit
-from unisono.testing._simulator.secure_cluster import SecureCluster
-from unisono.testing._simulator.secure_node import Keys
+from unisono.testing.simulator.linked_node import Origin
+from unisono.testing.simulator.network import NetworkOptions
+from unisono.testing.simulator.packet_crafting import counterfeit
+from unisono.testing.simulator.secure_cluster import SecureCluster
+from unisono.testing.simulator.secure_node import Keys
 
 
 class AttackedCluster(SecureCluster):

@@ -11,14 +11,14 @@ from random import Random
 from typing import Final
 
 from unisono._base.ids import MS, SECOND, NodeId
-from unisono._engine.net.ust.wire.fragments import FRAGMENT_HEADER_BYTES
-from unisono._engine.net.ust.wire.handshake import ANSWER_BYTES, HELLO_BYTES
-from unisono._engine.net.ust.wire.header import HEADER_BYTES, MAGIC, VERSION, Flag, PacketType
-from unisono.testing._simulator.fabric import Fabric, packet_type
-from unisono.testing._simulator.linked_node import LinkedNode, Origin
-from unisono.testing._simulator.network import corrupted
-from unisono.testing._simulator.scheduler import Scheduler
-from unisono.testing._simulator.secure_options import SimulatedKeys
+from unisono.engine.net.ust.wire.fragments import FRAGMENT_HEADER_BYTES
+from unisono.engine.net.ust.wire.handshake import ANSWER_BYTES, HELLO_BYTES
+from unisono.engine.net.ust.wire.header import HEADER_BYTES, MAGIC, VERSION, Flag, PacketType
+from unisono.testing.simulator.fabric import Fabric, packet_type
+from unisono.testing.simulator.linked_node import LinkedNode, Origin
+from unisono.testing.simulator.network import corrupted
+from unisono.testing.simulator.scheduler import Scheduler
+from unisono.testing.simulator.secure_options import SimulatedKeys
 
 CAPTURED_MAX: Final = 512
 """The number of captured packets kept for each packet type."""

@@ -17,7 +17,7 @@ from tests.simulation.fault import (
     two_nodes,
 )
 from unisono._base.ids import MS
-from unisono._engine.limits import PAYLOAD_BYTES_MIN
+from unisono.engine.limits import PAYLOAD_BYTES_MIN
 
 LINK_COUNT: Final = 3
 HANDSHAKES: Final = ("hello", "answer", "cookie")

@@ -10,11 +10,11 @@ from typing import Final
 
 from tests.simulation.gray.deployment import Deployment
 from unisono._base.ids import MS, SECOND, NodeId
-from unisono.testing._simulator.checkers import ring_checkers
-from unisono.testing._simulator.cluster import Cluster
-from unisono.testing._simulator.network import Network, NetworkOptions
-from unisono.testing._simulator.scheduler import Scheduler
-from unisono.testing._simulator.stub_services import StubServices
+from unisono.testing.simulator.checkers import ring_checkers
+from unisono.testing.simulator.cluster import Cluster
+from unisono.testing.simulator.network import Network, NetworkOptions
+from unisono.testing.simulator.scheduler import Scheduler
+from unisono.testing.simulator.stub_services import StubServices
 
 PAYLOAD_BYTES: Final = 1_420
 OVERHEAD_BYTES: Final = 94

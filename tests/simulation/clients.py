@@ -14,7 +14,9 @@ from tests.simulation.workload import ClientAction
 from unisono._base.control import Credentials
 from unisono._base.errors import CsError, WireError, explain_uncertain_commit
 from unisono._base.ids import MS, ClientId, NodeId, Pid
-from unisono._base.ipc_interface import (
+from unisono._base.limits import KIB, MIB
+from unisono._base.log_events import LogEvent
+from unisono.engine.ipc_interface import (
     ClientBehind,
     ClientConnected,
     ClientDisconnected,
@@ -24,18 +26,16 @@ from unisono._base.ipc_interface import (
     Reply,
     Service,
 )
-from unisono._base.limits import KIB, MIB
-from unisono._base.log_events import LogEvent
-from unisono._base.wire import stream_protocol
-from unisono._base.wire.batch import decode_batch, encode_batch
-from unisono._base.wire.ipc import cpg
-from unisono._base.wire.ipc.qb import decode_status, message_id
-from unisono._engine.services.readers import Bounds, Queue
-from unisono.testing._simulator import trace
-from unisono.testing._simulator.checkers import Violation
-from unisono.testing._simulator.cluster import Cluster
-from unisono.testing._simulator.messages import PayloadGenerator, key_of
-from unisono.testing._simulator.node import PendingRequest, SimulatedNode, Unread
+from unisono.engine.services.readers import Bounds, Queue
+from unisono.engine.wire import stream_protocol
+from unisono.engine.wire.batch import decode_batch, encode_batch
+from unisono.engine.wire.ipc import cpg
+from unisono.engine.wire.ipc.qb import decode_status, message_id
+from unisono.testing.simulator import trace
+from unisono.testing.simulator.checkers import Violation
+from unisono.testing.simulator.cluster import Cluster
+from unisono.testing.simulator.messages import PayloadGenerator, key_of
+from unisono.testing.simulator.node import PendingRequest, SimulatedNode, Unread
 
 _FIRST_PID: Final = 1_000
 READER_BOUNDS: Final = Bounds(

@@ -19,7 +19,7 @@ from tests.simulation.scenario_env import (
     parse_options,
 )
 from unisono._base.ids import MS, SECOND, NodeId
-from unisono.testing._simulator.network import DatagramKind, Rule
+from unisono.testing.simulator.network import DatagramKind, Rule
 
 UNTIL_NS_MAX: Final = 60 * SECOND
 PPM_PER_PERCENT: Final = 10_000

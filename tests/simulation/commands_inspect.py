@@ -10,8 +10,8 @@ from typing import Final
 from tests.simulation.scenario_env import ScenarioEnv, grouped
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono._base.log_events import LogEvent
-from unisono._engine.services import ServiceManager
-from unisono.testing._simulator import trace
+from unisono.engine.services import ServiceManager
+from unisono.testing.simulator import trace
 
 
 def logged(env: ScenarioEnv, args: list[str]) -> list[str]:

@@ -3,9 +3,9 @@
 from random import Random
 
 from unisono._base.ids import SECOND, NodeId
-from unisono.testing._simulator.checkers import ring_checkers
-from unisono.testing._simulator.cluster import Cluster, ring_settings
-from unisono.testing._simulator.network import NetworkOptions
+from unisono.testing.simulator.checkers import ring_checkers
+from unisono.testing.simulator.cluster import Cluster, ring_settings
+from unisono.testing.simulator.network import NetworkOptions
 
 
 def run_conversation(seed: int) -> Cluster:

@@ -17,13 +17,13 @@ from tests.simulation.checkers.cuts import (
 from tests.simulation.clients import SimulatedIpc, ipc_of
 from tests.simulation.gray.clients import Probe
 from unisono._base.ids import MS, NodeId
-from unisono._engine.services import ServiceManager
-from unisono.testing._simulator.checkers import Checker, Violation, group_checkers, ring_checkers
-from unisono.testing._simulator.cluster import Cluster, engine_settings, ring_settings
-from unisono.testing._simulator.network import NetworkOptions
-from unisono.testing._simulator.secure_cluster import SecureCluster
-from unisono.testing._simulator.secure_options import SecureOptions
-from unisono.testing._simulator.trace import GroupCommitted
+from unisono.engine.services import ServiceManager
+from unisono.testing.simulator.checkers import Checker, Violation, group_checkers, ring_checkers
+from unisono.testing.simulator.cluster import Cluster, engine_settings, ring_settings
+from unisono.testing.simulator.network import NetworkOptions
+from unisono.testing.simulator.secure_cluster import SecureCluster
+from unisono.testing.simulator.secure_options import SecureOptions
+from unisono.testing.simulator.trace import GroupCommitted
 
 Cut: TypeAlias = tuple[NodeId, NodeId]
 """A (source, target) pair for which all packets are dropped."""

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 
 from tests.simulation.trace_text import TraceText
 from unisono._base.ids import NodeId
-from unisono.testing._simulator import trace
-from unisono.testing._simulator.cluster import TWIN_INCARNATION_OFFSET
+from unisono.testing.simulator import trace
+from unisono.testing.simulator.cluster import TWIN_INCARNATION_OFFSET
 
 
 @dataclass(slots=True)

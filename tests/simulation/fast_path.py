@@ -15,11 +15,11 @@ from typing import Any, Final
 
 from unisono._base.ids import Buffer, Nanos, NodeId
 from unisono._base.log_events import Log
-from unisono._base.ring_interface import Delivered, Guarantee, Multicast
-from unisono._engine.core.node_core import FastPath
-from unisono._engine.totem import Totem
-from unisono._engine.totem.wire.single import MCAST_START
-from unisono.testing._simulator.checkers import Violation
+from unisono.engine.core.node_core import FastPath
+from unisono.engine.ring_interface import Delivered, Guarantee, Multicast
+from unisono.engine.totem import Totem
+from unisono.engine.totem.wire.single import MCAST_START
+from unisono.testing.simulator.checkers import Violation
 
 COMPARED_SEEDS: Final = 4
 """Only every n-th seed runs comparisons, because copying the state machine is slow."""

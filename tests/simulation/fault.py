@@ -10,7 +10,7 @@ from random import Random
 from typing import Any, TypeAlias
 
 from unisono._base.ids import MS, NodeId
-from unisono.testing._simulator.network import NetworkOptions
+from unisono.testing.simulator.network import NetworkOptions
 
 
 @dataclass(frozen=True, slots=True)

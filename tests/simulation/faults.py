@@ -13,7 +13,7 @@ from typing import Final
 from tests.simulation.fault import Fault, FaultWindow
 from tests.simulation.fault_generators import GENERATORS
 from tests.simulation.fault_profiles import FaultProfile
-from unisono.testing._simulator.cluster import Cluster
+from unisono.testing.simulator.cluster import Cluster
 
 FAULTS_MAX: Final = 30
 DEFAULT_GENERATORS: Final = (

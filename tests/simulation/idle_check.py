@@ -11,12 +11,12 @@ from typing import Final
 from tests.simulation.clients import ipc_of
 from unisono._base.ids import MS
 from unisono._base.log_events import LogEvent
-from unisono._engine.core.node_core import STALLED_CLIENT_POLL_NS
-from unisono._engine.services.readers import INCIDENT_END_NS
-from unisono.testing._simulator import trace
-from unisono.testing._simulator.cluster import Cluster
-from unisono.testing._simulator.node import SimulatedNode
-from unisono.testing._simulator.recording_cipher import RecordingCipher
+from unisono.engine.core.node_core import STALLED_CLIENT_POLL_NS
+from unisono.engine.services.readers import INCIDENT_END_NS
+from unisono.testing.simulator import trace
+from unisono.testing.simulator.cluster import Cluster
+from unisono.testing.simulator.node import SimulatedNode
+from unisono.testing.simulator.recording_cipher import RecordingCipher
 
 WARM_ROTATIONS: Final = 10
 """The token rotations allowed for becoming idle, in addition to `seqno_unchanged_const`."""

@@ -10,8 +10,8 @@ from functools import partial
 
 from tests.simulation.datagram_crafting import alter
 from unisono._base.ids import NodeId
-from unisono.testing._simulator.network import DatagramKind, Inlet, Network, kind_of
-from unisono.testing._simulator.node import SimulatedNode
+from unisono.testing.simulator.network import DatagramKind, Inlet, Network, kind_of
+from unisono.testing.simulator.node import SimulatedNode
 
 
 @dataclass(slots=True)

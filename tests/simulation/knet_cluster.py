@@ -11,18 +11,18 @@ from random import Random
 from typing import Final
 
 from tests.simulation.knet_node import KnetNode, KnetOptions
-from unisono._base.config.settings import RingSettings
 from unisono._base.ids import NodeId, RingId, RingSeq
-from unisono._engine.core.node_core import Services
-from unisono._engine.net.knet.packet_seal import PacketCrypto
-from unisono._engine.net.knet.wire.packets import Data, encode_packet
-from unisono.testing._simulator.checkers import Checker
-from unisono.testing._simulator.link_options import Addresses
-from unisono.testing._simulator.linked_cluster import LinkedCluster
-from unisono.testing._simulator.linked_node import LinkedNode, Origin
-from unisono.testing._simulator.network import NetworkOptions
-from unisono.testing._simulator.packet_crafting import counterfeit
-from unisono.testing._simulator.stub_services import StubServices
+from unisono.engine.config.settings import RingSettings
+from unisono.engine.core.node_core import Services
+from unisono.engine.net.knet.packet_seal import PacketCrypto
+from unisono.engine.net.knet.wire.packets import Data, encode_packet
+from unisono.testing.simulator.checkers import Checker
+from unisono.testing.simulator.link_options import Addresses
+from unisono.testing.simulator.linked_cluster import LinkedCluster
+from unisono.testing.simulator.linked_node import LinkedNode, Origin
+from unisono.testing.simulator.network import NetworkOptions
+from unisono.testing.simulator.packet_crafting import counterfeit
+from unisono.testing.simulator.stub_services import StubServices
 
 AUTHKEY_BYTES: Final = 256
 CAPTURED_MAX: Final = 512

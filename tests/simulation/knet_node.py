@@ -8,28 +8,28 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import Any
 
-from unisono._base.config.reload_interface import (
+from unisono.engine.config.reload_interface import (
     CryptoProposed,
     CryptoReloaded,
     CryptoStep,
     CryptoStepDue,
 )
-from unisono._base.config.settings import KNET, KnetSettings, TransportSettings
-from unisono._engine.net.knet.context import KnetContext
-from unisono._engine.net.knet.events import (
+from unisono.engine.config.settings import KNET, KnetSettings, TransportSettings
+from unisono.engine.net.knet.context import KnetContext
+from unisono.engine.net.knet.events import (
     CryptoDiffers,
     ExpectCrypto,
     FinishCrypto,
     PrepareCrypto,
     SwitchCrypto,
 )
-from unisono._engine.net.knet.machine import KnetTransport
-from unisono._engine.net.knet.packet_seal import PacketCrypto
-from unisono._engine.net.links.link_config import Compression, LinkConfig
-from unisono.testing._simulator import trace
-from unisono.testing._simulator.files import READING_NS
-from unisono.testing._simulator.link_options import LinkOptions
-from unisono.testing._simulator.linked_node import LinkedNode
+from unisono.engine.net.knet.machine import KnetTransport
+from unisono.engine.net.knet.packet_seal import PacketCrypto
+from unisono.engine.net.links.link_config import Compression, LinkConfig
+from unisono.testing.simulator import trace
+from unisono.testing.simulator.files import READING_NS
+from unisono.testing.simulator.link_options import LinkOptions
+from unisono.testing.simulator.linked_node import LinkedNode
 
 
 @dataclass(frozen=True, slots=True)

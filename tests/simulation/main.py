@@ -23,9 +23,9 @@ from tests.simulation.replication import command as replication
 from tests.simulation.report import Tally, counters, describe, explain
 from tests.simulation.run import Outcome, Request, run_plan, run_seed
 from tests.simulation.shrink import DEFAULT_SECONDS, shrink
-from unisono._linux.command import between, run_command
-from unisono.testing._simulator.html_report import Recorder, render
-from unisono.testing._simulator.trace import Record, format_record
+from unisono._os.command import between, run_command
+from unisono.testing.simulator.html_report import Recorder, render
+from unisono.testing.simulator.trace import Record, format_record
 
 SEEDS_MAX: Final = 1_000_000
 SECONDS_MAX: Final = 86_400

@@ -16,11 +16,11 @@ from typing import Any, NamedTuple
 from tests.simulation.replication.groups import Groups, Membership, Message
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, NO_RING, SECOND, NodeId, Pid, RingId, RingSeq
-from unisono._base.values import Reason
-from unisono._base.wire import stream_protocol as stream
+from unisono.engine.values import Reason
+from unisono.engine.wire import stream_protocol as stream
 from unisono.testing import Cluster
-from unisono.testing._simulator.scheduler import Scheduler
 from unisono.testing.simulated_socket import Direction, SimulatedSocket
+from unisono.testing.simulator.scheduler import Scheduler
 
 
 class _Member(NamedTuple):

@@ -20,16 +20,16 @@ from tests.simulation.gray.deployment import Deployment
 from tests.simulation.gray.generators import LINKS
 from tests.simulation.knet_node import KnetOptions
 from tests.simulation.workload import ClientAction, Message, plan_clients, plan_messages
-from unisono._base.config.failover import TIMEOUT_NS_MIN
-from unisono._base.config.settings import UST, QuorumSettings, RingSettings
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono._base.limits import KNET_FRAME_BYTES_MAX, SECURE_FRAME_BYTES_MAX
-from unisono._engine.net.knet.wire.packets import HOST_MAX
-from unisono._engine.net.ust.sender_keys import CIPHERS
-from unisono.testing._simulator.cluster import ring_settings
-from unisono.testing._simulator.network import NetworkOptions
-from unisono.testing._simulator.quorum_options import draw_quorum
-from unisono.testing._simulator.secure_options import SecureOptions
+from unisono.engine.config.failover import TIMEOUT_NS_MIN
+from unisono.engine.config.settings import UST, QuorumSettings, RingSettings
+from unisono.engine.net.knet.wire.packets import HOST_MAX
+from unisono.engine.net.ust.sender_keys import CIPHERS
+from unisono.testing.simulator.cluster import ring_settings
+from unisono.testing.simulator.network import NetworkOptions
+from unisono.testing.simulator.quorum_options import draw_quorum
+from unisono.testing.simulator.secure_options import SecureOptions
 
 RING: Final = "ring"
 SERVICES: Final = "services"

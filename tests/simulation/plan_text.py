@@ -16,12 +16,12 @@ from tests.simulation.plan import RING, Plan
 from tests.simulation.run import Outcome, run_plan
 from tests.simulation.trace_text import TraceText
 from tests.simulation.workload import ClientAction, Message
-from unisono._base.config.settings import QuorumSettings, RingSettings
 from unisono._base.ids import MS, NodeId
-from unisono.testing._simulator import trace
-from unisono.testing._simulator.messages import size_of
-from unisono.testing._simulator.network import NetworkOptions
-from unisono.testing._simulator.secure_options import SecureOptions
+from unisono.engine.config.settings import QuorumSettings, RingSettings
+from unisono.testing.simulator import trace
+from unisono.testing.simulator.messages import size_of
+from unisono.testing.simulator.network import NetworkOptions
+from unisono.testing.simulator.secure_options import SecureOptions
 
 PLAN: Final = "plan"
 """The keyword that marks a scenario block as a plan; see `script`."""

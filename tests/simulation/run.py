@@ -29,16 +29,16 @@ from tests.simulation.knet_cluster import KnetCluster
 from tests.simulation.knet_faults import is_harmless_for_knet, writes_clear
 from tests.simulation.plan import GRAY, KNET, RING, SECURE, Plan, Request, draw_plan
 from tests.simulation.workload import Message
-from unisono._base.config.settings import RingSettings, TransportSettings
 from unisono._base.ids import MS, NodeId
-from unisono._engine.core.node_core import Services
-from unisono._engine.services import ServiceManager
-from unisono.testing._simulator import trace
-from unisono.testing._simulator.checkers import Checker, Violation, group_checkers, ring_checkers
-from unisono.testing._simulator.cluster import Cluster, engine_settings
-from unisono.testing._simulator.quorum_options import with_options
-from unisono.testing._simulator.scheduler import Livelock
-from unisono.testing._simulator.stub_services import StubServices
+from unisono.engine.config.settings import RingSettings, TransportSettings
+from unisono.engine.core.node_core import Services
+from unisono.engine.services import ServiceManager
+from unisono.testing.simulator import trace
+from unisono.testing.simulator.checkers import Checker, Violation, group_checkers, ring_checkers
+from unisono.testing.simulator.cluster import Cluster, engine_settings
+from unisono.testing.simulator.quorum_options import with_options
+from unisono.testing.simulator.scheduler import Livelock
+from unisono.testing.simulator.stub_services import StubServices
 
 __all__ = ["Outcome", "Request", "run_plan", "run_seed"]
 

@@ -13,20 +13,20 @@ from tests.simulation.gray.cluster import GrayCluster, gray_cluster
 from tests.simulation.gray.deployment import Deployment
 from tests.simulation.interceptor import Interceptor
 from tests.simulation.trace_text import TraceText
-from unisono._base.config.settings import LINKED, QuorumSettings, RingSettings
 from unisono._base.ids import MS, NodeId
 from unisono._base.log_events import LogEvent
-from unisono._base.wire.service.header import GROUP_EXTENSION
-from unisono._engine.core.node_core import Services
-from unisono._engine.services import ServiceManager
-from unisono.testing._simulator.checkers import Checker, Liveness, group_checkers, ring_checkers
-from unisono.testing._simulator.checkers.resources import BoundedQueues
-from unisono.testing._simulator.cluster import Cluster, engine_settings, ring_settings
-from unisono.testing._simulator.messages import key_of
-from unisono.testing._simulator.network import NetworkOptions
-from unisono.testing._simulator.node import SimulatedNode
-from unisono.testing._simulator.quorum_options import with_options
-from unisono.testing._simulator.stub_services import StubServices
+from unisono.engine.config.settings import LINKED, QuorumSettings, RingSettings
+from unisono.engine.core.node_core import Services
+from unisono.engine.services import ServiceManager
+from unisono.engine.wire.service.header import GROUP_EXTENSION
+from unisono.testing.simulator.checkers import Checker, Liveness, group_checkers, ring_checkers
+from unisono.testing.simulator.checkers.resources import BoundedQueues
+from unisono.testing.simulator.cluster import Cluster, engine_settings, ring_settings
+from unisono.testing.simulator.messages import key_of
+from unisono.testing.simulator.network import NetworkOptions
+from unisono.testing.simulator.node import SimulatedNode
+from unisono.testing.simulator.quorum_options import with_options
+from unisono.testing.simulator.stub_services import StubServices
 
 TOKEN_MS: Final = 1_000
 FAIL_RECV_ROTATIONS: Final = 2_500

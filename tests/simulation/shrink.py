@@ -15,10 +15,10 @@ from tests.simulation.knet_node import KnetOptions
 from tests.simulation.plan import Plan
 from tests.simulation.run import Outcome, run_plan
 from tests.simulation.shrink_moves import compress_time, smaller_messages, without_node
-from unisono._base.config.settings import QuorumSettings, RingSettings
 from unisono._base.ids import MS
-from unisono.testing._simulator.network import NetworkOptions
-from unisono.testing._simulator.secure_options import SecureOptions
+from unisono.engine.config.settings import QuorumSettings, RingSettings
+from unisono.testing.simulator.network import NetworkOptions
+from unisono.testing.simulator.secure_options import SecureOptions
 
 DEFAULT_SECONDS: Final = 60.0
 """The default time limit of a search."""

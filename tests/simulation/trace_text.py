@@ -5,7 +5,7 @@ any single node or client.
 """
 
 from unisono._base.ids import NodeId
-from unisono.testing._simulator import trace
+from unisono.testing.simulator import trace
 
 
 class TraceText:

@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator
 import pytest
 
 from unisono import Group
-from unisono._base.values import BatchEvent
-from unisono.replicated._log.links import Links
+from unisono.engine.values import BatchEvent
+from unisono.replication.links import Links
 
 
 class HungNodes(set[int]):

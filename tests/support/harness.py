@@ -10,7 +10,7 @@ from typing import Any, Generic, Protocol, TypeVar
 
 from unisono._base.ids import MS, Nanos
 from unisono._base.log_events import Log, LogEvent
-from unisono._engine.core import run_effects
+from unisono.engine.core import run_effects
 
 HOP_NS = 50_000
 ROUNDS_MAX = 500_000

@@ -47,7 +47,7 @@ UNAUDITED = {
 }
 IN_MEMORY = ("/proc/", "/dev/shm/", "/sys/")
 """File systems without a disk. Names relative to a descriptor count only in `IN_MEMORY_MODULES`."""
-IN_MEMORY_MODULES = ("_engine/ipc/directory.py", "_linux/qb/ring.py")
+IN_MEMORY_MODULES = ("engine/ipc/directory.py", "engine/ipc/shm_ring.py")
 ring_threads: set[int] = set()
 
 
@@ -94,7 +94,7 @@ def watch_between(owner: type, start: str, stop: str) -> None:
 
 
 def run_daemon(arguments: list[str]) -> int:
-    from unisono._engine.daemon import main, node
+    from unisono.engine.daemon import main, node
 
     watch_between(node.Node, "start", "close")
     return main.main(arguments)
@@ -133,7 +133,7 @@ async def use_embedded(directory: Path, me: str, peers: list[str]) -> None:
 def run_embedded(arguments: list[str]) -> int:
     from concurrent.futures import ThreadPoolExecutor
 
-    from unisono._engine.embedded.member import Member
+    from unisono.store.embedded.member import Member
 
     logging.basicConfig(level=logging.DEBUG, handlers=[SlowHandler()])
     logging.getLogger("asyncio").setLevel(logging.WARNING)

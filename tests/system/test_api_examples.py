@@ -41,10 +41,10 @@ import pytest
 
 import unisono
 from tests.ais.daemon.conftest import services_on
-from unisono import admin, ais, blocking, replicated, sam, testing
+from unisono import admin, ais, blocking, replication, sam, testing
 from unisono.ais import sa
 
-PUBLIC_MODULES = (unisono, admin, blocking, ais, ais.blocking, sa, replicated, sam, testing)
+PUBLIC_MODULES = (unisono, admin, blocking, ais, ais.blocking, sa, replication, sam, testing)
 OPTIONS = doctest.ELLIPSIS | doctest.NORMALIZE_WHITESPACE
 NEEDS_DAEMONS = {"cluster", "session", "blocking", "sa", "Supervisor"}
 
@@ -78,7 +78,13 @@ class Docstring:
 
     async def run(self, **names: object) -> None:
         """Run the examples in order. Suspend only if one of them uses top-level `await`."""
-        modules = {"ais": ais, "blocking": blocking, "replicated": replicated, "sa": sa, "sam": sam}
+        modules = {
+            "ais": ais,
+            "blocking": blocking,
+            "replication": replication,
+            "sa": sa,
+            "sam": sam,
+        }
         namespace = {"__name__": "example", "asyncio": asyncio, "unisono": unisono, **modules}
         namespace.update(names, testing=testing)
         for example, code in zip(self.examples, self.code, strict=True):

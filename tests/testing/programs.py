@@ -4,7 +4,7 @@ import asyncio
 
 import unisono
 from unisono import Gap, Message, View
-from unisono._base.values import Event
+from unisono.engine.values import Event
 from unisono.testing import Process
 
 

@@ -9,8 +9,8 @@ import unisono
 from tests.testing.programs import collect
 from unisono import Message
 from unisono._base.limits import KIB
-from unisono._engine.services.readers import Bounds
-from unisono.replicated._log.driver import _replica_group
+from unisono.engine.services.readers import Bounds
+from unisono.replication.driver import _replica_group
 from unisono.testing import Cluster
 
 pytestmark = pytest.mark.long

@@ -10,8 +10,8 @@ import unisono
 from tests.testing.programs import chatter, collect, contents, gaps, listen, views
 from unisono import ConnectionLost, Gap, Message, Reason, UsageError, View
 from unisono._base.errors import ClusterError, CsError
-from unisono._engine.services.readers import Bounds
-from unisono._engine.services.stream import Stream
+from unisono.engine.services.readers import Bounds
+from unisono.engine.services.stream import Stream
 from unisono.testing import Cluster, Deadlock, Process, PropertyBroken
 
 MakeCluster = Callable[..., Cluster]

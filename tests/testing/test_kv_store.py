@@ -16,7 +16,7 @@ NODES = 3
 class ReplicaRecord:
     """One replica and the keys of the writes that it has committed."""
 
-    def __init__(self, replica: unisono.replicated.Replica, store: Store) -> None:
+    def __init__(self, replica: unisono.replication.Replica, store: Store) -> None:
         self.replica = replica
         self.store = store
         self.done: set[str] = set()
@@ -29,7 +29,7 @@ async def run(
     store = Store()
     async with (
         unisono.connect(instance, reconnect=True) as node,
-        unisono.replicated.replicate(node, "kv-store", store) as replica,
+        unisono.replication.replicate(node, "kv-store", store) as replica,
     ):
         copy = replicas_by_node[instance.node] = ReplicaRecord(replica, store)
         for number in range(1, 61):

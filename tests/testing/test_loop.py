@@ -9,8 +9,8 @@ import pytest
 
 from unisono import UsageError
 from unisono._base.ids import SECOND
-from unisono.testing._simulator.scheduler import Scheduler
 from unisono.testing.loop import Deadlock, VirtualLoop
+from unisono.testing.simulator.scheduler import Scheduler
 
 
 @pytest.fixture

@@ -8,9 +8,9 @@ import pytest
 
 import unisono
 from tests.support.hanging import HungNodes
-from unisono.replicated._log.protocol.settings import ReplicaSettings, Tuning
+from unisono.replication.protocol.settings import ReplicaSettings, Tuning
 from unisono.testing import Cluster, Process
-from unisono.testing._simulator.cluster import ring_settings
+from unisono.testing.simulator.cluster import ring_settings
 
 MEGABYTE = 1_000_000
 
@@ -37,16 +37,16 @@ class Words:
 def test_large_state_transfer_completes_during_writes() -> None:
     c = Cluster(2, seed=1)
     states = {1: Words(), 2: Words()}
-    synced: list[unisono.replicated.Synced] = []
+    synced: list[unisono.replication.Synced] = []
 
     async def run(instance: Process) -> None:
         def watch(event: object) -> None:
-            if isinstance(event, unisono.replicated.Synced):
+            if isinstance(event, unisono.replication.Synced):
                 synced.append(event)
 
         async with (
             unisono.connect(instance) as node,
-            unisono.replicated.replicate(
+            unisono.replication.replicate(
                 node, "words", states[instance.node], voters=1, watch=watch
             ) as replica,
         ):
@@ -74,10 +74,10 @@ def test_large_state_transfer_completes_during_writes() -> None:
 
 def test_exception_in_apply_propagates_to_caller() -> None:
     c = Cluster(1, seed=1)
-    replicas: list[unisono.replicated.Replica] = []
+    replicas: list[unisono.replication.Replica] = []
 
     async def run(node: unisono.Cluster, *words: bytes) -> None:
-        async with unisono.replicated.replicate(node, "words", Words()) as replica:
+        async with unisono.replication.replicate(node, "words", Words()) as replica:
             replicas.append(replica)
             for word in words:
                 await replica.commit(word)
@@ -101,13 +101,13 @@ class Application(Words):
     def __init__(self, cluster: Cluster, node: int, *, merges: bool = False) -> None:
         super().__init__()
         self.events: list[object] = []
-        self.replica: unisono.replicated.Replica
+        self.replica: unisono.replication.Replica
         self.process = cluster.spawn(node, self._run, self._merge if merges else None)
 
     async def _run(self, instance: Process, merge: Callable[[Iterator[bytes]], None]) -> None:
         async with (
             unisono.connect(instance, reconnect=True) as node,
-            unisono.replicated.replicate(
+            unisono.replication.replicate(
                 node, "w", self, merge=merge, watch=self.events.append
             ) as replica,
         ):
@@ -177,7 +177,7 @@ def test_restarted_replica_does_not_form_a_majority_with_one_survivor() -> None:
         three.process.kill()
         two = Application(cluster, 2)
         await asyncio.sleep(1)
-        assert isinstance(two.events[-1], unisono.replicated.Waiting)
+        assert isinstance(two.events[-1], unisono.replication.Waiting)
         assert not one.replica.is_synced
         Application(cluster, 3)
         await two.replica.commit()
@@ -191,7 +191,7 @@ def test_replica_joins_even_if_writers_outrun_its_snapshots(
 ) -> None:
     tuning = Tuning(chunk_bytes=100, retained_bytes=0, retained_bytes_max=0, join_entries_max=1)
     settings = partial(ReplicaSettings, tuning=tuning)
-    monkeypatch.setattr("unisono.replicated._log.replica.ReplicaSettings", settings)
+    monkeypatch.setattr("unisono.replication.replica.ReplicaSettings", settings)
     cluster = Cluster(3, seed=1)
 
     async def main() -> None:

@@ -10,9 +10,9 @@ import pytest
 
 import unisono
 from unisono import admin
-from unisono.replicated import Replica, Waiting, replicate
+from unisono.replication import Replica, Waiting, replicate
 from unisono.testing import Cluster, Process
-from unisono.testing._simulator.cluster import ring_settings
+from unisono.testing.simulator.cluster import ring_settings
 
 NODES = (1, 2, 3)
 SETTLE_SECONDS = 3

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from unisono._base.wire import stream_protocol
+from unisono.engine.wire import stream_protocol
 from unisono.testing.simulated_socket import SOCKET_BYTES, Direction, SimulatedSocket
 
 

@@ -105,7 +105,7 @@ def test_modules_have_no_import_cycles() -> None:
 def test_classes_of_the_store_have_unique_names() -> None:
     """The counterparts in `aio` and `sync` count as one class."""
     places: dict[str, set[str]] = {}
-    for path in (SOURCE / "replicated").rglob("*.py"):
+    for path in (SOURCE / "store").rglob("*.py"):
         for node in ast.parse(path.read_text()).body:
             if isinstance(node, ast.ClassDef):
                 place = str(path.relative_to(SOURCE)).replace("/sync/", "/aio/")
@@ -177,10 +177,10 @@ def test_every_blackbox_requirement_has_a_test() -> None:
 @pytest.mark.parametrize(
     ("module", "page", "submodules"),
     [
-        (unisono, "python", {"admin", "ais", "blocking", "replicated", "sam"}),
+        (unisono, "python", {"admin", "ais", "blocking", "replication", "sam"}),
         (unisono.ais, "python-ais", {"blocking", "sa"}),
         (unisono.admin, "python-replicated", set()),
-        (unisono.replicated, "python-replicated", set()),
+        (unisono.replication, "python-replicated", set()),
     ],
 )
 def test_api_reference_lists_every_export(

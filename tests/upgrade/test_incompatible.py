@@ -37,7 +37,7 @@ def test_ring_daemon_without_a_common_level_is_refused(
 
 
 @pytest.mark.parametrize(
-    ("kind", "package"), [(Ais, "ais"), (Fencing, "_fencing"), (StandaloneMembers, "replicated")]
+    ("kind", "package"), [(Ais, "ais"), (Fencing, "fencing"), (StandaloneMembers, "store")]
 )
 def test_release_without_a_common_level_is_refused(
     deploy: Deploy, release: Callable[[str], Release], kind: type[Deployment], package: str
@@ -68,7 +68,7 @@ def test_silent_change_of_an_encoding_is_caught(
 ) -> None:
     """The build is consistent with itself, so only a mixed cluster can expose it."""
     broken = releases.from_working_tree("broken")
-    module = "replicated/_wire/values.py"
+    module = "store/wire/values.py"
     broken.replace(module, "data = encode_plain(value)", "data = encode_plain(value and -value)")
     broken.replace(
         module, "return decode_unchecked(data)", "return (x := decode_unchecked(data)) and -x"
@@ -84,7 +84,7 @@ def test_ignored_data_directory_is_caught(
 ) -> None:
     """The member recovers from its peers, so its clients notice nothing."""
     broken = releases.from_working_tree("broken")
-    broken.replace("replicated/_log/store.py", "data_dir.absolute()", 'data_dir.absolute() / "new"')
+    broken.replace("replication/store.py", "data_dir.absolute()", 'data_dir.absolute() / "new"')
     deployment = deploy(EmbeddedMembers, release("head"), broken)
     deployment.boot()
     with pytest.raises(AssertionError, match=r"^node 1 did not reuse its data directory"):
@@ -93,7 +93,7 @@ def test_ignored_data_directory_is_caught(
 
 def test_ignored_ais_state_is_caught(deploy: Deploy, release: Callable[[str], Release]) -> None:
     broken = releases.from_working_tree("broken")
-    broken.replace("ais/_daemon/storage.py", '"ais-state"', '"state"')
+    broken.replace("ais/daemon/storage.py", '"ais-state"', '"state"')
     deployment = deploy(Ais, release("head"), broken)
     deployment.boot()
     with pytest.raises(AssertionError, match=r"^lost write"):

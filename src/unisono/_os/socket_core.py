@@ -1,7 +1,7 @@
 """The interface between a sans-I/O protocol core and the socket drivers.
 
 The stream protocol and the AIS protocol each have a core. `unisono._os.socket_driver` and
-`unisono._client.sync.driver` move bytes between either of them and a socket.
+`unisono.engine.client.sync.driver` move bytes between either of them and a socket.
 """
 
 from typing import Protocol

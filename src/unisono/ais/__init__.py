@@ -15,19 +15,19 @@ from unisono._base.lazy import lazy_exports
 if TYPE_CHECKING:
     from unisono._base.errors import LeaseLost
     from unisono.ais import blocking, sa
-    from unisono.ais._client.aio.checkpoints import Checkpoint
-    from unisono.ais._client.aio.events import Channel, Subscription
-    from unisono.ais._client.aio.locks import Lock, LockRefused, Resource
-    from unisono.ais._client.aio.notices import Notices
-    from unisono.ais._client.aio.queues import Group, Message, Queue
-    from unisono.ais._client.aio.session import Session, connect
-    from unisono.ais._client.aio.timers import Timer
-    from unisono.ais._client.core import Refusal
-    from unisono.ais._client.values import QUEUE, table
-    from unisono.ais._wire.ckpt import CheckpointAttributes, Part, Range
-    from unisono.ais._wire.clm import Change, ClusterNode, ClusterView
-    from unisono.ais._wire.evt import Event, Filter, FilterKind
-    from unisono.ais._wire.identity import (
+    from unisono.ais.client.aio.checkpoints import Checkpoint
+    from unisono.ais.client.aio.events import Channel, Subscription
+    from unisono.ais.client.aio.locks import Lock, LockRefused, Resource
+    from unisono.ais.client.aio.notices import Notices
+    from unisono.ais.client.aio.queues import Group, Message, Queue
+    from unisono.ais.client.aio.session import Session, connect
+    from unisono.ais.client.aio.timers import Timer
+    from unisono.ais.client.core import Refusal
+    from unisono.ais.client.values import QUEUE, table
+    from unisono.ais.wire.ckpt import CheckpointAttributes, Part, Range
+    from unisono.ais.wire.clm import Change, ClusterNode, ClusterView
+    from unisono.ais.wire.evt import Event, Filter, FilterKind
+    from unisono.ais.wire.identity import (
         ALL_RIGHTS,
         EVERYBODY,
         EVERYBODY_RECEIVES,
@@ -38,35 +38,35 @@ if TYPE_CHECKING:
         Right,
         for_group,
     )
-    from unisono.ais._wire.lck import LockStatus, LockWanted
-    from unisono.ais._wire.msg import (
+    from unisono.ais.wire.lck import LockStatus, LockWanted
+    from unisono.ais.wire.msg import (
         GroupChange,
         GroupMembers,
         GroupPolicy,
         QueueAttributes,
         Replied,
     )
-    from unisono.ais._wire.objects import Kind
+    from unisono.ais.wire.objects import Kind
 else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
         {
             "unisono._base.errors": ("LeaseLost",),
-            "unisono.ais._client.aio.checkpoints": ("Checkpoint",),
-            "unisono.ais._client.aio.events": ("Channel", "Subscription"),
-            "unisono.ais._client.aio.locks": ("Lock", "LockRefused", "Resource"),
-            "unisono.ais._client.aio.notices": ("Notices",),
-            "unisono.ais._client.aio.queues": ("Group", "Message", "Queue"),
-            "unisono.ais._client.aio.session": ("Session", "connect"),
-            "unisono.ais._client.aio.timers": ("Timer",),
+            "unisono.ais.client.aio.checkpoints": ("Checkpoint",),
+            "unisono.ais.client.aio.events": ("Channel", "Subscription"),
+            "unisono.ais.client.aio.locks": ("Lock", "LockRefused", "Resource"),
+            "unisono.ais.client.aio.notices": ("Notices",),
+            "unisono.ais.client.aio.queues": ("Group", "Message", "Queue"),
+            "unisono.ais.client.aio.session": ("Session", "connect"),
+            "unisono.ais.client.aio.timers": ("Timer",),
             "unisono.ais.blocking": (),
-            "unisono.ais._client.core": ("Refusal",),
+            "unisono.ais.client.core": ("Refusal",),
             "unisono.ais.sa": (),
-            "unisono.ais._client.values": ("QUEUE", "table"),
-            "unisono.ais._wire.ckpt": ("CheckpointAttributes", "Part", "Range"),
-            "unisono.ais._wire.clm": ("Change", "ClusterNode", "ClusterView"),
-            "unisono.ais._wire.evt": ("Event", "Filter", "FilterKind"),
-            "unisono.ais._wire.identity": (
+            "unisono.ais.client.values": ("QUEUE", "table"),
+            "unisono.ais.wire.ckpt": ("CheckpointAttributes", "Part", "Range"),
+            "unisono.ais.wire.clm": ("Change", "ClusterNode", "ClusterView"),
+            "unisono.ais.wire.evt": ("Event", "Filter", "FilterKind"),
+            "unisono.ais.wire.identity": (
                 "ALL_RIGHTS",
                 "EVERYBODY",
                 "EVERYBODY_RECEIVES",
@@ -77,15 +77,15 @@ else:
                 "Right",
                 "for_group",
             ),
-            "unisono.ais._wire.lck": ("LockStatus", "LockWanted"),
-            "unisono.ais._wire.msg": (
+            "unisono.ais.wire.lck": ("LockStatus", "LockWanted"),
+            "unisono.ais.wire.msg": (
                 "GroupChange",
                 "GroupMembers",
                 "GroupPolicy",
                 "QueueAttributes",
                 "Replied",
             ),
-            "unisono.ais._wire.objects": ("Kind",),
+            "unisono.ais.wire.objects": ("Kind",),
         },
     )
 

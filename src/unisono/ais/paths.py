@@ -4,7 +4,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from unisono._linux.qb.endpoint import Endpoint
+from unisono._os.linux.endpoint import Endpoint
 
 AIS_RUN_DIR: Final = Path("/run/unisono-aisd")
 """The runtime directory of the system-wide unisono-aisd."""

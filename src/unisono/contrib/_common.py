@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from unisono import blocking
-from unisono._client.url import CREDENTIALS_VARIABLE, TEST_URL_VARIABLE, URL_VARIABLE
+from unisono.store.client.url import CREDENTIALS_VARIABLE, TEST_URL_VARIABLE, URL_VARIABLE
 
 _connections: Final[dict[tuple[object, ...], blocking.Cluster]] = {}
 find_test_url: Callable[[], str] | None = None

@@ -13,9 +13,9 @@ from typing import Final
 from unisono._base.config.directive import ValueType
 from unisono._base.errors import ClusterError, ClusterTimeout, CsError
 from unisono._base.ids import MS, SECOND, Nanos
-from unisono._base.wire.ipc import cmap
-from unisono._client.cmap_client import CmapClient, Value
-from unisono._client.service import retry_try_again
+from unisono.engine.client.cmap_client import CmapClient, Value
+from unisono.engine.client.service import retry_try_again
+from unisono.engine.wire.ipc import cmap
 from unisono.sam.machine import Policy, PublishedState, Restart
 
 WRITE_RETRY_NS: Final = 10 * SECOND

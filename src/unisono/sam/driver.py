@@ -20,9 +20,8 @@ from weakref import finalize
 
 from unisono._base.errors import UsageError
 from unisono._base.ids import MS, SECOND, Nanos
-from unisono._linux import guardian
 from unisono._os import forks
-from unisono.sam import machine, messages
+from unisono.sam import guardian, machine, messages
 from unisono.sam.lease import Lease
 from unisono.sam.machine import Machine, Outcome, Policy
 from unisono.sam.process import Process, Program

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple, TypeAlias, assert_never
 
 from unisono._base.event import event
 from unisono._base.ids import Nanos
-from unisono.sam._limits import (
+from unisono.sam.limits import (
     SAM_RESTART_DELAY_NS_MAX,
     SAM_RESTART_DELAY_NS_MIN,
     SAM_STABLE_UPTIME_NS,

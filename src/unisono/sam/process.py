@@ -1,6 +1,6 @@
 """One run of a supervised program: its process tree, and the sockets to it and to its guardians.
 
-`unisono._linux.guardian` explains how the tree is contained.
+`unisono.sam.guardian` explains how the tree is contained.
 """
 
 import os
@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from unisono._base.errors import UnisonoError
-from unisono._linux import guardian
-from unisono._linux.syscalls import pidfd_open
-from unisono.sam._limits import SAM_DATA_BYTES_MAX, SAM_MESSAGES_PER_READ_MAX
+from unisono._os.linux.syscalls import pidfd_open
+from unisono.sam import guardian
+from unisono.sam.limits import SAM_DATA_BYTES_MAX, SAM_MESSAGES_PER_READ_MAX
 from unisono.sam.messages import DESCRIPTOR, DESCRIPTOR_VARIABLE
 
 

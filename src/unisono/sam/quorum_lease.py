@@ -19,13 +19,13 @@ from typing import Final
 from unisono._base.errors import ClusterError, ClusterTimeout, CsError, UsageError, WireError
 from unisono._base.ids import MS, SECOND, Pid
 from unisono._base.lease_timing import FAILURE_DETECTION_SECONDS, default_lease
-from unisono._base.wire.ipc import cpg, qb
-from unisono._client.cmap_settings import count_configured_nodes, read_failure_detection_ms
-from unisono._client.instance import find_instance
-from unisono._client.quorum_watch import QuorumWatch
-from unisono._client.service import Service
-from unisono._linux.guardian import now
+from unisono.engine.client.cmap_settings import count_configured_nodes, read_failure_detection_ms
+from unisono.engine.client.instance import find_instance
+from unisono.engine.client.quorum_watch import QuorumWatch
+from unisono.engine.client.service import Service
+from unisono.engine.wire.ipc import cpg, qb
 from unisono.sam.cluster import is_unresponsive
+from unisono.sam.guardian import now
 from unisono.sam.lease import Lease
 
 RENEWALS_PER_LEASE: Final = 10

@@ -14,13 +14,13 @@ from typing import Any, Final, cast
 from unisono._base.control import Credentials
 from unisono._base.errors import ConnectionLost
 from unisono._base.ids import SECOND, NodeId, Pid
-from unisono._runtime.logs.log_messages import Level
-from unisono.ais._daemon.admission import Admission
-from unisono.ais._daemon.host import Host
-from unisono.ais._daemon.service import AisService
-from unisono.ais._services.configuration import load
-from unisono.ais._wire.clm import UNKNOWN_TIME, ClusterNode
-from unisono.ais._wire.identity import Principal
+from unisono._base.log_messages import Level
+from unisono.ais.daemon.admission import Admission
+from unisono.ais.daemon.host import Host
+from unisono.ais.daemon.service import AisService
+from unisono.ais.services.configuration import load
+from unisono.ais.wire.clm import UNKNOWN_TIME, ClusterNode
+from unisono.ais.wire.identity import Principal
 from unisono.testing.local_socket import LocalSocket, connect
 from unisono.testing.process import Process, ProcessState
 from unisono.testing.simulated_socket import Direction

@@ -3,10 +3,10 @@
 from collections.abc import Callable
 from typing import Any, Final
 
-from unisono.replicated._log.protocol.executor import StateMachine
-from unisono.replicated._log.protocol.log import ORIGIN
-from unisono.replicated._log.protocol.replica import ReplicaCore
-from unisono.replicated._log.protocol.settings import ReplicaSettings
+from unisono.replication.protocol.executor import StateMachine
+from unisono.replication.protocol.log import ORIGIN
+from unisono.replication.protocol.replica import ReplicaCore
+from unisono.replication.protocol.settings import ReplicaSettings
 
 STEPS: Final = (
     "discard_state",

@@ -14,15 +14,15 @@ from typing import TYPE_CHECKING, Final
 from unisono._base.control import Credentials
 from unisono._base.errors import ConfigError
 from unisono._base.ids import Pid
-from unisono._base.permissions import UNRESTRICTED
 from unisono._os.watched_socket import Socket, WatchedSocket
-from unisono.replicated._server.clients import Principal
-from unisono.replicated._wire.addresses import parse_address
+from unisono.store.server.clients import Principal
+from unisono.store.wire.addresses import parse_address
+from unisono.store.wire.permissions import UNRESTRICTED
 from unisono.testing.local_socket import LocalSocket
 
 if TYPE_CHECKING:
-    from unisono.replicated._server.clients import ServeOptions
-    from unisono.replicated._server.gateway.server import Gateway
+    from unisono.store.server.clients import ServeOptions
+    from unisono.store.server.gateway.server import Gateway
     from unisono.testing.process import ProcessState
     from unisono.testing.simulated_socket import Direction
 

@@ -19,37 +19,31 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import unisono
-from unisono._base.config.settings import Failover, LinkSettings, RingSettings
 from unisono._base.errors import UsageError
 from unisono._base.ids import MS, SECOND, NodeId, Pid
 from unisono._base.inline_calls import run_inline
-from unisono._client.aio.backend import Connection, opener
-from unisono._client.instance import find_instance
-from unisono._client.url import MEMBER_RUN_DIR
-from unisono._engine.embedded.running_member import MemberSpec, starter
-from unisono._engine.embedded.settings import parse_failover
-from unisono._engine.services import ServiceManager
-from unisono._linux.process_table import process_table
-from unisono._linux.qb.endpoint import Endpoint
 from unisono._os.entropy import source as entropy
 from unisono._os.lease_host import ProcessIdentity, lease_host
+from unisono._os.linux.endpoint import Endpoint
+from unisono._os.linux.process_table import process_table
 from unisono._os.wall_clock import clock as wall_clock
 from unisono._os.watched_socket import Socket
-from unisono.ais._client.aio.backend import opener as ais_opener
-from unisono.replicated._client.deadlines import context_without_deadline
-from unisono.replicated._client.remote.dial import dialer
-from unisono.replicated._log.driver import core_factory
-from unisono.replicated._log.interfaces import Store
-from unisono.replicated._log.storage.layout import LogFiles
-from unisono.replicated._log.store import UnsyncedStore, store_factory
-from unisono.replicated._server.gateway.listeners import listener
-from unisono.replicated._wire.addresses import UNIX
-from unisono.testing._simulator import cluster as simulated
-from unisono.testing._simulator.checkers import Violation, group_checkers, ring_checkers
-from unisono.testing._simulator.cluster import engine_settings
-from unisono.testing._simulator.html_report import recording
-from unisono.testing._simulator.network import NetworkOptions
-from unisono.testing._simulator.trace import format_record
+from unisono.ais.client.aio.backend import opener as ais_opener
+from unisono.engine.client.aio.backend import Connection, opener
+from unisono.engine.client.instance import find_instance
+from unisono.engine.config.settings import Failover, LinkSettings, RingSettings
+from unisono.engine.services import ServiceManager
+from unisono.replication.driver import core_factory
+from unisono.replication.interfaces import Store
+from unisono.replication.storage.layout import LogFiles
+from unisono.replication.store import UnsyncedStore, store_factory
+from unisono.store.client.deadlines import context_without_deadline
+from unisono.store.client.remote.dial import dialer
+from unisono.store.client.url import MEMBER_RUN_DIR
+from unisono.store.embedded.running_member import MemberSpec, starter
+from unisono.store.embedded.settings import parse_failover
+from unisono.store.server.gateway.listeners import listener
+from unisono.store.wire.addresses import UNIX
 from unisono.testing.checked_replica import CheckedReplica
 from unisono.testing.client_network import ClientNetwork
 from unisono.testing.ipc_server import SimulatedIpcServer
@@ -60,6 +54,12 @@ from unisono.testing.simulated_disk import SimulatedDisk
 from unisono.testing.simulated_host import SimulatedHost
 from unisono.testing.simulated_member import SimulatedMember, start_simulated
 from unisono.testing.simulated_socket import Direction
+from unisono.testing.simulator import cluster as simulated
+from unisono.testing.simulator.checkers import Violation, group_checkers, ring_checkers
+from unisono.testing.simulator.cluster import engine_settings
+from unisono.testing.simulator.html_report import recording
+from unisono.testing.simulator.network import NetworkOptions
+from unisono.testing.simulator.trace import format_record
 from unisono.testing.store_members import PORT, StoreMembers
 
 if TYPE_CHECKING:
@@ -107,8 +107,8 @@ def _choose_world(failover: Failover) -> Callable[..., simulated.Cluster]:
     """Return the cheapest kind of simulation that can detect failures in this time."""
     if not failover.timeout_ns:
         return simulated.Cluster
-    from unisono.testing._simulator.secure_cluster import SecureCluster
-    from unisono.testing._simulator.secure_options import SecureOptions
+    from unisono.testing.simulator.secure_cluster import SecureCluster
+    from unisono.testing.simulator.secure_options import SecureOptions
 
     link = LinkSettings(0, 0)
     options = SecureOptions(

@@ -12,7 +12,7 @@ from itertools import count
 from unisono._base.control import Credentials
 from unisono._base.errors import CsError, explain_uncertain_commit
 from unisono._base.ids import ClientId, Pid
-from unisono._base.ipc_interface import (
+from unisono.engine.ipc_interface import (
     ClientBehind,
     ClientConnected,
     ClientDisconnected,
@@ -22,17 +22,17 @@ from unisono._base.ipc_interface import (
     Reply,
     Service,
 )
-from unisono._base.wire import relay, stream_protocol
-from unisono._base.wire.batch import decode_batch
-from unisono._engine.net.links.events import DIRECT_PREFIX
-from unisono._engine.services import ServiceManager
-from unisono._engine.services.readers import BOUNDS, Queue
-from unisono._engine.services.stream.relay import UNREAD_BYTES_MAX, Relay
-from unisono.testing._simulator import trace
-from unisono.testing._simulator.messages import key_of
-from unisono.testing._simulator.node import Bypass, PendingRequest, SimulatedNode, Unread
+from unisono.engine.net.links.events import DIRECT_PREFIX
+from unisono.engine.services import ServiceManager
+from unisono.engine.services.readers import BOUNDS, Queue
+from unisono.engine.services.stream.relay import UNREAD_BYTES_MAX, Relay
+from unisono.engine.wire import relay, stream_protocol
+from unisono.engine.wire.batch import decode_batch
 from unisono.testing.labels import Labels, connection_pid, strip_labels, visible_pid, visible_view
 from unisono.testing.simulated_socket import Direction, SimulatedSocket
+from unisono.testing.simulator import trace
+from unisono.testing.simulator.messages import key_of
+from unisono.testing.simulator.node import Bypass, PendingRequest, SimulatedNode, Unread
 
 
 class Connection:

@@ -11,8 +11,8 @@ from struct import Struct
 from typing import Final
 
 from unisono._base.ids import Pid
-from unisono._base.wire import stream_protocol
-from unisono._base.wire.batch import decode_batch, encode_batch
+from unisono.engine.wire import stream_protocol
+from unisono.engine.wire.batch import decode_batch, encode_batch
 
 _NUMBER: Final = Struct("<Q")
 CONNECTION_STEP: Final = 100_000

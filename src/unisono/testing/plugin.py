@@ -16,8 +16,8 @@ from typing import Final, TypeAlias
 
 import pytest
 
-from unisono._client.url import TEST_URL_VARIABLE, URL_VARIABLE, format_url
 from unisono.contrib._common import close_connections
+from unisono.store.client.url import TEST_URL_VARIABLE, URL_VARIABLE, format_url
 from unisono.testing.cluster import Cluster
 from unisono.testing.store import Store, create_socket_directory
 

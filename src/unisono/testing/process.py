@@ -14,10 +14,10 @@ from weakref import WeakSet
 import unisono
 from unisono._base.errors import UsageError
 from unisono._base.ids import Pid
-from unisono._client.aio.backend import Connection
-from unisono._client.aio.node import Node, connect
-from unisono._client.aio.stream import StreamConnection
-from unisono._linux.qb.endpoint import Endpoint
+from unisono._os.linux.endpoint import Endpoint
+from unisono.engine.client.aio.backend import Connection
+from unisono.engine.client.aio.node import Node, connect
+from unisono.engine.client.aio.stream import StreamConnection
 from unisono.testing.ipc_server import SimulatedIpcServer
 from unisono.testing.local_socket import LocalSocket
 from unisono.testing.simulated_socket import SimulatedSocket

@@ -15,11 +15,11 @@ from random import Random
 from typing import Final
 
 from unisono._base.errors import StorageError
-from unisono.replicated._log.interfaces import Loader, Store
-from unisono.replicated._log.protocol.log import LogEntry
-from unisono.replicated._log.protocol.snapshot import SnapshotHeader
-from unisono.replicated._log.protocol.space import Space
-from unisono.replicated._log.protocol.storage import (
+from unisono.replication.interfaces import Loader, Store
+from unisono.replication.protocol.log import LogEntry
+from unisono.replication.protocol.snapshot import SnapshotHeader
+from unisono.replication.protocol.space import Space
+from unisono.replication.protocol.storage import (
     AppendEntries,
     Contents,
     InstallSnapshot,
@@ -28,9 +28,9 @@ from unisono.replicated._log.protocol.storage import (
     Transaction,
     Volume,
 )
-from unisono.replicated._log.storage.database import PAGE_BYTES
-from unisono.replicated._log.storage.layout import LogFiles
-from unisono.replicated._log.store import UnsyncedStore
+from unisono.replication.storage.database import PAGE_BYTES
+from unisono.replication.storage.layout import LogFiles
+from unisono.replication.store import UnsyncedStore
 from unisono.testing.process import VIRTUAL_ROOT, ProcessState
 
 LATENCY_SECONDS: Final = (0.000_1, 0.001)

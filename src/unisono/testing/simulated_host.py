@@ -2,8 +2,8 @@
 
 from collections.abc import Callable, Mapping
 
-from unisono._linux.process_table import ProcessTable
 from unisono._os.lease_host import LeaseHost, ProcessIdentity
+from unisono._os.linux.process_table import ProcessTable
 from unisono.testing.process import ProcessState
 
 

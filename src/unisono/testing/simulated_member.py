@@ -9,12 +9,12 @@ from typing import Final
 
 from unisono._base.errors import ConnectionLost, UsageError
 from unisono._base.ids import NodeId
-from unisono._base.ring_interface import StoreVote
-from unisono._client.aio.stream import StreamConnection
-from unisono._engine.embedded.direct import DirectChannels
-from unisono._engine.embedded.running_member import MemberSpec
-from unisono.testing._simulator.linked_node import LinkedNode
+from unisono.engine.client.aio.stream import StreamConnection
+from unisono.engine.ring_interface import StoreVote
+from unisono.store.embedded.direct import DirectChannels
+from unisono.store.embedded.running_member import MemberSpec
 from unisono.testing.process import ProcessState
+from unisono.testing.simulator.linked_node import LinkedNode
 
 POLL_INTERVAL_SECONDS: Final = 0.001
 

@@ -10,8 +10,8 @@ from contextvars import copy_context
 from typing import Any, Final
 
 from unisono._base.ids import Buffer
-from unisono._base.wire.stream_protocol import split_frames
 from unisono._os.watched_socket import Watcher
+from unisono.engine.wire.stream_protocol import split_frames
 
 SOCKET_BYTES: Final = 212_992
 """The socket's buffer size, equal to Linux's default net.core.wmem_default."""

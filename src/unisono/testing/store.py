@@ -14,9 +14,9 @@ from unisono import blocking
 from unisono._base.durations import to_seconds
 from unisono._base.errors import UsageError
 from unisono._base.lease_timing import CLOCK_RATE_RATIO_MAX
-from unisono._client.url import format_url
-from unisono.replicated._log.store import UnsyncedStore, store_factory
-from unisono.replicated._server.member import Member
+from unisono.replication.store import UnsyncedStore, store_factory
+from unisono.store.client.url import format_url
+from unisono.store.server.member import Member
 
 START_SECONDS_MAX: Final = 60
 TTL_STRETCH: Final = 1.001

@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Final
 
-from unisono._client.url import member_socket
-from unisono.replicated._client.member_options import DEFAULT_NAMESPACE
+from unisono.store.client.member_options import DEFAULT_NAMESPACE
+from unisono.store.client.url import member_socket
 from unisono.testing.process import Process
 
 PORT: Final = 7000

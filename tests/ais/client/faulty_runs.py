@@ -14,9 +14,9 @@ from typing import Any, Final
 
 from tests.ais.client.simulated import frozen_sockets
 from unisono import ais
-from unisono._base.config.settings import RingSettings
 from unisono._base.errors import ClusterError, CsError
 from unisono._base.ids import MS
+from unisono.engine.config.settings import RingSettings
 from unisono.testing import Cluster, Process
 
 QUICK: Final = RingSettings(

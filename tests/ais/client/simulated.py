@@ -8,8 +8,8 @@ from functools import partial, wraps
 from typing import Any
 
 from unisono import ClusterError, ais
-from unisono.ais._daemon.service import AisService
-from unisono.ais._services.state import State
+from unisono.ais.daemon.service import AisService
+from unisono.ais.services.state import State
 from unisono.testing import Cluster, Process
 
 AsyncTest = Callable[..., Coroutine[Any, Any, None]]

@@ -14,12 +14,12 @@ from tests.ais.client.threaded import ThreadedCluster, in_thread
 from unisono import ais
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
 from unisono.ais import sa
-from unisono.ais._client.values import nanoseconds
-from unisono.ais._daemon.leases import Leases
-from unisono.ais._limits import AIS_SECTION_BYTES_MAX
-from unisono.ais._wire.msg import MessageArrived
-from unisono.ais._wire.objects import END
+from unisono.ais.client.values import nanoseconds
+from unisono.ais.daemon.leases import Leases
+from unisono.ais.limits import AIS_SECTION_BYTES_MAX
 from unisono.ais.sa.service import DISPATCH_BLOCKING, ObjectHandle, find_service
+from unisono.ais.wire.msg import MessageArrived
+from unisono.ais.wire.objects import END
 
 
 @pytest.fixture

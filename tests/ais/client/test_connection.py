@@ -12,8 +12,8 @@ import pytest
 
 from unisono import ais
 from unisono._base.errors import ClusterError, CsError
-from unisono._client import discovery
-from unisono.ais._client.aio.backend import Connection, now
+from unisono.ais.client.aio.backend import Connection, now
+from unisono.engine.client import discovery
 
 IMPOSTOR = """
 import socket, sys

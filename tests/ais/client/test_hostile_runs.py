@@ -3,7 +3,7 @@
 import pytest
 
 from tests.ais.client.hostile_runs import Violation, run_with_hostile_user
-from unisono.ais._services.collection import Collection
+from unisono.ais.services.collection import Collection
 
 pytestmark = pytest.mark.slow
 

@@ -9,9 +9,9 @@ from tests.ais.client.threaded import in_thread
 from unisono import ClusterError, ais
 from unisono._base.errors import CsError
 from unisono.ais import sa
-from unisono.ais._client.inbox import Inbox
-from unisono.ais._limits import AIS_NOTIFICATIONS_UNREAD_MAX
-from unisono.ais._wire.ckpt import CreationFlag, SectionsChanged, SetActiveReplica
+from unisono.ais.client.inbox import Inbox
+from unisono.ais.limits import AIS_NOTIFICATIONS_UNREAD_MAX
+from unisono.ais.wire.ckpt import CreationFlag, SectionsChanged, SetActiveReplica
 
 PUBLIC = (ais.Entry(ais.ALL_RIGHTS, everybody=True),)
 

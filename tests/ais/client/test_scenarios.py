@@ -15,13 +15,13 @@ from tests.ais.client.worlds import GRACE_SECONDS, QUOTAS, Simulated, World
 from unisono._base.errors import CsError as Error
 from unisono._base.ids import SECOND
 from unisono.ais import sa
-from unisono.ais._wire.ckpt import SectionFilter
-from unisono.ais._wire.clm import Change, Track
-from unisono.ais._wire.evt import LOST, LOST_PATTERN
-from unisono.ais._wire.lck import LockMode, LockStatus
-from unisono.ais._wire.msg import GroupChange, GroupPolicy
-from unisono.ais._wire.objects import END
 from unisono.ais.sa.service import DISPATCH_ALL
+from unisono.ais.wire.ckpt import SectionFilter
+from unisono.ais.wire.clm import Change, Track
+from unisono.ais.wire.evt import LOST, LOST_PATTERN
+from unisono.ais.wire.lck import LockMode, LockStatus
+from unisono.ais.wire.msg import GroupChange, GroupPolicy
+from unisono.ais.wire.objects import END
 from unisono.testing import Cluster
 
 pytestmark = pytest.mark.long

@@ -15,14 +15,12 @@ from tests.support.cases import in_one_test
 from unisono._base.errors import CsError as Error
 from unisono._base.ids import SECOND
 from unisono.ais import sa
-from unisono.ais._limits import (
+from unisono.ais.limits import (
     AIS_AREA_BYTES_MAX,
     AIS_EVENT_BYTES_MAX,
     AIS_MESSAGE_BYTES_MAX,
     AIS_NOTIFICATIONS_UNREAD_MAX,
 )
-from unisono.ais._wire.ckpt import SectionsChanged
-from unisono.ais._wire.objects import END, LIMITS, Quota
 from unisono.ais.sa import timers
 from unisono.ais.sa.service import (
     DISPATCH_ALL,
@@ -31,6 +29,8 @@ from unisono.ais.sa.service import (
     find_object,
     find_service,
 )
+from unisono.ais.wire.ckpt import SectionsChanged
+from unisono.ais.wire.objects import END, LIMITS, Quota
 
 SERVICES = ("Clm", "Ckpt", "Evt", "Msg", "Lck")
 SHORT = SECOND // 50

@@ -12,14 +12,14 @@ import pytest
 from tests.ais.client.threaded import ThreadedCluster, in_thread
 from unisono._base.errors import CsError as Error
 from unisono.ais import sa
-from unisono.ais._limits import AIS_REQUESTS_PER_CONNECTION_MAX
-from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint
-from unisono.ais._wire.evt import OpenChannel
-from unisono.ais._wire.identity import ALL_RIGHTS, Entry
-from unisono.ais._wire.lck import LockStatus, OpenResource
-from unisono.ais._wire.msg import CreateGroup, GroupPolicy, InsertQueue, OpenQueue, QueueAttributes
-from unisono.ais._wire.objects import END, Close, GetLimits
+from unisono.ais.limits import AIS_REQUESTS_PER_CONNECTION_MAX
 from unisono.ais.sa.service import find_service
+from unisono.ais.wire.ckpt import CheckpointAttributes, OpenCheckpoint
+from unisono.ais.wire.evt import OpenChannel
+from unisono.ais.wire.identity import ALL_RIGHTS, Entry
+from unisono.ais.wire.lck import LockStatus, OpenResource
+from unisono.ais.wire.msg import CreateGroup, GroupPolicy, InsertQueue, OpenQueue, QueueAttributes
+from unisono.ais.wire.objects import END, Close, GetLimits
 
 CALLBACKS = {
     "Ckpt": ("CheckpointOpen", "CheckpointSynchronize"),

@@ -16,8 +16,8 @@ from typing import Any
 
 from tests.ais.daemon.conftest import services_on
 from tests.ais.daemon.serving import SECONDS_MAX, Services
-from unisono.ais._daemon.client_connection import ClientConnection
-from unisono.ais._daemon.service import AisService
+from unisono.ais.daemon.client_connection import ClientConnection
+from unisono.ais.daemon.service import AisService
 
 
 class _ImpersonatingService(AisService):

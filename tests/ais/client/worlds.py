@@ -21,13 +21,13 @@ import pytest
 
 from tests.ais.daemon.conftest import services_on
 from tests.ais.daemon.serving import Services
-from unisono._base.config.settings import QuorumSettings
 from unisono._base.ids import SECOND
-from unisono._client.sync import retry
-from unisono.ais._client.aio import backend
-from unisono.ais._client.sync import link, locks, notices, queues, session
-from unisono.ais._client.values import wall_time
+from unisono.ais.client.aio import backend
+from unisono.ais.client.sync import link, locks, notices, queues, session
+from unisono.ais.client.values import wall_time
 from unisono.ais.sa import service
+from unisono.engine.client.sync import retry
+from unisono.engine.config.settings import QuorumSettings
 from unisono.testing import Cluster
 
 NODES: Final = (1, 2, 3)

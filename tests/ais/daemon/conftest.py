@@ -9,7 +9,7 @@ import pytest
 
 from tests.ais.daemon.serving import Services
 from tests.engine.daemon.conftest import Ring
-from unisono._base.config.settings import QuorumSettings
+from unisono.engine.config.settings import QuorumSettings
 
 
 @asynccontextmanager

@@ -8,15 +8,15 @@ from collections.abc import Iterator
 from unittest.mock import patch
 
 from unisono._base.levels import Levels
-from unisono.ais._wire import versions
+from unisono.ais.wire import versions
 
 NEW_RECORD = b"\xf0only at the next level"
 
 
 def main() -> int:
     with patch.object(versions, "LEVELS", Levels(versions.LEVELS.low, versions.LEVELS.high + 1)):
-        from unisono.ais._daemon import main as daemon
-        from unisono.ais._services.state import Snapshot, State
+        from unisono.ais.daemon import main as daemon
+        from unisono.ais.services.state import Snapshot, State
 
         newest = versions.LEVELS.high
     snapshot, add = State.snapshot, Snapshot.add

@@ -10,15 +10,15 @@ from typing import Any, Self
 
 from tests.engine.daemon.conftest import Ring
 from unisono._base.errors import CsError
-from unisono._runtime.host import SystemResolver
-from unisono.ais._daemon.host import Host
-from unisono.ais._daemon.service import AisService
-from unisono.ais._daemon.user_names import Names
-from unisono.ais._services.configuration import load
-from unisono.ais._services.state import State
-from unisono.ais._wire.messages import decode_message, encode_message
-from unisono.ais._wire.objects import Response
-from unisono.ais._wire.stream import (
+from unisono._daemon.host import SystemResolver
+from unisono.ais.daemon.host import Host
+from unisono.ais.daemon.service import AisService
+from unisono.ais.daemon.user_names import Names
+from unisono.ais.services.configuration import load
+from unisono.ais.services.state import State
+from unisono.ais.wire.messages import decode_message, encode_message
+from unisono.ais.wire.objects import Response
+from unisono.ais.wire.stream import (
     HEADER,
     Frame,
     FrameKind,

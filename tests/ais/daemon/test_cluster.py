@@ -7,16 +7,16 @@ from asyncio.subprocess import PIPE
 import pytest
 
 from tests.ais.daemon.serving import Services
-from unisono._base.config.settings import QuorumSettings
 from unisono._base.errors import ClusterError, CsError
-from unisono.ais._daemon import divergence
-from unisono.ais._services.operation_queue import pack
-from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite, Range, Read
-from unisono.ais._wire.identity import ConnectionId, Principal
-from unisono.ais._wire.lck import Lock, LockMode, LockStatus, OpenResource
-from unisono.ais._wire.messages import Operation, OperationType, encode_operation
-from unisono.ais._wire.objects import END, Kind, QuorumChanged
-from unisono.ais._wire.records import encode
+from unisono.ais.daemon import divergence
+from unisono.ais.services.operation_queue import pack
+from unisono.ais.wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite, Range, Read
+from unisono.ais.wire.identity import ConnectionId, Principal
+from unisono.ais.wire.lck import Lock, LockMode, LockStatus, OpenResource
+from unisono.ais.wire.messages import Operation, OperationType, encode_operation
+from unisono.ais.wire.objects import END, Kind, QuorumChanged
+from unisono.ais.wire.records import encode
+from unisono.engine.config.settings import QuorumSettings
 
 ATTRIBUTES = CheckpointAttributes(1, 1000, END, 1, 1000, 0)
 
@@ -76,7 +76,7 @@ async def test_unauthenticated_group_member_is_excluded_and_logged(
     cluster: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await cluster.start(1, 2, 3)
-    monkeypatch.setattr("unisono._runtime.sealed.group.SEALED_AUTH_TIMEOUT_SECONDS", 0.03)
+    monkeypatch.setattr("unisono.replication.sealed.group.SEALED_AUTH_TIMEOUT_SECONDS", 0.03)
     client = await cluster.connect(1)
     intruder = await asyncio.create_subprocess_exec(
         sys.executable, "-c", INTRUDER, cluster.ring.path(2), stdin=PIPE, stdout=PIPE

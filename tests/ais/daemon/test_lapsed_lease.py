@@ -6,7 +6,7 @@ import pytest
 
 from unisono import ais
 from unisono._base.ids import Nanos
-from unisono._engine.totem.machine import Totem
+from unisono.engine.totem.machine import Totem
 from unisono.testing import Cluster, Process
 
 

@@ -10,10 +10,10 @@ from tests.ais.client.simulated import AisCluster, frozen_sockets, holding, simu
 from unisono import ais
 from unisono._base.errors import CsError
 from unisono._base.ids import NodeId
-from unisono._engine.net.links.events import DIRECT_PREFIX
-from unisono.ais._client import core
+from unisono.ais.client import core
+from unisono.engine.net.links.events import DIRECT_PREFIX
 from unisono.testing import Cluster, Process
-from unisono.testing._simulator.network import Network
+from unisono.testing.simulator.network import Network
 
 pytestmark = pytest.mark.long
 

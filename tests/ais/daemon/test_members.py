@@ -4,11 +4,11 @@ from typing import Any
 
 from unisono._base.ids import NodeId, RingId, RingSeq
 from unisono._base.inline_calls import run_inline
-from unisono._base.values import Ring
-from unisono.ais._daemon.members import Members
-from unisono.ais._wire.clm import Track, TrackCluster
-from unisono.ais._wire.identity import ConnectionId
-from unisono.ais._wire.messages import encode_message
+from unisono.ais.daemon.members import Members
+from unisono.ais.wire.clm import Track, TrackCluster
+from unisono.ais.wire.identity import ConnectionId
+from unisono.ais.wire.messages import encode_message
+from unisono.engine.values import Ring
 
 CLIENT = ConnectionId(1, 1, 1)
 

@@ -13,10 +13,10 @@ from unisono._base.errors import CsError
 from unisono._base.levels import Levels
 from unisono._base.limits import MIB
 from unisono._base.version import VERSION
-from unisono.ais._daemon import client_connection
-from unisono.ais._limits import AIS_ROOT_QUOTA_FACTOR, AIS_UNREAD_BYTES_SLOW
-from unisono.ais._services import delivery_queue
-from unisono.ais._wire.ckpt import (
+from unisono.ais.daemon import client_connection
+from unisono.ais.limits import AIS_ROOT_QUOTA_FACTOR, AIS_UNREAD_BYTES_SLOW
+from unisono.ais.services import delivery_queue
+from unisono.ais.wire.ckpt import (
     CheckpointAttributes,
     OpenCheckpoint,
     Overwrite,
@@ -24,9 +24,9 @@ from unisono.ais._wire.ckpt import (
     Read,
     SectionsChanged,
 )
-from unisono.ais._wire.evt import Filter, FilterKind, OpenChannel, Publish, Subscribe
-from unisono.ais._wire.messages import MESSAGES, encode_message
-from unisono.ais._wire.msg import (
+from unisono.ais.wire.evt import Filter, FilterKind, OpenChannel, Publish, Subscribe
+from unisono.ais.wire.messages import MESSAGES, encode_message
+from unisono.ais.wire.msg import (
     CreateGroup,
     Get,
     GroupPolicy,
@@ -35,9 +35,9 @@ from unisono.ais._wire.msg import (
     QueueFlag,
     TrackGroup,
 )
-from unisono.ais._wire.objects import Close, Done, GetLimits, Kind, Limits, Unlink
-from unisono.ais._wire.stream import HEADER, FrameKind, Hello, decode_body, encode_frame
-from unisono.ais._wire.versions import CLIENT_LEVELS
+from unisono.ais.wire.objects import Close, Done, GetLimits, Kind, Limits, Unlink
+from unisono.ais.wire.stream import HEADER, FrameKind, Hello, decode_body, encode_frame
+from unisono.ais.wire.versions import CLIENT_LEVELS
 
 LARGE = CheckpointAttributes(1, 400_000, 0, 1, 400_000, 0)
 HELLO = encode_frame(FrameKind.HELLO, Hello())

@@ -11,18 +11,13 @@ import pytest
 from tests.ais.daemon.conftest import services_on
 from tests.ais.daemon.serving import SECRET, RawClient, Services
 from unisono._base.errors import CsError
-from unisono.ais._services.operation_queue import pack
-from unisono.ais._wire import lck
-from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite, Range, Read
-from unisono.ais._wire.identity import ALL_RIGHTS, EVERYBODY, ConnectionId, Entry, Principal, Right
-from unisono.ais._wire.messages import (
-    Operation,
-    OperationType,
-    encode_message,
-    encode_operation,
-)
-from unisono.ais._wire.objects import END, Done, Kind, Settings, Unlink
-from unisono.ais._wire.records import encode
+from unisono.ais.services.operation_queue import pack
+from unisono.ais.wire import lck
+from unisono.ais.wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite, Range, Read
+from unisono.ais.wire.identity import ALL_RIGHTS, EVERYBODY, ConnectionId, Entry, Principal, Right
+from unisono.ais.wire.messages import Operation, OperationType, encode_message, encode_operation
+from unisono.ais.wire.objects import END, Done, Kind, Settings, Unlink
+from unisono.ais.wire.records import encode
 
 pytestmark = pytest.mark.root
 ANN, BOB = 1001, 1002
@@ -249,7 +244,7 @@ async def test_clients_of_denied_node_are_disconnected(pair: Services) -> None:
 async def test_daemon_with_different_node_rules_is_excluded(
     cluster: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("unisono._runtime.sealed.group.SEALED_AUTH_TIMEOUT_SECONDS", 0.1)
+    monkeypatch.setattr("unisono.replication.sealed.group.SEALED_AUTH_TIMEOUT_SECONDS", 0.1)
     rules = "node {\n nodeid: 3\n trust: squash\n}"
     keys = "admit: everybody\n nodes: 2"
     await cluster.start(1, 2, keys=keys, sections=rules)

@@ -14,21 +14,14 @@ import pytest
 from tests.ais.daemon.serving import RawClient, Services
 from tests.ais.services.samples import mutated, sample
 from unisono._base.errors import CsError
-from unisono.ais._daemon import service
-from unisono.ais._limits import AIS_AUDIT_LINES_MAX, AIS_HANDLES_PER_CONNECTION_MAX
-from unisono.ais._wire import ckpt, evt, lck, msg
-from unisono.ais._wire.ckpt import (
-    CheckpointAttributes,
-    OpenCheckpoint,
-    Overwrite,
-    Part,
-    Range,
-    Read,
-)
-from unisono.ais._wire.identity import ALL_RIGHTS, EVERYBODY_SENDS, Entry, Right
-from unisono.ais._wire.messages import MESSAGES, encode_message
-from unisono.ais._wire.objects import END, Closed, Done, GetLimits, Kind, SetPolicy
-from unisono.ais._wire.stream import FrameKind, encode_frame
+from unisono.ais.daemon import service
+from unisono.ais.limits import AIS_AUDIT_LINES_MAX, AIS_HANDLES_PER_CONNECTION_MAX
+from unisono.ais.wire import ckpt, evt, lck, msg
+from unisono.ais.wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite, Part, Range, Read
+from unisono.ais.wire.identity import ALL_RIGHTS, EVERYBODY_SENDS, Entry, Right
+from unisono.ais.wire.messages import MESSAGES, encode_message
+from unisono.ais.wire.objects import END, Closed, Done, GetLimits, Kind, SetPolicy
+from unisono.ais.wire.stream import FrameKind, encode_frame
 
 pytestmark = pytest.mark.root
 ANN, BOB = 1001, 1002

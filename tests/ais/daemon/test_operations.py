@@ -19,15 +19,20 @@ from tests.support.file_tree import read_tree
 from unisono import ais
 from unisono._base.errors import ClusterError, UnisonoError
 from unisono._base.version import VERSION
-from unisono._cli.child_process import stop_all
-from unisono._cli.local_cluster import await_members, await_service, make_ais_daemons, make_daemons
-from unisono._cli.store import command as store
 from unisono.ais import blocking
-from unisono.ais._cli import command
-from unisono.ais._cli.objects import list_objects
-from unisono.ais._cli.status import read_status
-from unisono.ais._daemon.ring_info import find_insecurity
-from unisono.ais._wire.versions import LEVELS
+from unisono.ais.commands import command
+from unisono.ais.commands.objects import list_objects
+from unisono.ais.commands.status import read_status
+from unisono.ais.daemon.ring_info import find_insecurity
+from unisono.ais.wire.versions import LEVELS
+from unisono.cli.admin import command as store
+from unisono.cli.demo.child_process import stop_all
+from unisono.cli.demo.local_cluster import (
+    await_members,
+    await_service,
+    make_ais_daemons,
+    make_daemons,
+)
 
 pytestmark = pytest.mark.long
 NEXT_RELEASE = [sys.executable, str(Path(__file__).with_name("next_release.py"))]

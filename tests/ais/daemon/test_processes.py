@@ -12,7 +12,13 @@ from pathlib import Path
 import pytest
 
 from tests.ais.daemon.serving import SECONDS_MAX
-from unisono._cli.local_cluster import Daemon, await_members, configuration, free_network, make_key
+from unisono.cli.demo.local_cluster import (
+    Daemon,
+    await_members,
+    configuration,
+    free_network,
+    make_key,
+)
 
 pytestmark = [pytest.mark.root, pytest.mark.long]
 DAEMON, ANN, BOB = 990, 1001, 1002
@@ -38,7 +44,7 @@ import sys
 from pathlib import Path
 from unisono import ClusterError
 from unisono.ais import blocking
-from unisono._client import discovery
+from unisono.engine.client import discovery
 discovery.AIS_RUN_DIR = Path(sys.argv[1])
 """
 """A prologue that makes clients find the daemon as they would on a real host."""
@@ -155,7 +161,7 @@ def test_operator_sees_objects_and_host_names_that_may_change(cluster: Cluster) 
     with cluster.run(0, ANN, WRITER) as writer:
         assert writer.stdout is not None
         assert writer.stdout.readline() == "written\n"
-        lister = "from unisono._cli.main import main\nmain(['ais', 'list', '--admin'])"
+        lister = "from unisono.cli.main import main\nmain(['ais', 'list', '--admin'])"
         assert "sessions" in cluster.ask(1, 0, lister)
         writer.communicate("")
     status = run("ais", "status", "--instance", cluster.path(0))

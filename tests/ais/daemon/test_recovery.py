@@ -12,15 +12,15 @@ from tests.ais.services.test_random import RequestGenerator, check_limits, check
 from tests.support.hanging import HungNodes
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
-from unisono.ais._daemon import shared_state
-from unisono.ais._daemon.sealed_group import AisNode
-from unisono.ais._daemon.shared_state import SharedState
-from unisono.ais._wire import ckpt, lck
-from unisono.ais._wire.identity import ConnectionId, Principal
-from unisono.ais._wire.messages import decode_message, encode_message
-from unisono.ais._wire.objects import END, Closed, Kind, Notification, Output, Reply, Settings
+from unisono.ais.daemon import shared_state
+from unisono.ais.daemon.sealed_group import AisNode
+from unisono.ais.daemon.shared_state import SharedState
+from unisono.ais.wire import ckpt, lck
+from unisono.ais.wire.identity import ConnectionId, Principal
+from unisono.ais.wire.messages import decode_message, encode_message
+from unisono.ais.wire.objects import END, Closed, Kind, Notification, Output, Reply, Settings
 from unisono.testing import Cluster, Process
-from unisono.testing._simulator.cluster import ring_settings
+from unisono.testing.simulator.cluster import ring_settings
 
 KEPT = ckpt.OpenCheckpoint(b"k", 7, ckpt.CheckpointAttributes(1, 9_000, END, 9_000, 10, 10))
 

@@ -13,9 +13,9 @@ from tests.mutants.mutant import Mutant
 from tests.support.ordered_group import Member, OrderedGroup
 from unisono._base.errors import WireError
 from unisono._base.version import VERSION
-from unisono._runtime.sealed.proven_members import ProvenView
-from unisono._runtime.sealed.sealed_members import SealedMembers
-from unisono.ais._wire.versions import GROUP_PROTOCOL, LEVELS, PeerVersion
+from unisono.ais.wire.versions import GROUP_PROTOCOL, LEVELS, PeerVersion
+from unisono.replication.sealed.proven_members import ProvenView
+from unisono.replication.sealed.sealed_members import SealedMembers
 
 ATTACKER_NODE = 4
 

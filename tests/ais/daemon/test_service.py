@@ -7,9 +7,9 @@ import pytest
 
 from tests.ais.daemon.serving import Services, Users
 from unisono._base.errors import CsError
-from unisono.ais._daemon import client_connection
-from unisono.ais._limits import AIS_REQUEST_BYTES_MAX
-from unisono.ais._wire.ckpt import (
+from unisono.ais.daemon import client_connection
+from unisono.ais.limits import AIS_REQUEST_BYTES_MAX
+from unisono.ais.wire.ckpt import (
     CheckpointAttributes,
     CreateSection,
     OpenCheckpoint,
@@ -19,11 +19,11 @@ from unisono.ais._wire.ckpt import (
     Read,
     Write,
 )
-from unisono.ais._wire.clm import ClusterNode, GetNode
-from unisono.ais._wire.identity import Entry
-from unisono.ais._wire.messages import encode_message
-from unisono.ais._wire.objects import Done, GetLimits, Limits
-from unisono.ais._wire.stream import FrameKind, encode_frame
+from unisono.ais.wire.clm import ClusterNode, GetNode
+from unisono.ais.wire.identity import Entry
+from unisono.ais.wire.messages import encode_message
+from unisono.ais.wire.objects import Done, GetLimits, Limits
+from unisono.ais.wire.stream import FrameKind, encode_frame
 
 ONE_SECTION = CheckpointAttributes(1, 1000, 0, 1, 1000, 0)
 

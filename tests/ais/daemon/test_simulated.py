@@ -12,14 +12,14 @@ import pytest
 import unisono
 from unisono._base.errors import CsError
 from unisono._base.ids import NodeId, Pid
-from unisono.ais._daemon.sealed_group import AisNode
-from unisono.ais._daemon.shared_state import SharedState
-from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite, Range, Read
-from unisono.ais._wire.identity import ConnectionId, Principal
-from unisono.ais._wire.lck import Lock, LockMode, OpenResource, Unlock
-from unisono.ais._wire.messages import decode_message, encode_message
-from unisono.ais._wire.objects import END, Closed, Notification, Output, Reply, Settings
-from unisono.replicated import replicate
+from unisono.ais.daemon.sealed_group import AisNode
+from unisono.ais.daemon.shared_state import SharedState
+from unisono.ais.wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite, Range, Read
+from unisono.ais.wire.identity import ConnectionId, Principal
+from unisono.ais.wire.lck import Lock, LockMode, OpenResource, Unlock
+from unisono.ais.wire.messages import decode_message, encode_message
+from unisono.ais.wire.objects import END, Closed, Notification, Output, Reply, Settings
+from unisono.replication import replicate
 from unisono.testing import Cluster, Process
 
 ATTRIBUTES = CheckpointAttributes(1, 9, END, 1, 9, 0)

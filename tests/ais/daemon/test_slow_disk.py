@@ -8,8 +8,8 @@ from tests.ais.client.simulated import until
 from tests.ais.daemon.test_full_stop import health
 from unisono import ais
 from unisono._base.errors import ClusterTimeout
-from unisono.replicated._log.driver import ReplicaDriver
-from unisono.replicated._log.protocol.settings import Tuning
+from unisono.replication.driver import ReplicaDriver
+from unisono.replication.protocol.settings import Tuning
 from unisono.testing import Cluster
 
 pytestmark = pytest.mark.long

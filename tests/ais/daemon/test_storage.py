@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from unisono._base.errors import StorageError
-from unisono.ais._daemon.storage import check_directory
+from unisono.ais.daemon.storage import check_directory
 
 
 def test_directory_is_private_and_must_not_become_world_writable(tmp_path: Path) -> None:

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from unisono.ais._daemon.leases import Leases
+from unisono.ais.daemon.leases import Leases
 from unisono.testing import Cluster
 
 

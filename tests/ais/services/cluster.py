@@ -9,18 +9,18 @@ from typing import Any
 
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
-from unisono.ais._services.daemons import DaemonProcess, Daemons
-from unisono.ais._services.state import Snapshot, State
-from unisono.ais._wire.identity import ConnectionId, Principal
-from unisono.ais._wire.messages import (
+from unisono.ais.services.daemons import DaemonProcess, Daemons
+from unisono.ais.services.state import Snapshot, State
+from unisono.ais.wire.identity import ConnectionId, Principal
+from unisono.ais.wire.messages import (
     Operation,
     OperationType,
     decode_message,
     encode_message,
     encode_operation,
 )
-from unisono.ais._wire.objects import AuditRecord, Notification, Reply, Response, Settings
-from unisono.ais._wire.records import encode
+from unisono.ais.wire.objects import AuditRecord, Notification, Reply, Response, Settings
+from unisono.ais.wire.records import encode
 
 START_TIME = 1_000_000 * SECOND
 

@@ -6,7 +6,7 @@ from random import Random
 from types import NoneType, UnionType
 from typing import Any, Union, get_args, get_origin, get_type_hints
 
-from unisono.ais._wire.objects import END
+from unisono.ais.wire.objects import END
 
 NUMBER_BYTES = 2
 """The size of a message's type prefix."""

@@ -9,15 +9,15 @@ from tests.ais.services.cluster import Client, Cluster
 from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
-from unisono.ais._limits import (
+from unisono.ais.limits import (
     AIS_GRACE_SECONDS,
     AIS_PARTS_MAX,
     AIS_SECTION_BYTES_MAX,
     AIS_SECTIONS_MAX,
 )
-from unisono.ais._services.checkpoint import Section, generate_name_number
-from unisono.ais._services.context import RequestError
-from unisono.ais._wire.ckpt import (
+from unisono.ais.services.checkpoint import Section, generate_name_number
+from unisono.ais.services.context import RequestError
+from unisono.ais.wire.ckpt import (
     CheckpointAttributes,
     CreateSection,
     CreationFlag,
@@ -41,8 +41,8 @@ from unisono.ais._wire.ckpt import (
     TrackSections,
     Write,
 )
-from unisono.ais._wire.identity import ALL_RIGHTS, EVERYBODY, Entry
-from unisono.ais._wire.objects import END, Close, Done, Kind, Unlink
+from unisono.ais.wire.identity import ALL_RIGHTS, EVERYBODY, Entry
+from unisono.ais.wire.objects import END, Close, Done, Kind, Unlink
 
 READ, WRITE, BOTH, ALL = 1, 2, 3, 7
 ATTRIBUTES = CheckpointAttributes(CreationFlag.ALL_REPLICAS, 500, 3 * SECOND, 5, 100, 10)

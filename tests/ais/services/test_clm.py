@@ -4,9 +4,9 @@ import pytest
 
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
-from unisono.ais._services.clm import Membership
-from unisono.ais._services.context import RequestError
-from unisono.ais._wire.clm import (
+from unisono.ais.services.clm import Membership
+from unisono.ais.services.context import RequestError
+from unisono.ais.wire.clm import (
     LOCAL_NODE,
     UNKNOWN_TIME,
     Change,
@@ -17,8 +17,8 @@ from unisono.ais._wire.clm import (
     Track,
     TrackCluster,
 )
-from unisono.ais._wire.identity import ConnectionId
-from unisono.ais._wire.objects import END, Done
+from unisono.ais.wire.identity import ConnectionId
+from unisono.ais.wire.objects import END, Done
 
 ANN, BOB = ConnectionId(2, 1, 1), ConnectionId(2, 1, 2)
 NO_CHANGE, JOINED, LEFT, RECONFIGURED = Change

@@ -3,13 +3,13 @@
 from itertools import count
 
 from tests.ais.services.cluster import START_TIME, Cluster
-from unisono.ais._limits import AIS_COMPARED_BYTES
-from unisono.ais._services.comparison import Comparison
-from unisono.ais._services.state import State
-from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite
-from unisono.ais._wire.identity import ConnectionId
-from unisono.ais._wire.messages import Operation, OperationType, StatePart
-from unisono.ais._wire.objects import END
+from unisono.ais.limits import AIS_COMPARED_BYTES
+from unisono.ais.services.comparison import Comparison
+from unisono.ais.services.state import State
+from unisono.ais.wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite
+from unisono.ais.wire.identity import ConnectionId
+from unisono.ais.wire.messages import Operation, OperationType, StatePart
+from unisono.ais.wire.objects import END
 
 KEPT = CheckpointAttributes(1, 100_000, END, 1, 100_000, 0)
 NUMBERS = count(1)

@@ -4,10 +4,10 @@ import pytest
 
 from tests.support.cases import in_one_test
 from unisono._base.errors import ConfigError
-from unisono.ais._services.configuration import load
-from unisono.ais._services.policy import admits
-from unisono.ais._wire.identity import ALL_RIGHTS, Entry, NodeRule, Principal, Right, Trust
-from unisono.ais._wire.objects import LIMITS, Limit, Namespace, Quota, Settings
+from unisono.ais.services.configuration import load
+from unisono.ais.services.policy import admits
+from unisono.ais.wire.identity import ALL_RIGHTS, Entry, NodeRule, Principal, Right, Trust
+from unisono.ais.wire.objects import LIMITS, Limit, Namespace, Quota, Settings
 
 GOOD = """\
 ais {

@@ -8,16 +8,16 @@ import pytest
 from tests.ais.services.cluster import Cluster
 from unisono._base.ids import SECOND
 from unisono._base.limits import MIB
-from unisono.ais._limits import (
+from unisono.ais.limits import (
     AIS_COMPARISON_BYTES,
     AIS_FANOUT_THRESHOLD,
     AIS_PADDING_BYTES_PER_COMPARISON,
     AIS_SECTION_BYTES_MAX,
 )
-from unisono.ais._services import collection
-from unisono.ais._services.cost import is_costly, weigh
-from unisono.ais._services.policy import Decision, decide
-from unisono.ais._wire.ckpt import (
+from unisono.ais.services import collection
+from unisono.ais.services.cost import is_costly, weigh
+from unisono.ais.services.policy import Decision, decide
+from unisono.ais.wire.ckpt import (
     CheckpointAttributes,
     DeleteSection,
     OpenCheckpoint,
@@ -26,11 +26,11 @@ from unisono.ais._wire.ckpt import (
     TrackSections,
     Write,
 )
-from unisono.ais._wire.evt import Filter, FilterKind, OpenChannel, Publish, Subscribe
-from unisono.ais._wire.identity import SAME_CREDENTIALS, ConnectionId
-from unisono.ais._wire.lck import Lock, LockMode, OpenResource
-from unisono.ais._wire.messages import Operation, OperationType, encode_message
-from unisono.ais._wire.msg import (
+from unisono.ais.wire.evt import Filter, FilterKind, OpenChannel, Publish, Subscribe
+from unisono.ais.wire.identity import SAME_CREDENTIALS, ConnectionId
+from unisono.ais.wire.lck import Lock, LockMode, OpenResource
+from unisono.ais.wire.messages import Operation, OperationType, encode_message
+from unisono.ais.wire.msg import (
     CreateGroup,
     InsertQueue,
     OpenQueue,
@@ -38,8 +38,8 @@ from unisono.ais._wire.msg import (
     Send,
     TrackGroup,
 )
-from unisono.ais._wire.objects import Kind, SetPolicy
-from unisono.ais._wire.series import encode_run
+from unisono.ais.wire.objects import Kind, SetPolicy
+from unisono.ais.wire.series import encode_run
 
 EVERYTHING = (Filter(FilterKind.PASS_ALL),)
 

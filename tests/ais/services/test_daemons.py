@@ -5,21 +5,21 @@ import pytest
 from tests.ais.services.cluster import START_TIME, Client, Cluster, daemons_on, restored
 from unisono._base.errors import CsError
 from unisono._base.levels import Levels
-from unisono.ais._limits import AIS_GRACE_SECONDS
-from unisono.ais._services.daemons import DaemonProcess, Daemons
-from unisono.ais._services.state import Snapshot, State
-from unisono.ais._wire import ckpt, lck, msg
-from unisono.ais._wire.identity import ConnectionId, NodeRule, Principal, Trust
-from unisono.ais._wire.messages import (
+from unisono.ais.limits import AIS_GRACE_SECONDS
+from unisono.ais.services.daemons import DaemonProcess, Daemons
+from unisono.ais.services.state import Snapshot, State
+from unisono.ais.wire import ckpt, lck, msg
+from unisono.ais.wire.identity import ConnectionId, NodeRule, Principal, Trust
+from unisono.ais.wire.messages import (
     Announcement,
     ClientProcess,
     Operation,
     OperationType,
     encode_operation,
 )
-from unisono.ais._wire.objects import Close, GetOutcome, RequestState
-from unisono.ais._wire.records import encode
-from unisono.ais._wire.versions import LEVELS, UnsupportedLevel
+from unisono.ais.wire.objects import Close, GetOutcome, RequestState
+from unisono.ais.wire.records import encode
+from unisono.ais.wire.versions import LEVELS, UnsupportedLevel
 
 OPEN_REQUESTS = (
     ckpt.OpenCheckpoint(b"x", 7, ckpt.CheckpointAttributes(1, 9, 0, 1, 9, 0)),

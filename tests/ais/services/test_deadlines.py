@@ -2,8 +2,8 @@
 
 from random import Random
 
-from unisono.ais._services.deadlines import Deadlines, Key
-from unisono.ais._wire.objects import END
+from unisono.ais.services.deadlines import Deadlines, Key
+from unisono.ais.wire.objects import END
 
 
 def key(number: int) -> Key:

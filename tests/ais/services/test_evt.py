@@ -9,15 +9,15 @@ import pytest
 from tests.ais.services.cluster import Client, Cluster
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
-from unisono.ais._limits import (
+from unisono.ais.limits import (
     AIS_EVENT_BYTES_MAX,
     AIS_EVENT_BYTES_WAITING_MAX,
     AIS_RETENTION_NS_MAX,
     AIS_SUBSCRIPTIONS_PER_HANDLE_MAX,
 )
-from unisono.ais._services.channel import passes
-from unisono.ais._services.delivery_queue import Backlog, DeliveryQueue
-from unisono.ais._wire.evt import (
+from unisono.ais.services.channel import passes
+from unisono.ais.services.delivery_queue import Backlog, DeliveryQueue
+from unisono.ais.wire.evt import (
     LOST,
     LOST_PATTERN,
     ClearRetention,
@@ -30,8 +30,8 @@ from unisono.ais._wire.evt import (
     Subscribe,
     Unsubscribe,
 )
-from unisono.ais._wire.identity import ALL_RIGHTS, EVERYBODY_RECEIVES, Entry, Principal
-from unisono.ais._wire.objects import (
+from unisono.ais.wire.identity import ALL_RIGHTS, EVERYBODY_RECEIVES, Entry, Principal
+from unisono.ais.wire.objects import (
     LIMITS,
     Close,
     Done,
@@ -281,7 +281,7 @@ def test_d_evt_1_evt_9_retained_event_memory_is_bounded(
 def test_d_evt_2_d_evt_3_d_evt_4_false_lengths_are_rejected(
     cluster: Cluster,
 ) -> None:
-    from unisono.ais._wire.messages import encode_message
+    from unisono.ais.wire.messages import encode_message
 
     client = cluster.connect()
     handle = channel(client)

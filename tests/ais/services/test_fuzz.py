@@ -18,9 +18,9 @@ from tests.ais.services.test_random import (
     check_locks,
 )
 from tests.support.cases import in_one_test
-from unisono.ais._services.state import State
-from unisono.ais._wire.messages import encode_message
-from unisono.ais._wire.objects import Settings
+from unisono.ais.services.state import State
+from unisono.ais.wire.messages import encode_message
+from unisono.ais.wire.objects import Settings
 
 KINDS = sorted(State()._handlers, key=lambda kind: kind.__name__)
 VARIANTS = 5

@@ -9,9 +9,9 @@ from tests.ais.services.cluster import Client, Cluster
 from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
-from unisono.ais._services.lck import FORGOTTEN
-from unisono.ais._wire.identity import ALL_RIGHTS, EVERYBODY, ConnectionId, Entry, Right
-from unisono.ais._wire.lck import (
+from unisono.ais.services.lck import FORGOTTEN
+from unisono.ais.wire.identity import ALL_RIGHTS, EVERYBODY, ConnectionId, Entry, Right
+from unisono.ais.wire.lck import (
     EndLease,
     Lock,
     Locked,
@@ -23,8 +23,8 @@ from unisono.ais._wire.lck import (
     Purge,
     Unlock,
 )
-from unisono.ais._wire.messages import Announcement, OperationType
-from unisono.ais._wire.objects import (
+from unisono.ais.wire.messages import Announcement, OperationType
+from unisono.ais.wire.objects import (
     LIMITS,
     Cancel,
     Close,
@@ -35,8 +35,8 @@ from unisono.ais._wire.objects import (
     Settings,
     Unlink,
 )
-from unisono.ais._wire.records import encode
-from unisono.ais._wire.versions import LEVELS
+from unisono.ais.wire.records import encode
+from unisono.ais.wire.versions import LEVELS
 
 PR, EX = LockMode.SHARED, LockMode.EXCLUSIVE
 NO_QUEUE, ORPHAN = LockFlag.NO_QUEUE, LockFlag.ORPHAN

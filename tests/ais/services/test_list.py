@@ -1,15 +1,11 @@
 """Tests for the visibility and pagination of object listings."""
 
 from tests.ais.services.cluster import Client, Cluster
-from unisono.ais._limits import (
-    AIS_ENTRY_NAMES_BYTES_MAX,
-    AIS_LIST_PAGE_SIZE,
-    AIS_POLICY_ENTRIES_MAX,
-)
-from unisono.ais._wire.evt import OpenChannel
-from unisono.ais._wire.identity import ALL_RIGHTS, Entry, Right
-from unisono.ais._wire.msg import CreateGroup
-from unisono.ais._wire.objects import Kind, ListObjects
+from unisono.ais.limits import AIS_ENTRY_NAMES_BYTES_MAX, AIS_LIST_PAGE_SIZE, AIS_POLICY_ENTRIES_MAX
+from unisono.ais.wire.evt import OpenChannel
+from unisono.ais.wire.identity import ALL_RIGHTS, Entry, Right
+from unisono.ais.wire.msg import CreateGroup
+from unisono.ais.wire.objects import Kind, ListObjects
 
 OWNER = Entry(ALL_RIGHTS, is_owner=True)
 

@@ -8,9 +8,9 @@ import pytest
 from tests.ais.services.cluster import Client, Cluster
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
-from unisono.ais._limits import AIS_AREA_BYTES_MAX, AIS_MESSAGE_BYTES_MAX
-from unisono.ais._wire.identity import ALL_RIGHTS, EVERYBODY, EVERYBODY_SENDS, Entry, Right
-from unisono.ais._wire.msg import (
+from unisono.ais.limits import AIS_AREA_BYTES_MAX, AIS_MESSAGE_BYTES_MAX
+from unisono.ais.wire.identity import ALL_RIGHTS, EVERYBODY, EVERYBODY_SENDS, Entry, Right
+from unisono.ais.wire.msg import (
     AreaStatus,
     CancelGets,
     CreateGroup,
@@ -35,7 +35,7 @@ from unisono.ais._wire.msg import (
     SetThresholds,
     TrackGroup,
 )
-from unisono.ais._wire.objects import (
+from unisono.ais.wire.objects import (
     END,
     LIMITS,
     Cancel,

@@ -1,9 +1,9 @@
 """Tests for the node rules that map reported credentials to principals."""
 
 from tests.support.cases import in_one_test
-from unisono.ais._services.nodes import apply_node_rule, find_rule
-from unisono.ais._services.policy import decide, may_create
-from unisono.ais._wire.identity import (
+from unisono.ais.services.nodes import apply_node_rule, find_rule
+from unisono.ais.services.policy import decide, may_create
+from unisono.ais.wire.identity import (
     ALL_RIGHTS,
     ANY,
     SAME_CREDENTIALS,

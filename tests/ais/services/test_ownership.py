@@ -7,10 +7,10 @@ from tests.ais.services.cluster import Client, Cluster
 from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
-from unisono.ais._services.policy import may_create
-from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint
-from unisono.ais._wire.evt import OpenChannel
-from unisono.ais._wire.identity import (
+from unisono.ais.services.policy import may_create
+from unisono.ais.wire.ckpt import CheckpointAttributes, OpenCheckpoint
+from unisono.ais.wire.evt import OpenChannel
+from unisono.ais.wire.identity import (
     ALL_RIGHTS,
     EVERYBODY,
     EVERYBODY_SENDS,
@@ -19,8 +19,8 @@ from unisono.ais._wire.identity import (
     Principal,
     Right,
 )
-from unisono.ais._wire.lck import Lock, LockFlag, LockMode, OpenResource
-from unisono.ais._wire.msg import (
+from unisono.ais.wire.lck import Lock, LockFlag, LockMode, OpenResource
+from unisono.ais.wire.msg import (
     CreateGroup,
     Get,
     GetQueueStatus,
@@ -34,7 +34,7 @@ from unisono.ais._wire.msg import (
     SetQueueRetention,
     TrackGroup,
 )
-from unisono.ais._wire.objects import (
+from unisono.ais.wire.objects import (
     END,
     Close,
     Closed,

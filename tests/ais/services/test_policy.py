@@ -8,11 +8,11 @@ from tests.ais.services.cluster import Cluster
 from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
 from unisono._base.limits import AIS_GROUPS_MAX
-from unisono.ais._limits import AIS_ENTRY_NAMES_BYTES_MAX, AIS_POLICY_ENTRIES_MAX
-from unisono.ais._services.policy import decide, may_create
-from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite
-from unisono.ais._wire.evt import Filter, FilterKind, OpenChannel, Publish, Subscribe
-from unisono.ais._wire.identity import (
+from unisono.ais.limits import AIS_ENTRY_NAMES_BYTES_MAX, AIS_POLICY_ENTRIES_MAX
+from unisono.ais.services.policy import decide, may_create
+from unisono.ais.wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite
+from unisono.ais.wire.evt import Filter, FilterKind, OpenChannel, Publish, Subscribe
+from unisono.ais.wire.identity import (
     ALL_RIGHTS,
     EVERYBODY_RECEIVES,
     EVERYBODY_SENDS,
@@ -24,9 +24,9 @@ from unisono.ais._wire.identity import (
     Right,
     for_group,
 )
-from unisono.ais._wire.lck import OpenResource
-from unisono.ais._wire.messages import OperationType
-from unisono.ais._wire.msg import (
+from unisono.ais.wire.lck import OpenResource
+from unisono.ais.wire.messages import OperationType
+from unisono.ais.wire.msg import (
     CreateGroup,
     GetQueueStatus,
     InsertQueue,
@@ -36,7 +36,7 @@ from unisono.ais._wire.msg import (
     Send,
     TrackGroup,
 )
-from unisono.ais._wire.objects import (
+from unisono.ais.wire.objects import (
     LIMITS,
     AccessDecision,
     CheckAccess,
@@ -49,7 +49,7 @@ from unisono.ais._wire.objects import (
     Settings,
     Unlink,
 )
-from unisono.ais._wire.records import encode
+from unisono.ais.wire.records import encode
 
 ANN = Principal(1, 1001, 100)
 BOB = Principal(1, 1002, 100)

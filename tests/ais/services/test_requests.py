@@ -5,22 +5,22 @@ from itertools import count
 import pytest
 
 from unisono._base.errors import CsError
-from unisono.ais._limits import (
+from unisono.ais.limits import (
     AIS_BATCH_BYTES_MAX,
     AIS_MESSAGE_BYTES_MAX,
     AIS_OPERATION_OVERHEAD_BYTES,
     AIS_QUERY_OVERHEAD_BYTES,
 )
-from unisono.ais._services import requests as requests_module
-from unisono.ais._services.operation_queue import OperationQueue, pack, unpack
-from unisono.ais._services.requests import Requests, with_steady_time
-from unisono.ais._services.state import State
-from unisono.ais._wire.ckpt import CheckpointAttributes, OpenCheckpoint, SetExpiration
-from unisono.ais._wire.identity import ConnectionId, Principal
-from unisono.ais._wire.messages import Operation, OperationType, encode_message, encode_operation
-from unisono.ais._wire.msg import Get, OpenQueue, QueueAttributes, Send
-from unisono.ais._wire.objects import END, LIMITS, GetLimits, Limit, Quota, Reply, Settings
-from unisono.ais._wire.records import encode
+from unisono.ais.services import requests as requests_module
+from unisono.ais.services.operation_queue import OperationQueue, pack, unpack
+from unisono.ais.services.requests import Requests, with_steady_time
+from unisono.ais.services.state import State
+from unisono.ais.wire.ckpt import CheckpointAttributes, OpenCheckpoint, SetExpiration
+from unisono.ais.wire.identity import ConnectionId, Principal
+from unisono.ais.wire.messages import Operation, OperationType, encode_message, encode_operation
+from unisono.ais.wire.msg import Get, OpenQueue, QueueAttributes, Send
+from unisono.ais.wire.objects import END, LIMITS, GetLimits, Limit, Quota, Reply, Settings
+from unisono.ais.wire.records import encode
 
 ANN, BOB = (0, 1001, b""), (0, 1002, b"")
 ME = ConnectionId(1, 1, 1)

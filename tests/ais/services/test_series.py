@@ -9,9 +9,9 @@ from tests.ais.services.cluster import START_TIME, restored
 from tests.ais.services.samples import mutated
 from unisono._base.errors import CsError, WireError
 from unisono._base.ids import SECOND
-from unisono.ais._limits import AIS_EVENT_BYTES_MAX, AIS_REQUESTS_PER_CONNECTION_MAX
-from unisono.ais._services.state import FAULT, State
-from unisono.ais._wire.ckpt import (
+from unisono.ais.limits import AIS_EVENT_BYTES_MAX, AIS_REQUESTS_PER_CONNECTION_MAX
+from unisono.ais.services.state import FAULT, State
+from unisono.ais.wire.ckpt import (
     CheckpointAttributes,
     CreateSection,
     OpenCheckpoint,
@@ -20,9 +20,9 @@ from unisono.ais._wire.ckpt import (
     TrackSections,
     Write,
 )
-from unisono.ais._wire.evt import Filter, FilterKind, OpenChannel, Publish, Published, Subscribe
-from unisono.ais._wire.identity import ConnectionId, Entry, Principal
-from unisono.ais._wire.messages import (
+from unisono.ais.wire.evt import Filter, FilterKind, OpenChannel, Publish, Published, Subscribe
+from unisono.ais.wire.identity import ConnectionId, Entry, Principal
+from unisono.ais.wire.messages import (
     Operation,
     OperationType,
     decode_message,
@@ -30,7 +30,7 @@ from unisono.ais._wire.messages import (
     encode_operation,
     encode_published,
 )
-from unisono.ais._wire.objects import (
+from unisono.ais.wire.objects import (
     LIMITS,
     GetLimits,
     Limit,
@@ -41,8 +41,8 @@ from unisono.ais._wire.objects import (
     Response,
     Settings,
 )
-from unisono.ais._wire.records import encode
-from unisono.ais._wire.series import decode_run, encode_run, split_run
+from unisono.ais.wire.records import encode
+from unisono.ais.wire.series import decode_run, encode_run, split_run
 
 HERE = ConnectionId(1, 5, 1)
 EVERYTHING = (Filter(FilterKind.PASS_ALL),)

@@ -8,10 +8,10 @@ import pytest
 from tests.ais.services.cluster import Client, Cluster
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
-from unisono.ais._limits import AIS_SUBSCRIPTIONS_PER_HANDLE_MAX, AIS_TURN_LENGTH
-from unisono.ais._services import delivery_queue, state
-from unisono.ais._services.delivery_queue import Backlog, DeliveryQueue
-from unisono.ais._wire.ckpt import (
+from unisono.ais.limits import AIS_SUBSCRIPTIONS_PER_HANDLE_MAX, AIS_TURN_LENGTH
+from unisono.ais.services import delivery_queue, state
+from unisono.ais.services.delivery_queue import Backlog, DeliveryQueue
+from unisono.ais.wire.ckpt import (
     CheckpointAttributes,
     CreateSection,
     DeleteSection,
@@ -20,7 +20,7 @@ from unisono.ais._wire.ckpt import (
     Part,
     Write,
 )
-from unisono.ais._wire.evt import (
+from unisono.ais.wire.evt import (
     Event,
     EventDelivered,
     Filter,
@@ -30,10 +30,10 @@ from unisono.ais._wire.evt import (
     Subscribe,
     Unsubscribe,
 )
-from unisono.ais._wire.identity import ALL_RIGHTS, EVERYBODY, Entry, Principal
-from unisono.ais._wire.lck import OpenResource
-from unisono.ais._wire.msg import Get, OpenQueue, QueueAttributes, Send
-from unisono.ais._wire.objects import (
+from unisono.ais.wire.identity import ALL_RIGHTS, EVERYBODY, Entry, Principal
+from unisono.ais.wire.lck import OpenResource
+from unisono.ais.wire.msg import Get, OpenQueue, QueueAttributes, Send
+from unisono.ais.wire.objects import (
     END,
     LIMITS,
     Close,

@@ -10,16 +10,16 @@ from tests.ais.services.cluster import START_TIME, Cluster, daemons_on, load_sna
 from tests.ais.services.rules import RULES
 from unisono._base.errors import CsError, WireError
 from unisono._base.ids import SECOND
-from unisono.ais._limits import (
+from unisono.ais.limits import (
     AIS_GRACE_SECONDS,
     AIS_LOST_CONNECTION_TTL_NS,
     AIS_REQUEST_BYTES_MAX,
     AIS_REQUESTS_PER_CONNECTION_MAX,
 )
-from unisono.ais._services import state as state_module
-from unisono.ais._services.clock import ClusterClock
-from unisono.ais._services.state import State
-from unisono.ais._wire.ckpt import (
+from unisono.ais.services import state as state_module
+from unisono.ais.services.clock import ClusterClock
+from unisono.ais.services.state import State
+from unisono.ais.wire.ckpt import (
     CheckpointAttributes,
     CreateSection,
     OpenCheckpoint,
@@ -27,17 +27,12 @@ from unisono.ais._wire.ckpt import (
     Range,
     Read,
 )
-from unisono.ais._wire.evt import Filter, FilterKind, OpenChannel, Publish, Subscribe
-from unisono.ais._wire.identity import ConnectionId, CredentialFlag, Principal
-from unisono.ais._wire.lck import Lock, LockMode, LockStatus, OpenResource
-from unisono.ais._wire.messages import (
-    Operation,
-    OperationType,
-    encode_message,
-    encode_operation,
-)
-from unisono.ais._wire.msg import Get, GetQueueStatus, OpenQueue, QueueAttributes, Send
-from unisono.ais._wire.objects import (
+from unisono.ais.wire.evt import Filter, FilterKind, OpenChannel, Publish, Subscribe
+from unisono.ais.wire.identity import ConnectionId, CredentialFlag, Principal
+from unisono.ais.wire.lck import Lock, LockMode, LockStatus, OpenResource
+from unisono.ais.wire.messages import Operation, OperationType, encode_message, encode_operation
+from unisono.ais.wire.msg import Get, GetQueueStatus, OpenQueue, QueueAttributes, Send
+from unisono.ais.wire.objects import (
     END,
     LIMITS,
     GetLimits,
@@ -52,8 +47,8 @@ from unisono.ais._wire.objects import (
     Response,
     Settings,
 )
-from unisono.ais._wire.records import encode
-from unisono.ais._wire.series import encode_run
+from unisono.ais.wire.records import encode
+from unisono.ais.wire.series import encode_run
 
 ATTRIBUTES = CheckpointAttributes(1, 1000, 0, 10, 100, 10)
 QUEUE = QueueAttributes((100,) * 4)

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from unisono._base.errors import ClusterError, CsError
-from unisono.ais._limits import AIS_TIMERS_MAX
-from unisono.ais._services.tmr import Clocks, Expired, Timers, Timing
+from unisono.ais.limits import AIS_TIMERS_MAX
+from unisono.ais.services.tmr import Clocks, Expired, Timers, Timing
 
 
 def at(time: int) -> Clocks:

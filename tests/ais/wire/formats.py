@@ -19,22 +19,22 @@ from tests.ais.services.test_random import OPEN_REQUESTS, RequestGenerator
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
 from unisono._base.levels import Levels
-from unisono._runtime.sealed.sealed_members import SealedMembers
-from unisono.ais._daemon.sealed_group import BOOT_TIME, PURPOSE
-from unisono.ais._services import state as state_module
-from unisono.ais._services.absent_holders import Absence
-from unisono.ais._services.daemons import DaemonProcess, Daemons
-from unisono.ais._services.state import COLLECTIONS, State
-from unisono.ais._wire import messages, stream
-from unisono.ais._wire.identity import ConnectionId, Principal
-from unisono.ais._wire.messages import Announcement, Operation, OperationType
-from unisono.ais._wire.objects import Reply, Response
-from unisono.ais._wire.records import encode
-from unisono.ais._wire.versions import CLIENT_LEVELS, GROUP_PROTOCOL, LEVELS, PeerVersion
-from unisono.replicated._log.protocol.log import LogEntry, ViewRecord
-from unisono.replicated._log.protocol.messages import Message
-from unisono.replicated._log.protocol.snapshot import SnapshotHeader
-from unisono.replicated._log.storage.records import Manifest
+from unisono.ais.daemon.sealed_group import BOOT_TIME, PURPOSE
+from unisono.ais.services import state as state_module
+from unisono.ais.services.absent_holders import Absence
+from unisono.ais.services.daemons import DaemonProcess, Daemons
+from unisono.ais.services.state import COLLECTIONS, State
+from unisono.ais.wire import messages, stream
+from unisono.ais.wire.identity import ConnectionId, Principal
+from unisono.ais.wire.messages import Announcement, Operation, OperationType
+from unisono.ais.wire.objects import Reply, Response
+from unisono.ais.wire.records import encode
+from unisono.ais.wire.versions import CLIENT_LEVELS, GROUP_PROTOCOL, LEVELS, PeerVersion
+from unisono.replication.protocol.log import LogEntry, ViewRecord
+from unisono.replication.protocol.messages import Message
+from unisono.replication.protocol.snapshot import SnapshotHeader
+from unisono.replication.sealed.sealed_members import SealedMembers
+from unisono.replication.storage.records import Manifest
 
 GOLDEN = Path(__file__).with_name("golden")
 REQUESTS = 1_200

@@ -3,11 +3,11 @@
 import pytest
 
 from tests.ais.wire.formats import GOLDEN, LAYOUTS, create_state, read_history
-from unisono.ais._services.state import Snapshot, State
-from unisono.ais._wire.versions import LEVELS
+from unisono.ais.services.state import Snapshot, State
+from unisono.ais.wire.versions import LEVELS
 
 ADVICE = (
-    "a format has changed: give it a new version (see unisono.ais._wire.versions), and record that "
+    "a format has changed: give it a new version (see unisono.ais.wire.versions), and record that "
     "with `python -m tests.ais.wire.formats`. Add --unreleased if no release has used this version"
 )
 SUPPORTED = range(LEVELS.low, LEVELS.high + 1)

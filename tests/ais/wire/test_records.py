@@ -8,9 +8,9 @@ import pytest
 from tests.ais.services.samples import sample
 from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError, WireError
-from unisono.ais._wire.ckpt import Iterate, Range, Read, SectionFilter
-from unisono.ais._wire.identity import ConnectionId
-from unisono.ais._wire.messages import (
+from unisono.ais.wire.ckpt import Iterate, Range, Read, SectionFilter
+from unisono.ais.wire.identity import ConnectionId
+from unisono.ais.wire.messages import (
     MESSAGES,
     Operation,
     OperationType,
@@ -19,8 +19,8 @@ from unisono.ais._wire.messages import (
     encode_message,
     encode_operation,
 )
-from unisono.ais._wire.objects import AccessDecision, Close, Done
-from unisono.ais._wire.records import decode, encode
+from unisono.ais.wire.objects import AccessDecision, Close, Done
+from unisono.ais.wire.records import decode, encode
 
 
 @pytest.mark.long

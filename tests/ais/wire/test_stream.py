@@ -6,13 +6,13 @@ import pytest
 
 from tests.ais.services.samples import sample
 from unisono._base.errors import CsError, WireError
-from unisono.ais._limits import AIS_RUN_BYTES_MAX
-from unisono.ais._wire.evt import EventDelivered
-from unisono.ais._wire.identity import ConnectionId
-from unisono.ais._wire.messages import DONE_RESPONSE, encode_message
-from unisono.ais._wire.objects import Closed, Opened, Response
-from unisono.ais._wire.series import split_run
-from unisono.ais._wire.stream import (
+from unisono.ais.limits import AIS_RUN_BYTES_MAX
+from unisono.ais.wire.evt import EventDelivered
+from unisono.ais.wire.identity import ConnectionId
+from unisono.ais.wire.messages import DONE_RESPONSE, encode_message
+from unisono.ais.wire.objects import Closed, Opened, Response
+from unisono.ais.wire.series import split_run
+from unisono.ais.wire.stream import (
     HEADER,
     RUN,
     Frame,

@@ -6,11 +6,12 @@ import pytest
 
 from tests.base.config.texts import conf, read
 from tests.support.cases import in_one_test
-from unisono._base.config.changes import Change, compare
 from unisono._base.config.directive import Hazard
 from unisono._base.config.log_settings import LoggingSettings, SubsystemLogging
-from unisono._base.config.schema import SECTIONS
-from unisono._base.config.settings import (
+from unisono._base.ids import MS, NodeId
+from unisono.engine.config.changes import Change, compare
+from unisono.engine.config.schema import SECTIONS
+from unisono.engine.config.settings import (
     KNET,
     UDPU,
     UST,
@@ -24,7 +25,6 @@ from unisono._base.config.settings import (
     Settings,
     TransportSettings,
 )
-from unisono._base.ids import MS, NodeId
 
 LINKS = (LinkSettings(0, 5405), LinkSettings(1, 5406))
 RUNNING = Settings(

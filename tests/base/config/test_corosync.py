@@ -15,7 +15,7 @@ import pytest
 
 from tests.base.config.hosts import StaticHost
 from tests.base.config.texts import conf, node
-from unisono._base.config import ConfigErrors, load
+from unisono.engine.config import ConfigErrors, load
 
 pytestmark = pytest.mark.interop
 

@@ -4,8 +4,8 @@ import pytest
 
 from tests.base.config.texts import HOST, RESOLVER, conf
 from tests.support.cases import in_one_test
-from unisono._base.config import load
-from unisono._base.config.environment import PathSetting, ResolvedPath, resolve_path
+from unisono.engine.config import load
+from unisono.engine.config.environment import PathSetting, ResolvedPath, resolve_path
 
 ENVIRON = {
     "COROSYNC_MAIN_CONFIG_FILE": "/e/main",

@@ -2,10 +2,10 @@
 
 from tests.base.config.texts import conf, errors_of, node, read
 from tests.support.cases import in_one_test
-from unisono._base.config.changes import compare, fingerprint
-from unisono._base.config.settings import Settings
 from unisono._base.ids import MS
-from unisono._engine.net.links.link_config import make_link_config
+from unisono.engine.config.changes import compare, fingerprint
+from unisono.engine.config.settings import Settings
+from unisono.engine.net.links.link_config import make_link_config
 
 NAME = "cluster_name: test\n"
 DEVICE = "quorum {\nprovider: corosync_votequorum\ndevice {\nmodel: net\nvotes: 1\n}\n}"

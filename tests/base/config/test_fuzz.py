@@ -4,8 +4,8 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from tests.base.config.texts import HOST, RESOLVER
-from unisono._base.config import ConfigErrors, load
-from unisono._base.config.schema import SECTIONS
+from unisono.engine.config import ConfigErrors, load
+from unisono.engine.config.schema import SECTIONS
 
 SECTION_NAMES = sorted({name for path in SECTIONS for name in path.split(".")})
 KEY_NAMES = [

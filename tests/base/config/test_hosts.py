@@ -4,12 +4,7 @@ import pytest
 
 from tests.base.config.hosts import StaticHost, StaticResolver
 from tests.support.cases import in_one_test
-from unisono._base.config.hosts import (
-    is_local,
-    match_network,
-    resolve_address,
-    same_address,
-)
+from unisono.engine.config.hosts import is_local, match_network, resolve_address, same_address
 
 EMPTY_RESOLVER = StaticResolver()
 

@@ -6,14 +6,14 @@ from pathlib import Path
 import pytest
 
 from tests.base.config.texts import conf, errors_of, node, read
-from unisono._base.config.changes import compare
 from unisono._base.config.diagnostics import Diagnostics
 from unisono._base.config.directive import I32, STRING, U8, U16, U32, U64, KeyValue, number
 from unisono._base.config.grammar import parse
-from unisono._base.config.key_map import read_key_map, runtime_directive
-from unisono._base.config.schema import SECTIONS
 from unisono._base.ids import SECOND
-from unisono._base.wire.ipc.cmap import KEY_BYTES_MAX
+from unisono.engine.config.changes import compare
+from unisono.engine.config.key_map import read_key_map, runtime_directive
+from unisono.engine.config.schema import SECTIONS
+from unisono.engine.wire.ipc.cmap import KEY_BYTES_MAX
 
 DATA = Path(__file__).parent / "data"
 TYPES = {I32: "i32", STRING: "str", U8: "u8", U16: "u16", U32: "u32", U64: "u64"}

@@ -8,13 +8,13 @@ import pytest
 from tests.base.config.hosts import StaticHost
 from tests.base.config.texts import HOST, RESOLVER, conf, errors_of, node, read
 from tests.support.cases import in_one_test
-from unisono._base.config import LoadedConfig, load
-from unisono._base.config.schema import directive
-from unisono._base.config.settings import KnetSettings, LinkSettings
 from unisono._base.ids import MS
 from unisono._base.limits import KNET_FRAME_BYTES_MAX
-from unisono._base.wire.compression import MODELS, compress, decompress
-from unisono._engine.net.links.link_config import Compression, make_link_config
+from unisono.engine.config import LoadedConfig, load
+from unisono.engine.config.schema import directive
+from unisono.engine.config.settings import KnetSettings, LinkSettings
+from unisono.engine.net.links.link_config import Compression, make_link_config
+from unisono.engine.wire.compression import MODELS, compress, decompress
 
 DATA = Path(__file__).with_name("data")
 MULTIHOMED_HOST = StaticHost(

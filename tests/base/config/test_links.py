@@ -5,14 +5,14 @@ import pytest
 from tests.base.config.hosts import StaticHost
 from tests.base.config.texts import HOST, conf, errors_of, node, read
 from tests.support.cases import in_one_test
-from unisono._base.config.settings import (
+from unisono._base.ids import MS, SECOND
+from unisono._base.limits import SECURE_FRAME_BYTES_MAX
+from unisono.engine.config.settings import (
     LinkSettings,
     RingSettings,
     SecureSettings,
     TransportSettings,
 )
-from unisono._base.ids import MS, SECOND
-from unisono._base.limits import SECURE_FRAME_BYTES_MAX
 
 MULTIHOMED_HOST = StaticHost(
     ("x",), ("127.0.0.1/8", "192.0.2.1/24", "198.51.100.1/24", "2001:db8::1/64")

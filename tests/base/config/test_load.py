@@ -8,8 +8,9 @@ import pytest
 
 from tests.base.config.texts import HOST, RESOLVER, conf, errors_of, node, read
 from tests.support.cases import in_one_test
-from unisono._base.config import ConfigErrors, load
-from unisono._base.config.settings import (
+from unisono._base.ids import MS, NodeId
+from unisono.engine.config import ConfigErrors, load
+from unisono.engine.config.settings import (
     UST,
     AccessSettings,
     LinkSettings,
@@ -18,7 +19,6 @@ from unisono._base.config.settings import (
     SecureSettings,
     TransportSettings,
 )
-from unisono._base.ids import MS, NodeId
 
 DEBIAN = (Path(__file__).parent / "data" / "debian-corosync.conf").read_text()
 

@@ -6,8 +6,8 @@ import pytest
 
 from tests.base.config.hosts import StaticResolver
 from tests.base.config.texts import HOST, conf, errors_of, node, read
-from unisono._base.config import load
-from unisono._base.config.changes import compare
+from unisono.engine.config import load
+from unisono.engine.config.changes import compare
 
 TRANSPORTS = pytest.mark.parametrize("transport", ["ust", "knet"])
 

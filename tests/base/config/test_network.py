@@ -4,8 +4,8 @@ import pytest
 
 from tests.base.config.texts import conf, errors_of, node, read
 from tests.support.cases import in_one_test
-from unisono._base.config.network import cluster_address
-from unisono._base.config.settings import UST, TransportSettings
+from unisono.engine.config.network import cluster_address
+from unisono.engine.config.settings import UST, TransportSettings
 
 IPV6_NODE = node("::1", 1)
 

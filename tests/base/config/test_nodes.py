@@ -5,8 +5,8 @@ import pytest
 from tests.base.config.hosts import StaticHost, StaticResolver
 from tests.base.config.texts import HOST, conf, errors_of, node, read
 from tests.support.cases import in_one_test
-from unisono._base.config import ConfigErrors, load
-from unisono._base.config.settings import NodeSettings
+from unisono.engine.config import ConfigErrors, load
+from unisono.engine.config.settings import NodeSettings
 
 PAIR = node("192.0.2.1", 1) + node("192.0.2.2", 2)
 LOOPBACK = "".join(node(f"127.0.0.{n}", n) for n in (1, 2, 3))

@@ -5,15 +5,15 @@ from dataclasses import replace
 import pytest
 
 from tests.support.cases import in_one_test
-from unisono._base.config.running_nodes import find_conflicts
-from unisono._base.config.settings import (
+from unisono._base.ids import NodeId
+from unisono.engine.config.running_nodes import find_conflicts
+from unisono.engine.config.settings import (
     KNET,
     KnetSettings,
     NodeSettings,
     Settings,
     TransportSettings,
 )
-from unisono._base.ids import NodeId
 
 PAIR = (
     NodeSettings(NodeId(1), "a", ("192.0.2.1", "198.51.100.1"), names=("a", "198.51.100.1")),

@@ -5,7 +5,7 @@ import pytest
 from tests.support.cases import in_one_test
 from tools.generate_configuration import section_lines
 from unisono._base.config.directive import Directive, Status
-from unisono._base.config.schema import SECTIONS, find
+from unisono.engine.config.schema import SECTIONS, find
 
 ROWS = [(path, key) for path, row in SECTIONS.items() for key in row.keys.values()]
 

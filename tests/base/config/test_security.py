@@ -6,12 +6,12 @@ import pytest
 
 from tests.base.config.texts import HOST, RESOLVER, conf, errors_of, node, read
 from tests.support.cases import in_one_test
-from unisono._base.config import ConfigErrors, load
 from unisono._base.config.diagnostics import Diagnostics
 from unisono._base.config.grammar import parse
-from unisono._base.config.key_map import read_key_map
-from unisono._base.config.security import decode_public_key, encode_public_key
-from unisono._base.config.settings import SecureSettings
+from unisono.engine.config import ConfigErrors, load
+from unisono.engine.config.key_map import read_key_map
+from unisono.engine.config.security import decode_public_key, encode_public_key
+from unisono.engine.config.settings import SecureSettings
 
 ONE, TWO = bytes(range(32)), bytes(range(1, 33))
 SECRET = "correct-horse-battery-staple" * 6

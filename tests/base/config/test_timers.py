@@ -5,11 +5,11 @@ import pytest
 from tests.base.config.hosts import StaticHost
 from tests.base.config.texts import conf, node, read
 from tests.support.cases import in_one_test
-from unisono._base.config import ConfigErrors
-from unisono._base.config.settings import RingSettings
 from unisono._base.ids import MS
-from unisono._engine.totem.totempg_send import SendQueue, packet_capacity
-from unisono._engine.totem.wire.srp import MCAST_HEADER_BYTES
+from unisono.engine.config import ConfigErrors
+from unisono.engine.config.settings import RingSettings
+from unisono.engine.totem.totempg_send import SendQueue, packet_capacity
+from unisono.engine.totem.wire.srp import MCAST_HEADER_BYTES
 
 THREE = "".join(node(f"192.0.2.{n}", n) for n in (1, 2, 3))
 

@@ -4,8 +4,8 @@ import pytest
 
 from tests.base.config.texts import conf, errors_of, read
 from tests.support.cases import in_one_test
-from unisono._base.config.settings import WatchdogSettings
 from unisono._base.ids import SECOND
+from unisono.engine.config.settings import WatchdogSettings
 
 MEMORY = """
 max: 95

@@ -1,7 +1,7 @@
 """Helpers that build configuration files and load them on a fake host."""
 
 from tests.base.config.hosts import StaticHost, StaticResolver
-from unisono._base.config import ConfigErrors, LoadedConfig, load
+from unisono.engine.config import ConfigErrors, LoadedConfig, load
 
 HOST = StaticHost(names=("host.example.org",), addresses=("127.0.0.1/8", "192.0.2.1/24", "::1/128"))
 RESOLVER = StaticResolver(

@@ -6,8 +6,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.support.cases import in_one_test
-from unisono._base.crypto.noise import Handshake, StaticKeys
 from unisono._base.errors import UsageError, WireError
+from unisono.engine.net.ust.noise import Handshake, StaticKeys
 
 PSK = bytes(range(32))
 PROLOGUE = b"unisono/1|demo|1|2"

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from unisono._base.errors import WireError
-from unisono._base.wire.batch import (
+from unisono.engine.wire.batch import (
     batch_bytes,
     count_batch,
     decode_batch,

@@ -3,8 +3,8 @@
 import pytest
 
 from unisono._base.errors import WireError
-from unisono._base.wire.ipc.cpg import Fragment
-from unisono._base.wire.ipc.fragments import Assembler
+from unisono.engine.wire.ipc.cpg import Fragment
+from unisono.engine.wire.ipc.fragments import Assembler
 
 FIRST, NEXT, LAST = Fragment
 

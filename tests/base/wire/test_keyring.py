@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from unisono._base.errors import WireError
-from unisono._base.wire.service import extension
-from unisono._base.wire.service.keyring import (
+from unisono.engine.wire.service import extension
+from unisono.engine.wire.service.keyring import (
     KeyAction,
     KeyCommand,
     KeyState,

@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import NodeId, Pid, RingId, RingSeq
-from unisono._base.wire.ipc.cpg import encode_name
-from unisono._base.wire.service import cfg, cmap, cpg, extension, header, sync, votequorum
-from unisono._engine.totem.wire.pg import decode_prefix
+from unisono.engine.totem.wire.pg import decode_prefix
+from unisono.engine.wire.ipc.cpg import encode_name
+from unisono.engine.wire.service import cfg, cmap, cpg, extension, header, sync, votequorum
 
 VECTORS = Path(__file__).parents[2] / "vectors" / "totem"
 Record = dict[str, Any]

@@ -10,9 +10,9 @@ from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import RingId
 from unisono._base.levels import Levels
 from unisono._base.limits import STREAM_FRAME_BYTES_MAX
-from unisono._base.wire import stream_protocol
-from unisono._base.wire.announcement import Announcement
-from unisono._base.wire.stream_protocol import Kind, Member
+from unisono.engine.wire import stream_protocol
+from unisono.engine.wire.announcement import Announcement
+from unisono.engine.wire.stream_protocol import Kind, Member
 
 U32 = st.integers(0, 0xFFFF_FFFF)
 I32 = st.integers(-(1 << 31), (1 << 31) - 1)

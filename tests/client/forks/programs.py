@@ -35,14 +35,14 @@ if IS_FORKED_BY_C:
     os.register_at_fork = partial(_register_unless_ours, os.register_at_fork)
 
 import unisono
-from unisono import ais, blocking, replicated, sam
+from unisono import ais, blocking, replication, sam
 from unisono._base.errors import CsError
-from unisono._linux.syscalls import pidfd_open
+from unisono._base.log_messages import Level
 from unisono._os import forks
-from unisono._runtime.blackbox.file_blackbox import CURRENT, FileBlackbox
-from unisono._runtime.blackbox.recorder import Blackbox
-from unisono._runtime.logs.log_messages import Level
+from unisono._os.linux.syscalls import pidfd_open
 from unisono.ais import sa
+from unisono.blackbox.file_blackbox import CURRENT, FileBlackbox
+from unisono.blackbox.recorder import Blackbox
 
 
 def fork() -> int:
@@ -254,7 +254,7 @@ async def replica(directory: str = "") -> None:
 
     state = Operations()
     async with unisono.embedded("shop") as cluster:
-        async with replicated.replicate(cluster, "log", state, data_dir=directory or None) as log:
+        async with replication.replicate(cluster, "log", state, data_dir=directory or None) as log:
             await log.commit(b"before")
             in_child()
             in_child(act)
@@ -265,7 +265,7 @@ async def replica(directory: str = "") -> None:
         assert state == [b"before", b"pending", b"after"]
         if directory:
             stored = Operations()
-            async with replicated.replicate(cluster, "log", stored, data_dir=directory) as log:
+            async with replication.replicate(cluster, "log", stored, data_dir=directory) as log:
                 await log.commit()
             assert stored == state
 

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from unisono import UsageError
-from unisono._os import loop_thread
-from unisono._os.loop_thread import LoopThread
 from unisono.blocking import Counter, Dict
+from unisono.store.embedded import loop_thread
+from unisono.store.embedded.loop_thread import LoopThread
 from unisono.testing import Store
 
 

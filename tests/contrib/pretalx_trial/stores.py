@@ -10,7 +10,7 @@ from typing import Any
 from tests.contrib.cluster import wait_until
 from tests.contrib.pretalx_trial.processes import HOST, Program, free_ports
 from unisono import blocking
-from unisono.replicated._limits import WATCH_HISTORY_BYTES_MAX
+from unisono.store.limits import WATCH_HISTORY_BYTES_MAX
 
 
 class Unisono:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from unisono._engine.core import run_effects
+from unisono.engine.core import run_effects
 
 
 class Counter:

@@ -3,9 +3,9 @@
 from collections import Counter
 
 from unisono._base.ids import ClientId
-from unisono._base.ipc_interface import HoldClient, ReleaseClient
-from unisono._base.ring_interface import Multicast
-from unisono._engine.core.fair_queue import FairQueue
+from unisono.engine.core.fair_queue import FairQueue
+from unisono.engine.ipc_interface import HoldClient, ReleaseClient
+from unisono.engine.ring_interface import Multicast
 
 
 def message(client: int, size: int) -> Multicast:

@@ -4,7 +4,9 @@ from typing import Any, NamedTuple
 
 from unisono._base.control import Credentials
 from unisono._base.ids import MS, ClientId, Nanos, NodeId, RingId, RingSeq, Seq
-from unisono._base.ipc_interface import (
+from unisono._base.log_events import Log, LogEvent
+from unisono.engine.core import NodeCore
+from unisono.engine.ipc_interface import (
     ClientBehind,
     ClientConnected,
     HoldClient,
@@ -17,8 +19,7 @@ from unisono._base.ipc_interface import (
     ResumeControlClients,
     Service,
 )
-from unisono._base.log_events import Log, LogEvent
-from unisono._base.ring_interface import (
+from unisono.engine.ring_interface import (
     Delivered,
     Leave,
     Multicast,
@@ -26,8 +27,7 @@ from unisono._base.ring_interface import (
     SubmitResult,
     SyncFinished,
 )
-from unisono._engine.core import NodeCore
-from unisono._engine.services.readers import Bounds, Reader
+from unisono.engine.services.readers import Bounds, Reader
 
 CLIENT = ClientId(1)
 RING = RingId(NodeId(1), RingSeq(4))

@@ -14,30 +14,30 @@ from typing import Any
 
 import pytest
 
-import unisono._cli.main  # preloaded, so that forked programs need not import it
-import unisono._engine.daemon.main  # noqa: F401  likewise
+import unisono.cli.main  # preloaded, so that forked programs need not import it
+import unisono.engine.daemon.main  # noqa: F401  likewise
 from tests.support import forked
 from tests.support.loopback import LOOP
-from unisono._base.config.load import LoadedConfig
-from unisono._base.config.load import load as load_configuration
 from unisono._base.config.log_settings import LoggingSettings
-from unisono._base.config.settings import (
+from unisono._base.ids import MS, NodeId
+from unisono._base.log_events import Log, LogEvent
+from unisono._daemon.instance import Instance
+from unisono._daemon.logs.daemon_log import DaemonLog
+from unisono._os.linux.syscalls import pidfd_open, pidfd_send_signal
+from unisono.engine.config.load import LoadedConfig
+from unisono.engine.config.load import load as load_configuration
+from unisono.engine.config.settings import (
     UDPU,
     NodeSettings,
     RingSettings,
     Settings,
     TransportSettings,
 )
-from unisono._base.ids import MS, NodeId
-from unisono._base.log_events import Log, LogEvent
-from unisono._engine.daemon.node import Node
-from unisono._engine.driver import config_files
-from unisono._engine.driver.config_reloader import Load, no_config_file
-from unisono._engine.net.links import link
-from unisono._engine.net.ust import peer
-from unisono._linux.syscalls import pidfd_open, pidfd_send_signal
-from unisono._runtime.instance import Instance
-from unisono._runtime.logs.daemon_log import DaemonLog
+from unisono.engine.daemon.node import Node
+from unisono.engine.driver import config_files
+from unisono.engine.driver.config_reloader import Load, no_config_file
+from unisono.engine.net.links import link
+from unisono.engine.net.ust import peer
 
 PORT = 26405
 SECONDS_MAX = 40
@@ -213,7 +213,7 @@ class Host:
         return [
             sys.executable,
             "-m",
-            "unisono._engine.daemon",
+            "unisono.engine.daemon",
             "-c",
             str(self.config),
             "--instance",
@@ -252,6 +252,6 @@ def host(tmp_path: Path) -> Iterator[Host]:
 async def run_cli(*arguments: str) -> tuple[int, str, str]:
     """Run the `unisono` command and return its exit status, stdout and stderr."""
     result = await asyncio.to_thread(
-        forked.run, "-m", "unisono._cli.main", *arguments, timeout=SECONDS_MAX
+        forked.run, "-m", "unisono.cli.main", *arguments, timeout=SECONDS_MAX
     )
     return result.returncode, result.stdout, result.stderr

@@ -10,18 +10,18 @@ from pathlib import Path
 from types import MethodType
 from typing import Any, Final
 
-from unisono._base.config.reload_interface import ReadConfiguration
-from unisono._base.config.settings import Settings
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
 from unisono._base.log_events import Log, LogEvent
-from unisono._base.wire.ipc.cmap import Map
-from unisono._engine.daemon.node import Node
-from unisono._engine.driver.config_files import make_config_loader
-from unisono._engine.services.service import Handler
-from unisono._runtime.instance import Instance
-from unisono._runtime.logs.daemon_log import DaemonLog
-from unisono._runtime.logs.log_messages import LogMessage
+from unisono._base.log_messages import LogMessage
+from unisono._daemon.instance import Instance
+from unisono._daemon.logs.daemon_log import DaemonLog
+from unisono.engine.config.reload_interface import ReadConfiguration
+from unisono.engine.config.settings import Settings
+from unisono.engine.daemon.node import Node
+from unisono.engine.driver.config_files import make_config_loader
+from unisono.engine.services.service import Handler
+from unisono.engine.wire.ipc.cmap import Map
 
 EPOCH_SECONDS: Final = 1_000_000
 """The start of the clock. It is late enough to tell points in time from durations."""

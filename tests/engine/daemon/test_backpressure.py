@@ -9,16 +9,16 @@ import pytest
 
 from unisono._base.ids import MS
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Delivered, Multicast
-from unisono._base.wire import stream_protocol
-from unisono._base.wire.batch import encode_batch
-from unisono._engine.ipc.processes import process_name
-from unisono._engine.services.readers import Bounds
-from unisono._runtime.gc_policy import (
+from unisono._daemon.gc_policy import (
     COLLECT_OBJECTS_MIN,
     IDLE_DATAGRAMS_PER_CHECK,
     IdleGarbageCollector,
 )
+from unisono.engine.ipc.processes import process_name
+from unisono.engine.ring_interface import Delivered, Multicast
+from unisono.engine.services.readers import Bounds
+from unisono.engine.wire import stream_protocol
+from unisono.engine.wire.batch import encode_batch
 
 SECONDS_MAX = 30
 

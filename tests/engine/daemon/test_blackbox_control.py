@@ -19,15 +19,15 @@ from tests.engine.daemon.other_user import NOBODY, as_nobody
 from tests.support import forked
 from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.log_events import Log, LogEvent
-from unisono._cli.blackbox import run
-from unisono._linux.syscalls import pidfd_open
-from unisono._runtime.blackbox import save_driver
-from unisono._runtime.blackbox.control import BlackboxControl
-from unisono._runtime.blackbox.recorder import Blackbox
-from unisono._runtime.blackbox.save_directory import SUBDIRECTORY
+from unisono._os.linux.syscalls import pidfd_open
+from unisono.blackbox import save_driver
+from unisono.blackbox.control import BlackboxControl
+from unisono.blackbox.recorder import Blackbox
+from unisono.blackbox.save_directory import SUBDIRECTORY
+from unisono.cli.blackbox import run
 
 SECONDS_MAX = 60
-COMMAND = ["-m", "unisono._cli.main", "blackbox"]
+COMMAND = ["-m", "unisono.cli.main", "blackbox"]
 FATAL_SIGNALS = ["SIGKILL", "SIGSEGV", "SIGBUS", "SIGFPE", "SIGILL", "SIGABRT"]
 
 
@@ -251,7 +251,7 @@ async def until(condition):
 
 
 def last_minutes(host):
-    command = ["-m", "unisono._cli.main", "doctor", "--json", "--instance", str(host.instance)]
+    command = ["-m", "unisono.cli.main", "doctor", "--json", "--instance", str(host.instance)]
     return json.loads(forked.run(*command, timeout=SECONDS_MAX).stdout)["last_minutes"]
 
 

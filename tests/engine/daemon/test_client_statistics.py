@@ -6,15 +6,11 @@ from typing import cast
 
 from unisono._base.control import Credentials
 from unisono._base.ids import Pid
-from unisono._base.ipc_interface import Service
-from unisono._engine.daemon.client_statistics import (
-    PAUSES_KEPT,
-    ClientStatistics,
-    PauseStatistics,
-)
-from unisono._engine.ipc.clients import Clients
-from unisono._engine.ipc.connection import Connection
-from unisono._engine.ipc.processes import process_name
+from unisono.engine.daemon.client_statistics import PAUSES_KEPT, ClientStatistics, PauseStatistics
+from unisono.engine.ipc.clients import Clients
+from unisono.engine.ipc.connection import Connection
+from unisono.engine.ipc.processes import process_name
+from unisono.engine.ipc_interface import Service
 
 
 def add_client(clients: Clients, pid: int, *, is_behind: bool = False) -> Connection:

@@ -6,9 +6,9 @@ import struct
 import pytest
 
 from unisono._base.errors import StorageError
-from unisono._base.ipc_interface import ExpectedVotesStored, StoreExpectedVotes
 from unisono._base.log_events import Log
-from unisono._engine.daemon.expected_votes_file import ExpectedVotesFile
+from unisono.engine.daemon.expected_votes_file import ExpectedVotesFile
+from unisono.engine.ipc_interface import ExpectedVotesStored, StoreExpectedVotes
 
 
 class Observed(ExpectedVotesFile):

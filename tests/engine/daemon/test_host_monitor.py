@@ -4,10 +4,10 @@ from typing import Any
 
 import pytest
 
-from unisono._base.config.settings import WatchdogSettings
 from unisono._base.ids import SECOND, Nanos
 from unisono._base.log_events import Log, LogEvent
-from unisono._engine.daemon.host_monitor import (
+from unisono.engine.config.settings import WatchdogSettings
+from unisono.engine.daemon.host_monitor import (
     Arm,
     Armed,
     Feed,

@@ -7,9 +7,9 @@ from unittest.mock import Mock
 
 from unisono._base.control import Credentials
 from unisono._base.ids import Pid
-from unisono._engine.daemon.ipc_servers import IpcServers
-from unisono._engine.ipc.directory import ConnectionDirectory
-from unisono._runtime.instance import Instance
+from unisono._daemon.instance import Instance
+from unisono.engine.daemon.ipc_servers import IpcServers
+from unisono.engine.ipc.directory import ConnectionDirectory
 
 
 def test_start_removes_shared_memory_of_dead_daemons(

@@ -7,16 +7,16 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
-from unisono._base.config import security
-from unisono._base.config.settings import NodeSettings, SecureSettings, Settings, TransportSettings
 from unisono._base.crypto import keys as cluster_keys
 from unisono._base.crypto.keys import derive
-from unisono._base.crypto.noise import Handshake
 from unisono._base.errors import ConfigError
 from unisono._base.ids import NodeId
-from unisono._cli import keygen
-from unisono._engine.driver.key_files import check_keys, load_keyring, load_static_keys
-from unisono._linux.key_file import next_path, previous_path
+from unisono._os.linux.key_file import next_path, previous_path
+from unisono.engine.commands import keygen
+from unisono.engine.config import security
+from unisono.engine.config.settings import NodeSettings, SecureSettings, Settings, TransportSettings
+from unisono.engine.driver.key_files import check_keys, load_keyring, load_static_keys
+from unisono.engine.net.ust.noise import Handshake
 
 KEY, NEXT, PREVIOUS = (bytes([number]) * 200 for number in b"aNP")
 SHORT = b"tell-tale" * 5

@@ -12,23 +12,23 @@ from pathlib import Path
 
 import pytest
 
-import unisono._engine.driver.keyring_driver
+import unisono.engine.driver.keyring_driver
 from tests.engine.daemon.conftest import LONG_TIMEOUTS, run_cli
 from tests.engine.daemon.other_user import NOBODY, as_nobody
 from tests.engine.daemon.test_node_secure import KEY, SecureRing
 from tests.support.cases import in_one_test
 from unisono import Message
-from unisono._base.config.settings import AccessSettings, SecureSettings
 from unisono._base.crypto.keys import derive
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
 from unisono._base.log_events import LogEvent
-from unisono._base.wire import stream_protocol
-from unisono._base.wire.stream_protocol import Verb
-from unisono._client.aio import node as aio
-from unisono._engine.driver.key_files import load_authkeys
-from unisono._engine.driver.keyring_driver import KeyFiles
-from unisono._engine.net.ust.authkeys import Authkey, Authkeys
+from unisono.engine.client.aio import node as aio
+from unisono.engine.config.settings import AccessSettings, SecureSettings
+from unisono.engine.driver.key_files import load_authkeys
+from unisono.engine.driver.keyring_driver import KeyFiles
+from unisono.engine.net.ust.authkeys import Authkey, Authkeys
+from unisono.engine.wire import stream_protocol
+from unisono.engine.wire.stream_protocol import Verb
 
 NEW = bytes(range(5, 205))
 OLD_KEY, NEW_KEY, OTHER_KEY = (Authkey.from_bytes(raw, "") for raw in (KEY, NEW, b"other" * 40))
@@ -261,7 +261,7 @@ def test_crash_between_writes_leaves_the_old_or_new_key_active(
     tmp_path, monkeypatch, before, after
 ):
     secure = SecureSettings(key_file=str(tmp_path / "authkey"))
-    module = unisono._engine.driver.keyring_driver
+    module = unisono.engine.driver.keyring_driver
     left = [0]
     monkeypatch.undo()  # the cases share the fixture
     monkeypatch.setattr(os, "fsync", lambda _descriptor: None)

@@ -7,15 +7,15 @@ import pytest
 
 from tests.engine.daemon.conftest import LONG_TIMEOUTS, PORT, Ring
 from tests.support.loopback import LOOP
-from unisono._base.config.settings import (
+from unisono._base.ids import MS
+from unisono._base.log_events import LogEvent
+from unisono.engine.config.settings import (
     KNET,
     KnetSettings,
     LinkSettings,
     Settings,
     TransportSettings,
 )
-from unisono._base.ids import MS
-from unisono._base.log_events import LogEvent
 
 OLD_SECRET = bytes(range(128))
 

@@ -10,10 +10,11 @@ from unittest.mock import Mock
 import pytest
 
 from tests.support.loopback import LOOP
-from unisono._base.config.changes import compare
 from unisono._base.config.diagnostics import ConfigErrors
-from unisono._base.config.reload_interface import ConfigurationRead
-from unisono._base.config.settings import (
+from unisono._base.ids import NodeId
+from unisono.engine.config.changes import compare
+from unisono.engine.config.reload_interface import ConfigurationRead
+from unisono.engine.config.settings import (
     KNET,
     KnetSettings,
     LinkSettings,
@@ -21,9 +22,8 @@ from unisono._base.config.settings import (
     Settings,
     TransportSettings,
 )
-from unisono._base.ids import NodeId
-from unisono._engine.driver.knet_network import KnetNetwork
-from unisono._engine.net.knet.wire.packets import Ping, encode_clock, encode_packet
+from unisono.engine.driver.knet_network import KnetNetwork
+from unisono.engine.net.knet.wire.packets import Ping, encode_clock, encode_packet
 
 ME, PEER = f"{LOOP}.9.1", f"{LOOP}.9.2"
 PORT = 25605

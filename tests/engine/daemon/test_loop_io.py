@@ -16,11 +16,11 @@ import pytest
 from tests.engine.daemon.conftest import LONG_TIMEOUTS, SECONDS_MAX, run_cli
 from tests.engine.daemon.test_node_secure import KEY, SecureRing
 from tests.support.loopback import LOOP
-from unisono._base.config.settings import QuorumSettings
 from unisono._base.log_events import LogEvent
-from unisono._client.aio import node as aio
-from unisono._engine.daemon.ring_id_file import RingIdFile
-from unisono._runtime import disk_writer
+from unisono._daemon import disk_writer
+from unisono.engine.client.aio import node as aio
+from unisono.engine.config.settings import QuorumSettings
+from unisono.engine.daemon.ring_id_file import RingIdFile
 
 WATCHED = (sys.executable, "-m", "tests.support.loop_io")
 ROOT = Path(__file__).parents[3]

@@ -17,7 +17,7 @@ from tests.support import forked
 from tests.support.cases import one_in
 from tests.support.file_tree import read_tree
 from tests.support.loopback import LOOP
-from unisono._linux.syscalls import pidfd_open
+from unisono._os.linux.syscalls import pidfd_open
 
 SECONDS_MAX = 60
 TERMINATIONS = [signal.SIGTERM, signal.SIGINT, signal.SIGQUIT]
@@ -50,9 +50,9 @@ def test_version_option_has_no_side_effects(host):
 @pytest.mark.long
 def test_daemon_does_not_import_unneeded_heavy_modules():
     """`cryptography` bundles its own OpenSSL, and shutil loads three compression libraries."""
-    load = "import sys; from unisono._engine.daemon.__main__ import run; sys.argv[1:] = ['-v']"
+    load = "import sys; from unisono.engine.daemon.__main__ import run; sys.argv[1:] = ['-v']"
     show = "print('loaded', *(name for name in sys.modules if sys.modules[name]))"
-    code = f"{load}; run(); {show}; import unisono._engine.driver.secure_network; {show}"
+    code = f"{load}; run(); {show}; import unisono.engine.driver.secure_network; {show}"
     result = subprocess.run(
         [sys.executable, "-c", code], check=True, capture_output=True, text=True
     )
@@ -176,7 +176,7 @@ def test_tracking_tool_on_datagram_ipc_exits_with_the_daemon(host, tool, waits):
     daemon, _ = start(host)
     command = [
         "-m",
-        "unisono._cli.main",
+        "unisono.cli.main",
         "corosync",
         *tool.split(),
         "--instance",

@@ -9,16 +9,16 @@ import pytest
 import unisono
 from tests.engine.daemon.conftest import LONG_TIMEOUTS
 from tests.support.loopback import LOOP
-from unisono._base.config.settings import WatchdogSettings
 from unisono._base.control import Credentials
 from unisono._base.errors import ConfigError
 from unisono._base.ids import Pid
-from unisono._base.ipc_interface import Service, ShutDown
 from unisono._base.log_events import LogEvent
-from unisono._engine.daemon import ring_id_file
-from unisono._engine.daemon.ring_id_file import RingIdFile
-from unisono._runtime import disk_writer
-from unisono._runtime.logs.daemon_log import failure_text
+from unisono._daemon import disk_writer
+from unisono._daemon.logs.daemon_log import failure_text
+from unisono.engine.config.settings import WatchdogSettings
+from unisono.engine.daemon import ring_id_file
+from unisono.engine.daemon.ring_id_file import RingIdFile
+from unisono.engine.ipc_interface import Service, ShutDown
 
 SECONDS_MAX = 60
 

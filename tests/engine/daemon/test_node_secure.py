@@ -10,7 +10,10 @@ import pytest
 
 from tests.engine.daemon.conftest import LONG_TIMEOUTS, SECONDS_MAX, Ring
 from tests.support.loopback import LOOP
-from unisono._base.config.settings import (
+from unisono._base.errors import ConfigError
+from unisono._base.ids import SECOND, NodeId
+from unisono._base.log_events import LogEvent
+from unisono.engine.config.settings import (
     UST,
     Failover,
     LinkSettings,
@@ -19,10 +22,7 @@ from unisono._base.config.settings import (
     Settings,
     TransportSettings,
 )
-from unisono._base.errors import ConfigError
-from unisono._base.ids import SECOND, NodeId
-from unisono._base.log_events import LogEvent
-from unisono._engine.net.ust.channel import Channel
+from unisono.engine.net.ust.channel import Channel
 
 PORT = 26505
 KEY = bytes(range(1, 251))

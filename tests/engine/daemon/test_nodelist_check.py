@@ -3,8 +3,8 @@
 from tests.engine.services.bus import settings
 from unisono._base.ids import NodeId
 from unisono._base.log_events import Log, LogEvent
-from unisono._engine.daemon.nodelist_check import NodelistCheck
-from unisono._engine.net.links.events import ControlReceived, SendControl, Topic
+from unisono.engine.daemon.nodelist_check import NodelistCheck
+from unisono.engine.net.links.events import ControlReceived, SendControl, Topic
 
 
 def test_both_sides_log_the_missing_node_once() -> None:

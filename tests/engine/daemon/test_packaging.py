@@ -10,18 +10,18 @@ from zipfile import ZipFile
 
 import pytest
 
-from unisono._cli import main as umbrella
-from unisono._cli.member import command as member_command
-from unisono._cli.metrics import command as metrics_command
-from unisono._client.url import SYSTEM_MEMBER_SOCKET, member_socket
-from unisono._fencing.core.settings import FencingSettings
-from unisono._fencing.daemon import main as fenced
-from unisono._fencing.paths import FENCED_RUN_DIR
-from unisono._linux.listen_socket import parse_loopback
-from unisono._runtime.cli_arguments import EXIT_REFUSED, EXIT_USAGE
-from unisono._runtime.daemon import STATUS_FAILURE, STATUS_NO_STATE_DIR, STATUS_RUNNING
-from unisono.ais._daemon import main as aisd
+from unisono._daemon.daemon import STATUS_FAILURE, STATUS_NO_STATE_DIR, STATUS_RUNNING
+from unisono._os.cli_arguments import EXIT_REFUSED, EXIT_USAGE
+from unisono._os.linux.listen_socket import parse_loopback
+from unisono.ais.daemon import main as aisd
 from unisono.ais.paths import AIS_RUN_DIR
+from unisono.cli import main as umbrella
+from unisono.cli.metrics import command as metrics_command
+from unisono.fencing.core.settings import FencingSettings
+from unisono.fencing.daemon import main as fenced
+from unisono.fencing.paths import FENCED_RUN_DIR
+from unisono.store.client.url import SYSTEM_MEMBER_SOCKET, member_socket
+from unisono.store.commands.member import command as member_command
 
 PACKAGING = Path(__file__).resolve().parents[3] / "packaging"
 SCRIPT = PACKAGING / "init" / "unisono"
@@ -149,7 +149,7 @@ import os
 from pathlib import Path
 from unisono._base.ids import Pid
 from unisono._base.control import Credentials
-from unisono._engine.ipc.directory import ConnectionDirectory, sweep
+from unisono.engine.ipc.directory import ConnectionDirectory, sweep
 for is_dead in (False, True):
     made = ConnectionDirectory(Credentials(Pid(1), 65534, 65534), 3)
     path = Path(made.path)

@@ -9,12 +9,12 @@ from dataclasses import replace
 
 import pytest
 
-from unisono._base.config.settings import UDPU, NodeSettings, Settings, TransportSettings
 from unisono._base.ids import NodeId
 from unisono._base.log_events import LogEvent
-from unisono._engine.driver import peer_resolver
-from unisono._engine.driver.peer_resolver import PeerResolver, look_up
-from unisono._engine.limits import CONCURRENT_LOOKUPS_MAX
+from unisono.engine.config.settings import UDPU, NodeSettings, Settings, TransportSettings
+from unisono.engine.driver import peer_resolver
+from unisono.engine.driver.peer_resolver import PeerResolver, look_up
+from unisono.engine.limits import CONCURRENT_LOOKUPS_MAX
 
 SECONDS_MAX = 30
 PERIOD_SECONDS = 0.002

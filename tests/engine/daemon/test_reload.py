@@ -17,15 +17,15 @@ from tests.engine.daemon.conftest import LONG_TIMEOUTS, SECONDS_MAX, SHORT, Ring
 from tests.engine.daemon.test_node_secure import SecureRing
 from tests.support import forked
 from unisono._base.config.diagnostics import ConfigErrors
-from unisono._base.config.load import LoadedConfig, load
-from unisono._base.config.reload_interface import ConfigurationRead, ReadConfiguration
-from unisono._base.config.settings import AccessSettings, QuorumSettings, RingSettings, Settings
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, NodeId
 from unisono._base.log_events import LogEvent
-from unisono._engine.daemon.unresolved_names import retry_unresolved_names
-from unisono._engine.driver.config_reloader import ConfigReloader
-from unisono._engine.limits import PENDING_RELOADS_MAX
+from unisono.engine.config.load import LoadedConfig, load
+from unisono.engine.config.reload_interface import ConfigurationRead, ReadConfiguration
+from unisono.engine.config.settings import AccessSettings, QuorumSettings, RingSettings, Settings
+from unisono.engine.daemon.unresolved_names import retry_unresolved_names
+from unisono.engine.driver.config_reloader import ConfigReloader
+from unisono.engine.limits import PENDING_RELOADS_MAX
 
 FASTER = replace(
     SHORT,

@@ -19,10 +19,10 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from tests.engine.daemon.live_state import TIME, LiveNode, State
 from tests.mutants.reload import FROZEN_TIE_BREAKER
 from tests.support.loopback import LOOP
-from unisono._base.config import ConfigErrors
 from unisono._base.config.directive import STRING, Status
-from unisono._base.config.schema import SECTIONS, directive
-from unisono._base.config.settings import Settings
+from unisono.engine.config import ConfigErrors
+from unisono.engine.config.schema import SECTIONS, directive
+from unisono.engine.config.settings import Settings
 
 File = dict[str, object]
 """The values by dotted name. `node#2` is an instance of a section, and None omits a key."""

@@ -10,7 +10,7 @@ import threading
 
 import pytest
 
-from unisono._engine.daemon.ring_id_file import RingIdFile, RingIdFileError
+from unisono.engine.daemon.ring_id_file import RingIdFile, RingIdFileError
 
 
 def test_missing_file_loads_as_zero(tmp_path):

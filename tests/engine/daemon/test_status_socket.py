@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from unisono._base.errors import WireError
-from unisono._client.daemon_status import read_status
-from unisono._client.discovery import status_endpoint
-from unisono._linux.control_server import EVERYONE, ControlServer
+from unisono._os.linux.control_server import EVERYONE, ControlServer
+from unisono.engine.client.daemon_status import read_status
+from unisono.engine.client.discovery import status_endpoint
 
 
 async def test_large_status_is_sent_only_to_permitted_clients(tmp_path: Path) -> None:

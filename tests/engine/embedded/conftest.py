@@ -5,13 +5,13 @@ from typing import Any
 
 import pytest
 
-from unisono._base.config.settings import Settings
 from unisono._base.ids import MS, SECOND
-from unisono._engine.embedded import membership, running_member
-from unisono._engine.embedded import settings as embedded_settings
-from unisono._engine.embedded.settings import make_settings
-from unisono._engine.net.links import link
-from unisono._engine.net.ust import peer
+from unisono.engine.config.settings import Settings
+from unisono.engine.net.links import link
+from unisono.engine.net.ust import peer
+from unisono.store.embedded import membership, running_member
+from unisono.store.embedded import settings as embedded_settings
+from unisono.store.embedded.settings import make_settings
 
 
 @pytest.fixture(autouse=True)

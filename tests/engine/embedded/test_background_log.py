@@ -4,8 +4,8 @@ import logging
 import threading
 from contextvars import ContextVar
 
-from unisono._engine.embedded import background_log
-from unisono._engine.embedded.background_log import BackgroundLog
+from unisono.store.embedded import background_log
+from unisono.store.embedded.background_log import BackgroundLog
 
 request: ContextVar[str] = ContextVar("request", default="")
 

@@ -12,9 +12,9 @@ import pytest
 from tests.engine.embedded.cluster import unique_addresses
 from unisono import blocking
 from unisono._base.errors import ConnectionLost, LeaseLost, UsageError
-from unisono._cli.local_cluster import await_members, make_daemons
-from unisono._os.loop_thread import _FairLock
 from unisono.blocking import Counter, Dict, Queue
+from unisono.cli.demo.local_cluster import await_members, make_daemons
+from unisono.store.embedded.loop_thread import _FairLock
 
 SECONDS_MAX = 60
 

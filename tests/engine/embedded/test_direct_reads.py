@@ -12,11 +12,11 @@ import pytest
 import unisono
 from tests.engine.embedded.cluster import SECONDS_MAX, members
 from unisono import Counter
-from unisono._base.config.settings import Settings
 from unisono._base.ids import SECOND, NodeId
-from unisono._engine.core.node_core import NodeCore
-from unisono._engine.embedded import direct, running_member
-from unisono.replicated._log.links import Links
+from unisono.engine.config.settings import Settings
+from unisono.engine.core.node_core import NodeCore
+from unisono.replication.links import Links
+from unisono.store.embedded import direct, running_member
 
 
 async def open_counters(nodes: Sequence[unisono.Cluster]) -> list[Counter]:

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support import forked
 from tests.system.examples.program import Program
-from unisono._cli.local_cluster import free_network
+from unisono.cli.demo.local_cluster import free_network
 
 ROOT = Path(__file__).resolve().parents[3]
 CODE_BLOCK = re.compile(r"```(python|text)\n(.*?)```", re.DOTALL)

@@ -22,15 +22,15 @@ from tests.support import forked
 from unisono import Dict
 from unisono._base.errors import ConfigError, UsageError
 from unisono._base.ids import NodeId
-from unisono._base.values import Reason
-from unisono._engine.core import NodeCore
-from unisono._engine.diagnosis import Observer
-from unisono._engine.embedded import membership, names
-from unisono._engine.embedded.node import EmbeddedNode
-from unisono._engine.embedded.peer_table import PeerTable
-from unisono._engine.embedded.running_member import _MemberHandle
-from unisono._engine.net.ust.events import PeersReceived
-from unisono._engine.net.ust.wire.records import Peers
+from unisono.engine.core import NodeCore
+from unisono.engine.diagnosis import Observer
+from unisono.engine.net.ust.events import PeersReceived
+from unisono.engine.net.ust.wire.records import Peers
+from unisono.engine.values import Reason
+from unisono.store.embedded import membership, names
+from unisono.store.embedded.node import EmbeddedNode
+from unisono.store.embedded.peer_table import PeerTable
+from unisono.store.embedded.running_member import _MemberHandle
 
 PROGRAM = """
 import asyncio, sys, unisono

@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from unisono._engine.embedded.key_store import MemberKeyStore
-from unisono._engine.net.ust.authkeys import Authkey, Authkeys
-from unisono._linux import key_file
-from unisono._linux.atomic_file import write_atomically
-from unisono.replicated._log.store import open_store
-from unisono.replicated._server.keyring import Keyring
+from unisono._os.linux import key_file
+from unisono._os.linux.atomic_file import write_atomically
+from unisono.engine.net.ust.authkeys import Authkey, Authkeys
+from unisono.replication.store import open_store
+from unisono.store.embedded.key_store import MemberKeyStore
+from unisono.store.server.keyring import Keyring
 
 OLD, NEW, OTHER = (Authkey.from_bytes(bytes([number]) * 128, "") for number in range(3))
 STEPS = Authkeys(OLD, NEW), Authkeys(NEW, None, OLD), Authkeys(NEW, retired=(OLD.kid,))

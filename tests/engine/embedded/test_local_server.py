@@ -11,11 +11,11 @@ import unisono
 from tests.engine.embedded.cluster import SECONDS_MAX, members, until, wait_for_view
 from unisono._base.errors import ConnectionLost
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
-from unisono._base.ring_interface import Leave
-from unisono._base.wire import stream_protocol
-from unisono._client.limits import CLIENT_INBOX_BYTES_MAX
-from unisono._client.stream import StreamCore
-from unisono._engine.limits import CLIENT_OUTPUT_BYTES_SLOW
+from unisono.engine.client.limits import CLIENT_INBOX_BYTES_MAX
+from unisono.engine.client.stream import StreamCore
+from unisono.engine.limits import CLIENT_OUTPUT_BYTES_SLOW
+from unisono.engine.ring_interface import Leave
+from unisono.engine.wire import stream_protocol
 
 PAYLOAD = bytes(100_000)
 

@@ -5,8 +5,8 @@ import time
 
 import pytest
 
-from unisono._engine.embedded import loop_monitor
-from unisono._engine.embedded.loop_monitor import unwatch_loop, watch_loop
+from unisono.store.embedded import loop_monitor
+from unisono.store.embedded.loop_monitor import unwatch_loop, watch_loop
 
 SECONDS_MAX = 20.0
 TIMEOUT_SECONDS = 0.2

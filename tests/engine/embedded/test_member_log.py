@@ -6,7 +6,7 @@ import re
 import pytest
 
 from unisono._base.log_events import Log, LogEvent
-from unisono._engine.embedded.member_log import TEMPLATES, MemberLog
+from unisono.store.embedded.member_log import TEMPLATES, MemberLog
 
 
 def test_members_are_called_by_name(caplog: pytest.LogCaptureFixture) -> None:

@@ -6,14 +6,14 @@ from typing import cast
 import pytest
 
 from tests.engine.embedded.test_peer_table import OTHERS, SEED, make_members
-from unisono._base.config.failover import recommended_timeout_ns
 from unisono._base.ids import MS, NodeId
-from unisono._engine.embedded import membership
-from unisono._engine.embedded.member import Member
-from unisono._engine.embedded.membership import PeerTracker
-from unisono._engine.embedded.names import NameResolver
-from unisono._engine.embedded.peer_table import node_id_of
-from unisono._engine.embedded.settings import make_settings
+from unisono.engine.config.failover import recommended_timeout_ns
+from unisono.store.embedded import membership
+from unisono.store.embedded.member import Member
+from unisono.store.embedded.membership import PeerTracker
+from unisono.store.embedded.names import NameResolver
+from unisono.store.embedded.peer_table import node_id_of
+from unisono.store.embedded.settings import make_settings
 
 
 class FormingMember:

@@ -5,9 +5,9 @@ import threading
 
 import pytest
 
-from unisono._engine.embedded import names
-from unisono._engine.embedded.addresses import Peer
-from unisono._engine.embedded.names import NameResolver
+from unisono.store.embedded import names
+from unisono.store.embedded.addresses import Peer
+from unisono.store.embedded.names import NameResolver
 
 PEER = Peer("hangs.test", 7001)
 

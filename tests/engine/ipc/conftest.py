@@ -2,9 +2,9 @@
 
 import pytest
 
-from unisono._client import qb_client
-from unisono._engine.ipc import connection
-from unisono._linux import acceptor
+from unisono._os.linux import acceptor
+from unisono.engine.client import qb_client
+from unisono.engine.ipc import connection
 
 
 @pytest.fixture(autouse=True)

@@ -17,9 +17,9 @@ from typing import Any
 
 from tests.engine.ipc.peers import ServerProcess, run_server
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
-from unisono._base.wire.ipc import cfg, cmap, cpg, qb, quorum
-from unisono._client.qb_client import QbClient, connect
-from unisono._linux.qb.endpoint import default_endpoint
+from unisono._os.linux.endpoint import default_endpoint
+from unisono.engine.client.qb_client import QbClient, connect
+from unisono.engine.wire.ipc import cfg, cmap, cpg, qb, quorum
 
 NOBODY = 65_534
 SECONDS_MAX = 60.0

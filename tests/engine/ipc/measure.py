@@ -11,11 +11,11 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from unisono._base.ipc_interface import ClientRequest, Service
-from unisono._base.wire.ipc import cpg
-from unisono._client.qb_client import ShmClient, connect
-from unisono._engine.ipc.qb import QbServer
-from unisono._linux.qb.endpoint import instance_endpoint
+from unisono._os.linux.endpoint import instance_endpoint
+from unisono.engine.client.qb_client import ShmClient, connect
+from unisono.engine.ipc.qb import QbServer
+from unisono.engine.ipc_interface import ClientRequest, Service
+from unisono.engine.wire.ipc import cpg
 
 MESSAGES = 100_000
 NAME = b"measured"

@@ -11,9 +11,9 @@ from typing import Any
 
 from tests.engine.ipc import local_cpg
 from tests.support import forked
-from unisono._base.wire.ipc import qb
-from unisono._client.qb_client import QbClient, connect
-from unisono._linux.qb.endpoint import instance_endpoint
+from unisono._os.linux.endpoint import instance_endpoint
+from unisono.engine.client.qb_client import QbClient, connect
+from unisono.engine.wire.ipc import qb
 
 SERVER = local_cpg.__name__
 SECONDS_MAX = 40.0

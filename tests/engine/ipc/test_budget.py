@@ -1,7 +1,7 @@
 """Tests of the descriptor budget and each user's share of it."""
 
-from unisono._engine.ipc.budget import REFUSED, DescriptorBudget
-from unisono._engine.limits import HANDSHAKES_PER_UID_MAX, UNAUTHORIZED_HANDSHAKES_MAX
+from unisono.engine.ipc.budget import REFUSED, DescriptorBudget
+from unisono.engine.limits import HANDSHAKES_PER_UID_MAX, UNAUTHORIZED_HANDSHAKES_MAX
 
 
 class Peer:

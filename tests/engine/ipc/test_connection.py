@@ -7,12 +7,12 @@ import pytest
 
 from unisono._base.control import Credentials
 from unisono._base.ids import ClientId, Pid
-from unisono._base.ipc_interface import Service
 from unisono._base.log_events import LogEvent
-from unisono._engine.ipc.connection import Connection, ConnectionOwner, QbConnection
-from unisono._engine.ipc.stream import StreamServer
-from unisono._engine.limits import CLIENT_OUTPUT_BYTES_SLOW, CLIENTS_OUTPUT_BYTES_MAX
-from unisono._linux.qb.endpoint import instance_endpoint
+from unisono._os.linux.endpoint import instance_endpoint
+from unisono.engine.ipc.connection import Connection, ConnectionOwner, QbConnection
+from unisono.engine.ipc.stream import StreamServer
+from unisono.engine.ipc_interface import Service
+from unisono.engine.limits import CLIENT_OUTPUT_BYTES_SLOW, CLIENTS_OUTPUT_BYTES_MAX
 
 
 class NonReadingConnection(Connection):

@@ -11,15 +11,15 @@ import pytest
 
 from tests.support import forked
 from tests.support.allocations import allocating_less_than
-from unisono._base.wire.ipc.shm import SEMAPHORE_BYTES
-from unisono._linux.credentials import (
+from unisono._os.linux.credentials import (
     pass_credentials,
     peer_credentials,
     receive_with_credentials,
 )
-from unisono._linux.futex import ADD_MAX, SharedWords
-from unisono._linux.semaphore import Semaphore, initial_semaphore
-from unisono._linux.syscalls import memfd_create
+from unisono._os.linux.syscalls import memfd_create
+from unisono.engine.ipc.futex import ADD_MAX, SharedWords
+from unisono.engine.ipc.semaphore import Semaphore, initial_semaphore
+from unisono.engine.wire.ipc.shm import SEMAPHORE_BYTES
 
 
 @pytest.fixture
@@ -140,8 +140,8 @@ def test_futex_survives_a_truncated_mapping(tmp_path: Path) -> None:
     """Touching the truncated page directly kills the process; accessing it by futex does not."""
     script = """
 import ctypes, faulthandler, mmap, os, sys
-from unisono._linux.futex import SharedWords
-from unisono._linux.syscalls import memfd_create
+from unisono.engine.ipc.futex import SharedWords
+from unisono._os.linux.syscalls import memfd_create
 faulthandler.disable()
 fd = memfd_create("page")
 os.ftruncate(fd, mmap.PAGESIZE)

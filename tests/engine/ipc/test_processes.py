@@ -8,13 +8,13 @@ from pathlib import Path
 import anyio
 import pytest
 
-from unisono._base.ipc_interface import ClientConnected, ClientDisconnected, ClientRequest, Service
-from unisono._base.wire.ipc import cpg
-from unisono._client.qb_client import connect
-from unisono._engine.ipc.clients import Clients
-from unisono._engine.ipc.qb import QbServer
-from unisono._engine.ipc.stream import StreamServer
-from unisono._linux.qb.endpoint import instance_endpoint
+from unisono._os.linux.endpoint import instance_endpoint
+from unisono.engine.client.qb_client import connect
+from unisono.engine.ipc.clients import Clients
+from unisono.engine.ipc.qb import QbServer
+from unisono.engine.ipc.stream import StreamServer
+from unisono.engine.ipc_interface import ClientConnected, ClientDisconnected, ClientRequest, Service
+from unisono.engine.wire.ipc import cpg
 
 SECONDS_MAX = 60
 KINDS = ["stream", "shm", "socket"]
@@ -22,9 +22,9 @@ STREAM_FRAME = bytes([8, 0, 0, 0, 4, 0, 0, 0])
 FORKING = """
 import os, signal, socket, sys, time
 from pathlib import Path
-from unisono._linux.qb.endpoint import instance_endpoint
-from unisono._client.qb_client import connect
-from unisono._base.wire.ipc import cpg
+from unisono._os.linux.endpoint import instance_endpoint
+from unisono.engine.client.qb_client import connect
+from unisono.engine.wire.ipc import cpg
 def stream():
     client = socket.socket(socket.AF_UNIX)
     client.connect(sys.argv[1] + "/stream")

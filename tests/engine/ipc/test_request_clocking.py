@@ -9,12 +9,12 @@ import pytest
 
 from unisono._base.control import Credentials
 from unisono._base.ids import ClientId
-from unisono._base.ipc_interface import ClientDisconnected, ClientRequest, Service
-from unisono._base.wire.ipc import cpg
-from unisono._client.qb_client import QbClient, connect
-from unisono._engine.ipc import shm
-from unisono._engine.ipc.qb import QbServer
-from unisono._linux.qb.endpoint import instance_endpoint
+from unisono._os.linux.endpoint import instance_endpoint
+from unisono.engine.client.qb_client import QbClient, connect
+from unisono.engine.ipc import shm
+from unisono.engine.ipc.qb import QbServer
+from unisono.engine.ipc_interface import ClientDisconnected, ClientRequest, Service
+from unisono.engine.wire.ipc import cpg
 
 SIZE = 1_000_000
 REQUEST = [cpg.mcast_header(SIZE), bytes(SIZE)]

@@ -13,7 +13,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.support.cases import examples
-from unisono._base.wire.ipc.shm import (
+from unisono.engine.ipc.futex import ADD_MAX
+from unisono.engine.ipc.semaphore import Semaphore
+from unisono.engine.ipc.shm_ring import Consumer, Producer, Ring, RingBroken, create_ring, open_ring
+from unisono.engine.wire.ipc.shm import (
     COMMITTED,
     FLOW_OFFSET,
     HEADER_BYTES,
@@ -23,9 +26,6 @@ from unisono._base.wire.ipc.shm import (
     WRITE_OFFSET,
     data_bytes,
 )
-from unisono._linux.futex import ADD_MAX
-from unisono._linux.qb.ring import Consumer, Producer, Ring, RingBroken, create_ring, open_ring
-from unisono._linux.semaphore import Semaphore
 
 SMALL = 12_328
 PAGE = os.sysconf("SC_PAGESIZE")

@@ -22,18 +22,18 @@ from tests.support.cases import in_one_test
 from unisono._base.control import Credentials
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
 from unisono._base.ids import Pid
-from unisono._base.wire.ipc import cpg, qb
-from unisono._client.qb_client import QbClient, ShmClient, connect
-from unisono._engine.ipc.directory import ConnectionDirectory, sweep
-from unisono._engine.limits import UNAUTHORIZED_HANDSHAKES_MAX
-from unisono._linux.qb.endpoint import (
+from unisono._os.linux.endpoint import (
     Endpoint,
     abstract_address,
     datagram_socket,
     instance_endpoint,
     make_instance_directory,
 )
-from unisono._linux.qb.ring import open_ring
+from unisono.engine.client.qb_client import QbClient, ShmClient, connect
+from unisono.engine.ipc.directory import ConnectionDirectory, sweep
+from unisono.engine.ipc.shm_ring import open_ring
+from unisono.engine.limits import UNAUTHORIZED_HANDSHAKES_MAX
+from unisono.engine.wire.ipc import cpg, qb
 
 ROOT = Path(__file__).parents[3]
 KINDS = ["shm", "socket"]
@@ -532,7 +532,7 @@ def test_only_the_daemon_can_send_to_client_sockets(
     def named(bytes_max: int) -> socket.socket:
         return Named(fileno=datagram_socket(bytes_max).detach())
 
-    monkeypatch.setattr("unisono._client.qb_client.datagram_socket", named)
+    monkeypatch.setattr("unisono.engine.client.qb_client.datagram_socket", named)
     with run_server(tmp_path, "socket") as server_process:
         assert serves_clients(server_process)
     assert len(tried) == 2

@@ -13,21 +13,21 @@ from hypothesis import strategies as st
 
 from unisono._base.control import Credentials
 from unisono._base.errors import CsError, WireError
+from unisono._base.framing import FrameDecoder
 from unisono._base.ids import Buffer, ClientId
-from unisono._base.ipc_interface import (
+from unisono._base.limits import STREAM_FRAME_BYTES_MAX
+from unisono._base.log_events import Log, LogEvent
+from unisono._os.linux.endpoint import instance_endpoint
+from unisono.engine.ipc.stream import StreamServer
+from unisono.engine.ipc_interface import (
     ClientBehind,
     ClientConnected,
     ClientDisconnected,
     ClientRequest,
     Service,
 )
-from unisono._base.limits import STREAM_FRAME_BYTES_MAX
-from unisono._base.log_events import Log, LogEvent
-from unisono._base.wire import stream_protocol
-from unisono._base.wire.framing import FrameDecoder
-from unisono._engine.ipc.stream import StreamServer
-from unisono._engine.limits import CLIENTS_OUTPUT_BYTES_MAX
-from unisono._linux.qb.endpoint import instance_endpoint
+from unisono.engine.limits import CLIENTS_OUTPUT_BYTES_MAX
+from unisono.engine.wire import stream_protocol
 
 SECONDS_MAX = 30
 

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from unisono._base.errors import CsError, WireError
-from unisono._base.wire.ipc import cpg
-from unisono._base.wire.ipc.qb import decode_status
-from unisono._engine.ipc.budget import DescriptorBudget
-from unisono._engine.ipc.directory import SHARED_MEMORY
-from unisono._engine.ipc.zero_copy import ZeroCopyBuffers
-from unisono._engine.limits import ZERO_COPY_BUFFERS_MAX
+from unisono.engine.ipc.budget import DescriptorBudget
+from unisono.engine.ipc.directory import SHARED_MEMORY
+from unisono.engine.ipc.zero_copy import ZeroCopyBuffers
+from unisono.engine.limits import ZERO_COPY_BUFFERS_MAX
+from unisono.engine.wire.ipc import cpg
+from unisono.engine.wire.ipc.qb import decode_status
 
 UID = os.geteuid()
 SIZE = 100 + cpg.ZC_MESSAGE_OFFSET + cpg.MCAST_HEADER_BYTES

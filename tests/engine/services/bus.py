@@ -12,10 +12,13 @@ from itertools import count
 from math import inf
 from typing import Any, NamedTuple, TypeAlias
 
-from unisono._base.config.changes import Changes
 from unisono._base.config.directive import KeyValue, ValueType
-from unisono._base.config.reload_interface import ReadConfiguration, SettingsChanged
-from unisono._base.config.settings import (
+from unisono._base.control import Credentials
+from unisono._base.ids import ClientId, Nanos, NodeId, Pid, RingId, RingSeq, Seq
+from unisono._base.log_events import Log, LogEvent
+from unisono.engine.config.changes import Changes
+from unisono.engine.config.reload_interface import ReadConfiguration, SettingsChanged
+from unisono.engine.config.settings import (
     UDPU,
     ConfigTexts,
     NodeSettings,
@@ -23,9 +26,8 @@ from unisono._base.config.settings import (
     Settings,
     TransportSettings,
 )
-from unisono._base.control import Credentials
-from unisono._base.ids import ClientId, Nanos, NodeId, Pid, RingId, RingSeq, Seq
-from unisono._base.ipc_interface import (
+from unisono.engine.core import NodeCore, run_effects
+from unisono.engine.ipc_interface import (
     ClientConnected,
     ClientDisconnected,
     ClientRequest,
@@ -39,10 +41,9 @@ from unisono._base.ipc_interface import (
     ShutDown,
     StoreExpectedVotes,
 )
-from unisono._base.ipc_interface import Service as ServiceId
-from unisono._base.log_events import Log, LogEvent
-from unisono._base.quorum import Electorate
-from unisono._base.ring_interface import (
+from unisono.engine.ipc_interface import Service as ServiceId
+from unisono.engine.quorum import Electorate
+from unisono.engine.ring_interface import (
     ConfigurationChanged,
     ConfigurationKind,
     Delivered,
@@ -53,15 +54,14 @@ from unisono._base.ring_interface import (
     SubmitResult,
     SyncFinished,
 )
-from unisono._base.wire import stream_protocol as stream
-from unisono._base.wire.batch import decode_batch, encode_batch
-from unisono._base.wire.ipc import cpg as ipc
-from unisono._base.wire.ipc.qb import check_reply, message_id
-from unisono._base.wire.service.header import GROUP_EXTENSION
-from unisono._engine.core import NodeCore, run_effects
-from unisono._engine.services import ServiceManager
-from unisono._engine.services.manager import Request
-from unisono._engine.services.service import Effect, Service
+from unisono.engine.services import ServiceManager
+from unisono.engine.services.manager import Request
+from unisono.engine.services.service import Effect, Service
+from unisono.engine.wire import stream_protocol as stream
+from unisono.engine.wire.batch import decode_batch, encode_batch
+from unisono.engine.wire.ipc import cpg as ipc
+from unisono.engine.wire.ipc.qb import check_reply, message_id
+from unisono.engine.wire.service.header import GROUP_EXTENSION
 
 RingEvent: TypeAlias = Delivered | ConfigurationChanged
 NOW = Nanos(0)

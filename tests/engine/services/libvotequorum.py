@@ -3,9 +3,9 @@
 from tests.engine.services.bus import Bus, Client
 from unisono._base.errors import CsError
 from unisono._base.ids import NodeId
-from unisono._base.ipc_interface import Service
-from unisono._base.wire.ipc import votequorum as ipc
-from unisono._base.wire.ipc.qb import decode_status, message_id
+from unisono.engine.ipc_interface import Service
+from unisono.engine.wire.ipc import votequorum as ipc
+from unisono.engine.wire.ipc.qb import decode_status, message_id
 
 Notification = ipc.QuorumEvent | ipc.NodelistEvent | tuple[int, int]
 

@@ -6,15 +6,15 @@ are reachable through partitions, merges and restarts.
 
 from collections.abc import Callable, Collection, Iterable, Iterator
 
-from unisono._base.config.settings import (
+from unisono._base.ids import Nanos, NodeId
+from unisono.engine.config.settings import (
     UDPU,
     NodeSettings,
     QuorumSettings,
     Settings,
     TransportSettings,
 )
-from unisono._base.ids import Nanos, NodeId
-from unisono._engine.services.votequorum.state import QuorumState, Voter
+from unisono.engine.services.votequorum.state import QuorumState, Voter
 
 Ring = frozenset[NodeId]
 Event = Callable[["World"], "World"]

@@ -10,15 +10,15 @@ import pytest
 
 from tests.engine.services.bus import Bus, Client, Node, cluster
 from tests.support.cases import examples
-from unisono._base.config.settings import QuorumSettings
 from unisono._base.ids import SECOND, NodeId
-from unisono._base.ipc_interface import Service
-from unisono._base.wire import stream_protocol as stream
-from unisono._base.wire.batch import encode_batch
-from unisono._base.wire.ipc import cfg, cmap, cpg, quorum, votequorum
-from unisono._base.wire.ipc.qb import encode_request
-from unisono._engine.services.cpg import Cpg
-from unisono._engine.services.stream import Stream
+from unisono.engine.config.settings import QuorumSettings
+from unisono.engine.ipc_interface import Service
+from unisono.engine.services.cpg import Cpg
+from unisono.engine.services.stream import Stream
+from unisono.engine.wire import stream_protocol as stream
+from unisono.engine.wire.batch import encode_batch
+from unisono.engine.wire.ipc import cfg, cmap, cpg, quorum, votequorum
+from unisono.engine.wire.ipc.qb import encode_request
 
 RUNS = examples(25)
 STEPS = 250

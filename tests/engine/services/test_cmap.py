@@ -10,24 +10,24 @@ from tests.base.wire.test_ipc import load
 from tests.engine.services.bus import Bus, Node, cluster, settings
 from tests.engine.services.test_commands import RequestClient, value
 from tests.support.cases import in_one_test
-from unisono._base.config.changes import Changes
 from unisono._base.config.directive import ValueType
-from unisono._base.config.reload_interface import ConfigurationRead, ReloadRequested
-from unisono._base.config.settings import ConfigTexts
 from unisono._base.control import Credentials, DumpReport, DumpRequested
 from unisono._base.errors import CsError
 from unisono._base.ids import NodeId, Pid
-from unisono._base.ipc_interface import KeysChanged, Service
-from unisono._base.wire.ipc import cmap
-from unisono._base.wire.ipc.cmap import Change, Track
-from unisono._base.wire.ipc.qb import decode_status
-from unisono._engine.limits import (
+from unisono.engine.config.changes import Changes
+from unisono.engine.config.reload_interface import ConfigurationRead, ReloadRequested
+from unisono.engine.config.settings import ConfigTexts
+from unisono.engine.ipc_interface import KeysChanged, Service
+from unisono.engine.limits import (
     CMAP_BYTES_PER_USER_MAX,
     CMAP_KEYS_PER_USER_MAX,
     CMAP_TRACKERS_PER_CLIENT_MAX,
     CMAP_TRACKERS_PER_USER_MAX,
 )
-from unisono._engine.services import Role, is_allowed
+from unisono.engine.services import Role, is_allowed
+from unisono.engine.wire.ipc import cmap
+from unisono.engine.wire.ipc.cmap import Change, Track
+from unisono.engine.wire.ipc.qb import decode_status
 
 EVERYTHING = Track.ADD | Track.MODIFY | Track.DELETE | Track.PREFIX
 GUEST = 4711
@@ -193,7 +193,7 @@ def test_iteration_entries_are_limited_per_user(
     one, other, root = guest_of(bus), guest_of(bus), MapClient(bus)
     for name in (b"my.a", b"my.b", b"my.c"):
         root.put(name, ValueType.UINT8, 1)
-    monkeypatch.setattr("unisono._engine.services.cmap.service.CMAP_LISTED_KEYS_PER_USER_MAX", 5)
+    monkeypatch.setattr("unisono.engine.services.cmap.service.CMAP_LISTED_KEYS_PER_USER_MAX", 5)
 
     def begin(client: MapClient) -> tuple[int, int]:
         return cmap.decode_iter_init_reply(client.get(cmap.encode_iter_init(b"my.")))

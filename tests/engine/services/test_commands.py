@@ -6,27 +6,27 @@ from ipaddress import ip_address
 
 from tests.engine.services.bus import Bus, Client, Node, cluster, settings
 from tests.support.cases import in_one_test
-from unisono._base.config.changes import Changes
 from unisono._base.config.directive import ValueType
-from unisono._base.config.reload_interface import ConfigurationRead, ReloadRequested
-from unisono._base.config.settings import KNET, AccessSettings, KnetSettings, TransportSettings
 from unisono._base.control import Credentials
 from unisono._base.errors import CsError
 from unisono._base.ids import NodeId, Pid
-from unisono._base.ipc_interface import Service, ShutDown
-from unisono._base.link_state import LinkState
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Guarantee, Multicast
-from unisono._base.wire.ipc import cfg as cfg_ipc
-from unisono._base.wire.ipc import cfg_status, cmap
-from unisono._base.wire.ipc.qb import decode_status, encode_request
-from unisono._base.wire.service import cfg as wire
-from unisono._base.wire.service import cmap as cmap_wire
-from unisono._base.wire.service.header import GROUP_SERVICES
-from unisono._engine.limits import ITERATIONS_PER_CLIENT_MAX
-from unisono._engine.services import Role, ServiceManager, is_allowed
-from unisono._engine.services.cmap import Cmap
-from unisono._engine.services.service import ServiceContext
+from unisono.engine.config.changes import Changes
+from unisono.engine.config.reload_interface import ConfigurationRead, ReloadRequested
+from unisono.engine.config.settings import KNET, AccessSettings, KnetSettings, TransportSettings
+from unisono.engine.ipc_interface import Service, ShutDown
+from unisono.engine.limits import ITERATIONS_PER_CLIENT_MAX
+from unisono.engine.link_state import LinkState
+from unisono.engine.ring_interface import Guarantee, Multicast
+from unisono.engine.services import Role, ServiceManager, is_allowed
+from unisono.engine.services.cmap import Cmap
+from unisono.engine.services.service import ServiceContext
+from unisono.engine.wire.ipc import cfg as cfg_ipc
+from unisono.engine.wire.ipc import cfg_status, cmap
+from unisono.engine.wire.ipc.qb import decode_status, encode_request
+from unisono.engine.wire.service import cfg as wire
+from unisono.engine.wire.service import cmap as cmap_wire
+from unisono.engine.wire.service.header import GROUP_SERVICES
 
 
 def multicast_from(bus: Bus, origin: int, payload: bytes) -> None:

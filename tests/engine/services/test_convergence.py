@@ -15,7 +15,7 @@ from tests.engine.services.bus import settings as node_settings
 from tests.support.cases import examples
 from unisono._base.errors import CsError
 from unisono._base.ids import NodeId
-from unisono._engine.services import ServiceManager
+from unisono.engine.services import ServiceManager
 
 NODES = 4
 GROUPS = (b"g", b"h")

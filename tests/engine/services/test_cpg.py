@@ -6,17 +6,17 @@ from tests.engine.services.bus import Bus, LibcpgClient, Message, StreamClient, 
 from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
 from unisono._base.ids import ClientId, NodeId, Pid
-from unisono._base.ipc_interface import ClientRequest
 from unisono._base.limits import CPG_MEMBERS_MAX, IPC_MESSAGE_BYTES_MAX
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Guarantee, Multicast
-from unisono._base.wire.ipc import cpg as ipc
-from unisono._base.wire.ipc.qb import decode_status, encode_request
-from unisono._base.wire.service import cpg as wire
-from unisono._base.wire.service.header import GROUP_SERVICES
-from unisono._engine.limits import CPG_PROCESSES_MAX, ITERATIONS_PER_CLIENT_MAX
-from unisono._engine.services import ServiceManager
-from unisono._engine.services.cpg import Cpg
+from unisono.engine.ipc_interface import ClientRequest
+from unisono.engine.limits import CPG_PROCESSES_MAX, ITERATIONS_PER_CLIENT_MAX
+from unisono.engine.ring_interface import Guarantee, Multicast
+from unisono.engine.services import ServiceManager
+from unisono.engine.services.cpg import Cpg
+from unisono.engine.wire.ipc import cpg as ipc
+from unisono.engine.wire.ipc.qb import decode_status, encode_request
+from unisono.engine.wire.service import cpg as wire
+from unisono.engine.wire.service.header import GROUP_SERVICES
 
 TOO_LARGE = IPC_MESSAGE_BYTES_MAX - 183
 
@@ -522,7 +522,7 @@ def test_iterations_are_limited_per_client() -> None:
 def test_iteration_entries_are_limited_per_user(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("unisono._engine.services.cpg.service.CPG_LISTED_PER_USER_MAX", 5)
+    monkeypatch.setattr("unisono.engine.services.cpg.service.CPG_LISTED_PER_USER_MAX", 5)
     bus = cluster(1)
     joined(bus, 1, 1)
     one, two = bus.libcpg(1), bus.libcpg(1)
@@ -579,7 +579,7 @@ def test_process_limit_applies_equally_on_all_nodes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     assert CPG_PROCESSES_MAX > 1_000
-    monkeypatch.setattr("unisono._engine.services.cpg.groups.CPG_PROCESSES_MAX", 3)
+    monkeypatch.setattr("unisono.engine.services.cpg.groups.CPG_PROCESSES_MAX", 3)
     bus = cluster(2)
     for pid in range(10, 20):
         payload = wire.encode_procjoin(b"g", pid, 1)

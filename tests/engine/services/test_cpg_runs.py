@@ -5,12 +5,12 @@ from random import Random
 from tests.engine.services.bus import NOW, Bus, cluster
 from tests.support.cases import in_one_test
 from unisono._base.ids import NodeId, Seq
-from unisono._base.ipc_interface import NotifyAll
-from unisono._base.ring_interface import Delivered
-from unisono._base.wire.ipc import cpg as ipc
-from unisono._base.wire.service import cpg as wire
-from unisono._base.wire.service.header import GROUP_SERVICES
-from unisono._engine.services.cpg.service import Cpg
+from unisono.engine.ipc_interface import NotifyAll
+from unisono.engine.ring_interface import Delivered
+from unisono.engine.services.cpg.service import Cpg
+from unisono.engine.wire.ipc import cpg as ipc
+from unisono.engine.wire.service import cpg as wire
+from unisono.engine.wire.service.header import GROUP_SERVICES
 
 
 def with_groups() -> Bus:

@@ -5,9 +5,9 @@ import pytest
 from tests.simulation.gray.cluster import gray_cluster
 from tests.simulation.gray.deployment import Deployment
 from unisono._base.ids import Nanos, NodeId
-from unisono._base.ring_interface import LeasesRefused
-from unisono._engine.services import ServiceManager
-from unisono.testing._simulator.checkers import Liveness
+from unisono.engine.ring_interface import LeasesRefused
+from unisono.engine.services import ServiceManager
+from unisono.testing.simulator.checkers import Liveness
 
 NODES = NodeId(1), NodeId(2), NodeId(3)
 

@@ -5,9 +5,9 @@ import pytest
 from tests.engine.services.bus import Bus, StreamClient, cluster
 from tests.support.cases import in_one_test
 from unisono._base.errors import WireError
-from unisono._base.ipc_interface import ReadersBehind
 from unisono._base.limits import HELD_GROUPS_MAX
-from unisono._base.wire.service import extension
+from unisono.engine.ipc_interface import ReadersBehind
+from unisono.engine.wire.service import extension
 
 
 def report_lagging(bus: Bus, *clients: StreamClient) -> None:

@@ -4,12 +4,12 @@ import pytest
 
 from tests.engine.services.bus import cluster
 from unisono._base.ids import NodeId, Pid
-from unisono._base.ring_interface import Multicast
-from unisono._base.wire.service import cpg as wire
-from unisono._base.wire.service.cpg import Process
-from unisono._base.wire.service.header import GROUP_SERVICES
-from unisono._engine.limits import CPG_PROCESSES_MAX
-from unisono._engine.services.cpg.joinlists import Joinlists
+from unisono.engine.limits import CPG_PROCESSES_MAX
+from unisono.engine.ring_interface import Multicast
+from unisono.engine.services.cpg.joinlists import Joinlists
+from unisono.engine.wire.service import cpg as wire
+from unisono.engine.wire.service.cpg import Process
+from unisono.engine.wire.service.header import GROUP_SERVICES
 
 NODE = NodeId(2)
 ONE, TWO = Process(b"g", Pid(1)), Process(b"g", Pid(2))

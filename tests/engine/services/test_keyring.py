@@ -6,15 +6,15 @@ from itertools import product
 
 from tests.engine.services.bus import Bus, Node, StreamClient, cluster, settings
 from tests.support.cases import in_one_test
-from unisono._base.config.settings import UST, SecureSettings
 from unisono._base.errors import CsError
 from unisono._base.ids import NodeId, RingId, RingSeq, Seq
-from unisono._base.keyring_interface import KeyringDelivered, KeyringRequested, KeyringView
-from unisono._base.ring_interface import ConfigurationChanged, ConfigurationKind, Delivered
-from unisono._base.wire import stream_protocol as stream
-from unisono._base.wire.service.extension import encode_keyring
-from unisono._base.wire.service.header import GROUP_EXTENSION
-from unisono._engine.services import ServiceManager
+from unisono.engine.config.settings import UST, SecureSettings
+from unisono.engine.keyring_interface import KeyringDelivered, KeyringRequested, KeyringView
+from unisono.engine.ring_interface import ConfigurationChanged, ConfigurationKind, Delivered
+from unisono.engine.services import ServiceManager
+from unisono.engine.wire import stream_protocol as stream
+from unisono.engine.wire.service.extension import encode_keyring
+from unisono.engine.wire.service.header import GROUP_EXTENSION
 
 RING = RingId(NodeId(1), RingSeq(4))
 REQUEST = stream.encode_keyring(7, stream.Verb.INSTALL, b"k" * 200, force=True, timeout_ms=9)

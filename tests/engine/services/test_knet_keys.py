@@ -6,27 +6,27 @@ from pathlib import Path
 from tests.cli.simulated_daemon import read_keys
 from tests.engine.services.bus import Bus, Node, cluster
 from tests.engine.services.test_cmap import MapClient
-from unisono._base.config.changes import compare
 from unisono._base.config.directive import ValueType
-from unisono._base.config.reload_interface import (
+from unisono._base.errors import CsError
+from unisono._base.ids import MS
+from unisono._base.log_events import LogEvent
+from unisono.engine.config.changes import compare
+from unisono.engine.config.reload_interface import (
     ConfigurationRead,
     CryptoReloaded,
     CryptoStep,
     CryptoStepDue,
     ReloadRequested,
 )
-from unisono._base.config.settings import (
+from unisono.engine.config.settings import (
     KNET,
     KnetSettings,
     LinkSettings,
     Settings,
     TransportSettings,
 )
-from unisono._base.errors import CsError
-from unisono._base.ids import MS
-from unisono._base.log_events import LogEvent
-from unisono._base.wire import stream_protocol as stream
-from unisono._base.wire.ipc.cmap import encode_set, encode_value
+from unisono.engine.wire import stream_protocol as stream
+from unisono.engine.wire.ipc.cmap import encode_set, encode_value
 
 VECTORS = Path(__file__).parents[2] / "vectors"
 

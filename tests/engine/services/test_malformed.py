@@ -7,16 +7,16 @@ from hypothesis import strategies as st
 from tests.engine.services.bus import Bus, Client, cluster
 from tests.support.cases import in_one_test
 from unisono._base.ids import NodeId, Pid, Seq
-from unisono._base.ipc_interface import Service
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Delivered
-from unisono._base.wire import stream_protocol as stream
-from unisono._base.wire.ipc import cfg as cfg_ipc
-from unisono._base.wire.ipc import cmap, quorum
-from unisono._base.wire.ipc import cpg as cpg_ipc
-from unisono._base.wire.service import cfg, cpg, extension, sync, votequorum
-from unisono._base.wire.service import cmap as cmap_wire
-from unisono._base.wire.service.header import (
+from unisono.engine.ipc_interface import Service
+from unisono.engine.ring_interface import Delivered
+from unisono.engine.wire import stream_protocol as stream
+from unisono.engine.wire.ipc import cfg as cfg_ipc
+from unisono.engine.wire.ipc import cmap, quorum
+from unisono.engine.wire.ipc import cpg as cpg_ipc
+from unisono.engine.wire.service import cfg, cpg, extension, sync, votequorum
+from unisono.engine.wire.service import cmap as cmap_wire
+from unisono.engine.wire.service.header import (
     GROUP_EXTENSION,
     GROUP_SERVICES,
     GROUP_SYNC,

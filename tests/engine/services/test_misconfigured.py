@@ -5,11 +5,11 @@ from dataclasses import replace
 import pytest
 
 from tests.engine.services.bus import Bus, Node, settings
-from unisono._base.config.settings import Settings
 from unisono._base.ids import NodeId
 from unisono._base.log_events import LogEvent
-from unisono._engine.services import ServiceManager
-from unisono._engine.services.sync import Sync
+from unisono.engine.config.settings import Settings
+from unisono.engine.services import ServiceManager
+from unisono.engine.services.sync import Sync
 
 
 def form(bus: Bus, *members: int) -> None:

@@ -14,8 +14,8 @@ import pytest
 
 from tests.engine.services.quorum_world import Ring, World, explore, partitions, settings
 from tests.support.cases import examples
-from unisono._base.config.settings import QuorumSettings
 from unisono._base.ids import NodeId
+from unisono.engine.config.settings import QuorumSettings
 
 LIST = (NodeId(2), NodeId(3), NodeId(1))
 BREAKERS: tuple[str | tuple[NodeId, ...], ...] = ("", "lowest", "highest", LIST)

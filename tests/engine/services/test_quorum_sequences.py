@@ -12,10 +12,10 @@ from tests.base.config.hosts import StaticHost, StaticResolver
 from tests.engine.services.bus import Bus, Node
 from tests.engine.services.libvotequorum import DeviceProgram
 from tests.support.cases import one_in
-from unisono._base.config import ConfigErrors, load
-from unisono._base.config.settings import Settings
 from unisono._base.ids import SECOND, NodeId
-from unisono._engine.services import ServiceManager
+from unisono.engine.config import ConfigErrors, load
+from unisono.engine.config.settings import Settings
+from unisono.engine.services import ServiceManager
 
 FILE = Path(__file__).parents[2] / "vectors" / "quorum" / "sequences.json"
 SEQUENCES = {sequence["name"]: sequence for sequence in json.loads(FILE.read_text())}

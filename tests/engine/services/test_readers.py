@@ -5,9 +5,9 @@ from dataclasses import dataclass
 import pytest
 
 from unisono._base.ids import MS, SECOND, ClientId, Nanos, NodeId, Pid
-from unisono._base.ipc_interface import Disconnect
 from unisono._base.log_events import Log, LogEvent
-from unisono._engine.services.readers import INCIDENT_END_NS, Bounds, Reader, Readers
+from unisono.engine.ipc_interface import Disconnect
+from unisono.engine.services.readers import INCIDENT_END_NS, Bounds, Reader, Readers
 
 BOUNDS = Bounds(slow_bytes=1_000, stalled_bytes=16_000, all_bytes=64_000, progress_bytes=10)
 STALL_NS = BOUNDS.stall_timeout_ns

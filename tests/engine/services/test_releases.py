@@ -6,20 +6,17 @@ import pytest
 
 from tests.engine.services.bus import Bus, StreamClient, cluster, settings
 from tests.engine.services.test_reload import REQUEST, answer_to, node_of
-from unisono._base.config.changes import FINGERPRINTED, Change, Changes, fingerprint
-from unisono._base.config.reload_interface import ConfigurationRead
-from unisono._base.config.settings import RingSettings
 from unisono._base.errors import CsError
 from unisono._base.ids import NO_RING, NodeId
 from unisono._base.levels import Levels
 from unisono._base.version import VERSION
-from unisono._base.wire import stream_protocol as stream
-from unisono._base.wire.announcement import (
-    RING_LEVELS,
-    Announcement,
-)
-from unisono._base.wire.service import extension
-from unisono._engine.services import ServiceManager
+from unisono.engine.config.changes import FINGERPRINTED, Change, Changes, fingerprint
+from unisono.engine.config.reload_interface import ConfigurationRead
+from unisono.engine.config.settings import RingSettings
+from unisono.engine.services import ServiceManager
+from unisono.engine.wire import stream_protocol as stream
+from unisono.engine.wire.announcement import RING_LEVELS, Announcement
+from unisono.engine.wire.service import extension
 
 LEVEL = RING_LEVELS.high
 NEXT = Announcement(Levels(LEVEL, LEVEL + 1), "8.0.0")

@@ -8,30 +8,30 @@ import pytest
 
 from tests.engine.services.bus import Bus, Client, Node, StreamClient, cluster, settings
 from tests.support.cases import in_one_test
-from unisono._base.config.changes import Change, Changes, compare, fingerprint
-from unisono._base.config.reload_interface import ConfigurationRead, ReloadRequested
-from unisono._base.config.settings import QuorumSettings, Settings
 from unisono._base.errors import CsError, WireError
 from unisono._base.ids import NodeId
-from unisono._base.ipc_interface import ReopenLogs, Service
 from unisono._base.limits import RELOAD_REPORT_BYTES_MAX
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Guarantee, Multicast
-from unisono._base.wire import stream_protocol as stream
-from unisono._base.wire.ipc import cfg as cfg_ipc
-from unisono._base.wire.ipc.qb import decode_status, encode_request
-from unisono._base.wire.service.cfg import encode_reload_config
-from unisono._base.wire.service.extension import encode_reload
-from unisono._base.wire.service.header import GROUP_EXTENSION, GROUP_SERVICES
-from unisono._base.wire.service.reload import (
+from unisono.engine.config.changes import Change, Changes, compare, fingerprint
+from unisono.engine.config.reload_interface import ConfigurationRead, ReloadRequested
+from unisono.engine.config.settings import QuorumSettings, Settings
+from unisono.engine.ipc_interface import ReopenLogs, Service
+from unisono.engine.limits import RELOAD_ATTEMPTS_MAX
+from unisono.engine.ring_interface import Guarantee, Multicast
+from unisono.engine.services.votequorum import Votequorum
+from unisono.engine.wire import stream_protocol as stream
+from unisono.engine.wire.ipc import cfg as cfg_ipc
+from unisono.engine.wire.ipc.qb import decode_status, encode_request
+from unisono.engine.wire.service.cfg import encode_reload_config
+from unisono.engine.wire.service.extension import encode_reload
+from unisono.engine.wire.service.header import GROUP_EXTENSION, GROUP_SERVICES
+from unisono.engine.wire.service.reload import (
     Proposal,
     Report,
     decode_reload,
     encode_proposal,
     encode_report,
 )
-from unisono._engine.limits import RELOAD_ATTEMPTS_MAX
-from unisono._engine.services.votequorum import Votequorum
 
 REQUEST = stream.encode_query(5, stream.QueryType.RELOAD)
 

@@ -17,17 +17,17 @@ from tests.engine.services.quorum_world import World, partitions
 from tests.engine.services.test_reload import REQUEST, answer_to, node_of
 from tests.mutants.reload import FROZEN_TIE_BREAKER, NO_JOINT_QUORUM
 from tests.support.cases import in_one_test
-from unisono._base.config import ConfigErrors
-from unisono._base.config.changes import compare, quorum_rules
-from unisono._base.config.reload_interface import ConfigurationRead
-from unisono._base.config.settings import Settings
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND, NodeId
-from unisono._base.ring_interface import Multicast
-from unisono._base.wire.ipc import votequorum as ipc
-from unisono._base.wire.service.cfg import encode_reload_config
-from unisono._base.wire.service.header import GROUP_SERVICES
-from unisono._engine.services import ServiceManager
+from unisono.engine.config import ConfigErrors
+from unisono.engine.config.changes import compare, quorum_rules
+from unisono.engine.config.reload_interface import ConfigurationRead
+from unisono.engine.config.settings import Settings
+from unisono.engine.ring_interface import Multicast
+from unisono.engine.services import ServiceManager
+from unisono.engine.wire.ipc import votequorum as ipc
+from unisono.engine.wire.service.cfg import encode_reload_config
+from unisono.engine.wire.service.header import GROUP_SERVICES
 
 TIE = "auto_tie_breaker: 1\n"
 HIGHEST = TIE + "auto_tie_breaker_node: highest\n"

@@ -10,18 +10,14 @@ import pytest
 
 from tests.engine.services.bus import Node, RingEvent, settings
 from tests.engine.services.recorded import RecordedMessage, RecordedRing, rings
-from unisono._base.config.settings import QuorumSettings
 from unisono._base.ids import NodeId, Seq
-from unisono._base.ipc_interface import ShutDown
-from unisono._base.ring_interface import (
-    ConfigurationChanged,
-    ConfigurationKind,
-    Delivered,
-)
-from unisono._base.wire.service.header import GROUP_SERVICES
-from unisono._base.wire.service.votequorum import NODEINFO, NodeFlag
-from unisono._engine.services import ServiceManager
-from unisono._engine.services.votequorum import Votequorum
+from unisono.engine.config.settings import QuorumSettings
+from unisono.engine.ipc_interface import ShutDown
+from unisono.engine.ring_interface import ConfigurationChanged, ConfigurationKind, Delivered
+from unisono.engine.services import ServiceManager
+from unisono.engine.services.votequorum import Votequorum
+from unisono.engine.wire.service.header import GROUP_SERVICES
+from unisono.engine.wire.service.votequorum import NODEINFO, NodeFlag
 
 EXPECTED_VOTES = 3
 RUNS = ["udpu3", "udp3", "services_cfg"]

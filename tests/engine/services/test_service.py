@@ -5,13 +5,13 @@ from struct import Struct
 from tests.engine.services.bus import Bus, Client, Node, settings
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND, Nanos, NodeId
-from unisono._base.ring_interface import Delivered
-from unisono._base.wire.ipc.qb import decode_status, encode_request, encode_status
-from unisono._base.wire.service.header import make_id
-from unisono._engine.services import ServiceManager
-from unisono._engine.services.access import Role
-from unisono._engine.services.manager import SERVICES
-from unisono._engine.services.service import Connection, Handler, Service, ServiceContext
+from unisono.engine.ring_interface import Delivered
+from unisono.engine.services import ServiceManager
+from unisono.engine.services.access import Role
+from unisono.engine.services.manager import SERVICES
+from unisono.engine.services.service import Connection, Handler, Service, ServiceContext
+from unisono.engine.wire.ipc.qb import decode_status, encode_request, encode_status
+from unisono.engine.wire.service.header import make_id
 
 HELD_NS = 5 * SECOND
 HELD = Struct("<i4xi4xI")

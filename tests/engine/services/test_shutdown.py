@@ -7,11 +7,11 @@ from tests.support.cases import in_one_test
 from unisono._base.config.directive import ValueType
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
-from unisono._base.ipc_interface import Service, ShutDown
 from unisono._base.log_events import LogEvent
-from unisono._base.wire.ipc import cfg
-from unisono._base.wire.ipc.cfg import ShutdownFlag
-from unisono._base.wire.ipc.qb import decode_status
+from unisono.engine.ipc_interface import Service, ShutDown
+from unisono.engine.wire.ipc import cfg
+from unisono.engine.wire.ipc.cfg import ShutdownFlag
+from unisono.engine.wire.ipc.qb import decode_status
 
 
 class Voter(RequestClient):

@@ -9,13 +9,13 @@ from tests.engine.services.test_cmap import EVERYTHING, MapClient, guest_of, not
 from unisono._base.config.directive import ValueType
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, Nanos, NodeId
-from unisono._base.link_state import LinkState
-from unisono._base.wire.ipc import cmap
-from unisono._base.wire.ipc.cmap import Map, Track
-from unisono._base.wire.ipc.qb import decode_status
-from unisono._engine.services.cmap import RingStatistics
-from unisono._engine.services.cmap.link_statistics import LinkStatistics
-from unisono._engine.services.cmap.statistics import INTERVAL_NS
+from unisono.engine.link_state import LinkState
+from unisono.engine.services.cmap import RingStatistics
+from unisono.engine.services.cmap.link_statistics import LinkStatistics
+from unisono.engine.services.cmap.statistics import INTERVAL_NS
+from unisono.engine.wire.ipc import cmap
+from unisono.engine.wire.ipc.cmap import Map, Track
+from unisono.engine.wire.ipc.qb import decode_status
 
 
 class FakeCounters(dict[str, int]):

@@ -5,8 +5,8 @@ from tests.engine.services.test_cmap import MapClient
 from unisono._base.config.directive import ValueType
 from unisono._base.errors import CsError
 from unisono._base.ids import NodeId
-from unisono._base.ring_interface import StoreVote
-from unisono._base.wire import stream_protocol as stream
+from unisono.engine.ring_interface import StoreVote
+from unisono.engine.wire import stream_protocol as stream
 
 VOTE = stream.encode_query(1, stream.QueryType.VOTE, b"\2")
 

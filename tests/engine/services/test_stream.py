@@ -16,13 +16,13 @@ from unisono._base.limits import (
     STREAM_FRAME_BYTES_MAX,
 )
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Guarantee, Multicast
-from unisono._base.wire import stream_protocol as stream
-from unisono._base.wire.batch import encode_batch
-from unisono._base.wire.service import extension
-from unisono._base.wire.service.header import GROUP_EXTENSION, GROUP_SERVICES
-from unisono._engine.services.cpg import Cpg
-from unisono._engine.services.stream import Stream
+from unisono.engine.ring_interface import Guarantee, Multicast
+from unisono.engine.services.cpg import Cpg
+from unisono.engine.services.stream import Stream
+from unisono.engine.wire import stream_protocol as stream
+from unisono.engine.wire.batch import encode_batch
+from unisono.engine.wire.service import extension
+from unisono.engine.wire.service.header import GROUP_EXTENSION, GROUP_SERVICES
 
 SendBatch = Callable[..., None]
 

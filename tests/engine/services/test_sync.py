@@ -6,16 +6,16 @@ import pytest
 
 from tests.engine.services.bus import Bus, Node, cluster, settings, stub_manager
 from tests.support.cases import in_one_test, one_in
-from unisono._base.config.settings import QuorumSettings
 from unisono._base.ids import NodeId, RingId, RingSeq
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Multicast
-from unisono._base.wire.service import header
-from unisono._base.wire.service.cpg import DOWNLIST, JOINLIST
-from unisono._base.wire.service.header import GROUP_SYNC
-from unisono._base.wire.service.sync import Barrier, ServiceBuild, decode_sync, encode_barrier
-from unisono._base.wire.service.votequorum import NODEINFO, decode_nodeinfo
-from unisono._engine.services import ServiceManager
+from unisono.engine.config.settings import QuorumSettings
+from unisono.engine.ring_interface import Multicast
+from unisono.engine.services import ServiceManager
+from unisono.engine.wire.service import header
+from unisono.engine.wire.service.cpg import DOWNLIST, JOINLIST
+from unisono.engine.wire.service.header import GROUP_SYNC
+from unisono.engine.wire.service.sync import Barrier, ServiceBuild, decode_sync, encode_barrier
+from unisono.engine.wire.service.votequorum import NODEINFO, decode_nodeinfo
 
 
 def kinds(bus: Bus, origin: int) -> list[str]:

@@ -9,20 +9,20 @@ from tests.engine.services.bus import Bus, Node, cluster, settings
 from tests.engine.services.libvotequorum import DeviceProgram, VotequorumClient
 from tests.support.cases import in_one_test
 from unisono._base.config.directive import ValueType
-from unisono._base.config.settings import QuorumSettings
 from unisono._base.control import Credentials
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, SECOND, NodeId, Pid, RingId, RingSeq
-from unisono._base.ipc_interface import ClientConnected, ClientRequest, Service
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Leave
-from unisono._base.wire.ipc import votequorum as ipc
-from unisono._base.wire.ipc.cmap import encode_set
-from unisono._base.wire.ipc.qb import decode_status, message_id
-from unisono._base.wire.ipc.quorum import TRACK_CHANGES, TRACK_CHANGES_ONLY, TRACK_CURRENT
-from unisono._base.wire.ipc.votequorum import InfoFlag, NodeState, Request
-from unisono._engine.services import ServiceManager
-from unisono._engine.services.votequorum import Votequorum
+from unisono.engine.config.settings import QuorumSettings
+from unisono.engine.ipc_interface import ClientConnected, ClientRequest, Service
+from unisono.engine.ring_interface import Leave
+from unisono.engine.services import ServiceManager
+from unisono.engine.services.votequorum import Votequorum
+from unisono.engine.wire.ipc import votequorum as ipc
+from unisono.engine.wire.ipc.cmap import encode_set
+from unisono.engine.wire.ipc.qb import decode_status, message_id
+from unisono.engine.wire.ipc.quorum import TRACK_CHANGES, TRACK_CHANGES_ONLY, TRACK_CURRENT
+from unisono.engine.wire.ipc.votequorum import InfoFlag, NodeState, Request
 
 DEVICE = QuorumSettings(
     votequorum=True, expected_votes=3, device_model="net", device_votes=1, wait_for_all=False

@@ -7,20 +7,20 @@ import pytest
 from tests.engine.services.bus import Bus, Client, Node, cluster, settings
 from tests.engine.services.libvotequorum import DeviceProgram, VotequorumClient
 from tests.support.cases import in_one_test
-from unisono._base.config.settings import QuorumSettings
 from unisono._base.errors import CsError
 from unisono._base.ids import NO_RING, NodeId, Seq
-from unisono._base.ipc_interface import Service
 from unisono._base.log_events import Log, LogEvent
-from unisono._base.ring_interface import Delivered, Multicast
-from unisono._base.wire.ipc import quorum as ipc
-from unisono._base.wire.ipc import votequorum
-from unisono._base.wire.ipc.qb import decode_status, encode_request, message_id
-from unisono._base.wire.service import votequorum as wire
-from unisono._base.wire.service.header import GROUP_SERVICES
-from unisono._base.wire.service.votequorum import NodeFlag, NodeInfo
-from unisono._engine.services import ServiceManager
-from unisono._runtime.logs.log_messages import LOG_MESSAGES
+from unisono._base.log_messages import LOG_MESSAGES
+from unisono.engine.config.settings import QuorumSettings
+from unisono.engine.ipc_interface import Service
+from unisono.engine.ring_interface import Delivered, Multicast
+from unisono.engine.services import ServiceManager
+from unisono.engine.wire.ipc import quorum as ipc
+from unisono.engine.wire.ipc import votequorum
+from unisono.engine.wire.ipc.qb import decode_status, encode_request, message_id
+from unisono.engine.wire.service import votequorum as wire
+from unisono.engine.wire.service.header import GROUP_SERVICES
+from unisono.engine.wire.service.votequorum import NodeFlag, NodeInfo
 
 TWO_NODE = QuorumSettings(votequorum=True, expected_votes=2, two_node=True)
 WAIT_FOR_ALL = QuorumSettings(votequorum=True, wait_for_all=True)

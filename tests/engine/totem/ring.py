@@ -4,10 +4,10 @@ from collections.abc import Callable
 from typing import Any
 
 from tests.support.harness import Harness
-from unisono._base.config.settings import RingSettings
 from unisono._base.ids import MS, NodeId
 from unisono._base.log_events import Log, LogEvent
-from unisono._base.ring_interface import (
+from unisono.engine.config.settings import RingSettings
+from unisono.engine.ring_interface import (
     ConfigurationChanged,
     ConfigurationKind,
     Delivered,
@@ -21,9 +21,9 @@ from unisono._base.ring_interface import (
     SubmitResult,
     SyncFinished,
 )
-from unisono._engine.totem import Start, Totem
-from unisono._engine.totem.ring_sequence import next_incarnation
-from unisono._engine.totem.wire.srp import RingMessage, decode
+from unisono.engine.totem import Start, Totem
+from unisono.engine.totem.ring_sequence import next_incarnation
+from unisono.engine.totem.wire.srp import RingMessage, decode
 
 SETTINGS = RingSettings(
     token_timeout_ns=1000 * MS,

@@ -5,7 +5,7 @@ import pytest
 from tests.simulation.bottleneck import BottleneckCluster, Port
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono._base.log_events import LogEvent
-from unisono._engine.totem.congestion import UNUSED_NS_MAX
+from unisono.engine.totem.congestion import UNUSED_NS_MAX
 
 pytestmark = pytest.mark.long
 

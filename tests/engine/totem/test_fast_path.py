@@ -11,16 +11,10 @@ from tests.engine.totem.ring import SETTINGS, Ring
 from tests.simulation.fast_path import compare_receiving, compare_sending
 from tests.support.cases import examples, in_one_test, one_in
 from unisono._base.ids import NodeId
-from unisono._base.ring_interface import (
-    Delivered,
-    Guarantee,
-    Multicast,
-    SendAll,
-    SubmitResult,
-)
-from unisono._engine.totem import Totem
-from unisono._engine.totem.totempg_send import packet_capacity
-from unisono._engine.totem.wire import srp
+from unisono.engine.ring_interface import Delivered, Guarantee, Multicast, SendAll, SubmitResult
+from unisono.engine.totem import Totem
+from unisono.engine.totem.totempg_send import packet_capacity
+from unisono.engine.totem.wire import srp
 
 GROUP = b"g"
 LARGEST = packet_capacity(SETTINGS.net_mtu_bytes) - 2 - 4 - len(GROUP)

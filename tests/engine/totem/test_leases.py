@@ -10,14 +10,14 @@ from tests.simulation.gray.cluster import GrayCluster
 from tests.simulation.gray.deployment import Deployment
 from unisono._base.errors import WireError
 from unisono._base.ids import MS, NodeId
-from unisono._base.ipc_interface import KeysChanged
-from unisono._base.ring_interface import LeaseReceived, NodeDown
-from unisono._engine.net.links.events import Reconfigure
-from unisono._engine.totem import ring
-from unisono._engine.totem.states import State
-from unisono._engine.totem.wire.lease import Kind, Lease, decode_lease, encode_lease
-from unisono._engine.totem.wire.srp import encode_commit
-from unisono.testing._simulator import trace
+from unisono.engine.ipc_interface import KeysChanged
+from unisono.engine.net.links.events import Reconfigure
+from unisono.engine.ring_interface import LeaseReceived, NodeDown
+from unisono.engine.totem import ring
+from unisono.engine.totem.states import State
+from unisono.engine.totem.wire.lease import Kind, Lease, decode_lease, encode_lease
+from unisono.engine.totem.wire.srp import encode_commit
+from unisono.testing.simulator import trace
 
 
 class Overlap(AssertionError):

@@ -15,8 +15,14 @@ from tests.support.cases import examples, in_one_test, one_in
 from tests.support.harness import HOP_NS
 from unisono._base.ids import MS, SEQ_MASK, Nanos, NodeId, RingId, RingSeq
 from unisono._base.log_events import Log, LogEvent
-from unisono._base.quorum import Electorate
-from unisono._base.ring_interface import (
+from unisono.engine.limits import (
+    MULTICAST_BYTES_MAX,
+    RING_SEQ_STEP_MAX,
+    RING_SEQ_TRUSTED_MAX,
+    STORED_MESSAGES_MAX,
+)
+from unisono.engine.quorum import Electorate
+from unisono.engine.ring_interface import (
     ConfigurationChanged,
     ConfigurationKind,
     Delivered,
@@ -30,20 +36,14 @@ from unisono._base.ring_interface import (
     SubmitResult,
     SyncFinished,
 )
-from unisono._engine.limits import (
-    MULTICAST_BYTES_MAX,
-    RING_SEQ_STEP_MAX,
-    RING_SEQ_TRUSTED_MAX,
-    STORED_MESSAGES_MAX,
-)
-from unisono._engine.totem import TABLE, Input, Reconfigure, Start, State, Totem
-from unisono._engine.totem.acknowledgements import ACK_MEMBERS_MAX, ACK_TIMEOUT_NS
-from unisono._engine.totem.batching import BATCH_BYTES_MIN
-from unisono._engine.totem.leases import DELAYS_PER_TOKEN
-from unisono._engine.totem.recovery import Recovery
-from unisono._engine.totem.token_visit import REQUEST_AFTER_NS
-from unisono._engine.totem.wire import srp
-from unisono._engine.totem.wire.srp import (
+from unisono.engine.totem import TABLE, Input, Reconfigure, Start, State, Totem
+from unisono.engine.totem.acknowledgements import ACK_MEMBERS_MAX, ACK_TIMEOUT_NS
+from unisono.engine.totem.batching import BATCH_BYTES_MIN
+from unisono.engine.totem.leases import DELAYS_PER_TOKEN
+from unisono.engine.totem.recovery import Recovery
+from unisono.engine.totem.token_visit import REQUEST_AFTER_NS
+from unisono.engine.totem.wire import srp
+from unisono.engine.totem.wire.srp import (
     Ack,
     CommitEntry,
     CommitToken,

@@ -13,13 +13,13 @@ from tests.simulation.splits.clients import Arbiter
 from tests.simulation.splits.plan import DEVICE, TWO_NODE, File, draw_plan
 from tests.simulation.splits.testbed import create_testbed
 from unisono._base.ids import MS, SECOND, NodeId
-from unisono._base.ipc_interface import KeysChanged
-from unisono._base.ring_interface import NodeDown
-from unisono._engine.totem import ring
-from unisono._engine.totem.leases import Leases
-from unisono._engine.totem.ring import Ring
-from unisono._engine.totem.wire.srp import Join, encode_commit, encode_join
-from unisono.testing._simulator.checkers import Liveness
+from unisono.engine.ipc_interface import KeysChanged
+from unisono.engine.ring_interface import NodeDown
+from unisono.engine.totem import ring
+from unisono.engine.totem.leases import Leases
+from unisono.engine.totem.ring import Ring
+from unisono.engine.totem.wire.srp import Join, encode_commit, encode_join
+from unisono.testing.simulator.checkers import Liveness
 
 pytestmark = pytest.mark.long
 each_transport = pytest.mark.parametrize("transport", ["udpu", "knet", "ust"])

@@ -4,13 +4,7 @@ import random
 
 import pytest
 
-from unisono._engine.totem.ring_sequence import (
-    BLOCK,
-    SLOTS,
-    STEP,
-    RingSequence,
-    next_incarnation,
-)
+from unisono.engine.totem.ring_sequence import BLOCK, SLOTS, STEP, RingSequence, next_incarnation
 
 
 @pytest.mark.parametrize("stored", [0, SLOTS - 2, SLOTS + 5, BLOCK - 2, 1 << 40])

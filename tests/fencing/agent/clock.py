@@ -12,7 +12,7 @@ from collections.abc import Callable
 import pytest
 
 from tests.fencing.agent.host import HANG_SECONDS, is_host_running
-from unisono._fencing.agent import multicast
+from unisono.fencing.agent import multicast
 
 
 class AgentClock:

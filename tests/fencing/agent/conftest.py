@@ -8,7 +8,7 @@ import pytest
 
 from tests.fencing.agent.clock import AgentClock
 from tests.fencing.agent.host import KEY, MulticastHost
-from unisono._fencing.agent.main import main
+from unisono.fencing.agent.main import main
 
 Run: TypeAlias = Callable[..., tuple[int, str, str]]
 

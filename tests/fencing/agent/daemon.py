@@ -13,7 +13,7 @@ import pytest
 
 from tests.fencing.agent.host import GROUP, HANG_SECONDS, KEY
 from tests.support import forked
-from unisono._fencing.wire.protocol import HASH_NAMES
+from unisono.fencing.wire.protocol import HASH_NAMES
 
 PAIRS = tuple(product(HASH_NAMES, HASH_NAMES))
 
@@ -77,7 +77,7 @@ def running_daemon(
         arguments = ["-F", "-f", str(file), "-p", f"{directory}/pid", "--instance", str(directory)]
         process = stack.enter_context(
             forked.start(
-                "-m", "unisono._fencing.daemon", *arguments, stderr=subprocess.PIPE, text=True
+                "-m", "unisono.fencing.daemon", *arguments, stderr=subprocess.PIPE, text=True
             )
         )
         stack.callback(process.kill)

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any
 
-from unisono._fencing.wire import protocol as fv
+from unisono.fencing.wire import protocol as fv
 
 GROUP = "225.0.0.12"
 KEY = b"unisono-throwaway-test-key-0032!"

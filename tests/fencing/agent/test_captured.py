@@ -18,7 +18,7 @@ from tests.fencing.agent.host import (
     serve_tcp,
 )
 from tests.support.cases import in_one_test
-from unisono._fencing.wire import protocol as fv
+from unisono.fencing.wire import protocol as fv
 
 VECTORS = Path(__file__).parents[2] / "vectors" / "fence-virt" / "exchanges.jsonl"
 EXCHANGES = {e["name"]: e for e in map(json.loads, VECTORS.read_text().splitlines())}
@@ -102,7 +102,7 @@ def test_vm_channel_output_matches_captures(name: str, run: Run) -> None:
 def test_serial_output_matches_captures(
     name: str, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("unisono._fencing.agent.serial_port._HANG_UP_SECONDS", 0)
+    monkeypatch.setattr("unisono.fencing.agent.serial_port._HANG_UP_SECONDS", 0)
     exchange = EXCHANGES[name]
     terminal = Terminal()
     try:

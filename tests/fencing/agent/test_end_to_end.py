@@ -14,8 +14,8 @@ import pytest
 from tests.fencing.agent.daemon import PAIRS, Daemon, running_daemon
 from tests.fencing.agent.host import HANG_SECONDS, KEY, receive
 from tests.support.cases import in_one_test
-from unisono._fencing.agent.main import main
-from unisono._fencing.wire import protocol as fv
+from unisono.fencing.agent.main import main
+from unisono.fencing.wire import protocol as fv
 
 AGENT = Path(sys.executable).with_name("unisono-fence-virt")
 

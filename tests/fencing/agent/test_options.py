@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from tests.fencing.agent.conftest import Run
 from tests.support.cases import in_one_test
-from unisono._fencing.agent.options import (
+from unisono.fencing.agent.options import (
     ALL_KEYS,
     VIRT_KEYS,
     XVM_KEYS,
@@ -17,7 +17,7 @@ from unisono._fencing.agent.options import (
     read_arguments,
     read_input,
 )
-from unisono._fencing.wire import protocol as fv
+from unisono.fencing.wire import protocol as fv
 
 
 def parse_arguments(*arguments: str) -> Options:

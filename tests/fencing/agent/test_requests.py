@@ -23,12 +23,12 @@ from tests.fencing.agent.host import (
     serve_tcp,
 )
 from tests.support.cases import in_one_test
-from unisono._fencing.agent import multicast, transports
-from unisono._fencing.agent.main import main
-from unisono._fencing.agent.multicast import TIMED_OUT
-from unisono._fencing.agent.options import Options
-from unisono._fencing.wire import protocol as fv
-from unisono._linux.netlink import addresses_of
+from unisono.fencing.agent import multicast, transports
+from unisono.fencing.agent.main import main
+from unisono.fencing.agent.multicast import TIMED_OUT
+from unisono.fencing.agent.netlink import addresses_of
+from unisono.fencing.agent.options import Options
+from unisono.fencing.wire import protocol as fv
 
 DONE = bytes((fv.SUCCESS,))
 CLOSED = "the host closed the connection before sending a complete response"
@@ -293,7 +293,7 @@ def test_missing_key_requires_insecure_option(
     status, _, errors = run(*arguments, "-k", missing)
     assert status == 1
     assert "No such file" in errors
-    monkeypatch.setattr("unisono._fencing.agent.options.KEY_FILE", missing)
+    monkeypatch.setattr("unisono.fencing.agent.options.KEY_FILE", missing)
     assert run(*arguments)[0] == 1
     assert run(*arguments, "-k", missing, "--insecure")[0] == 1  # an explicit key file must exist
     with running(lambda: host.serve(DONE, auth=0)):

@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from itertools import count
 from random import Random
 
-from unisono._fencing.core.backend import DISCARD, Inventory, Machine, Outcome, Result, find
-from unisono._fencing.core.hook_script import REFUSAL
-from unisono._fencing.wire.protocol import DEVSTATUS, ON, REBOOT
+from unisono.fencing.core.backend import DISCARD, Inventory, Machine, Outcome, Result, find
+from unisono.fencing.core.hook_script import REFUSAL
+from unisono.fencing.wire.protocol import DEVSTATUS, ON, REBOOT
 
 SWITCH_SECONDS = (0.001, 0.3)
 """Range of the time that a power operation takes."""

@@ -15,9 +15,9 @@ from tests.fencing.core.machines import VirtualMachine
 from tests.fencing.core.simulation import CONFIRMATION_SECONDS, Simulation, Violation, two_node
 from tests.simulation.model_cluster import ModelCluster
 from unisono._base.errors import UsageError
-from unisono._fencing.core.backend import Outcome
-from unisono._fencing.core.decision import PowerState
-from unisono._fencing.wire.protocol import OFF, ON, REBOOT, STATUS
+from unisono.fencing.core.backend import Outcome
+from unisono.fencing.core.decision import PowerState
+from unisono.fencing.wire.protocol import OFF, ON, REBOOT, STATUS
 from unisono.testing import Cluster
 
 ACTIONS = (OFF, OFF, OFF, REBOOT, STATUS, STATUS, ON)

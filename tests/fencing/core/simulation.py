@@ -17,25 +17,25 @@ from unittest.mock import patch
 from tests.fencing.core.machines import Hypervisor, VirtualMachine, World
 from tests.simulation.model_cluster import ModelCluster
 from unisono._base.errors import CommitUnknown, UsageError
-from unisono._base.fencing_evidence import Reading
 from unisono._base.ids import SECOND
-from unisono._fencing.core.backend import Outcome, Result
-from unisono._fencing.core.settings import ClusterSettings
-from unisono._fencing.core.versions import HostVersion, Roster
-from unisono._fencing.daemon.acquisition import Acquisition, keep_current
-from unisono._fencing.daemon.cluster import ClusterBackend
-from unisono._fencing.daemon.confirmation import Confirmer
-from unisono._fencing.daemon.host_group import HostGroup
-from unisono._fencing.daemon.host_keys import HostKeys
-from unisono._fencing.daemon.owners_file import COPY_NAME
-from unisono._fencing.wire.protocol import EXPLAIN, OFF, ON, REBOOT, STATUS
-from unisono._linux import fencing_sources
-from unisono._linux.fencing_sources import HISTORY_SECONDS
+from unisono.fencing.core.backend import Outcome, Result
+from unisono.fencing.core.settings import ClusterSettings
+from unisono.fencing.core.versions import HostVersion, Roster
+from unisono.fencing.daemon.acquisition import Acquisition, keep_current
+from unisono.fencing.daemon.cluster import ClusterBackend
+from unisono.fencing.daemon.confirmation import Confirmer
+from unisono.fencing.daemon.host_group import HostGroup
+from unisono.fencing.daemon.host_keys import HostKeys
+from unisono.fencing.daemon.owners_file import COPY_NAME
+from unisono.fencing.wire.protocol import EXPLAIN, OFF, ON, REBOOT, STATUS
+from unisono.replication.takeover import sources
+from unisono.replication.takeover.evidence import Reading
+from unisono.replication.takeover.sources import HISTORY_SECONDS
 from unisono.testing import Cluster, Process
 from unisono.testing import cluster as cluster_module
-from unisono.testing._simulator.checkers import group_checkers
-from unisono.testing._simulator.checkers.votes import PLAIN
-from unisono.testing._simulator.cluster import ring_settings
+from unisono.testing.simulator.checkers import group_checkers
+from unisono.testing.simulator.checkers.votes import PLAIN
+from unisono.testing.simulator.cluster import ring_settings
 
 ACTIONS = (OFF, OFF, OFF, REBOOT, STATUS, STATUS, ON)
 WORDS = {OFF: "off", REBOOT: "reboot", ON: "on", STATUS: "status"}
@@ -77,7 +77,7 @@ class History:
     def __init__(self, world: World) -> None:
         self._world = world
 
-    async def read(self, host: fencing_sources.Host) -> Reading:
+    async def read(self, host: sources.Host) -> Reading:
         await asyncio.sleep(self._world.random.uniform(0, 0.1))
         if (fenced := self._world.fencings.get(host.node)) is None:
             return Reading()

@@ -4,14 +4,14 @@ import pytest
 
 from tests.support.cases import in_one_test
 from unisono._base.ids import SECOND
-from unisono._fencing.core import replays
-from unisono._fencing.core.access import Access, Source
-from unisono._fencing.core.backend import Inventory, Machine, Outcome, Result, find
-from unisono._fencing.core.configuration import load
-from unisono._fencing.core.rates import RateLimiter
-from unisono._fencing.core.replays import ActiveRequests, ReplayCache
-from unisono._fencing.limits import FENCING_DUPLICATE_WINDOW_SECONDS
-from unisono._fencing.wire.protocol import OFF, STATUS
+from unisono.fencing.core import replays
+from unisono.fencing.core.access import Access, Source
+from unisono.fencing.core.backend import Inventory, Machine, Outcome, Result, find
+from unisono.fencing.core.configuration import load
+from unisono.fencing.core.rates import RateLimiter
+from unisono.fencing.core.replays import ActiveRequests, ReplayCache
+from unisono.fencing.limits import FENCING_DUPLICATE_WINDOW_SECONDS
+from unisono.fencing.wire.protocol import OFF, STATUS
 
 UUID = "11111111-1111-4111-8111-111111111111"
 WEB = Machine("web", UUID, is_on=True)

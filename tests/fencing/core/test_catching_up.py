@@ -8,8 +8,8 @@ import pytest
 from tests.fencing.core.runs import Run
 from tests.fencing.core.simulation import Simulation, two_node
 from tests.support.hanging import HungNodes
-from unisono._fencing.core.backend import Outcome
-from unisono._fencing.wire.protocol import OFF, STATUS
+from unisono.fencing.core.backend import Outcome
+from unisono.fencing.wire.protocol import OFF, STATUS
 
 
 def test_restarted_daemon_does_not_repeat_an_old_power_command() -> None:

@@ -6,14 +6,13 @@ import pytest
 
 from tests.mutants.fencing import RULES
 from tests.support.cases import in_one_test
-from unisono._base.fencing_evidence import Evidence
 from unisono._base.ids import SECOND, Nanos
-from unisono._fencing.core import cluster as cluster_module
-from unisono._fencing.core.backend import Outcome
-from unisono._fencing.core.cluster import COMMAND_AGE_NS_MAX, Cluster, PowerJob, QueryJob, RejectJob
-from unisono._fencing.core.decision import Decision, PowerState, Presence, Step
-from unisono._fencing.core.inquiry import Inquiry
-from unisono._fencing.core.operations import (
+from unisono.fencing.core import cluster as cluster_module
+from unisono.fencing.core.backend import Outcome
+from unisono.fencing.core.cluster import COMMAND_AGE_NS_MAX, Cluster, PowerJob, QueryJob, RejectJob
+from unisono.fencing.core.decision import Decision, PowerState, Presence, Step
+from unisono.fencing.core.inquiry import Inquiry
+from unisono.fencing.core.operations import (
     CommandResult,
     ConfirmationEnded,
     Heartbeat,
@@ -26,7 +25,8 @@ from unisono._fencing.core.operations import (
     StatusReply,
     encode_operation,
 )
-from unisono._fencing.wire.protocol import OFF, STATUS
+from unisono.fencing.wire.protocol import OFF, STATUS
+from unisono.replication.takeover.evidence import Evidence
 
 
 def seconds(count: float) -> Nanos:

@@ -8,9 +8,9 @@ from hypothesis import strategies as st
 
 from tests.support.cases import in_one_test
 from unisono._base.config.diagnostics import ConfigErrors
-from unisono._fencing.core.configuration import load
-from unisono._fencing.core.grammar import parse
-from unisono._fencing.core.settings import (
+from unisono.fencing.core.configuration import load
+from unisono.fencing.core.grammar import parse
+from unisono.fencing.core.settings import (
     BackendSettings,
     KeySettings,
     MulticastSettings,

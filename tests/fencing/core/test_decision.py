@@ -7,9 +7,9 @@ import pytest
 
 from tests.mutants.fencing import FENCING, RULES
 from tests.mutants.mutant import Mutant
-from unisono._fencing.core import decision
-from unisono._fencing.core.backend import DISCARD, Outcome
-from unisono._fencing.core.decision import (
+from unisono.fencing.core import decision
+from unisono.fencing.core.backend import DISCARD, Outcome
+from unisono.fencing.core.decision import (
     Decision,
     HostState,
     PowerState,
@@ -18,7 +18,7 @@ from unisono._fencing.core.decision import (
     Step,
     decide,
 )
-from unisono._fencing.wire.protocol import OFF, ON, REBOOT, STATUS
+from unisono.fencing.wire.protocol import OFF, ON, REBOOT, STATUS
 
 WITH_PROCESS = (PowerState.ON, PowerState.MIGRATING)
 

@@ -13,13 +13,13 @@ import pytest
 from tests.fencing.core.machines import VirtualMachine
 from tests.fencing.core.simulation import CONFIRMATION_SECONDS, Simulation
 from unisono._base.errors import UsageError
-from unisono._fencing.core.backend import Outcome, Result
-from unisono._fencing.daemon.cluster import ClusterBackend
-from unisono._fencing.daemon.confirmation import CHECK_SECONDS, Confirmer
-from unisono._fencing.daemon.host_group import HEARTBEAT_INTERVAL_SECONDS, SAVE_SECONDS
-from unisono._fencing.wire.protocol import OFF, ON, REBOOT, STATUS
+from unisono.fencing.core.backend import Outcome, Result
+from unisono.fencing.daemon.cluster import ClusterBackend
+from unisono.fencing.daemon.confirmation import CHECK_SECONDS, Confirmer
+from unisono.fencing.daemon.host_group import HEARTBEAT_INTERVAL_SECONDS, SAVE_SECONDS
+from unisono.fencing.wire.protocol import OFF, ON, REBOOT, STATUS
 from unisono.testing import Cluster
-from unisono.testing._simulator.cluster import engine_settings
+from unisono.testing.simulator.cluster import engine_settings
 
 pytestmark = pytest.mark.long
 ALL = (1, 2, 3)

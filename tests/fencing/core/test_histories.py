@@ -9,13 +9,12 @@ from typing import Final
 
 import pytest
 
-from unisono._base.fencing_evidence import Evidence
 from unisono._base.ids import SECOND, Nanos
-from unisono._fencing.core.backend import Outcome
-from unisono._fencing.core.cluster import Cluster
-from unisono._fencing.core.decision import PowerState, Presence, Step
-from unisono._fencing.core.inquiry import Inquiry
-from unisono._fencing.core.operations import (
+from unisono.fencing.core.backend import Outcome
+from unisono.fencing.core.cluster import Cluster
+from unisono.fencing.core.decision import PowerState, Presence, Step
+from unisono.fencing.core.inquiry import Inquiry
+from unisono.fencing.core.operations import (
     HostFenced,
     HostInventory,
     HostResigned,
@@ -25,7 +24,8 @@ from unisono._fencing.core.operations import (
     StatusReply,
     encode_operation,
 )
-from unisono._fencing.wire.protocol import STATUS
+from unisono.fencing.wire.protocol import STATUS
+from unisono.replication.takeover.evidence import Evidence
 
 OBSERVER, HOST = 1, 2
 NAME: Final = "web"

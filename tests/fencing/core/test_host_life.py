@@ -15,11 +15,11 @@ from tests.fencing.core.simulation import Host
 from tests.fencing.core.test_evidence import ALL, Script
 from tests.fencing.core.test_ownership import BOTH, move, play
 from unisono._base.errors import CommitUnknown, UsageError
-from unisono._fencing.core.backend import Outcome
-from unisono._fencing.daemon import autostart
-from unisono._fencing.daemon.autostart import Autostart
-from unisono._fencing.daemon.hook_service import HookService
-from unisono._fencing.wire.protocol import OFF
+from unisono.fencing.core.backend import Outcome
+from unisono.fencing.daemon import autostart
+from unisono.fencing.daemon.autostart import Autostart
+from unisono.fencing.daemon.hook_service import HookService
+from unisono.fencing.wire.protocol import OFF
 
 
 def is_available(s: Script, number: int) -> bool:

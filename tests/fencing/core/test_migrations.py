@@ -7,8 +7,8 @@ import pytest
 
 from tests.fencing.core.test_evidence import ALL, Script
 from tests.fencing.core.test_ownership import BOTH, move, play, restart, unfenceable
-from unisono._fencing.core.backend import Outcome
-from unisono._fencing.wire.protocol import OFF
+from unisono.fencing.core.backend import Outcome
+from unisono.fencing.wire.protocol import OFF
 
 pytestmark = pytest.mark.long
 OUTSIDE = 9

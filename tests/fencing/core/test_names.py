@@ -11,18 +11,18 @@ from tests.fencing.core.test_evidence import Script
 from tests.fencing.core.test_ownership import move, play, restart, unfenceable
 from tests.fencing.core.test_records import announce
 from tests.support.cases import in_one_test
-from unisono._fencing.core.access import Access, Source
-from unisono._fencing.core.backend import AMBIGUOUS_TEXT, CLONED_TEXT, Inventory, Outcome
-from unisono._fencing.core.decision import PowerState
-from unisono._fencing.core.inquiry import Inquiry
-from unisono._fencing.core.operations import Listing
-from unisono._fencing.core.records import Records
-from unisono._fencing.core.settings import GroupSettings
-from unisono._fencing.daemon.cluster import ClusterBackend
-from unisono._fencing.daemon.device_monitor import assess
-from unisono._fencing.daemon.responder import Responder
-from unisono._fencing.daemon.statistics import Statistics
-from unisono._fencing.wire.protocol import OFF, ON, REBOOT, STATUS, SUCCESS, Request
+from unisono.fencing.core.access import Access, Source
+from unisono.fencing.core.backend import AMBIGUOUS_TEXT, CLONED_TEXT, Inventory, Outcome
+from unisono.fencing.core.decision import PowerState
+from unisono.fencing.core.inquiry import Inquiry
+from unisono.fencing.core.operations import Listing
+from unisono.fencing.core.records import Records
+from unisono.fencing.core.settings import GroupSettings
+from unisono.fencing.daemon.cluster import ClusterBackend
+from unisono.fencing.daemon.device_monitor import assess
+from unisono.fencing.daemon.responder import Responder
+from unisono.fencing.daemon.statistics import Statistics
+from unisono.fencing.wire.protocol import OFF, ON, REBOOT, STATUS, SUCCESS, Request
 
 AGENT = Source("192.0.2.1")
 CONFLICT = (

@@ -13,10 +13,10 @@ from tests.fencing.core.test_evidence import ALL, Script
 from tests.mutants.fencing import OWNERSHIP
 from tests.simulation.model_cluster import ModelCluster
 from unisono._base.ids import SECOND
-from unisono._fencing.core.backend import Outcome
-from unisono._fencing.core.operations import HostResigned, Operation
-from unisono._fencing.wire.protocol import OFF, ON, REBOOT
-from unisono._linux.fencing_sources import HISTORY_SECONDS
+from unisono.fencing.core.backend import Outcome
+from unisono.fencing.core.operations import HostResigned, Operation
+from unisono.fencing.wire.protocol import OFF, ON, REBOOT
+from unisono.replication.takeover.sources import HISTORY_SECONDS
 
 pytestmark = pytest.mark.long
 BOTH = (1, 2)

@@ -11,13 +11,13 @@ import pytest
 from tests.fencing.core.test_evidence import ALL, Script, play
 from unisono._base.errors import UsageError
 from unisono._base.ids import NodeId
-from unisono._base.wire.service.votequorum import Parameter
-from unisono._engine.services.votequorum.service import Votequorum
-from unisono._fencing.core.backend import Outcome
-from unisono._fencing.core.operations import Operation
-from unisono._fencing.daemon.confirmation import CHECK_SECONDS
-from unisono._fencing.daemon.host_group import NO_QUORUM
-from unisono._fencing.wire.protocol import OFF
+from unisono.engine.services.votequorum.service import Votequorum
+from unisono.engine.wire.service.votequorum import Parameter
+from unisono.fencing.core.backend import Outcome
+from unisono.fencing.core.operations import Operation
+from unisono.fencing.daemon.confirmation import CHECK_SECONDS
+from unisono.fencing.daemon.host_group import NO_QUORUM
+from unisono.fencing.wire.protocol import OFF
 
 pytestmark = pytest.mark.long
 TOO_MANY_VOTES = 11

@@ -6,11 +6,11 @@ import pytest
 
 from tests.support.cases import in_one_test
 from unisono._base.errors import WireError
-from unisono._fencing.core import machine_records
-from unisono._fencing.core import records as records_module
-from unisono._fencing.core.backend import Outcome
-from unisono._fencing.core.decision import PowerState
-from unisono._fencing.core.operations import (
+from unisono.fencing.core import machine_records
+from unisono.fencing.core import records as records_module
+from unisono.fencing.core.backend import Outcome
+from unisono.fencing.core.decision import PowerState
+from unisono.fencing.core.operations import (
     CommandResult,
     ConfirmationEnded,
     Heartbeat,
@@ -31,8 +31,8 @@ from unisono._fencing.core.operations import (
     decode_operation,
     encode_operation,
 )
-from unisono._fencing.core.records import Records, parse_table
-from unisono._fencing.core.versions import GROUP_LEVELS, UnsupportedLevel
+from unisono.fencing.core.records import Records, parse_table
+from unisono.fencing.core.versions import GROUP_LEVELS, UnsupportedLevel
 
 WEB = Listing("web", "6695eb01-f6a4-8304-79aa-97f2502e193f", PowerState.ON)
 WEB_OFF = WEB._replace(power_state=PowerState.OFF)

@@ -6,8 +6,8 @@ import pytest
 
 from tests.fencing.core.runs import run
 from tests.fencing.core.simulation import Simulation
-from unisono._fencing.core.backend import Outcome
-from unisono._fencing.wire.protocol import OFF, REBOOT
+from unisono.fencing.core.backend import Outcome
+from unisono.fencing.wire.protocol import OFF, REBOOT
 
 
 @pytest.mark.long

@@ -10,9 +10,9 @@ from tests.support.cases import in_one_test
 from unisono._base.errors import WireError
 from unisono._base.levels import Levels
 from unisono._base.version import VERSION
-from unisono._fencing.core.backend import Outcome
-from unisono._fencing.core.versions import GROUP_LEVELS, HostVersion, Roster
-from unisono._fencing.wire.protocol import REBOOT
+from unisono.fencing.core.backend import Outcome
+from unisono.fencing.core.versions import GROUP_LEVELS, HostVersion, Roster
+from unisono.fencing.wire.protocol import REBOOT
 
 LEVEL = GROUP_LEVELS.high
 THIS = HostVersion()

@@ -6,26 +6,18 @@ from pathlib import Path
 import pytest
 
 from tests.support.cases import in_one_test
-from unisono._fencing.core import virtd_hosts
-from unisono._fencing.core.backend import Inventory, Machine, Outcome, Result
-from unisono._fencing.core.decision import PowerState
-from unisono._fencing.core.virtd_hosts import VirtdHosts
-from unisono._fencing.wire.cpg_messages import (
+from unisono.fencing.core import virtd_hosts
+from unisono.fencing.core.backend import Inventory, Machine, Outcome, Result
+from unisono.fencing.core.decision import PowerState
+from unisono.fencing.core.virtd_hosts import VirtdHosts
+from unisono.fencing.wire.cpg_messages import (
     CpgRequest,
     Message,
     VmAnnouncement,
     decode_message,
     encode_message,
 )
-from unisono._fencing.wire.protocol import (
-    DENIED,
-    FAIL,
-    OFF,
-    ON,
-    STATUS,
-    STATUS_OFF,
-    SUCCESS,
-)
+from unisono.fencing.wire.protocol import DENIED, FAIL, OFF, ON, STATUS, STATUS_OFF, SUCCESS
 
 CAPTURED = Path(__file__).parents[2] / "vectors" / "fence-virt" / "cpg.jsonl"
 WEB = Machine("web", "6695eb01-f6a4-8304-79aa-97f2502e193f", is_on=True)

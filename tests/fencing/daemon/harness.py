@@ -8,24 +8,24 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from unisono._base.config.log_settings import LoggingSettings
-from unisono._fencing.core.access import Access
-from unisono._fencing.core.admission import Admission
-from unisono._fencing.core.auth import Challenges, Key, KeyRing
-from unisono._fencing.core.backend import Inventory, Machine
-from unisono._fencing.core.configuration import load
-from unisono._fencing.core.rates import RateLimiter
-from unisono._fencing.core.replays import ReplayCache
-from unisono._fencing.core.settings import MulticastSettings, SerialSettings
-from unisono._fencing.daemon.hypervisors.hypervisor import Ending, HypervisorError, Stopped
-from unisono._fencing.daemon.listener import ListenerContext
-from unisono._fencing.daemon.multicast_listener import MulticastListener
-from unisono._fencing.daemon.responder import Responder
-from unisono._fencing.daemon.sessions import Sessions
-from unisono._fencing.daemon.standalone import StandaloneBackend
-from unisono._fencing.daemon.statistics import Statistics
-from unisono._fencing.daemon.stream_listener import StreamListener
-from unisono._fencing.wire.protocol import BLOCK_BYTES, answer_challenge
-from unisono._runtime.logs.daemon_log import DaemonLog
+from unisono._daemon.logs.daemon_log import DaemonLog
+from unisono.fencing.core.access import Access
+from unisono.fencing.core.admission import Admission
+from unisono.fencing.core.auth import Challenges, Key, KeyRing
+from unisono.fencing.core.backend import Inventory, Machine
+from unisono.fencing.core.configuration import load
+from unisono.fencing.core.rates import RateLimiter
+from unisono.fencing.core.replays import ReplayCache
+from unisono.fencing.core.settings import MulticastSettings, SerialSettings
+from unisono.fencing.daemon.hypervisors.hypervisor import Ending, HypervisorError, Stopped
+from unisono.fencing.daemon.listener import ListenerContext
+from unisono.fencing.daemon.multicast_listener import MulticastListener
+from unisono.fencing.daemon.responder import Responder
+from unisono.fencing.daemon.sessions import Sessions
+from unisono.fencing.daemon.standalone import StandaloneBackend
+from unisono.fencing.daemon.statistics import Statistics
+from unisono.fencing.daemon.stream_listener import StreamListener
+from unisono.fencing.wire.protocol import BLOCK_BYTES, answer_challenge
 
 KEY = b"unisono-throwaway-test-key-0032!"
 UUID = "6695eb01-f6a4-8304-79aa-97f2502e193f"

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from tests.fencing.daemon.harness import TEST, Harness
-from unisono._fencing.core.backend import Machine
-from unisono._fencing.daemon.serial_listener import SerialListener
-from unisono._fencing.wire.protocol import HOST_BYTES
+from unisono.fencing.core.backend import Machine
+from unisono.fencing.daemon.serial_listener import SerialListener
+from unisono.fencing.wire.protocol import HOST_BYTES
 
 VECTORS = Path(__file__).parents[2] / "vectors" / "fence-virt" / "exchanges.jsonl"
 EXCHANGES = {e["name"]: e for e in map(json.loads, VECTORS.read_text().splitlines())}

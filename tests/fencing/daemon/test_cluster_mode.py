@@ -16,39 +16,37 @@ from tests.fencing.core.simulation import Disk
 from unisono._base.config.diagnostics import ConfigErrors
 from unisono._base.control import Credentials, make_header
 from unisono._base.errors import StorageError, UsageError
-from unisono._base.fencing_evidence import Reading
 from unisono._base.ids import Nanos, Pid
-from unisono._base.values import View
 from unisono._base.version import VERSION
-from unisono._client import pair_setup
-from unisono._fencing.cli.command import run
-from unisono._fencing.core.backend import Outcome, Result
-from unisono._fencing.core.cluster import Cluster
-from unisono._fencing.core.configuration import load
-from unisono._fencing.core.operations import (
+from unisono._os.linux import control_server
+from unisono.engine.values import View
+from unisono.fencing.commands.command import run
+from unisono.fencing.core.backend import Outcome, Result
+from unisono.fencing.core.cluster import Cluster
+from unisono.fencing.core.configuration import load
+from unisono.fencing.core.operations import (
     Heartbeat,
     HostInventory,
     Operation,
     StatusQuery,
     encode_operation,
 )
-from unisono._fencing.core.settings import BackendSettings, ClusterSettings
-from unisono._fencing.daemon import (
-    host_group,
-)
-from unisono._fencing.daemon.cluster import ClusterBackend
-from unisono._fencing.daemon.cluster_mode import ClusterMode
-from unisono._fencing.daemon.commands import serve_commands
-from unisono._fencing.daemon.confirmation import Confirmer
-from unisono._fencing.daemon.host_group import HostGroup
-from unisono._fencing.daemon.host_keys import HostKeys
-from unisono._fencing.daemon.local_backend import LocalBackend
-from unisono._fencing.paths import fenced_control_path
-from unisono._fencing.wire.protocol import OFF
-from unisono._linux import control_server, source_watch
-from unisono._linux.fencing_sources import Host
-from unisono.replicated._log.protocol.configuration import Authority
-from unisono.replicated._log.protocol.log import ORIGIN, make_entry
+from unisono.fencing.core.settings import BackendSettings, ClusterSettings
+from unisono.fencing.daemon import host_group
+from unisono.fencing.daemon.cluster import ClusterBackend
+from unisono.fencing.daemon.cluster_mode import ClusterMode
+from unisono.fencing.daemon.commands import serve_commands
+from unisono.fencing.daemon.confirmation import Confirmer
+from unisono.fencing.daemon.host_group import HostGroup
+from unisono.fencing.daemon.host_keys import HostKeys
+from unisono.fencing.daemon.local_backend import LocalBackend
+from unisono.fencing.paths import fenced_control_path
+from unisono.fencing.wire.protocol import OFF
+from unisono.replication.protocol.configuration import Authority
+from unisono.replication.protocol.log import ORIGIN, make_entry
+from unisono.replication.takeover import pair_setup, source_watch
+from unisono.replication.takeover.evidence import Reading
+from unisono.replication.takeover.sources import Host
 
 KEYS = HostKeys([b"key"])
 

@@ -6,19 +6,19 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from unisono._fencing.agent.exchange import Exchange
-from unisono._fencing.agent.main import report
-from unisono._fencing.agent.options import Options
-from unisono._fencing.agent.transports import Response
-from unisono._fencing.core.access import Access, Source
-from unisono._fencing.core.backend import Inventory, Machine, Outcome, Result
-from unisono._fencing.core.settings import GroupSettings
-from unisono._fencing.daemon import device_monitor
-from unisono._fencing.daemon.hypervisors.null_hypervisor import NullHypervisor
-from unisono._fencing.daemon.responder import Responder
-from unisono._fencing.daemon.standalone import StandaloneBackend
-from unisono._fencing.daemon.statistics import Statistics
-from unisono._fencing.wire.protocol import DEVSTATUS, FAIL, HOSTLIST, SUCCESS, Request
+from unisono.fencing.agent.exchange import Exchange
+from unisono.fencing.agent.main import report
+from unisono.fencing.agent.options import Options
+from unisono.fencing.agent.transports import Response
+from unisono.fencing.core.access import Access, Source
+from unisono.fencing.core.backend import Inventory, Machine, Outcome, Result
+from unisono.fencing.core.settings import GroupSettings
+from unisono.fencing.daemon import device_monitor
+from unisono.fencing.daemon.hypervisors.null_hypervisor import NullHypervisor
+from unisono.fencing.daemon.responder import Responder
+from unisono.fencing.daemon.standalone import StandaloneBackend
+from unisono.fencing.daemon.statistics import Statistics
+from unisono.fencing.wire.protocol import DEVSTATUS, FAIL, HOSTLIST, SUCCESS, Request
 
 AGENT = Source("192.0.2.1")
 MACHINES = (Machine("a", "uuid-a", True), Machine("b", "uuid-b", True))

@@ -14,19 +14,19 @@ import pytest
 from tests.support.descriptors import descriptors_left
 from unisono._base.control import make_header
 from unisono._base.ids import Nanos
-from unisono._fencing.cli import hook
-from unisono._fencing.cli.command import run
-from unisono._fencing.core.cluster import Cluster
-from unisono._fencing.core.decision import PowerState
-from unisono._fencing.core.hook_script import render_hook
-from unisono._fencing.core.machine_records import MachineRecord
-from unisono._fencing.daemon import decommissioning, hook_monitor, link_probe
-from unisono._fencing.daemon.hook_monitor import HookMonitor
-from unisono._fencing.daemon.hypervisors.null_hypervisor import NullHypervisor
-from unisono._fencing.daemon.local_backend import LocalBackend
-from unisono._fencing.daemon.local_host import LocalHost
-from unisono._fencing.daemon.owners_file import FILE_NAME, OwnersFile, StateDirectory
-from unisono._fencing.daemon.reachability import is_reachable
+from unisono.fencing.commands import hook
+from unisono.fencing.commands.command import run
+from unisono.fencing.core.cluster import Cluster
+from unisono.fencing.core.decision import PowerState
+from unisono.fencing.core.hook_script import render_hook
+from unisono.fencing.core.machine_records import MachineRecord
+from unisono.fencing.daemon import decommissioning, hook_monitor, link_probe
+from unisono.fencing.daemon.hook_monitor import HookMonitor
+from unisono.fencing.daemon.hypervisors.null_hypervisor import NullHypervisor
+from unisono.fencing.daemon.local_backend import LocalBackend
+from unisono.fencing.daemon.local_host import LocalHost
+from unisono.fencing.daemon.owners_file import FILE_NAME, OwnersFile, StateDirectory
+from unisono.fencing.daemon.reachability import is_reachable
 
 UUID = "6695eb01-f6a4-8304-79aa-97f2502e193f"
 

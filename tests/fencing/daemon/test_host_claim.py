@@ -8,13 +8,13 @@ from unittest.mock import Mock
 
 import pytest
 
-from unisono._client import discovery
-from unisono._fencing.core.configuration import load
-from unisono._fencing.daemon import host_claim, report_channel
-from unisono._fencing.daemon.host_claim import choose_name, claim
-from unisono._fencing.paths import find_fenced_instances
-from unisono._runtime.daemon import STATUS_RUNNING, StartupError
-from unisono._runtime.instance import Instance
+from unisono._daemon.daemon import STATUS_RUNNING, StartupError
+from unisono._daemon.instance import Instance
+from unisono.fencing import paths as fenced_paths
+from unisono.fencing.core.configuration import load
+from unisono.fencing.daemon import host_claim, report_channel
+from unisono.fencing.daemon.host_claim import choose_name, claim
+from unisono.fencing.paths import find_fenced_instances
 
 CONFIGURATION = 'fence_virtd { listener = "tcp"; backend = "null"; } cluster { }'
 CLUSTER = load(CONFIGURATION, "").settings.cluster
@@ -28,9 +28,9 @@ sys.stdin.read()
 
 @pytest.fixture(autouse=True)
 def private_host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (discovery, host_claim):
+    for module in (fenced_paths, host_claim):
         monkeypatch.setattr(module, "FENCED_RUN_DIR", tmp_path / "run")
-    monkeypatch.setattr(discovery, "FENCED_STATE_DIR", tmp_path / "state")
+    monkeypatch.setattr(fenced_paths, "FENCED_STATE_DIR", tmp_path / "state")
     for name in ("run", "state", "db", "state-web"):
         (tmp_path / name).mkdir()
 

@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 
 from unisono._base.config.diagnostics import ConfigErrors
-from unisono._fencing.core.configuration import load
-from unisono._fencing.daemon.config_file import read_configuration
-from unisono._fencing.daemon.host_keys import HostKeys
-from unisono._linux.key_file import write_key_file
+from unisono._os.linux.key_file import write_key_file
+from unisono.fencing.core.configuration import load
+from unisono.fencing.daemon.config_file import read_configuration
+from unisono.fencing.daemon.host_keys import HostKeys
 
 AGENTS, HOSTS = b"a" * 256, b"h" * 256
 FILE = """fence_virtd {{ listener = "tcp"; backend = "null"; {} }}

@@ -7,12 +7,12 @@ from typing import Any
 import pytest
 
 from tests.fencing.daemon.harness import TEST, UUID, FakeHypervisor
-from unisono._fencing.core.backend import Machine, Outcome, Result
-from unisono._fencing.daemon import local_backend
-from unisono._fencing.daemon.hypervisors.hypervisor import Stopped
-from unisono._fencing.daemon.hypervisors.null_hypervisor import NullHypervisor
-from unisono._fencing.daemon.standalone import StandaloneBackend
-from unisono._fencing.wire.protocol import DEVSTATUS, OFF, ON, REBOOT, STATUS
+from unisono.fencing.core.backend import Machine, Outcome, Result
+from unisono.fencing.daemon import local_backend
+from unisono.fencing.daemon.hypervisors.hypervisor import Stopped
+from unisono.fencing.daemon.hypervisors.null_hypervisor import NullHypervisor
+from unisono.fencing.daemon.standalone import StandaloneBackend
+from unisono.fencing.wire.protocol import DEVSTATUS, OFF, ON, REBOOT, STATUS
 
 ENDED = Result(Outcome.DONE, was_stopped=True)
 OFFLINE = TEST._replace(is_on=False)

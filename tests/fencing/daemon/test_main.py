@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from tests.support.file_tree import read_tree
-from unisono._fencing.core.configuration import load
-from unisono._fencing.daemon.main import main
-from unisono._linux.key_file import restrict_key_file
-from unisono._linux.syscalls import pidfd_open, pidfd_send_signal
+from unisono._os.linux.key_file import restrict_key_file
+from unisono._os.linux.syscalls import pidfd_open, pidfd_send_signal
+from unisono.fencing.core.configuration import load
+from unisono.fencing.daemon.main import main
 
 SECONDS_MAX = 60
 
@@ -69,7 +69,7 @@ def test_daemon_detaches_and_stops_on_sigterm(tmp_path: Path, port: int) -> None
         f'listeners {{ tcp {{ key_file = "key"; port = "{port}"; }} }}'
         'logging { to_stderr = "no"; to_syslog = "no"; to_logfile = "yes"; logfile = "log"; }'
     )
-    program = [sys.executable, "-m", "unisono._fencing.daemon", "-f", "conf", "--instance", "i"]
+    program = [sys.executable, "-m", "unisono.fencing.daemon", "-f", "conf", "--instance", "i"]
     started = subprocess.run(
         program, cwd=tmp_path, capture_output=True, text=True, timeout=SECONDS_MAX
     )
@@ -131,7 +131,7 @@ def test_refused_state_is_not_repaired_after_a_crash(
     argv = [
         sys.executable,
         "-m",
-        "unisono._fencing.daemon",
+        "unisono.fencing.daemon",
         "-f",
         file,
         "--instance",

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from unisono._base.errors import StorageError
-from unisono._fencing.daemon.neighbours import FILE_NAME, Neighbours
+from unisono.fencing.daemon.neighbours import FILE_NAME, Neighbours
 
 
 def test_unreadable_record_is_not_taken_for_a_single_host(tmp_path: Path) -> None:

@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from unisono._base.fencing_evidence import Evidence, Ledger
 from unisono._base.ids import Nanos
-from unisono._fencing.core.cluster import Cluster
-from unisono._fencing.core.decision import PowerState
-from unisono._fencing.core.heartbeats import Life
-from unisono._fencing.core.machine_records import MachineRecord
-from unisono._fencing.daemon.owners_file import OwnersFile, StateDirectory
+from unisono.fencing.core.cluster import Cluster
+from unisono.fencing.core.decision import PowerState
+from unisono.fencing.core.heartbeats import Life
+from unisono.fencing.core.machine_records import MachineRecord
+from unisono.fencing.daemon.owners_file import OwnersFile, StateDirectory
+from unisono.replication.takeover.evidence import Evidence, Ledger
 
 
 def test_only_an_owner_without_other_holders_still_vouches(tmp_path: Path) -> None:

@@ -13,20 +13,20 @@ import pytest
 from tests.fencing.daemon.harness import KEY, TEST, UUID, FakeHypervisor, Harness
 from unisono._base.config.diagnostics import ConfigErrors
 from unisono._base.ids import SECOND
-from unisono._fencing.core.auth import Key, KeyRing
-from unisono._fencing.core.backend import Inventory, Machine
-from unisono._fencing.core.configuration import load
-from unisono._fencing.core.rates import RateLimiter
-from unisono._fencing.core.serial_frames import SerialFrames
-from unisono._fencing.core.settings import TcpSettings
-from unisono._fencing.daemon import agent_stream, local_backend, responder
-from unisono._fencing.daemon.config_file import read_configuration
-from unisono._fencing.daemon.hypervisors.hypervisor import Stopped
-from unisono._fencing.daemon.responder import UNIDENTIFIED
-from unisono._fencing.daemon.stream_listener import StreamListener
-from unisono._fencing.limits import FENCING_AGE_SECONDS_MAX
-from unisono._fencing.wire import protocol
-from unisono._fencing.wire.protocol import (
+from unisono.fencing.core.auth import Key, KeyRing
+from unisono.fencing.core.backend import Inventory, Machine
+from unisono.fencing.core.configuration import load
+from unisono.fencing.core.rates import RateLimiter
+from unisono.fencing.core.serial_frames import SerialFrames
+from unisono.fencing.core.settings import TcpSettings
+from unisono.fencing.daemon import agent_stream, local_backend, responder
+from unisono.fencing.daemon.config_file import read_configuration
+from unisono.fencing.daemon.hypervisors.hypervisor import Stopped
+from unisono.fencing.daemon.responder import UNIDENTIFIED
+from unisono.fencing.daemon.stream_listener import StreamListener
+from unisono.fencing.limits import FENCING_AGE_SECONDS_MAX
+from unisono.fencing.wire import protocol
+from unisono.fencing.wire.protocol import (
     BLOCK_BYTES,
     DENIED,
     FAMILY_IPV4,

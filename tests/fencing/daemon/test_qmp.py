@@ -16,13 +16,13 @@ from uuid import uuid4
 import pytest
 
 from tests.support.descriptors import descriptors_left
-from unisono._fencing.core.backend import DISCARD, Outcome, Result
-from unisono._fencing.daemon.hypervisors import qemu_processes, qmp_hypervisor
-from unisono._fencing.daemon.hypervisors.qmp_hypervisor import QmpHypervisor
-from unisono._fencing.daemon.local_backend import MIGRATED
-from unisono._fencing.daemon.standalone import StandaloneBackend
-from unisono._fencing.wire.protocol import DEVSTATUS, OFF, ON, REBOOT, STATUS
-from unisono._linux.syscalls import pidfd_send_signal
+from unisono._os.linux.syscalls import pidfd_send_signal
+from unisono.fencing.core.backend import DISCARD, Outcome, Result
+from unisono.fencing.daemon.hypervisors import qemu_processes, qmp_hypervisor
+from unisono.fencing.daemon.hypervisors.qmp_hypervisor import QmpHypervisor
+from unisono.fencing.daemon.local_backend import MIGRATED
+from unisono.fencing.daemon.standalone import StandaloneBackend
+from unisono.fencing.wire.protocol import DEVSTATUS, OFF, ON, REBOOT, STATUS
 
 UUID = str(uuid4())  # the driver searches /proc, where other test runs have their processes
 LISTEN = """

@@ -12,10 +12,10 @@ import pytest
 
 from tests.sam.trees import wait_until
 from unisono._base.errors import ClusterError, CsError
-from unisono._base.wire.ipc import cfg
-from unisono._cli.local_cluster import Daemon, await_members, make_daemons
-from unisono._client.service import Service
-from unisono._fencing.daemon import ring_shutdown
+from unisono.cli.demo.local_cluster import Daemon, await_members, make_daemons
+from unisono.engine.client.service import Service
+from unisono.engine.wire.ipc import cfg
+from unisono.fencing.daemon import ring_shutdown
 
 pytestmark = pytest.mark.long
 

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from tests.fencing.daemon.harness import TEST, UUID, FakeHypervisor, Harness
-from unisono._fencing.core.backend import Machine
-from unisono._fencing.daemon.hypervisors.hypervisor import Stopped
-from unisono._fencing.daemon.serial_listener import SerialListener
-from unisono._fencing.wire.protocol import (
+from unisono.fencing.core.backend import Machine
+from unisono.fencing.daemon.hypervisors.hypervisor import Stopped
+from unisono.fencing.daemon.serial_listener import SerialListener
+from unisono.fencing.wire.protocol import (
     FAIL,
     OFF,
     STATUS,

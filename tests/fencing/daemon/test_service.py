@@ -15,18 +15,20 @@ from tests.fencing.daemon.harness import KEY
 from tests.fencing.daemon.test_protection import make_tcp_request
 from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.errors import AddressUnavailable, ConnectionLost
-from unisono._cli.metrics.status_cache import measure_fenced
-from unisono._client.metrics.metrics import Sample
-from unisono._fencing.core.replays import FINGERPRINT_BYTES
-from unisono._fencing.daemon import health_check, local_backend, replay_file
-from unisono._fencing.daemon.config_file import read_configuration
-from unisono._fencing.daemon.hypervisors.null_hypervisor import NullHypervisor
-from unisono._fencing.daemon.replay_file import FILE_NAME, ReplayFile, read_fingerprints
-from unisono._fencing.daemon.service import FencingService
-from unisono._fencing.daemon.sessions import Sessions
-from unisono._fencing.limits import FENCING_POWER_REPLAY_CACHE_MAX
-from unisono._fencing.paths import fenced_endpoint
-from unisono._fencing.wire.protocol import (
+from unisono._daemon.logs.daemon_log import DaemonLog
+from unisono._daemon.metrics import Sample
+from unisono._os.linux.control_server import EVERYONE, ControlServer
+from unisono.cli.metrics.status_cache import measure_fenced
+from unisono.fencing.core.replays import FINGERPRINT_BYTES
+from unisono.fencing.daemon import health_check, local_backend, replay_file
+from unisono.fencing.daemon.config_file import read_configuration
+from unisono.fencing.daemon.hypervisors.null_hypervisor import NullHypervisor
+from unisono.fencing.daemon.replay_file import FILE_NAME, ReplayFile, read_fingerprints
+from unisono.fencing.daemon.service import FencingService
+from unisono.fencing.daemon.sessions import Sessions
+from unisono.fencing.limits import FENCING_POWER_REPLAY_CACHE_MAX
+from unisono.fencing.paths import fenced_endpoint
+from unisono.fencing.wire.protocol import (
     BLOCK_BYTES,
     OFF,
     STATUS,
@@ -34,8 +36,6 @@ from unisono._fencing.wire.protocol import (
     SUCCESS,
     answer_challenge,
 )
-from unisono._linux.control_server import EVERYONE, ControlServer
-from unisono._runtime.logs.daemon_log import DaemonLog
 
 CONFIGURATION = """
 fence_virtd {{ listener = "tcp"; backend = "null"; }}
@@ -296,7 +296,7 @@ async def test_metrics_socket_is_world_accessible(files: Files, start: Start) ->
 async def test_only_slow_unauthenticated_sessions_are_evicted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    from unisono._fencing.daemon import sessions as module
+    from unisono.fencing.daemon import sessions as module
 
     failures: list[BaseException] = []
     ended: list[tuple[str, bool]] = []

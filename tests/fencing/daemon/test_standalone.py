@@ -10,10 +10,10 @@ import pytest
 from msgspec import json
 
 from tests.fencing.daemon.harness import KEY, TEST, UUID, FakeHypervisor
-from unisono._fencing.core.admission import DropReason
-from unisono._fencing.core.backend import Machine, Outcome
-from unisono._fencing.core.last_runs import LastRun, Presence, Run, StoredRuns
-from unisono._fencing.core.run_reports import (
+from unisono.fencing.core.admission import DropReason
+from unisono.fencing.core.backend import Machine, Outcome
+from unisono.fencing.core.last_runs import LastRun, Presence, Run, StoredRuns
+from unisono.fencing.core.run_reports import (
     Entry,
     Kind,
     Report,
@@ -23,13 +23,13 @@ from unisono._fencing.core.run_reports import (
     digest,
     make_tag,
 )
-from unisono._fencing.daemon import last_runs_file, report_exchange
-from unisono._fencing.daemon.hypervisors.hypervisor import Ending
-from unisono._fencing.daemon.hypervisors.libvirt_domains import read_logged_reason
-from unisono._fencing.daemon.last_runs_file import LastRunsFile
-from unisono._fencing.daemon.report_channel import ReportChannel
-from unisono._fencing.daemon.standalone import StandaloneBackend
-from unisono._fencing.wire.protocol import OFF, ON, REBOOT, STATUS
+from unisono.fencing.daemon import last_runs_file, report_exchange
+from unisono.fencing.daemon.hypervisors.hypervisor import Ending
+from unisono.fencing.daemon.hypervisors.libvirt_domains import read_logged_reason
+from unisono.fencing.daemon.last_runs_file import LastRunsFile
+from unisono.fencing.daemon.report_channel import ReportChannel
+from unisono.fencing.daemon.standalone import StandaloneBackend
+from unisono.fencing.wire.protocol import OFF, ON, REBOOT, STATUS
 
 OFFLINE = TEST._replace(is_on=False)
 GUEST = Signer(b"guest")

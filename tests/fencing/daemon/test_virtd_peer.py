@@ -10,10 +10,10 @@ from unittest.mock import AsyncMock
 import pytest
 
 import unisono
-from unisono._fencing.core.backend import Inventory, Machine, Outcome, Result
-from unisono._fencing.daemon.virtd_peer import VirtdPeer
-from unisono._fencing.wire.cpg_messages import CpgRequest, decode_message, encode_message
-from unisono._fencing.wire.protocol import FAIL, REBOOT, SUCCESS
+from unisono.fencing.core.backend import Inventory, Machine, Outcome, Result
+from unisono.fencing.daemon.virtd_peer import VirtdPeer
+from unisono.fencing.wire.cpg_messages import CpgRequest, decode_message, encode_message
+from unisono.fencing.wire.protocol import FAIL, REBOOT, SUCCESS
 from unisono.testing import Cluster
 
 GROUP = "fence-agents"

@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.support.cases import in_one_test
-from unisono._fencing.wire import protocol as fv
-from unisono._fencing.wire.cpg_messages import (
+from unisono.fencing.wire import protocol as fv
+from unisono.fencing.wire.cpg_messages import (
     HEADER_LAYOUT,
     OLD_ANNOUNCEMENT_LAYOUT,
     CpgRequest,

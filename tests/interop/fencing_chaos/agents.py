@@ -11,8 +11,8 @@ from typing import Final
 from tests.interop.fencing_chaos.host import SECONDS_MAX
 from tests.interop.fencing_chaos.steps import GUESTS, Request
 from tests.interop.netns import Namespace, Network
-from unisono._fencing.agent.options import Options
-from unisono._fencing.agent.transports import send_request
+from unisono.fencing.agent.options import Options
+from unisono.fencing.agent.transports import send_request
 
 FENCE_XVM: Final = "/usr/sbin/fence_xvm"
 KEY_FILE: Final = "/run/fence_xvm.key"

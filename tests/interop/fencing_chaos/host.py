@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from tests.interop.netns import SPACES, Namespace, run
-from unisono._linux.syscalls import pidfd_send_signal
+from unisono._os.linux.syscalls import pidfd_send_signal
 
 SECONDS_MAX: Final = 120
 """Timeout for things that take a second on an idle machine."""

@@ -26,7 +26,7 @@ def stays_light() -> None:
     assert threading.active_count() == 1
     with cluster.lock("report"):
         assert threading.active_count() == 2
-    heavy = "asyncio", "ssl", "cryptography", "unisono.replicated._log"
+    heavy = "asyncio", "ssl", "cryptography", "unisono.replication.interface"
     assert not [name for name in sys.modules if name.startswith(heavy)]
     while threading.active_count() > 1:
         time.sleep(0.05)

@@ -9,10 +9,10 @@ import pytest
 import unisono
 from tests.replicated.support.simulated_members import Members
 from unisono import Dict
-from unisono.replicated._client.remote.dial import dialer
-from unisono.replicated._server.admin.live import StoreAdmin
-from unisono.replicated._server.gateway.connection import Connection
-from unisono.replicated._server.gateway.server import Gateway
+from unisono.store.client.remote.dial import dialer
+from unisono.store.server.admin.live import StoreAdmin
+from unisono.store.server.gateway.connection import Connection
+from unisono.store.server.gateway.server import Gateway
 from unisono.testing import Cluster
 
 pytestmark = pytest.mark.long

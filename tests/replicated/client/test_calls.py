@@ -11,11 +11,11 @@ from msgspec.structs import replace
 import unisono
 from tests.replicated.support.simulated_members import Members
 from unisono import CommitUnknown, Counter, Dict, LeaseLost, Unavailable, UsageError
-from unisono.replicated._client import fences
-from unisono.replicated._client.aio.session import Session
-from unisono.replicated._client.remote.dial import dialer
-from unisono.replicated._server.gateway.connection import Connection
-from unisono.replicated._wire import messages
+from unisono.store.client import fences
+from unisono.store.client.aio.session import Session
+from unisono.store.client.remote.dial import dialer
+from unisono.store.server.gateway.connection import Connection
+from unisono.store.wire import messages
 from unisono.testing import Cluster
 
 

@@ -11,8 +11,8 @@ from unittest.mock import Mock
 
 from tests.replicated.client.test_calls import Site, simulated
 from unisono import Queue, blocking
-from unisono.replicated._server.gateway.pipe import open_pipe
-from unisono.replicated._wire import messages
+from unisono.store.server.gateway.pipe import open_pipe
+from unisono.store.wire import messages
 
 
 @simulated

@@ -13,7 +13,7 @@ import pytest
 import unisono
 from tests.replicated.support.lease_model import LEASE, ModelClient, ModelLog, ModelMember, modelled
 from unisono import Counter, Dict, LeaseLost, Queue, Set, UsageError, blocking
-from unisono.replicated._client import fences
+from unisono.store.client import fences
 from unisono.testing import Store
 
 

@@ -8,7 +8,7 @@ from types import FrameType
 import pytest
 
 from unisono import UsageError, blocking
-from unisono.replicated._client import fences
+from unisono.store.client import fences
 
 
 def release_with_interrupt(lock: blocking.Lock, position: int) -> bool:

@@ -16,10 +16,10 @@ import pytest
 import unisono
 from tests.replicated.support.lease_model import Exclusion, SkewedHost
 from unisono import LeaseLost, Lock, admin
-from unisono._base.config.settings import RingSettings
 from unisono._base.errors import StorageError
 from unisono._base.ids import SECOND
 from unisono._os.lease_host import lease_host
+from unisono.engine.config.settings import RingSettings
 from unisono.testing import Cluster, Process
 
 FOREVER = 10_000

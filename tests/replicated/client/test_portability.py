@@ -23,7 +23,7 @@ hide(socket, "CMSG_", "SO_PEERCRED", "SO_PASSCRED", "SCM_", "MSG_NOSIGNAL", "SOC
 hide(time, "CLOCK_", "clock_gettime")
 hide(signal, "SIGKILL", "pthread_")
 socket.socket.sendmsg = socket.socket.recvmsg = None
-for name in ("fcntl", "ctypes", "resource", "pwd", "grp", "cryptography", "unisono._linux"):
+for name in ("fcntl", "ctypes", "resource", "pwd", "grp", "cryptography", "unisono._os.linux"):
     sys.modules[name] = None
 
 import unisono

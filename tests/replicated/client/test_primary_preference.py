@@ -7,9 +7,9 @@ import pytest
 
 import unisono
 from tests.replicated.support.simulated_members import Members
-from unisono.replicated._client.remote import channel
-from unisono.replicated._client.remote.scout import FIRST_SEARCH_ANSWERS, SEARCH_ANSWERS_MIN
-from unisono.replicated._server.gateway.connection import Connection
+from unisono.store.client.remote import channel
+from unisono.store.client.remote.scout import FIRST_SEARCH_ANSWERS, SEARCH_ANSWERS_MIN
+from unisono.store.server.gateway.connection import Connection
 from unisono.testing import Cluster
 
 pytestmark = pytest.mark.long

@@ -14,7 +14,7 @@ import pytest
 import unisono
 from tests.support.loopback import LOOP
 from unisono import Counter
-from unisono._base.crypto.certificates import NEVER, Authority
+from unisono.store.server.certificates import NEVER, Authority
 
 KEY = bytes(range(256))
 PEERS = [f"{LOOP}.75.{number}:17900" for number in (1, 2, 3)]

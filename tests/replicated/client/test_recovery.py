@@ -10,8 +10,8 @@ from msgspec.structs import replace
 import unisono
 from tests.replicated.support.simulated_members import Members, in_listed_order  # noqa: F401  # a fixture
 from unisono import Counter, Dict
-from unisono.replicated._client.remote.channel import NO_STATUS, ClusterPin
-from unisono.replicated._client.remote.writer import CommandWriter
+from unisono.store.client.remote.channel import NO_STATUS, ClusterPin
+from unisono.store.client.remote.writer import CommandWriter
 from unisono.testing import Cluster
 
 pytestmark = pytest.mark.usefixtures("in_listed_order")

@@ -29,25 +29,25 @@ from tests.replicated.state.test_fuzzing import Fuzzer
 from tests.replicated.support.simulated_members import Members
 from unisono import Counter, Dict, Put, Queue, Set, admin
 from unisono.admin import StoreStatus
-from unisono.replicated._levels import LEVELS
-from unisono.replicated._log import envelope
-from unisono.replicated._log.protocol import messages, replica
-from unisono.replicated._log.protocol.log import LogEntry, decode_view_record
-from unisono.replicated._log.protocol.snapshot import SnapshotHeader
-from unisono.replicated._log.protocol.transfer import Trailer
-from unisono.replicated._log.storage import database, records
-from unisono.replicated._log.storage.maintenance import read_log
-from unisono.replicated._server.admin.control_socket import ADMIN_LEVELS
-from unisono.replicated._state import catalog as catalog_module
-from unisono.replicated._state import operations
-from unisono.replicated._state.catalog import FORMAT, Catalog, CatalogHeader
-from unisono.replicated._state.lease_records import LeaseRecord
-from unisono.replicated._state.lock_table import Row
-from unisono.replicated._state.object_table import BUILTIN_TYPES, ObjectRecord
-from unisono.replicated._wire import messages as client_messages
-from unisono.replicated._wire import payloads
-from unisono.replicated._wire.keys import encode_key
-from unisono.replicated._wire.plain_values import encode_plain
+from unisono.replication import envelope
+from unisono.replication.admin.control_socket import ADMIN_LEVELS
+from unisono.replication.levels import LEVELS
+from unisono.replication.protocol import messages, replica
+from unisono.replication.protocol.log import LogEntry, decode_view_record
+from unisono.replication.protocol.snapshot import SnapshotHeader
+from unisono.replication.protocol.transfer import Trailer
+from unisono.replication.storage import database, records
+from unisono.replication.storage.maintenance import read_log
+from unisono.store.state import catalog as catalog_module
+from unisono.store.state import operations
+from unisono.store.state.catalog import FORMAT, Catalog, CatalogHeader
+from unisono.store.state.lease_records import LeaseRecord
+from unisono.store.state.lock_table import Row
+from unisono.store.state.object_table import BUILTIN_TYPES, ObjectRecord
+from unisono.store.wire import messages as client_messages
+from unisono.store.wire import payloads
+from unisono.store.wire.keys import encode_key
+from unisono.store.wire.plain_values import encode_plain
 from unisono.testing import Cluster
 
 GOLDEN = Path(__file__).with_name("golden")

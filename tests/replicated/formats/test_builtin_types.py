@@ -6,12 +6,12 @@ from typing import Any
 from unittest.mock import patch
 
 from tests.replicated.support.lab import NAME, Requests
-from unisono.replicated._levels import LEVELS
-from unisono.replicated._state.collection_types import CounterState
-from unisono.replicated._state.commands import ObjectState, command
-from unisono.replicated._state.leases import LeaseTable
-from unisono.replicated._state.object_table import BUILTIN_TYPES
-from unisono.replicated._wire.payloads import decode_results
+from unisono.replication.levels import LEVELS
+from unisono.store.state.collection_types import CounterState
+from unisono.store.state.commands import ObjectState, command
+from unisono.store.state.leases import LeaseTable
+from unisono.store.state.object_table import BUILTIN_TYPES
+from unisono.store.wire.payloads import decode_results
 
 NEXT_LEVEL = LEVELS.high + 1
 

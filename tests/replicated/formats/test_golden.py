@@ -9,17 +9,17 @@ from msgspec import convert, msgpack
 from tests.replicated.formats import recorder
 from tests.replicated.formats.recorder import CONTENTS, GOLDEN
 from unisono import admin
-from unisono.replicated._levels import LEVELS
-from unisono.replicated._log.protocol.log import LogEntry, decode_view_record
-from unisono.replicated._log.protocol.messages import decode_message, encode_message
-from unisono.replicated._log.storage.backup_file import read_backup_file, write_backup_file
-from unisono.replicated._log.storage.records import find_latest, seal
-from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.object_table import BUILTIN_TYPES
-from unisono.replicated._wire import messages
+from unisono.replication.levels import LEVELS
+from unisono.replication.protocol.log import LogEntry, decode_view_record
+from unisono.replication.protocol.messages import decode_message, encode_message
+from unisono.replication.storage.backup_file import read_backup_file, write_backup_file
+from unisono.replication.storage.records import find_latest, seal
+from unisono.store.state.catalog import Catalog
+from unisono.store.state.object_table import BUILTIN_TYPES
+from unisono.store.wire import messages
 
 ADVICE = (
-    "a format has changed: enable the change from a new level (see unisono.replicated._levels), "
+    "a format has changed: enable the change from a new level (see unisono.replication.levels), "
     "and record that with `python -m tests.replicated.formats.recorder`. Add --unreleased if no "
     "release has used the current level"
 )

@@ -16,16 +16,16 @@ from tests.simulation.replication.member import Member
 from tests.simulation.replication.run import run_plan
 from unisono._base.errors import StorageError
 from unisono._base.levels import Levels
-from unisono.replicated._log.protocol.configuration import Configuration, Reconfiguration
-from unisono.replicated._log.protocol.messages import (
+from unisono.replication.protocol.configuration import Configuration, Reconfiguration
+from unisono.replication.protocol.messages import (
     PROTOCOL_VERSION,
     DoViewChange,
     StartView,
     StartViewChange,
 )
-from unisono.replicated._log.protocol.planning import Blocked
-from unisono.replicated._log.protocol.replica import Mismatch
-from unisono.replicated._log.protocol.settings import ReplicaSettings
+from unisono.replication.protocol.planning import Blocked
+from unisono.replication.protocol.replica import Mismatch
+from unisono.replication.protocol.settings import ReplicaSettings
 
 RAISED = voters("abc", level=2)
 RAISE = Reconfiguration(level=2)

@@ -14,7 +14,7 @@ from msgspec import msgpack
 from tests.replicated.formats.recorder import GOLDEN
 from tests.support.file_tree import read_tree
 from unisono import StorageError, admin
-from unisono._cli.store import command
+from unisono.cli.admin import command
 from unisono.testing import Cluster
 
 

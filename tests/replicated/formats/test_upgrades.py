@@ -13,13 +13,13 @@ from tests.replicated.server.admin.fleet import Fleet, simulate
 from tests.replicated.support.simulated_members import Members
 from unisono import ClusterError, Counter, CsError, StorageError, UsageError, admin
 from unisono._base.levels import Levels
-from unisono.replicated._client.remote import channel
-from unisono.replicated._log.protocol.configuration import Reconfiguration
-from unisono.replicated._log.protocol.settings import ReplicaSettings
-from unisono.replicated._log.storage import maintenance, records
-from unisono.replicated._server import member
-from unisono.replicated._server.admin import offline
-from unisono.replicated._server.admin.reconfiguration import propose
+from unisono.replication.admin.reconfiguration import propose
+from unisono.replication.protocol.configuration import Reconfiguration
+from unisono.replication.protocol.settings import ReplicaSettings
+from unisono.replication.storage import maintenance, records
+from unisono.store.client.remote import channel
+from unisono.store.server import member
+from unisono.store.server.admin import offline
 from unisono.testing import Cluster
 
 OLD, NEXT, LATER = "1.0", "2.0", "3.0"

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from tests.simulation.replication.ledger import Ledger
-from unisono.replicated._log.driver import ReplicaDriver
-from unisono.replicated._log.protocol import executor
-from unisono.replicated._log.replica import create_driver
-from unisono.replicated._log.store import open_store
+from unisono.replication.driver import ReplicaDriver
+from unisono.replication.protocol import executor
+from unisono.replication.replica import create_driver
+from unisono.replication.store import open_store
 from unisono.testing import Cluster
 
 pytestmark = pytest.mark.long

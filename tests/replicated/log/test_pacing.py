@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Iterator
 
-from unisono.replicated._log import pacing
+from unisono.replication import pacing
 
 
 async def test_loop_runs_after_every_step_that_uses_up_its_slice(monkeypatch):

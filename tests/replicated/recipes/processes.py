@@ -13,7 +13,7 @@ import unisono
 from tests.replicated.recipes import page
 from tests.replicated.recipes.users import Users
 from tests.support.loopback import LOOP
-from unisono._base.crypto.certificates import NEVER, Authority
+from unisono.store.server.certificates import NEVER, Authority
 
 KEY = bytes(range(256))
 NODES = (1, 2, 3)

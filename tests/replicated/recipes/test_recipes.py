@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from tests.replicated.recipes import page, processes, simulated
-from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.job_queue import QueueState
+from unisono.store.state.catalog import Catalog
+from unisono.store.state.job_queue import QueueState
 
 
 def test_asyncio_sample_is_what_the_simulator_runs() -> None:

@@ -12,8 +12,8 @@ import pytest
 import unisono
 from tests.replicated.server.gateway.test_authentication import HOST, Site, visit
 from unisono._base.errors import ConfigError, StorageError
-from unisono.replicated._log import store
-from unisono.replicated._server.gateway import local_socket
+from unisono.replication import store
+from unisono.store.server.gateway import local_socket
 
 
 @pytest.fixture(autouse=True)

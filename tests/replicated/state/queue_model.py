@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Any
 
-from unisono.replicated import _limits as limits
+from unisono.store import limits
 
 
 @dataclass

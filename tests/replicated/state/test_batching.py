@@ -11,11 +11,11 @@ import unisono
 from tests.replicated.support.lab import NAME, Requests, list_events, run_alone
 from unisono import Dict
 from unisono._base.limits import KIB
-from unisono.replicated._limits import OBJECT_BYTES, QUOTA_BYTES
-from unisono.replicated._state import commands, dictionary
-from unisono.replicated._state.operations import SetQuota
-from unisono.replicated._wire import payloads
-from unisono.replicated._wire.plain_values import encode
+from unisono.store.limits import OBJECT_BYTES, QUOTA_BYTES
+from unisono.store.state import commands, dictionary
+from unisono.store.state.operations import SetQuota
+from unisono.store.wire import payloads
+from unisono.store.wire.plain_values import encode
 
 QUOTAS = [QUOTA_BYTES, QUOTA_BYTES, 0, OBJECT_BYTES + KIB, OBJECT_BYTES + 6 * KIB]
 

@@ -7,11 +7,11 @@ import pytest
 from tests.replicated.support.lab import CLIENT, MEMBER, NAME, Requests
 from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError, WireError
-from unisono.replicated._log.protocol.log import LogEntry
-from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.operations import ClientWrite
-from unisono.replicated._wire.keys import encode_key
-from unisono.replicated._wire.plain_values import encode
+from unisono.replication.protocol.log import LogEntry
+from unisono.store.state.catalog import Catalog
+from unisono.store.state.operations import ClientWrite
+from unisono.store.wire.keys import encode_key
+from unisono.store.wire.plain_values import encode
 
 
 def put(key: Any, value: Any) -> tuple[Any, ...]:

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 
 from tests.replicated.support.lab import NAME, Requests, list_events, restore
-from unisono.replicated._state import sorted_list, tables, timers, watch_history
-from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.dictionary import DictState
-from unisono.replicated._state.operations import Tick
-from unisono.replicated._state.timers import Timers
-from unisono.replicated._wire.keys import HEADER, encode_key
-from unisono.replicated._wire.plain_values import decode, encode
+from unisono.store.state import sorted_list, tables, timers, watch_history
+from unisono.store.state.catalog import Catalog
+from unisono.store.state.dictionary import DictState
+from unisono.store.state.operations import Tick
+from unisono.store.state.timers import Timers
+from unisono.store.wire.keys import HEADER, encode_key
+from unisono.store.wire.plain_values import decode, encode
 
 KEYS = ["a", "a/1", "a/2", "a0", "b", "b/1", encode_key(7), encode_key((1, "x"))]
 TTL_MS = 100

@@ -13,16 +13,16 @@ import pytest
 from msgspec import structs
 
 from unisono._base.errors import UnisonoError, WireError
-from unisono.replicated._levels import LEVELS
-from unisono.replicated._log.protocol.configuration import Configuration
-from unisono.replicated._log.protocol.log import LogEntry, Participant, ViewRecord
-from unisono.replicated._state import operations
-from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.lease_records import LeaseRecord
-from unisono.replicated._state.lock_table import SIGNATURES
-from unisono.replicated._state.object_table import BUILTIN_TYPES
-from unisono.replicated._state.operations import ClientWrite, Connect, Expire
-from unisono.replicated._wire.plain_values import check_client_batch, encode, pack
+from unisono.replication.levels import LEVELS
+from unisono.replication.protocol.configuration import Configuration
+from unisono.replication.protocol.log import LogEntry, Participant, ViewRecord
+from unisono.store.state import operations
+from unisono.store.state.catalog import Catalog
+from unisono.store.state.lease_records import LeaseRecord
+from unisono.store.state.lock_table import SIGNATURES
+from unisono.store.state.object_table import BUILTIN_TYPES
+from unisono.store.state.operations import ClientWrite, Connect, Expire
+from unisono.store.wire.plain_values import check_client_batch, encode, pack
 
 MEMBER = b"member"
 CLIENTS = [bytes([number]) * 20 for number in range(3)]

@@ -15,12 +15,12 @@ from tests.replicated.support.lab import CLIENT, NAME, Members, Requests, restor
 from tests.support import forked
 from unisono import Dict
 from unisono._base.limits import KIB, MIB
-from unisono.replicated import _limits as limits
-from unisono.replicated._log.protocol.snapshot import RecordAssembler, cut_into_chunks
-from unisono.replicated._server.key_watches import read_changes
-from unisono.replicated._state import heap, object_table, tables
-from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.operations import Delete, Evict, Expire, SetQuota, Tick
+from unisono.replication.protocol.snapshot import RecordAssembler, cut_into_chunks
+from unisono.store import limits
+from unisono.store.server.key_watches import read_changes
+from unisono.store.state import heap, object_table, tables
+from unisono.store.state.catalog import Catalog
+from unisono.store.state.operations import Delete, Evict, Expire, SetQuota, Tick
 
 
 @pytest.fixture(autouse=True)

@@ -7,14 +7,14 @@ import pytest
 
 from tests.mutants.mutant import Mutant
 from tests.replicated.state.queue_model import QueueModel
-from unisono.replicated import _limits as limits
-from unisono.replicated._levels import LEVELS
-from unisono.replicated._state import job_queue, sorted_list
-from unisono.replicated._state.commands import CommandContext
-from unisono.replicated._state.job_queue import JobIndexes, QueueState
-from unisono.replicated._state.leases import LeaseTable
-from unisono.replicated._state.operations import Tick
-from unisono.replicated._wire.payloads import Failure
+from unisono.replication.levels import LEVELS
+from unisono.store import limits
+from unisono.store.state import job_queue, sorted_list
+from unisono.store.state.commands import CommandContext
+from unisono.store.state.job_queue import JobIndexes, QueueState
+from unisono.store.state.leases import LeaseTable
+from unisono.store.state.operations import Tick
+from unisono.store.wire.payloads import Failure
 
 
 class Replica:

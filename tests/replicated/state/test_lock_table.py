@@ -7,12 +7,12 @@ from typing import Any
 import pytest
 
 from unisono import QuotaExceeded, UnisonoError, UsageError
-from unisono.replicated import _limits as limits
-from unisono.replicated._state.effects import Effect, Wake
-from unisono.replicated._state.leases import LeaseTable
-from unisono.replicated._state.lock_records import TICKET_BYTES
-from unisono.replicated._state.lock_table import KIND, LockTable, decode_rows
-from unisono.replicated._wire import messages
+from unisono.store import limits
+from unisono.store.state.effects import Effect, Wake
+from unisono.store.state.leases import LeaseTable
+from unisono.store.state.lock_records import TICKET_BYTES
+from unisono.store.state.lock_table import KIND, LockTable, decode_rows
+from unisono.store.wire import messages
 
 ONE, TWO, THREE = LEASES = 1, 2, 3
 

@@ -18,11 +18,9 @@ from tests.replicated.support.lab import (
 )
 from unisono import Dict, Put, Queue, QuotaExceeded, Set
 from unisono._base.limits import KIB, MIB
-from unisono.replicated import _limits
-from unisono.replicated._state.dictionary import DictState
-from unisono.replicated._state.operations import (
-    ClientWrite,
-)
+from unisono.store import limits
+from unisono.store.state.dictionary import DictState
+from unisono.store.state.operations import ClientWrite
 
 BLOB = bytes(200 * KIB)
 
@@ -63,7 +61,7 @@ def test_removing_items_frees_their_memory(cls: Any) -> None:
     async def work(members: Members) -> None:
         node = members.running[1]
         target = await node.open("target", cls)
-        before = (await node.admin.quota()).used_bytes + _limits.OBJECT_BYTES
+        before = (await node.admin.quota()).used_bytes + limits.OBJECT_BYTES
         if cls is Queue:
             await target.put(BLOB)
             async with target.reserve():
@@ -77,7 +75,7 @@ def test_removing_items_frees_their_memory(cls: Any) -> None:
 
 
 def test_uncollected_results_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_limits, "RESULT_BYTES_MAX", MIB)
+    monkeypatch.setattr(limits, "RESULT_BYTES_MAX", MIB)
     log, runs = Requests(), encode_calls(("put", "a", BLOB), ("pop", "a"))
     session = log.catalogs[0].leases.sessions[CLIENT]
     for number in range(1, 21):

@@ -16,13 +16,13 @@ from unisono import (
     QuotaExceeded,
     UsageError,
 )
-from unisono.replicated import _limits as limits
-from unisono.replicated._levels import LEVELS
-from unisono.replicated._log.protocol.configuration import Configuration
-from unisono.replicated._log.protocol.log import LogEntry, Participant, ViewRecord
-from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.leases import derive_verifier
-from unisono.replicated._state.operations import (
+from unisono.replication.levels import LEVELS
+from unisono.replication.protocol.configuration import Configuration
+from unisono.replication.protocol.log import LogEntry, Participant, ViewRecord
+from unisono.store import limits
+from unisono.store.state.catalog import Catalog
+from unisono.store.state.leases import derive_verifier
+from unisono.store.state.operations import (
     ClientWrite,
     Connect,
     Evict,
@@ -32,9 +32,9 @@ from unisono.replicated._state.operations import (
     SetQuota,
     encode_operation,
 )
-from unisono.replicated._wire import payloads
-from unisono.replicated._wire.keys import SESSION_LEASE
-from unisono.replicated._wire.payloads import Failure, decode_error, decode_results
+from unisono.store.wire import payloads
+from unisono.store.wire.keys import SESSION_LEASE
+from unisono.store.wire.payloads import Failure, decode_error, decode_results
 
 NAME = b"object"
 MEMBER = b"member"

@@ -10,15 +10,15 @@ from typing import Any
 import pytest
 
 from unisono._base.errors import UsageError, WireError
-from unisono.replicated._levels import LEVELS
-from unisono.replicated._limits import IMAGE_RECORD_BYTES
-from unisono.replicated._state import tables
-from unisono.replicated._state.commands import CommandContext, command
-from unisono.replicated._state.dictionary import DictState
-from unisono.replicated._state.leases import LeaseTable
-from unisono.replicated._state.tables import UNSET, KeyTable, NumberTable, Table
-from unisono.replicated._state.tracked_values import Journal
-from unisono.replicated._wire.plain_values import decode, encode
+from unisono.replication.levels import LEVELS
+from unisono.store.limits import IMAGE_RECORD_BYTES
+from unisono.store.state import tables
+from unisono.store.state.commands import CommandContext, command
+from unisono.store.state.dictionary import DictState
+from unisono.store.state.leases import LeaseTable
+from unisono.store.state.tables import UNSET, KeyTable, NumberTable, Table
+from unisono.store.state.tracked_values import Journal
+from unisono.store.wire.plain_values import decode, encode
 
 STRINGS = sorted({*map("".join, product(["", *"\0\1\2a\xff\ud800\U0010ffff"], repeat=2))})
 KEYS: list[Any] = [*STRINGS, b"", b"\0", b"\0\1", b"\1", b"\1\1", b"\1\2", b"a", b"\xff"]

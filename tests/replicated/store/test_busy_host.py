@@ -9,8 +9,8 @@ import pytest
 
 import unisono
 from tests.replicated.support.simulated_members import Members
-from unisono.replicated._client.remote.dial import dialer
-from unisono.replicated._server.gateway.connection import Connection
+from unisono.store.client.remote.dial import dialer
+from unisono.store.server.gateway.connection import Connection
 from unisono.testing import Cluster
 
 pytestmark = pytest.mark.long

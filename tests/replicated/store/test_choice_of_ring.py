@@ -10,7 +10,7 @@ import pytest
 
 import unisono
 from unisono._base.ids import NodeId
-from unisono.replicated._log.driver import ReplicaDriver
+from unisono.replication.driver import ReplicaDriver
 from unisono.testing import Cluster, Process
 
 pytestmark = pytest.mark.long

@@ -18,11 +18,11 @@ import pytest
 
 import unisono
 from unisono._base.ids import NodeId
-from unisono._engine.net.ust.wire.header import is_group
-from unisono.replicated._log.links.congestion import ACK_DELAY_US_MAX
-from unisono.replicated._log.protocol.settings import BATCH_SECONDS
-from unisono.replicated._log.protocol.storage import AppendEntries, Transaction
-from unisono.replicated._log.storage.log_store import LogStore
+from unisono.engine.net.ust.wire.header import is_group
+from unisono.replication.links.congestion import ACK_DELAY_US_MAX
+from unisono.replication.protocol.settings import BATCH_SECONDS
+from unisono.replication.protocol.storage import AppendEntries, Transaction
+from unisono.replication.storage.log_store import LogStore
 from unisono.testing import Cluster, Process
 from unisono.testing.simulated_disk import SimulatedDisk
 from unisono.testing.simulated_socket import Direction

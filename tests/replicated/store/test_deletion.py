@@ -8,7 +8,7 @@ import unisono
 from tests.replicated.support.lab import Members, run_alone, simulate
 from unisono import Compacted, Counter, Dict, LeaseLost, Queue, Set
 from unisono._base.limits import KIB, MIB
-from unisono.replicated import _limits as limits
+from unisono.store import limits
 
 
 def test_every_type_is_deleted_at_the_quota(monkeypatch: pytest.MonkeyPatch) -> None:

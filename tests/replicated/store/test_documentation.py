@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from tests.system.examples.program import SECONDS_MAX, Program
-from unisono._cli.local_cluster import free_network
+from unisono.cli.demo.local_cluster import free_network
 from unisono.testing import Cluster
 
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "how-to" / "share-objects.md"

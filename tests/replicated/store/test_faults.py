@@ -12,9 +12,9 @@ from tests.replicated.support.workload import disable_direct_channel
 from tests.support.hanging import HungNodes
 from unisono import Dict
 from unisono._base.limits import KIB
-from unisono.replicated._log.protocol.storage import Transaction
-from unisono.replicated._log.store import ThreadedStore
-from unisono.replicated._wire.plain_values import encode
+from unisono.replication.protocol.storage import Transaction
+from unisono.replication.store import ThreadedStore
+from unisono.store.wire.plain_values import encode
 from unisono.testing import Cluster
 
 

@@ -16,13 +16,13 @@ import unisono
 from tests.mutants.mutant import Mutant
 from tests.replicated.support.simulated_members import Members
 from unisono._base.limits import KIB, MIB
-from unisono.replicated._log.protocol.local_state import WriteQueue
-from unisono.replicated._log.protocol.settings import ReplicaSettings, Tuning
-from unisono.replicated._log.protocol.space import Space
-from unisono.replicated._log.protocol.storage import AppendEntries, StageChunk, Transaction, Volume
-from unisono.replicated._server import capacity, member
-from unisono.replicated._state import watch_history
-from unisono.replicated._state.catalog import Catalog
+from unisono.replication.protocol.local_state import WriteQueue
+from unisono.replication.protocol.settings import ReplicaSettings, Tuning
+from unisono.replication.protocol.space import Space
+from unisono.replication.protocol.storage import AppendEntries, StageChunk, Transaction, Volume
+from unisono.store.server import capacity, member
+from unisono.store.state import watch_history
+from unisono.store.state.catalog import Catalog
 from unisono.testing import Cluster, simulated_disk
 
 TUNING = Tuning(

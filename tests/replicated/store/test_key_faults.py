@@ -16,8 +16,8 @@ from tests.replicated.support.lab import (
     simulate,
 )
 from unisono import Compacted, Dict, KeyEvent, UsageError
-from unisono.replicated._server import key_expiry
-from unisono.replicated._state import timers
+from unisono.store.server import key_expiry
+from unisono.store.state import timers
 
 
 def read_state(members: Members, node: int = 1) -> Any:

@@ -20,8 +20,8 @@ from tests.replicated.support.lab import (
     simulate,
 )
 from unisono import Compacted, Dict, LeaseLost, Put, QuotaExceeded, blocking
-from unisono.replicated._server import key_watches
-from unisono.replicated._state import dictionary, tables, timers, watch_history
+from unisono.store.server import key_watches
+from unisono.store.state import dictionary, tables, timers, watch_history
 from unisono.testing import Store
 
 

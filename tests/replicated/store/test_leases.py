@@ -25,12 +25,12 @@ from tests.replicated.support.lease_model import (
 )
 from unisono import CommitUnknown, LeaseLost, Unavailable
 from unisono._base.lease_timing import FAILURE_DETECTION_SECONDS, default_lease
-from unisono.replicated import _limits
-from unisono.replicated._client.keeper import Keeper
-from unisono.replicated._server import lease_expiry
-from unisono.replicated._server.member import choose_lease
-from unisono.replicated._state.lock_records import LockQueue, Ticket
-from unisono.replicated._state.lock_table import LockTable
+from unisono.store import limits
+from unisono.store.client.keeper import Keeper
+from unisono.store.server import lease_expiry
+from unisono.store.server.member import choose_lease
+from unisono.store.state.lock_records import LockQueue, Ticket
+from unisono.store.state.lock_table import LockTable
 
 GRACE = 3.0
 
@@ -281,7 +281,7 @@ async def test_idle_client_sends_no_renewals(client: ModelClient, other: ModelCl
 
 
 def test_silent_clients_lose_their_locks_a_few_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_limits, "HOLDINGS_PER_STEP_MAX", 2)
+    monkeypatch.setattr(limits, "HOLDINGS_PER_STEP_MAX", 2)
     sizes: list[int] = []
 
     async def main() -> None:
@@ -315,7 +315,7 @@ def count_lines(crowd: int, action: Callable[[Any, Any], Coroutine[Any, Any, Any
 
     def trace(frame: FrameType, *_: object) -> Any:
         nonlocal lines
-        lines += frame.f_globals["__name__"].startswith("unisono.replicated")
+        lines += frame.f_globals["__name__"].startswith(("unisono.store", "unisono.replication"))
         return trace
 
     async def main() -> None:

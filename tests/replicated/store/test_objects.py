@@ -53,7 +53,7 @@ def test_failed_command_changes_nothing_and_raises_only_in_its_caller() -> None:
 
 
 def test_unsendable_command_fails_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("unisono.replicated._client.aio.session.COMMANDS_WAITING_MAX", 5)
+    monkeypatch.setattr("unisono.store.client.aio.session.COMMANDS_WAITING_MAX", 5)
 
     async def work(node: unisono.Cluster, _: int) -> None:
         shop = await node.open("shop", Dict)

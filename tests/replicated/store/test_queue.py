@@ -15,10 +15,10 @@ import pytest
 
 import unisono
 from unisono import CommitUnknown, Job, LeaseLost, Queue, QuotaExceeded, Unavailable, UsageError
-from unisono.replicated import _limits as store_limits
-from unisono.replicated._client.aio.reservation import Consumer
-from unisono.replicated._server.idle_consumers import OFFER_SECONDS
-from unisono.replicated._state.catalog import Catalog
+from unisono.store import limits
+from unisono.store.client.aio.reservation import Consumer
+from unisono.store.server.idle_consumers import OFFER_SECONDS
+from unisono.store.state.catalog import Catalog
 from unisono.testing import Cluster, Process
 
 
@@ -280,7 +280,7 @@ def test_listing_spans_pages(limit: str, monkeypatch: pytest.MonkeyPatch) -> Non
         await run_for(0.1, *(take(jobs, 9) for _ in ids))
         assert [job.id async for job in jobs.failed() if await jobs.discard(job.id)] == ids
 
-    monkeypatch.setattr(store_limits, limit, 2)
+    monkeypatch.setattr(limits, limit, 2)
     Lab().run(scenario)
 
 

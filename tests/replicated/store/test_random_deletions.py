@@ -14,12 +14,12 @@ import unisono
 from tests.replicated.conftest import shrink_chunks
 from tests.replicated.state.test_fuzzing import MEMBER, Fuzzer
 from tests.replicated.support.lab import Members, simulate
-from unisono.replicated import _limits as limits
-from unisono.replicated._log.protocol.log import LogEntry
-from unisono.replicated._state import catalog as catalog_module
-from unisono.replicated._state import object_table
-from unisono.replicated._state.object_table import BUILTIN_TYPES
-from unisono.replicated._state.operations import encode_operation
+from unisono.replication.protocol.log import LogEntry
+from unisono.store import limits
+from unisono.store.state import catalog as catalog_module
+from unisono.store.state import object_table
+from unisono.store.state.object_table import BUILTIN_TYPES
+from unisono.store.state.operations import encode_operation
 
 
 class DeletingFuzzer(Fuzzer):

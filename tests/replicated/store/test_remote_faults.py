@@ -15,8 +15,8 @@ from tests.replicated.support.models import step_counter, step_register
 from tests.replicated.support.simulated_members import Members
 from tests.replicated.support.workload import KEYS, call_counter, call_register
 from unisono import CommitUnknown, Counter, Dict, Unavailable
-from unisono.replicated._client.remote import core
-from unisono.replicated._client.remote.writer import CommandWriter
+from unisono.store.client.remote import core
+from unisono.store.client.remote.writer import CommandWriter
 from unisono.testing import Cluster, Deadlock
 
 pytestmark = pytest.mark.usefixtures("small_chunks")

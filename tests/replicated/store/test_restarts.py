@@ -17,10 +17,10 @@ from unisono import (
     Dict,
     StorageError,
 )
-from unisono.replicated._log.replica import create_driver
-from unisono.replicated._log.storage import maintenance
-from unisono.replicated._log.store import ThreadedStore, open_store
-from unisono.replicated._state.catalog import Catalog
+from unisono.replication.replica import create_driver
+from unisono.replication.storage import maintenance
+from unisono.replication.store import ThreadedStore, open_store
+from unisono.store.state.catalog import Catalog
 from unisono.testing import Cluster, Process
 
 

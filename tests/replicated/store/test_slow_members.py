@@ -21,9 +21,9 @@ from tests.replicated.support.lab import Members, simulate
 from tests.replicated.support.workload import disable_direct_channel
 from unisono._base.ids import NodeId
 from unisono._base.limits import KIB, MIB
-from unisono.replicated._log.protocol.settings import ReplicaSettings, Tuning
-from unisono.replicated._server import member
-from unisono.replicated._server.renewals import _RenewalRequest
+from unisono.replication.protocol.settings import ReplicaSettings, Tuning
+from unisono.store.server import member
+from unisono.store.server.renewals import _RenewalRequest
 
 VALUE_BYTES: Final = 50_000
 VALUES_PER_ROUND: Final = 40

@@ -8,20 +8,14 @@ from typing import Any
 
 import unisono
 from unisono import Dict
-from unisono.replicated._levels import LEVELS
-from unisono.replicated._log.protocol.configuration import Configuration
-from unisono.replicated._log.protocol.log import LogEntry, ViewRecord
-from unisono.replicated._state.catalog import Catalog
-from unisono.replicated._state.leases import derive_verifier
-from unisono.replicated._state.operations import ClientWrite, Connect, Tick, encode_operation
-from unisono.replicated._wire.payloads import (
-    Failure,
-    capture,
-    decode_error,
-    decode_results,
-    join_runs,
-)
-from unisono.replicated._wire.plain_values import encode
+from unisono.replication.levels import LEVELS
+from unisono.replication.protocol.configuration import Configuration
+from unisono.replication.protocol.log import LogEntry, ViewRecord
+from unisono.store.state.catalog import Catalog
+from unisono.store.state.leases import derive_verifier
+from unisono.store.state.operations import ClientWrite, Connect, Tick, encode_operation
+from unisono.store.wire.payloads import Failure, capture, decode_error, decode_results, join_runs
+from unisono.store.wire.plain_values import encode
 from unisono.testing import Cluster, Process
 
 NAME = b"items"

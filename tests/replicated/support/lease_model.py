@@ -14,19 +14,19 @@ from unittest.mock import patch
 
 import unisono
 from unisono._base.ids import Buffer
-from unisono._base.permissions import UNRESTRICTED
-from unisono._client.aio.route import Route
-from unisono._client.destination import Destination
 from unisono._os.lease_host import LeaseHost, ProcessIdentity, lease_host
-from unisono.replicated._levels import LEVELS
-from unisono.replicated._log.protocol.client import CommitCallback
-from unisono.replicated._log.protocol.configuration import TOKEN_GAP
-from unisono.replicated._log.protocol.log import LogEntry
-from unisono.replicated._server.clients import Principal
-from unisono.replicated._server.gateway.pipe import PipeEnd
-from unisono.replicated._server.gateway.server import Gateway
-from unisono.replicated._server.keyring import Keyring
-from unisono.replicated._server.member import LEASE_SECONDS, Member, MemberSettings
+from unisono.replication.levels import LEVELS
+from unisono.replication.protocol.client import CommitCallback
+from unisono.replication.protocol.configuration import TOKEN_GAP
+from unisono.replication.protocol.log import LogEntry
+from unisono.store.client.aio.route import Route
+from unisono.store.client.destination import Destination
+from unisono.store.server.clients import Principal
+from unisono.store.server.gateway.pipe import PipeEnd
+from unisono.store.server.gateway.server import Gateway
+from unisono.store.server.keyring import Keyring
+from unisono.store.server.member import LEASE_SECONDS, Member, MemberSettings
+from unisono.store.wire.permissions import UNRESTRICTED
 from unisono.testing import Cluster
 
 LEASE = 8.0

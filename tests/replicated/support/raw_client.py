@@ -7,12 +7,12 @@ from itertools import count
 from typing import Any, ClassVar, Self
 
 from unisono._os.watched_socket import Socket
-from unisono.replicated._client.remote.channel import _create_decoder
-from unisono.replicated._client.remote.dial import dialer
-from unisono.replicated._levels import LEVELS
-from unisono.replicated._wire import messages
-from unisono.replicated._wire.payloads import decode_error, decode_value
-from unisono.replicated._wire.plain_values import encode
+from unisono.replication.levels import LEVELS
+from unisono.store.client.remote.channel import _create_decoder
+from unisono.store.client.remote.dial import dialer
+from unisono.store.wire import messages
+from unisono.store.wire.payloads import decode_error, decode_value
+from unisono.store.wire.plain_values import encode
 
 HELLO = messages.Hello(messages.VERSION, bytes(messages.SECRET_BYTES), 1, 1, "", LEVELS, "")
 _secrets = count(1)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import unisono
 from tests.support.loopback import LOOP
-from unisono.replicated._server.gateway.server import Gateway
+from unisono.store.server.gateway.server import Gateway
 
 _ports = count(17_600)
 

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 import unisono
-from unisono.replicated._client.remote import channel
-from unisono.replicated._server.gateway.server import Gateway
+from unisono.store.client.remote import channel
+from unisono.store.server.gateway.server import Gateway
 from unisono.testing import Cluster, Process
 
 

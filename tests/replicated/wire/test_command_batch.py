@@ -3,9 +3,9 @@
 import pytest
 
 from unisono._base.errors import UsageError
-from unisono.replicated._limits import BATCH_BYTES, STRING_DISCOUNT
-from unisono.replicated._wire.payloads import capture, decode_runs, join_runs, split_runs
-from unisono.replicated._wire.plain_values import encode
+from unisono.store.limits import BATCH_BYTES, STRING_DISCOUNT
+from unisono.store.wire.payloads import capture, decode_runs, join_runs, split_runs
+from unisono.store.wire.plain_values import encode
 
 
 def test_calls_arrive_in_order_as_they_were_when_added() -> None:

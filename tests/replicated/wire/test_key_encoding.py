@@ -12,7 +12,7 @@ from tests.replicated.support.lab import (
     open_items,
     simulate,
 )
-from unisono.replicated._wire.keys import decode_key, encode_key
+from unisono.store.wire.keys import decode_key, encode_key
 
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
 KEYS = [None, True, 1, 2**70, 1.5, "1", "\ud800", b"1", UUID(int=1), NOON, NOON.date(), (1, ("a",))]

@@ -13,14 +13,8 @@ from msgspec import msgpack
 
 from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError, WireError
-from unisono.replicated._limits import PLAIN_DEPTH_MAX
-from unisono.replicated._wire.plain_values import (
-    DECODED_DEPTH_MAX,
-    copy_plain,
-    decode,
-    encode,
-    pack,
-)
+from unisono.store.limits import PLAIN_DEPTH_MAX
+from unisono.store.wire.plain_values import DECODED_DEPTH_MAX, copy_plain, decode, encode, pack
 
 ATOMS = (
     st.none()

@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 from unisono import UsageError
-from unisono.replicated._wire.values import Codec, decode_value, encode_value
+from unisono.store.wire.values import Codec, decode_value, encode_value
 
 SCALARS = [
     datetime.fromisoformat("2026-01-02T03:04:05.000006"),

@@ -13,8 +13,8 @@ import sys
 import time
 from pathlib import Path
 
-from unisono._runtime.blackbox.crash_dumper import CrashDumper
-from unisono._runtime.blackbox.recorder import Blackbox
+from unisono.blackbox.crash_dumper import CrashDumper
+from unisono.blackbox.recorder import Blackbox
 
 BURST = 50
 BURST_SECONDS = 0.001

@@ -11,12 +11,12 @@ import pytest
 
 from unisono._base.errors import UsageError
 from unisono._base.log_events import Log, LogEvent
-from unisono._runtime.blackbox import recorder as module
-from unisono._runtime.blackbox.formatting import format_records
-from unisono._runtime.blackbox.recorder import Blackbox
-from unisono._runtime.blackbox.wire.dump import Dump, decode_dump
-from unisono._runtime.blackbox.wire.dump_file import CELL_BYTES, REQUESTED, encode_dump
-from unisono._runtime.blackbox.wire.ring import TEXT_CELLS_MAX
+from unisono.blackbox import recorder as module
+from unisono.blackbox.formatting import format_records
+from unisono.blackbox.recorder import Blackbox
+from unisono.blackbox.wire.dump import Dump, decode_dump
+from unisono.blackbox.wire.dump_file import CELL_BYTES, REQUESTED, encode_dump
+from unisono.blackbox.wire.ring import TEXT_CELLS_MAX
 
 CELLS = 64
 
@@ -152,8 +152,8 @@ def test_bb9_forked_child_does_not_write_to_parent_ring() -> None:
 
 FAULT_HANDLER_PRELUDE = """
 import faulthandler, os, resource, signal
-from unisono._runtime.limits import FAULT_REPORT_BYTES
-from unisono._runtime.blackbox.recorder import Blackbox
+from unisono.blackbox.limits import FAULT_REPORT_BYTES
+from unisono.blackbox.recorder import Blackbox
 
 def fault_report():
     at = recorder.ring_bytes - FAULT_REPORT_BYTES
@@ -253,7 +253,7 @@ def test_bb19_reopened_recorder_starts_empty() -> None:
 def test_bb3_import_allocates_no_resources() -> None:
     source = (
         "import os; before = os.listdir('/proc/self/fd')\n"
-        f"import {module.__name__}, unisono._runtime.blackbox.crash_dumper\n"
+        f"import {module.__name__}, unisono.blackbox.crash_dumper\n"
         "assert os.listdir('/proc/self/fd') == before\n"
         "assert 'memfd' not in open('/proc/self/maps').read()\n"
     )

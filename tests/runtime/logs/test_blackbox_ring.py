@@ -7,8 +7,14 @@ import pytest
 
 from tests.support.cases import in_one_test
 from unisono._base.errors import WireError
-from unisono._runtime.blackbox.wire.dump import Dump, decode_dump
-from unisono._runtime.blackbox.wire.dump_file import (
+from unisono.blackbox.limits import (
+    BLACKBOX_NAME_BYTES_MAX,
+    BLACKBOX_TEXT_BYTES_MAX,
+    FAULT_REPORT_BYTES,
+    FAULT_REPORT_LINES_MAX,
+)
+from unisono.blackbox.wire.dump import Dump, decode_dump
+from unisono.blackbox.wire.dump_file import (
     BLOCK_BYTES,
     CELL_BYTES,
     DIED,
@@ -16,7 +22,7 @@ from unisono._runtime.blackbox.wire.dump_file import (
     RING_HEADER_BYTES,
     encode_dump,
 )
-from unisono._runtime.blackbox.wire.ring import (
+from unisono.blackbox.wire.ring import (
     CELL_LAYOUT,
     KIND_EVENT,
     KIND_SKIP,
@@ -27,12 +33,6 @@ from unisono._runtime.blackbox.wire.ring import (
     decode_header,
     encode_header,
     encode_record,
-)
-from unisono._runtime.limits import (
-    BLACKBOX_NAME_BYTES_MAX,
-    BLACKBOX_TEXT_BYTES_MAX,
-    FAULT_REPORT_BYTES,
-    FAULT_REPORT_LINES_MAX,
 )
 
 CELLS = 160

@@ -12,26 +12,26 @@ import pytest
 
 from unisono._base.ids import MS, SECOND
 from unisono._base.log_events import Log, LogEvent
-from unisono._cli.blackbox import newest_dump
-from unisono._cli.doctor import last_minute
-from unisono._cli.doctor.last_minute import format_last_minute, read_last_minutes
-from unisono._linux import spawn
 from unisono._os.process_identity import boot_id
-from unisono._runtime.blackbox.dump_directory import write_dump
-from unisono._runtime.blackbox.history import HISTORY_CELLS, History
-from unisono._runtime.blackbox.recorder import Blackbox
-from unisono._runtime.blackbox.save_directory import (
+from unisono.blackbox import spawn
+from unisono.blackbox.dump_directory import write_dump
+from unisono.blackbox.history import HISTORY_CELLS, History
+from unisono.blackbox.recorder import Blackbox
+from unisono.blackbox.save_directory import (
     SUBDIRECTORY,
     Save,
     SaveKind,
     list_saves,
     select_retained,
 )
-from unisono._runtime.blackbox.save_schedule import BURST_MAX, NEVER, SaveSchedule
-from unisono._runtime.blackbox.save_writer import SaveWriter
-from unisono._runtime.blackbox.wire.entry import DamageReport, Entry
-from unisono._runtime.blackbox.wire.libqb import decode_libqb, encode_libqb
-from unisono._runtime.blackbox.wire.ring import HEADER_BYTES, decode_cells, read_newest
+from unisono.blackbox.save_schedule import BURST_MAX, NEVER, SaveSchedule
+from unisono.blackbox.save_writer import SaveWriter
+from unisono.blackbox.wire.entry import DamageReport, Entry
+from unisono.blackbox.wire.libqb import decode_libqb, encode_libqb
+from unisono.blackbox.wire.ring import HEADER_BYTES, decode_cells, read_newest
+from unisono.cli.blackbox import newest_dump
+from unisono.cli.doctor import last_minute
+from unisono.cli.doctor.last_minute import format_last_minute, read_last_minutes
 
 LOST = Log(LogEvent.TOKEN_LOST)
 LINK_DOWN = Log(LogEvent.LINK_DOWN, 2)

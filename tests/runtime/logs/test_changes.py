@@ -7,9 +7,9 @@ from dataclasses import replace
 from tests.runtime.logs.conftest import SECONDS_MAX, SILENT
 from unisono._base.config.log_settings import LoggingSettings, SubsystemLogging
 from unisono._base.log_events import Log, LogEvent
-from unisono._runtime.logs import daemon_log
-from unisono._runtime.logs.log_messages import Level
-from unisono._runtime.logs.targets import LogFile
+from unisono._base.log_messages import Level
+from unisono._daemon.logs import daemon_log
+from unisono._daemon.logs.targets import LogFile
 
 
 def to_file(path, **changes) -> LoggingSettings:

@@ -18,15 +18,15 @@ import pytest
 
 import unisono
 from unisono._base.log_events import Log, LogEvent
-from unisono._linux.syscalls import pidfd_open
-from unisono._runtime.blackbox import crash_dumper, crash_dumper_process
-from unisono._runtime.blackbox.crash_dumper import CrashDumper, DumpFailed, DumpWritten
-from unisono._runtime.blackbox.formatting import format_records
-from unisono._runtime.blackbox.recorder import Blackbox
-from unisono._runtime.blackbox.wire.dump import Dump, decode_dump
-from unisono._runtime.blackbox.wire.dump_file import DIED, REQUESTED, encode_dump
-from unisono._runtime.blackbox.wire.libqb import decode_libqb
-from unisono._runtime.limits import BLACKBOX_CELLS
+from unisono._os.linux.syscalls import pidfd_open
+from unisono.blackbox import crash_dumper, crash_dumper_process
+from unisono.blackbox.crash_dumper import CrashDumper, DumpFailed, DumpWritten
+from unisono.blackbox.formatting import format_records
+from unisono.blackbox.limits import BLACKBOX_CELLS
+from unisono.blackbox.recorder import Blackbox
+from unisono.blackbox.wire.dump import Dump, decode_dump
+from unisono.blackbox.wire.dump_file import DIED, REQUESTED, encode_dump
+from unisono.blackbox.wire.libqb import decode_libqb
 
 FATAL_SIGNALS = [
     "SIGKILL",

@@ -8,14 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from unisono._runtime.blackbox import dump_directory
-from unisono._runtime.blackbox.dump_directory import (
-    list_dumps,
-    prune_dumps,
-    write_dump,
-    write_libqb_copy,
-)
-from unisono._runtime.limits import BLACKBOX_DUMPS_MAX
+from unisono.blackbox import dump_directory
+from unisono.blackbox.dump_directory import list_dumps, prune_dumps, write_dump, write_libqb_copy
+from unisono.blackbox.limits import BLACKBOX_DUMPS_MAX
 
 
 @pytest.fixture

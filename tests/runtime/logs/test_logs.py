@@ -14,8 +14,8 @@ from unisono._base.limits import (
     LOG_WINDOW_SECONDS,
 )
 from unisono._base.log_events import Log, LogEvent
-from unisono._runtime.logs.daemon_log import DaemonLog
-from unisono._runtime.logs.log_messages import LOG_MESSAGES, Level
+from unisono._base.log_messages import LOG_MESSAGES, Level
+from unisono._daemon.logs.daemon_log import DaemonLog
 
 LEVELS = ["emerg", "alert", "crit", "error", "warning", "notice", "info", "debug", "trace"]
 

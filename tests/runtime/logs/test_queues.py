@@ -8,9 +8,9 @@ import pytest
 
 from tests.runtime.logs.conftest import SECONDS_MAX, SILENT
 from unisono._base.limits import LOG_COMMANDS_MAX, LOG_QUEUE_LINES_MAX
-from unisono._runtime.logs.daemon_log import DaemonLog
-from unisono._runtime.logs.log_messages import Level
-from unisono._runtime.logs.targets import Target, TargetHandler
+from unisono._base.log_messages import Level
+from unisono._daemon.logs.daemon_log import DaemonLog
+from unisono._daemon.logs.targets import Target, TargetHandler
 
 
 class BlockingHandler(logging.Handler):

@@ -4,8 +4,8 @@ from random import Random
 from typing import Any
 
 from tests.support.cases import in_one_test
-from unisono._runtime.sealed.proven_members import ProvenMembers, ProvenView, phase_id
-from unisono.replicated._log.limits import SEALED_NONCES_MAX
+from unisono.replication.limits import SEALED_NONCES_MAX
+from unisono.replication.sealed.proven_members import ProvenMembers, ProvenView, phase_id
 
 Member = tuple[int, int]
 A, B, C, X = (1, 1), (2, 1), (3, 1), (4, 666)

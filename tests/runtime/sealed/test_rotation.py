@@ -6,8 +6,8 @@ from random import Random
 import pytest
 
 from unisono._base.errors import WireError
-from unisono._runtime.sealed.group_seal import GroupSeal, Process
-from unisono._runtime.sealed.sealed_members import SealedMembers
+from unisono.replication.sealed.group_seal import GroupSeal, Process
+from unisono.replication.sealed.sealed_members import SealedMembers
 
 A, B, SPY = (1, 1), (2, 2), (3, 3)
 Members = dict[Process, SealedMembers]

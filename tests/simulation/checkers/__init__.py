@@ -27,8 +27,8 @@ from tests.simulation.checkers.splits import (
     SteadyMajority,
     TwoQuorateSides,
 )
-from unisono.testing._simulator.checkers import Checker, Liveness, group_checkers, ring_checkers
-from unisono.testing._simulator.checkers.resources import BoundedMemory, BoundedQueues
+from unisono.testing.simulator.checkers import Checker, Liveness, group_checkers, ring_checkers
+from unisono.testing.simulator.checkers.resources import BoundedMemory, BoundedQueues
 
 
 def secure_checkers() -> list[Checker]:

@@ -9,10 +9,10 @@ from collections import Counter
 from dataclasses import dataclass
 from typing import Final
 
-from unisono._base.config.settings import Settings
 from unisono._base.ids import MS, SECOND, NodeId
-from unisono.testing._simulator.checkers.checker import Checker
-from unisono.testing._simulator.trace import (
+from unisono.engine.config.settings import Settings
+from unisono.testing.simulator.checkers.checker import Checker
+from unisono.testing.simulator.trace import (
     PROBE_GROUP,
     Crashed,
     Gathering,

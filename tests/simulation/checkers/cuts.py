@@ -3,8 +3,8 @@
 from typing import Final
 
 from unisono._base.ids import MS, NodeId
-from unisono.testing._simulator.checkers.checker import Checker
-from unisono.testing._simulator.trace import (
+from unisono.testing.simulator.checkers.checker import Checker
+from unisono.testing.simulator.trace import (
     Crashed,
     Faulted,
     Installed,

@@ -8,11 +8,11 @@ from struct import Struct
 from typing import Final
 
 from unisono._base.ids import NodeId
-from unisono._engine.net.ust.wire.handshake import ANSWER_BYTES, HELLO_BYTES
-from unisono._engine.net.ust.wire.header import HEADER_BYTES, MAGIC, PacketType
-from unisono.testing._simulator.checkers.checker import Checker
-from unisono.testing._simulator.fabric import packet_type
-from unisono.testing._simulator.trace import (
+from unisono.engine.net.ust.wire.handshake import ANSWER_BYTES, HELLO_BYTES
+from unisono.engine.net.ust.wire.header import HEADER_BYTES, MAGIC, PacketType
+from unisono.testing.simulator.checkers.checker import Checker
+from unisono.testing.simulator.fabric import packet_type
+from unisono.testing.simulator.trace import (
     Booted,
     Crashed,
     FrameAccepted,

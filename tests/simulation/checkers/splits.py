@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from unisono._base.ids import MS, SECOND, NodeId
-from unisono.testing._simulator.checkers.checker import Checker
-from unisono.testing._simulator.trace import Crashed, Installed, Process, TokenPassed, Trace
+from unisono.testing.simulator.checkers.checker import Checker
+from unisono.testing.simulator.trace import Crashed, Installed, Process, TokenPassed, Trace
 
 
 class QuorumNotified(NamedTuple):

@@ -16,14 +16,14 @@ from tests.simulation.gray.meter import Meter
 from tests.simulation.gray.oracle import Oracle
 from tests.simulation.knet_cluster import KnetCluster
 from tests.simulation.knet_node import KnetOptions
-from unisono._base.config.settings import KNET, RingSettings, Settings
 from unisono._base.ids import MS, SECOND, NodeId
-from unisono._engine.services import ServiceManager
-from unisono.testing._simulator import trace
-from unisono.testing._simulator.checkers import Checker, group_checkers, ring_checkers
-from unisono.testing._simulator.linked_cluster import LinkedCluster
-from unisono.testing._simulator.network import NetworkOptions
-from unisono.testing._simulator.secure_options import SecureOptions
+from unisono.engine.config.settings import KNET, RingSettings, Settings
+from unisono.engine.services import ServiceManager
+from unisono.testing.simulator import trace
+from unisono.testing.simulator.checkers import Checker, group_checkers, ring_checkers
+from unisono.testing.simulator.linked_cluster import LinkedCluster
+from unisono.testing.simulator.network import NetworkOptions
+from unisono.testing.simulator.secure_options import SecureOptions
 
 POLL_NS: Final = 100 * MS
 """The default interval at which the probes write."""

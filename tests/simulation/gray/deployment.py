@@ -8,9 +8,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from unisono._base.config.load import load
-from unisono._base.config.settings import KNET, UST, Settings
 from unisono._base.ids import NodeId
+from unisono.engine.config.load import load
+from unisono.engine.config.settings import KNET, UST, Settings
 
 CONFIG_VERSION: Final = 8
 

@@ -5,7 +5,7 @@ from itertools import permutations
 from typing import Final, NamedTuple
 
 from unisono._base.ids import NodeId
-from unisono.testing._simulator.network import Link
+from unisono.testing.simulator.network import Link
 
 NETWORK_KINDS: Final = {
     "delay": 1,

@@ -8,8 +8,8 @@ from tests.simulation.clients import ipc_of
 from tests.simulation.gray.clients import GreedyClient, StoppedClient
 from tests.simulation.gray.fault import NETWORK_KINDS, GrayFault
 from unisono._base.ids import MS, NodeId
-from unisono.testing._simulator.cluster import Cluster
-from unisono.testing._simulator.linked_cluster import LinkedCluster
+from unisono.testing.simulator.cluster import Cluster
+from unisono.testing.simulator.linked_cluster import LinkedCluster
 
 IPV4_UDP_HEADER_BYTES: Final = 28
 _CLIENTS: Final[dict[str, type[GreedyClient | StoppedClient]]] = {

@@ -4,8 +4,8 @@ from dataclasses import dataclass, replace
 
 from tests.simulation.checkers.availability import is_probe_commit
 from unisono._base.ids import NodeId
-from unisono.testing._simulator import trace
-from unisono.testing._simulator.scheduler import Scheduler
+from unisono.testing.simulator import trace
+from unisono.testing.simulator.scheduler import Scheduler
 
 
 @dataclass(slots=True)

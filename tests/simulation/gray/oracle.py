@@ -13,7 +13,7 @@ from typing import Final, TypeAlias
 from tests.simulation.checkers.availability import Bounds
 from tests.simulation.gray.fault import CLIENT_KINDS, NETWORK_KINDS, GrayFault
 from unisono._base.ids import MS, NodeId
-from unisono.testing._simulator import trace
+from unisono.testing.simulator import trace
 
 MILD_LOSS: Final = 0.15
 """The largest loss in each direction that must not cost a node."""

@@ -20,12 +20,12 @@ from tests.simulation.replication.plan import HOSTS, Action, Plan
 from tests.simulation.replication.system import Observer
 from unisono._base.ids import SECOND
 from unisono._base.levels import Levels
-from unisono.replicated._log.protocol.configuration import ProcessId, Reconfiguration
-from unisono.replicated._log.protocol.local_state import LocalState
-from unisono.replicated._log.protocol.messages import MEMBER_ID_BYTES
-from unisono.replicated._log.protocol.settings import ReplicaSettings
-from unisono.replicated._log.protocol.snapshot import cut_into_chunks
-from unisono.replicated._log.protocol.storage import (
+from unisono.replication.protocol.configuration import ProcessId, Reconfiguration
+from unisono.replication.protocol.local_state import LocalState
+from unisono.replication.protocol.messages import MEMBER_ID_BYTES
+from unisono.replication.protocol.settings import ReplicaSettings
+from unisono.replication.protocol.snapshot import cut_into_chunks
+from unisono.replication.protocol.storage import (
     Change,
     Contents,
     InstallSnapshot,
@@ -33,7 +33,7 @@ from unisono.replicated._log.protocol.storage import (
     StageChunk,
     Transaction,
 )
-from unisono.testing._simulator.scheduler import Scheduler
+from unisono.testing.simulator.scheduler import Scheduler
 
 RECONFIGURATION_ATTEMPTS_NS: Final = (0, SECOND // 20, SECOND)
 RECONFIGURATION_TIMEOUT_NS: Final = 2 * SECOND

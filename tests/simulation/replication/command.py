@@ -15,7 +15,7 @@ from tests.simulation import COMMAND
 from tests.simulation.replication.generator import generate_plan
 from tests.simulation.replication.plan import MEMBERS_MAX
 from tests.simulation.replication.run import find_violation, run_plan, shrink
-from unisono.testing._simulator.checkers.checker import Violation
+from unisono.testing.simulator.checkers.checker import Violation
 
 PROFILE: Final = "replication"
 SUMMARY: Final = "replicated state under crashes, disk faults and operator actions"

@@ -5,11 +5,11 @@ from random import Random
 from typing import Final, NamedTuple
 
 from tests.simulation.replication.plan import Action
-from unisono.replicated._log.protocol.configuration import Configuration, Voter
-from unisono.replicated._log.protocol.log import ORIGIN, LogEntry, ViewRecord, make_entry
-from unisono.replicated._log.protocol.messages import MEMBER_ID_BYTES
-from unisono.replicated._log.protocol.snapshot import SnapshotHeader
-from unisono.replicated._log.protocol.storage import (
+from unisono.replication.protocol.configuration import Configuration, Voter
+from unisono.replication.protocol.log import ORIGIN, LogEntry, ViewRecord, make_entry
+from unisono.replication.protocol.messages import MEMBER_ID_BYTES
+from unisono.replication.protocol.snapshot import SnapshotHeader
+from unisono.replication.protocol.storage import (
     AppendEntries,
     Change,
     Contents,

@@ -12,7 +12,7 @@ from random import Random
 from typing import Final, TypeVar
 
 from tests.simulation.replication.plan import HOSTS, MEMBERS_MAX, Action, Plan, Step
-from unisono.replicated._log.protocol.settings import Tuning
+from unisono.replication.protocol.settings import Tuning
 
 _T = TypeVar("_T")
 

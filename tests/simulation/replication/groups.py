@@ -10,8 +10,8 @@ from random import Random
 from typing import Final, NamedTuple, TypeAlias
 
 from unisono._base.ids import MS, SECOND
-from unisono.replicated._log.protocol.configuration import ProcessId
-from unisono.testing._simulator.scheduler import Scheduler
+from unisono.replication.protocol.configuration import ProcessId
+from unisono.testing.simulator.scheduler import Scheduler
 
 ROTATION_NS: Final = MS
 FORMATION_NS: Final = (MS, MS, 2 * MS, 5 * MS, 40 * MS, SECOND)

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from tests.simulation.replication.plan import Action
-from unisono.testing._simulator.checkers.checker import Violation
+from unisono.testing.simulator.checkers.checker import Violation
 
 
 class Request(NamedTuple):

@@ -14,8 +14,8 @@ from tests.simulation.replication.history import History, Request
 from tests.simulation.replication.plan import HOSTS, Action, Plan
 from unisono._base.ids import SECOND
 from unisono._base.levels import Levels
-from unisono.replicated._log.protocol.settings import Tuning
-from unisono.testing._simulator.scheduler import Scheduler
+from unisono.replication.protocol.settings import Tuning
+from unisono.testing.simulator.scheduler import Scheduler
 
 KINDS: Final = ("restored", "forced", "foreign", "level", "copy", "clone", "copies", "recovery")
 SERVICE_SECONDS_MAX: Final = 20

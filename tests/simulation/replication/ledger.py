@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterator
 
-from unisono.replicated._log.protocol.log import LogEntry, ViewRecord
+from unisono.replication.protocol.log import LogEntry, ViewRecord
 
 
 class Ledger:

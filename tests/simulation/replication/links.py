@@ -11,8 +11,8 @@ from typing import Final
 from tests.simulation.replication.groups import ROTATION_NS, Groups
 from tests.simulation.replication.plan import HOSTS
 from unisono._base.ids import MS, SECOND
-from unisono.replicated._log.protocol.configuration import ProcessId
-from unisono.testing._simulator.scheduler import Scheduler
+from unisono.replication.protocol.configuration import ProcessId
+from unisono.testing.simulator.scheduler import Scheduler
 
 LATENCIES_NS: Final = (0, MS // 10, MS // 10, MS // 2, 3 * ROTATION_NS)
 STRAY_DELAYS_NS: Final = (0, 2 * MS, 10 * MS, 100 * MS, 2 * SECOND)

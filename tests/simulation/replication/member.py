@@ -19,12 +19,12 @@ from tests.simulation.replication.system import Observer
 from unisono._base.errors import CommitUnknown, StorageError
 from unisono._base.ids import MS, SECOND
 from unisono._base.limits import MIB
-from unisono.replicated._log.protocol.configuration import ProcessId, Reconfiguration
-from unisono.replicated._log.protocol.replica import Established
-from unisono.replicated._log.protocol.settings import BATCH_SECONDS, TICK_SECONDS, ReplicaSettings
-from unisono.replicated._log.protocol.storage import Transaction
-from unisono.testing._simulator.scheduler import Scheduler
+from unisono.replication.protocol.configuration import ProcessId, Reconfiguration
+from unisono.replication.protocol.replica import Established
+from unisono.replication.protocol.settings import BATCH_SECONDS, TICK_SECONDS, ReplicaSettings
+from unisono.replication.protocol.storage import Transaction
 from unisono.testing.checked_replica import CheckedReplica
+from unisono.testing.simulator.scheduler import Scheduler
 
 EPOCH_NS: Final = 1_700_000_000 * SECOND
 REACTION_NS: Final = MS // 10

@@ -4,8 +4,8 @@ from collections.abc import Iterable
 
 from msgspec import structs
 
-from unisono.replicated._log.protocol import messages
-from unisono.replicated._log.protocol.configuration import Voter
+from unisono.replication.protocol import messages
+from unisono.replication.protocol.configuration import Voter
 
 
 def describe_message(data: bytes) -> str:

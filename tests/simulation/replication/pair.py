@@ -15,11 +15,11 @@ from tests.simulation.replication.cluster import ModelCluster
 from tests.simulation.replication.history import History, Request
 from tests.simulation.replication.plan import Action, Plan
 from unisono._base.ids import SECOND
-from unisono.replicated._log.protocol.configuration import Authority
-from unisono.replicated._log.protocol.pair import Setup
-from unisono.replicated._log.protocol.replica import ReplicaCore
-from unisono.replicated._log.protocol.settings import Tuning
-from unisono.testing._simulator.scheduler import Scheduler
+from unisono.replication.protocol.configuration import Authority
+from unisono.replication.protocol.pair import Setup
+from unisono.replication.protocol.replica import ReplicaCore
+from unisono.replication.protocol.settings import Tuning
+from unisono.testing.simulator.scheduler import Scheduler
 
 NODES: Final = (1, 2)
 SERVICE_SECONDS_MAX: Final = 90

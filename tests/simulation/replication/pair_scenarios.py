@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Final
 
 from tests.simulation.replication.pair import NODES, PairRun
-from unisono.replicated._log.protocol.configuration import Authority
+from unisono.replication.protocol.configuration import Authority
 
 STALE: Final = "may be stale"
 SCENARIOS: Final[list[Callable[[], None]]] = []

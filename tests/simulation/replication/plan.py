@@ -3,7 +3,7 @@
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
-from unisono.replicated._log.protocol.settings import Tuning
+from unisono.replication.protocol.settings import Tuning
 
 HOSTS: Final = (1, 2, 3, 4, 5, 6, 7)
 """The hosts that a plan may use: the largest cluster and one replacement."""

@@ -6,7 +6,7 @@ from tests.simulation.checkers.splits import QuorumNotified
 from tests.simulation.splits.plan import draw_plan
 from tests.simulation.splits.regressions import REGRESSIONS
 from tests.simulation.splits.run import Run
-from unisono.testing._simulator import trace
+from unisono.testing.simulator import trace
 
 
 def main() -> None:

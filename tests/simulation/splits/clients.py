@@ -7,7 +7,7 @@ from tests.simulation.checkers.splits import QuorumNotified
 from tests.simulation.clients import SimulatedIpc
 from unisono._base.control import Credentials
 from unisono._base.ids import SECOND, ClientId, NodeId, Pid, RingId, RingSeq
-from unisono._base.ipc_interface import (
+from unisono.engine.ipc_interface import (
     ClientConnected,
     ClientRequest,
     Disconnect,
@@ -15,9 +15,9 @@ from unisono._base.ipc_interface import (
     Reply,
     Service,
 )
-from unisono._base.wire.ipc import quorum, votequorum
-from unisono.testing._simulator import trace
-from unisono.testing._simulator.cluster import Cluster
+from unisono.engine.wire.ipc import quorum, votequorum
+from unisono.testing.simulator import trace
+from unisono.testing.simulator.cluster import Cluster
 
 _TRACKER: Final = ClientId(1_000_001)
 _DEVICE: Final = ClientId(1_000_002)

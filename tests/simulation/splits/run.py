@@ -30,10 +30,10 @@ from tests.simulation.splits.clients import Arbiter
 from tests.simulation.splits.plan import DEVICE, TIE_BREAKER, File, Plan, Step
 from tests.simulation.splits.testbed import create_testbed
 from unisono._base.ids import MS, SECOND, NodeId
-from unisono.testing._simulator import trace
-from unisono.testing._simulator.checkers import Liveness, Violation
-from unisono.testing._simulator.checkers.votes import QuorumAgreement
-from unisono.testing._simulator.linked_node import LinkedNode
+from unisono.testing.simulator import trace
+from unisono.testing.simulator.checkers import Liveness, Violation
+from unisono.testing.simulator.checkers.votes import QuorumAgreement
+from unisono.testing.simulator.linked_node import LinkedNode
 
 POLL_NS: Final = 100 * MS
 HOP_NS: Final = MS // 4

@@ -9,28 +9,28 @@ from tests.simulation.knet_cluster import KnetCluster
 from tests.simulation.knet_node import KnetNode, KnetOptions
 from tests.simulation.splits.clients import QuorumIpc
 from tests.simulation.splits.plan import DEVICE, File, Plan
-from unisono._base.config.changes import compare
-from unisono._base.config.reload_interface import (
+from unisono._base.ids import SECOND, NodeId
+from unisono.engine.config.changes import compare
+from unisono.engine.config.reload_interface import (
     ConfigurationRead,
     ReadConfiguration,
     SettingsChanged,
 )
-from unisono._base.config.settings import RingSettings, Settings
-from unisono._base.ids import SECOND, NodeId
-from unisono._engine.daemon.node import DEPARTURE_SECONDS
-from unisono._engine.net.links import events
-from unisono._engine.net.links.link_config import make_link_config
-from unisono._engine.services import ServiceManager
-from unisono._engine.totem import Reconfigure
-from unisono.testing._simulator.checkers import Checker
-from unisono.testing._simulator.cluster import Cluster
-from unisono.testing._simulator.files import ConfigurationFile
-from unisono.testing._simulator.linked_node import LinkedNode
-from unisono.testing._simulator.network import NetworkOptions
-from unisono.testing._simulator.node import SimulatedNode
-from unisono.testing._simulator.secure_cluster import SecureCluster
-from unisono.testing._simulator.secure_node import SecureNode
-from unisono.testing._simulator.secure_options import SecureOptions
+from unisono.engine.config.settings import RingSettings, Settings
+from unisono.engine.daemon.node import DEPARTURE_SECONDS
+from unisono.engine.net.links import events
+from unisono.engine.net.links.link_config import make_link_config
+from unisono.engine.services import ServiceManager
+from unisono.engine.totem import Reconfigure
+from unisono.testing.simulator.checkers import Checker
+from unisono.testing.simulator.cluster import Cluster
+from unisono.testing.simulator.files import ConfigurationFile
+from unisono.testing.simulator.linked_node import LinkedNode
+from unisono.testing.simulator.network import NetworkOptions
+from unisono.testing.simulator.node import SimulatedNode
+from unisono.testing.simulator.secure_cluster import SecureCluster
+from unisono.testing.simulator.secure_node import SecureNode
+from unisono.testing.simulator.secure_options import SecureOptions
 
 
 class _SharedFile(ConfigurationFile):

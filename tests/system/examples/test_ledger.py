@@ -9,7 +9,7 @@ import pytest
 
 from tests.support import forked
 from tests.system.examples.program import EXAMPLES, SECONDS_MAX, Program
-from unisono._cli.local_cluster import free_network
+from unisono.cli.demo.local_cluster import free_network
 
 PAYMENTS = 500
 

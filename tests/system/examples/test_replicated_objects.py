@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.system.examples.program import SECONDS_MAX, Program
-from unisono._cli.local_cluster import free_network
+from unisono.cli.demo.local_cluster import free_network
 
 
 @contextmanager

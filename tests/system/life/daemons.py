@@ -19,9 +19,9 @@ from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
 
 import unisono.blocking
-from unisono._cli.main import main as cli_main
-from unisono._engine.daemon.main import main as unisonod
-from unisono._linux.syscalls import pidfd_open, pidfd_send_signal
+from unisono._os.linux.syscalls import pidfd_open, pidfd_send_signal
+from unisono.cli.main import main as cli_main
+from unisono.engine.daemon.main import main as unisonod
 
 SECONDS_MAX = 30.0
 STATUS_BROKEN = 70
@@ -45,8 +45,8 @@ logging {{
 }}
 {more}"""
 NODE = "    node {{\n        nodeid: {number}\n        ring0_addr: 127.0.0.{number}\n    }}\n"
-DAEMON_COMMAND = [sys.executable, "-B", "-m", "unisono._engine.daemon"]
-CLI_COMMAND = [sys.executable, "-B", "-m", "unisono._cli.main"]
+DAEMON_COMMAND = [sys.executable, "-B", "-m", "unisono.engine.daemon"]
+CLI_COMMAND = [sys.executable, "-B", "-m", "unisono.cli.main"]
 
 
 class CommandResult(NamedTuple):

@@ -10,7 +10,7 @@ import pytest
 from tests.system.life import listing
 from tests.system.life.daemons import Daemon, DaemonSetup
 from tests.system.life.sandbox import ROOT, run_in_sandbox
-from unisono._cli.main import COMMANDS
+from unisono.cli.main import COMMANDS
 
 pytestmark = pytest.mark.root
 AUDIT_SCRIPT = """
@@ -41,8 +41,8 @@ except SystemExit as end:
 sys.stdout.flush()
 print(json.dumps([status or 0, found]), file=sys.stderr)
 """
-DAEMON = "unisono._engine.daemon.main:main"
-COMMAND = "unisono._cli.main:main"
+DAEMON = "unisono.engine.daemon.main:main"
+COMMAND = "unisono.cli.main:main"
 
 
 def _audit(program: str, *arguments: str) -> list[object]:

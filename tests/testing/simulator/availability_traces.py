@@ -14,8 +14,8 @@ from tests.simulation.checkers.availability import (
 )
 from tests.testing.simulator.traces import R1, entering, p
 from unisono._base.ids import MS, SECOND, NodeId
-from unisono.testing._simulator.checkers import Checker
-from unisono.testing._simulator.trace import (
+from unisono.testing.simulator.checkers import Checker
+from unisono.testing.simulator.trace import (
     PROBE_GROUP,
     Crashed,
     Fact,

@@ -5,8 +5,8 @@ from collections.abc import Sequence
 from tests.simulation.checkers.cuts import SingleQuorum, StableMajority
 from tests.testing.simulator.traces import R1, R2, boot, crash, entering, p
 from unisono._base.ids import SECOND
-from unisono.testing._simulator.checkers import Checker
-from unisono.testing._simulator.trace import Fact, Faulted, QuorumReported, Record
+from unisono.testing.simulator.checkers import Checker
+from unisono.testing.simulator.trace import Fact, Faulted, QuorumReported, Record
 
 
 def reports(node: int, quorate: bool, second: float = 0) -> QuorumReported:

@@ -22,22 +22,22 @@ from tests.simulation.replication.history import Request
 from tests.simulation.replication.ledger import Ledger
 from tests.simulation.replication.plan import HOSTS, Action, Plan
 from unisono import LeaseLost, Queue, StorageError
-from unisono._base.config.settings import RingSettings
 from unisono._base.ids import MS, SECOND, NodeId
-from unisono.replicated._log import replica as replica_module
-from unisono.replicated._log.driver import ReplicaDriver
-from unisono.replicated._log.links import Links
-from unisono.replicated._log.protocol.local_state import LocalState
-from unisono.replicated._log.protocol.log import Position, ViewRecord
-from unisono.replicated._log.protocol.replica import ReplicaCore
-from unisono.replicated._log.protocol.settings import ReplicaSettings
-from unisono.replicated._log.storage import maintenance
-from unisono.replicated._log.storage.layout import LogFiles
-from unisono.replicated._log.storage.log_store import LogStore
-from unisono.replicated._log.store import open_store
-from unisono.replicated._server import member as member_module
-from unisono.replicated._server.member import log_name
-from unisono.replicated._state.catalog import Catalog
+from unisono.engine.config.settings import RingSettings
+from unisono.replication import replica as replica_module
+from unisono.replication.driver import ReplicaDriver
+from unisono.replication.links import Links
+from unisono.replication.protocol.local_state import LocalState
+from unisono.replication.protocol.log import Position, ViewRecord
+from unisono.replication.protocol.replica import ReplicaCore
+from unisono.replication.protocol.settings import ReplicaSettings
+from unisono.replication.storage import maintenance
+from unisono.replication.storage.layout import LogFiles
+from unisono.replication.storage.log_store import LogStore
+from unisono.replication.store import open_store
+from unisono.store.server import member as member_module
+from unisono.store.server.member import log_name
+from unisono.store.state.catalog import Catalog
 from unisono.testing import Cluster, Process
 
 FAST_RING = RingSettings(

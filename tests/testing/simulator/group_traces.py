@@ -3,15 +3,15 @@
 from collections.abc import Sequence
 
 from unisono._base.ids import NodeId
-from unisono.testing._simulator.checkers import Checker
-from unisono.testing._simulator.checkers.groups import (
+from unisono.testing.simulator.checkers import Checker
+from unisono.testing.simulator.checkers.groups import (
     Commits,
     GroupAgreement,
     GroupIntegrity,
     NoStaleMembers,
 )
-from unisono.testing._simulator.checkers.sync import CommonSettings
-from unisono.testing._simulator.trace import (
+from unisono.testing.simulator.checkers.sync import CommonSettings
+from unisono.testing.simulator.trace import (
     ClientEnded,
     ClientStarted,
     GroupCommitted,

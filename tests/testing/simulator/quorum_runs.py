@@ -5,8 +5,8 @@ from dataclasses import replace
 from tests.simulation.faults import is_byzantine
 from tests.simulation.plan import SERVICES, Plan, draw_plan
 from tests.simulation.run import Outcome, Request, run_plan
-from unisono.testing._simulator.checkers import Liveness, group_checkers
-from unisono.testing._simulator.trace import Listener
+from unisono.testing.simulator.checkers import Liveness, group_checkers
+from unisono.testing.simulator.trace import Listener
 
 
 def voting_plan(seed: int) -> Plan:

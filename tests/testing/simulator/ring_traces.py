@@ -16,8 +16,8 @@ from tests.testing.simulator.traces import (
     view,
 )
 from unisono._base.ids import NodeId
-from unisono.testing._simulator.checkers import Checker
-from unisono.testing._simulator.checkers.delivery import (
+from unisono.testing.simulator.checkers import Checker
+from unisono.testing.simulator.checkers.delivery import (
     DeliveryView,
     GapFreedom,
     Integrity,
@@ -25,17 +25,10 @@ from unisono.testing._simulator.checkers.delivery import (
     SelfDelivery,
     VirtualSynchrony,
 )
-from unisono.testing._simulator.checkers.membership import Liveness, TransitionalViews, UniqueViews
-from unisono.testing._simulator.checkers.ordering import AgreedOrder, CausalOrder
-from unisono.testing._simulator.checkers.resources import BoundedQueues
-from unisono.testing._simulator.trace import (
-    FaultsCleared,
-    Installed,
-    Measured,
-    Record,
-    Ring,
-    Synced,
-)
+from unisono.testing.simulator.checkers.membership import Liveness, TransitionalViews, UniqueViews
+from unisono.testing.simulator.checkers.ordering import AgreedOrder, CausalOrder
+from unisono.testing.simulator.checkers.resources import BoundedQueues
+from unisono.testing.simulator.trace import FaultsCleared, Installed, Measured, Record, Ring, Synced
 
 VALID: list[tuple[str, Checker, list[Record]]] = [
     ("matching views", UniqueViews(), [boot(1), boot(2), *BOTH_IN_R1, *BOTH_TO_R2]),

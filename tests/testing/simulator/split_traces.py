@@ -10,7 +10,7 @@ from tests.simulation.checkers.splits import (
     TwoQuorateSides,
 )
 from unisono._base.ids import MS
-from unisono.testing._simulator.trace import Crashed, Process, Ring, TokenPassed
+from unisono.testing.simulator.trace import Crashed, Process, Ring, TokenPassed
 
 
 def told(ms: int, node: int, *members: int, quorate: bool = True) -> QuorumNotified:

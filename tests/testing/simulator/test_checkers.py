@@ -16,8 +16,8 @@ from tests.testing.simulator import (
     wire_traces,
 )
 from tests.testing.simulator.traces import run_checker
-from unisono.testing._simulator.checkers import Checker, Violation
-from unisono.testing._simulator.trace import Fact, Record
+from unisono.testing.simulator.checkers import Checker, Violation
+from unisono.testing.simulator.trace import Fact, Record
 
 TABLES = (
     ring_traces,

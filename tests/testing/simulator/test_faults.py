@@ -35,19 +35,19 @@ from tests.simulation.workload import (
 from tests.support.cases import in_one_test, one_in
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import SendAll
-from unisono._engine.services import ServiceManager
-from unisono.testing._simulator import trace
-from unisono.testing._simulator.checkers import (
+from unisono.engine.ring_interface import SendAll
+from unisono.engine.services import ServiceManager
+from unisono.testing.simulator import trace
+from unisono.testing.simulator.checkers import (
     BoundedQueues,
     Liveness,
     group_checkers,
     ring_checkers,
 )
-from unisono.testing._simulator.cluster import Cluster, engine_settings, ring_settings
-from unisono.testing._simulator.network import Inlet, NetworkOptions
-from unisono.testing._simulator.node import SYNC
-from unisono.testing._simulator.secure_options import SecureOptions
+from unisono.testing.simulator.cluster import Cluster, engine_settings, ring_settings
+from unisono.testing.simulator.network import Inlet, NetworkOptions
+from unisono.testing.simulator.node import SYNC
+from unisono.testing.simulator.secure_options import SecureOptions
 
 ONE, TWO, THREE, FOUR = (NodeId(number) for number in range(1, 5))
 QUIET = NetworkOptions(delay_min_ns=100_000, delay_mean_ns=0)

@@ -12,7 +12,7 @@ from tests.simulation.plan_text import read_plan, write_plan
 from tests.simulation.shrink_moves import without_node
 from tests.support.cases import in_one_test
 from unisono._base.ids import MS, SECOND, NodeId
-from unisono.testing._simulator.checkers import Liveness
+from unisono.testing.simulator.checkers import Liveness
 
 NODES = [NodeId(node) for node in range(1, 6)]
 ONE, TWO, THREE = NODES[:3]

@@ -11,12 +11,12 @@ import pytest
 
 from tests.simulation.run import Request, run_seed
 from unisono._base.ids import MS, NodeId
-from unisono.testing._simulator import trace
-from unisono.testing._simulator.checkers import ring_checkers
-from unisono.testing._simulator.cluster import Cluster, ring_settings
-from unisono.testing._simulator.fault_timeline import FaultTimeline
-from unisono.testing._simulator.html_report import Recorder, render
-from unisono.testing._simulator.network import NetworkOptions
+from unisono.testing.simulator import trace
+from unisono.testing.simulator.checkers import ring_checkers
+from unisono.testing.simulator.cluster import Cluster, ring_settings
+from unisono.testing.simulator.fault_timeline import FaultTimeline
+from unisono.testing.simulator.html_report import Recorder, render
+from unisono.testing.simulator.network import NetworkOptions
 
 SEED = 2
 PAGE_BYTES_MAX = 3_000_000

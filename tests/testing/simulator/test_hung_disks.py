@@ -4,8 +4,8 @@ import pytest
 
 from tests.simulation.main import main
 from unisono._base.ids import SECOND
-from unisono._engine.totem.ring_sequence import STEP, RingSequence
-from unisono.testing._simulator.state_disk import StateDisk
+from unisono.engine.totem.ring_sequence import STEP, RingSequence
+from unisono.testing.simulator.state_disk import StateDisk
 
 SEEDS = range(1, 61)
 pytestmark = pytest.mark.slow

@@ -10,8 +10,8 @@ from tests.simulation.replication.intruders import KINDS, IntruderRun, run_intru
 from tests.simulation.replication.pair_scenarios import start
 from tests.simulation.replication.plan import Action
 from tests.simulation.replication.run import run_seed as run_replication_seed
-from unisono.replicated._log.protocol.configuration import Authority
-from unisono.testing._simulator.checkers.checker import Violation
+from unisono.replication.protocol.configuration import Authority
+from unisono.testing.simulator.checkers.checker import Violation
 
 
 def run_seeds(kind: str, count: int) -> None:

@@ -12,10 +12,10 @@ from tests.simulation.plan import KNET, SECURE, draw_plan
 from tests.simulation.report import explain
 from tests.simulation.run import Request, run_seed
 from unisono._base.ids import MS, SECOND, NodeId
-from unisono._engine.net.knet.key_slots import KeySlots
-from unisono.testing._simulator.checkers import ring_checkers
-from unisono.testing._simulator.cluster import ring_settings
-from unisono.testing._simulator.network import NetworkOptions
+from unisono.engine.net.knet.key_slots import KeySlots
+from unisono.testing.simulator.checkers import ring_checkers
+from unisono.testing.simulator.cluster import ring_settings
+from unisono.testing.simulator.network import NetworkOptions
 
 ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
 QUIET_NETWORK = NetworkOptions(delay_min_ns=50_000, delay_mean_ns=10_000)

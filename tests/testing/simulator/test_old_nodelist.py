@@ -6,7 +6,7 @@ import pytest
 
 from tests.simulation.script import run_script
 from unisono._base.ids import Nanos, NodeId
-from unisono._engine.totem.ring import Ring
+from unisono.engine.totem.ring import Ring
 
 OLD = NodeId(3)
 CHANGES_MAX = 70

@@ -6,17 +6,17 @@ from dataclasses import replace
 import pytest
 
 from tests.simulation.idle_check import check_idle, measure_memory
-from unisono._base.config.settings import RingSettings
 from unisono._base.ids import SECOND, NodeId
-from unisono._engine.core.node_core import Services
-from unisono._engine.services import ServiceManager
-from unisono._engine.totem.retransmission import Retransmission
-from unisono.testing._simulator import trace
-from unisono.testing._simulator.checkers import Checker, Violation, ring_checkers
-from unisono.testing._simulator.checkers.ordering import SequenceUniqueness
-from unisono.testing._simulator.cluster import Cluster, engine_settings, ring_settings
-from unisono.testing._simulator.network import NetworkOptions
-from unisono.testing._simulator.stub_services import StubServices
+from unisono.engine.config.settings import RingSettings
+from unisono.engine.core.node_core import Services
+from unisono.engine.services import ServiceManager
+from unisono.engine.totem.retransmission import Retransmission
+from unisono.testing.simulator import trace
+from unisono.testing.simulator.checkers import Checker, Violation, ring_checkers
+from unisono.testing.simulator.checkers.ordering import SequenceUniqueness
+from unisono.testing.simulator.cluster import Cluster, engine_settings, ring_settings
+from unisono.testing.simulator.network import NetworkOptions
+from unisono.testing.simulator.stub_services import StubServices
 
 NODES = [NodeId(node) for node in (1, 2, 3)]
 OPTIONS = NetworkOptions(delay_min_ns=50_000, delay_mean_ns=10_000)

@@ -9,9 +9,9 @@ from tests.mutants.mutant import Mutant
 from tests.mutants.pair import PAIR
 from tests.simulation.replication.pair import NODES, PairRun, run_pair_seed
 from tests.simulation.replication.pair_scenarios import SCENARIOS, lose_both, start
-from unisono.replicated._log.protocol.configuration import Authority
-from unisono.replicated._log.protocol.pair import BOTH_WROTE
-from unisono.testing._simulator.checkers.checker import Violation
+from unisono.replication.protocol.configuration import Authority
+from unisono.replication.protocol.pair import BOTH_WROTE
+from unisono.testing.simulator.checkers.checker import Violation
 
 each_authority = pytest.mark.parametrize(
     "authority", [Authority.DEVICE, Authority.FENCING], ids=["device", "fencing"]

@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.cases import one_in
 from unisono._base.errors import ConfigError
-from unisono.testing._simulator.quorum_commands import CommandError, QuorumCommands
+from unisono.testing.simulator.quorum_commands import CommandError, QuorumCommands
 
 
 def configuration(*votes: int) -> str:
@@ -115,9 +115,7 @@ def test_vqsim_executes_piped_commands(tmp_path: Path) -> None:
     file.write_text(configuration(1, 1, 1))
 
     def answer(commands: str, *arguments: str) -> subprocess.CompletedProcess[str]:
-        script = (
-            "from unisono._cli.corosync.vote_simulator import run; import sys; run(sys.argv[1:])"
-        )
+        script = "from unisono.cli.vote_simulator import run; import sys; run(sys.argv[1:])"
         command = [sys.executable, "-c", script, "-c", str(file), *arguments]
         return subprocess.run(command, input=commands, capture_output=True, text=True)
 

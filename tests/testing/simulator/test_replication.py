@@ -12,9 +12,9 @@ from tests.simulation.replication.generator import generate_plan
 from tests.simulation.replication.history import History, MergeHistory
 from tests.simulation.replication.plan import HOSTS, Action, Plan, Step
 from tests.simulation.replication.run import find_violation, run_plan, run_seed
-from unisono.replicated._log.protocol.configuration import Configuration
-from unisono.replicated._log.protocol.settings import Tuning
-from unisono.testing._simulator.checkers.checker import Violation
+from unisono.replication.protocol.configuration import Configuration
+from unisono.replication.protocol.settings import Tuning
+from unisono.testing.simulator.checkers.checker import Violation
 
 
 @pytest.mark.long

@@ -14,7 +14,7 @@ from tests.simulation import run
 from tests.simulation.main import main
 from tests.simulation.plan import draw_plan
 from tests.simulation.run import Request, run_seed
-from unisono._engine.net.ust.machine import SecureTransport
+from unisono.engine.net.ust.machine import SecureTransport
 
 REGRESSIONS = [
     line
@@ -157,7 +157,7 @@ def test_html_option_writes_page_without_affecting_the_run(
 def test_shrink_option_writes_scenario(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("unisono.testing._simulator.cluster.Cluster.recovery_bound", lambda *_: 1)
+    monkeypatch.setattr("unisono.testing.simulator.cluster.Cluster.recovery_bound", lambda *_: 1)
     scenario = tmp_path / "small.txt"
     arguments = ["--seed", "4", "--nodes", "2", "--profile", "calm", "--seconds", "3"]
     assert main([*arguments, "--shrink", str(scenario)]) == 1
@@ -170,7 +170,7 @@ def test_shrink_option_writes_scenario(
 def test_failing_seed_prints_reproduction_command(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("unisono.testing._simulator.cluster.Cluster.recovery_bound", lambda *_: 1)
+    monkeypatch.setattr("unisono.testing.simulator.cluster.Cluster.recovery_bound", lambda *_: 1)
     assert main(["--seed", "2", "--nodes", "2", "--commit", "abc"]) == 1
     printed = capsys.readouterr().out
     assert "FAILED" in printed

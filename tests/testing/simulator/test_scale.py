@@ -4,10 +4,10 @@ import pytest
 
 from tests.simulation.gray.cluster import GrayCluster, gray_cluster
 from tests.simulation.gray.deployment import Deployment
-from unisono._base.config.failover import recommended_timeout_ns
-from unisono._base.config.settings import KNET
 from unisono._base.ids import MS, SECOND, NodeId
-from unisono.testing._simulator.checkers import Liveness
+from unisono.engine.config.failover import recommended_timeout_ns
+from unisono.engine.config.settings import KNET
+from unisono.testing.simulator.checkers import Liveness
 
 pytestmark = pytest.mark.long
 

@@ -5,8 +5,8 @@ from random import Random
 import pytest
 
 from unisono._base.ids import MS, SECOND, NodeId, RingId, RingSeq
-from unisono._engine.totem.wire import srp
-from unisono.testing._simulator.network import (
+from unisono.engine.totem.wire import srp
+from unisono.testing.simulator.network import (
     REPLAYS_MAX,
     DatagramKind,
     Inlet,
@@ -16,7 +16,7 @@ from unisono.testing._simulator.network import (
     Rule,
     kind_of,
 )
-from unisono.testing._simulator.scheduler import Livelock, Scheduler
+from unisono.testing.simulator.scheduler import Livelock, Scheduler
 
 ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
 

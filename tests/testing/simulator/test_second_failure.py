@@ -9,8 +9,8 @@ import pytest
 from tests.simulation.gray.cluster import GrayCluster, gray_cluster
 from tests.simulation.gray.deployment import Deployment
 from unisono._base.ids import MS, SECOND, NodeId
-from unisono.testing._simulator import trace
-from unisono.testing._simulator.checkers import Liveness
+from unisono.testing.simulator import trace
+from unisono.testing.simulator.checkers import Liveness
 
 VICTIM: Final = NodeId(1)
 """The representative, and the other end of the broken pair."""

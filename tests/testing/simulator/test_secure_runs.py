@@ -13,15 +13,15 @@ from tests.simulation.fault_profiles import FaultProfileError
 from tests.simulation.plan import SECURE, Plan, Request, draw_plan
 from tests.simulation.run import run_plan, run_seed
 from unisono._base.ids import MS, SECOND, NodeId
-from unisono._engine.net.ust.sender_keys import CIPHERS
-from unisono._engine.net.ust.wire.header import Header, PacketType
-from unisono.testing._simulator import trace
-from unisono.testing._simulator.fabric import Fabric, packet_type
-from unisono.testing._simulator.html_report import Recorder
-from unisono.testing._simulator.network import NetworkOptions
-from unisono.testing._simulator.recording_cipher import RecordingCipher
-from unisono.testing._simulator.scheduler import Scheduler
-from unisono.testing._simulator.secure_options import SecureOptions, SimulatedKeys
+from unisono.engine.net.ust.sender_keys import CIPHERS
+from unisono.engine.net.ust.wire.header import Header, PacketType
+from unisono.testing.simulator import trace
+from unisono.testing.simulator.fabric import Fabric, packet_type
+from unisono.testing.simulator.html_report import Recorder
+from unisono.testing.simulator.network import NetworkOptions
+from unisono.testing.simulator.recording_cipher import RecordingCipher
+from unisono.testing.simulator.scheduler import Scheduler
+from unisono.testing.simulator.secure_options import SecureOptions, SimulatedKeys
 
 ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
 QUIET_NETWORK = NetworkOptions(delay_min_ns=50_000, delay_mean_ns=10_000)

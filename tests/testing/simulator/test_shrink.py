@@ -23,9 +23,9 @@ from tests.simulation.shrink_moves import compress_time, smaller_messages, witho
 from tests.simulation.workload import ClientAction, Message
 from tests.support.cases import in_one_test
 from unisono._base.ids import MS, NodeId
-from unisono._engine.totem.delivery import Delivery
-from unisono._engine.totem.ring import Ring
-from unisono.testing._simulator.network import NetworkOptions
+from unisono.engine.totem.delivery import Delivery
+from unisono.engine.totem.ring import Ring
+from unisono.testing.simulator.network import NetworkOptions
 
 SEEDS_MAX = 60
 ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)

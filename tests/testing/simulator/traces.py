@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 
 from unisono._base.ids import NodeId
-from unisono.testing._simulator.checkers import Checker
-from unisono.testing._simulator.trace import (
+from unisono.testing.simulator.checkers import Checker
+from unisono.testing.simulator.trace import (
     Booted,
     Crashed,
     Delivered,

@@ -16,24 +16,24 @@ from tests.testing.simulator.traces import (
     sent,
     view,
 )
-from unisono._base.config.settings import QuorumSettings
 from unisono._base.ids import MS, NodeId
-from unisono.testing._simulator.checkers import Checker
-from unisono.testing._simulator.checkers.delivery import ObligationSet
-from unisono.testing._simulator.checkers.membership import (
+from unisono.engine.config.settings import QuorumSettings
+from unisono.testing.simulator.checkers import Checker
+from unisono.testing.simulator.checkers.delivery import ObligationSet
+from unisono.testing.simulator.checkers.membership import (
     ConfigurationConsistency,
     SelfInclusion,
     TransitionalAgreement,
 )
-from unisono.testing._simulator.checkers.ordering import (
+from unisono.testing.simulator.checkers.ordering import (
     AruSafety,
     SequenceUniqueness,
     TokenUniqueness,
 )
-from unisono.testing._simulator.checkers.resources import BoundedMemory, Quiescence
-from unisono.testing._simulator.checkers.sync import SyncBarrier
-from unisono.testing._simulator.checkers.votes import Quorum, QuorumAgreement, QuorumOverlap
-from unisono.testing._simulator.trace import (
+from unisono.testing.simulator.checkers.resources import BoundedMemory, Quiescence
+from unisono.testing.simulator.checkers.sync import SyncBarrier
+from unisono.testing.simulator.checkers.votes import Quorum, QuorumAgreement, QuorumOverlap
+from unisono.testing.simulator.trace import (
     Fact,
     IdleMeasured,
     McastSent,

@@ -1,13 +1,1 @@
-"""Parsing and validation of corosync.conf(5).
-
-`load` turns the text of a configuration into a typed key map and immutable settings objects.
-Defaults, bounds and units are defined in one place, the schema. This package never opens files or
-resolves names: the caller supplies the text and a resolver.
-
-The corresponding Corosync sources are exec/coroparse.c, exec/totemconfig.c and exec/icmap.c.
-"""
-
-from unisono._base.config.diagnostics import ConfigErrors
-from unisono._base.config.load import LoadedConfig, load
-
-__all__ = ["ConfigErrors", "LoadedConfig", "load"]
+"""The grammar of corosync.conf(5), which the files of all daemons share, and the logging section."""

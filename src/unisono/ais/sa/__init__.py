@@ -21,8 +21,7 @@ from inspect import signature
 from typing import Any, Final
 
 from unisono._base.errors import CsError
-from unisono.ais._client.values import Name, encoded
-from unisono.ais._wire.msg import Send
+from unisono.ais.client.values import Name, encoded
 from unisono.ais.sa import (
     checkpoints,
     events,
@@ -37,6 +36,7 @@ from unisono.ais.sa.constants import CONSTANTS
 from unisono.ais.sa.functions import CALLS, Function, call, call_async, service_of
 from unisono.ais.sa.tables import FUNCTIONS
 from unisono.ais.sa.versions import VERSION
+from unisono.ais.wire.msg import Send
 
 __all__ = ["VERSION", "SaAisErrorT", "message", "usage"]
 SaAisErrorT = CsError

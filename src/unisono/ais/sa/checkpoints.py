@@ -4,14 +4,14 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from unisono._base.errors import ClusterError, CsError
-from unisono.ais._client.core import Refusal
-from unisono.ais._client.values import encoded
-from unisono.ais._limits import AIS_PARTS_MAX
-from unisono.ais._wire import ckpt
-from unisono.ais._wire.objects import END
+from unisono.ais.client.core import Refusal
+from unisono.ais.client.values import encoded
+from unisono.ais.limits import AIS_PARTS_MAX
 from unisono.ais.sa.functions import standard_function
 from unisono.ais.sa.handles import Handle, find
 from unisono.ais.sa.service import ObjectHandle, find_object
+from unisono.ais.wire import ckpt
+from unisono.ais.wire.objects import END
 
 _SYNCHRONIZED: Final = "saCkptCheckpointSynchronizeCallback"
 

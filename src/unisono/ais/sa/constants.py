@@ -4,17 +4,17 @@ from typing import Final
 
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
-from unisono.ais._wire.ckpt import CheckpointFlag, CreationFlag, SectionFilter
-from unisono.ais._wire.clm import LOCAL_NODE, UNKNOWN_TIME, Change, Track
-from unisono.ais._wire.evt import LOST, LOST_PATTERN, LOWEST_PRIORITY, ChannelFlag, FilterKind
-from unisono.ais._wire.lck import LockFlag, LockMode, LockStatus
-from unisono.ais._wire.msg import PRIORITIES, GroupChange, GroupPolicy, QueueFlag
-from unisono.ais._wire.objects import END
 from unisono.ais.sa.limits import LIMITS
 from unisono.ais.sa.locks import OPT_DEADLOCK_DETECTION, OPT_ORPHAN_LOCKS
 from unisono.ais.sa.messages import DELIVERED_ACK
 from unisono.ais.sa.service import DISPATCH_ALL, DISPATCH_BLOCKING, DISPATCH_ONE
 from unisono.ais.sa.timers import ABSOLUTE, DURATION
+from unisono.ais.wire.ckpt import CheckpointFlag, CreationFlag, SectionFilter
+from unisono.ais.wire.clm import LOCAL_NODE, UNKNOWN_TIME, Change, Track
+from unisono.ais.wire.evt import LOST, LOST_PATTERN, LOWEST_PRIORITY, ChannelFlag, FilterKind
+from unisono.ais.wire.lck import LockFlag, LockMode, LockStatus
+from unisono.ais.wire.msg import PRIORITIES, GroupChange, GroupPolicy, QueueFlag
+from unisono.ais.wire.objects import END
 
 _ERRORS: Final = {
     f"SA_AIS_ERR_{error.name}": error

@@ -4,12 +4,12 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from unisono._base.errors import ClusterError, CsError
-from unisono.ais._client.values import Name, encoded
-from unisono.ais._wire import clm, evt
-from unisono.ais._wire.identity import EVERYBODY
+from unisono.ais.client.values import Name, encoded
 from unisono.ais.sa.functions import standard_function
 from unisono.ais.sa.handles import Handle, find
 from unisono.ais.sa.service import ObjectHandle, find_object
+from unisono.ais.wire import clm, evt
+from unisono.ais.wire.identity import EVERYBODY
 
 _DELIVER: Final = "saEvtEventDeliverCallback"
 

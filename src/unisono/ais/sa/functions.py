@@ -5,11 +5,11 @@ from functools import partial, wraps
 from typing import Any, Final, NamedTuple
 
 from unisono._base.errors import ClusterError, CsError, UsageError
-from unisono.ais._client.core import Refusal
-from unisono.ais._services.context import RequestError
-from unisono.ais._wire.objects import END, Opened
+from unisono.ais.client.core import Refusal
 from unisono.ais.sa.service import ObjectHandle, Service, find_object, find_service
 from unisono.ais.sa.versions import LATEST
+from unisono.ais.services.context import RequestError
+from unisono.ais.wire.objects import END, Opened
 
 CALLS: Final[dict[str, Callable[..., Any]]] = {}
 """The functions that have been defined with `standard_function`, by name."""

@@ -5,13 +5,13 @@ from functools import partial
 from typing import Any
 
 from unisono._base.errors import ClusterError, CsError
-from unisono.ais._wire import ckpt, clm, evt, lck, msg
-from unisono.ais._wire.objects import Closed
 from unisono.ais.sa.events import on_event
 from unisono.ais.sa.functions import CALLS, service_of, standard_function
 from unisono.ais.sa.messages import Tracker
 from unisono.ais.sa.service import ObjectHandle, Service, find_object, find_service
 from unisono.ais.sa.versions import LATEST, VERSION, is_supported
+from unisono.ais.wire import ckpt, clm, evt, lck, msg
+from unisono.ais.wire.objects import Closed
 
 
 def _initialize(

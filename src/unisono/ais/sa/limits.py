@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any, Final
 
 from unisono._base.errors import ClusterError, CsError
-from unisono.ais._limits import (
+from unisono.ais.limits import (
     AIS_AREA_BYTES_MAX,
     AIS_EVENT_BYTES_MAX,
     AIS_MESSAGE_BYTES_MAX,
@@ -17,12 +17,12 @@ from unisono.ais._limits import (
     AIS_QUEUES_PER_GROUP_MAX,
     AIS_RETENTION_NS_MAX,
 )
-from unisono.ais._wire.msg import PRIORITIES, GetQueueStatus
-from unisono.ais._wire.objects import GetLimits, Quota
 from unisono.ais.sa.events import Event
 from unisono.ais.sa.functions import standard_function
 from unisono.ais.sa.handles import find
 from unisono.ais.sa.service import Service, find_object, find_service
+from unisono.ais.wire.msg import PRIORITIES, GetQueueStatus
+from unisono.ais.wire.objects import GetLimits, Quota
 
 _MESSAGE_METADATA_BYTES: Final = 0
 """Only a message's data counts towards the capacity of its queue."""

@@ -7,14 +7,14 @@ from functools import partial
 from typing import Any, Final
 
 from unisono._base.errors import ClusterError, CsError
-from unisono.ais._client.core import Refusal
-from unisono.ais._services.arguments import check_lock_flags
-from unisono.ais._wire import lck
-from unisono.ais._wire.lck import LockStatus
-from unisono.ais._wire.objects import END
+from unisono.ais.client.core import Refusal
 from unisono.ais.sa.functions import standard_function
 from unisono.ais.sa.handles import find, find_all
 from unisono.ais.sa.service import Invocation, ObjectHandle, Service, find_object, find_service
+from unisono.ais.services.arguments import check_lock_flags
+from unisono.ais.wire import lck
+from unisono.ais.wire.lck import LockStatus
+from unisono.ais.wire.objects import END
 
 OPT_ORPHAN_LOCKS, OPT_DEADLOCK_DETECTION = 1, 2
 _GRANT: Final = "saLckLockGrantCallback"

@@ -3,9 +3,9 @@
 from typing import Any
 
 from unisono._base.errors import CsError
-from unisono.ais._wire import clm
 from unisono.ais.sa.functions import standard_function
 from unisono.ais.sa.service import find_service
+from unisono.ais.wire import clm
 
 
 @standard_function("saClmClusterTrack", "view")

@@ -6,14 +6,14 @@ from functools import partial
 from typing import Any, Final
 
 from unisono._base.errors import ClusterError, CsError
-from unisono.ais._client.core import Refusal
-from unisono.ais._client.values import Name, encoded
-from unisono.ais._limits import AIS_OBJECTS_MAX, AIS_REQUEST_WINDOW
-from unisono.ais._services.arguments import check_send
-from unisono.ais._wire import msg
-from unisono.ais._wire.objects import END, Close
+from unisono.ais.client.core import Refusal
+from unisono.ais.client.values import Name, encoded
+from unisono.ais.limits import AIS_OBJECTS_MAX, AIS_REQUEST_WINDOW
 from unisono.ais.sa.functions import standard_function
 from unisono.ais.sa.service import ObjectHandle, Service, find_service
+from unisono.ais.services.arguments import check_send
+from unisono.ais.wire import msg
+from unisono.ais.wire.objects import END, Close
 
 DELIVERED_ACK: Final = 1
 _DELIVERED: Final = "saMsgMessageDeliveredCallback"

@@ -18,17 +18,17 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
 from unisono._base.ids import SECOND
-from unisono._client.instance import find_instance
 from unisono._os import forks
-from unisono.ais._client.core import Refusal
-from unisono.ais._client.inbox import Inbox
-from unisono.ais._client.sync.backend import Connection, now
-from unisono.ais._client.sync.link import TIMEOUT_SECONDS, Link
-from unisono.ais._limits import AIS_DELIVERY_QUEUE_EVENTS_MAX, AIS_NOTIFICATIONS_UNREAD_MAX
-from unisono.ais._wire.evt import EventDelivered
-from unisono.ais._wire.msg import Send
-from unisono.ais._wire.objects import Cancel, Close
+from unisono.ais.client.core import Refusal
+from unisono.ais.client.inbox import Inbox
+from unisono.ais.client.sync.backend import Connection, now
+from unisono.ais.client.sync.link import TIMEOUT_SECONDS, Link
+from unisono.ais.limits import AIS_DELIVERY_QUEUE_EVENTS_MAX, AIS_NOTIFICATIONS_UNREAD_MAX
 from unisono.ais.sa.handles import Handle, find, forget_all
+from unisono.ais.wire.evt import EventDelivered
+from unisono.ais.wire.msg import Send
+from unisono.ais.wire.objects import Cancel, Close
+from unisono.engine.client.instance import find_instance
 
 DISPATCH_ONE, DISPATCH_ALL, DISPATCH_BLOCKING = 1, 2, 3
 Invocation: TypeAlias = tuple[Connection, int]

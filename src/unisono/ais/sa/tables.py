@@ -9,20 +9,20 @@ from functools import wraps
 from typing import Any, Final
 
 from unisono._base.errors import ClusterError, CsError
-from unisono.ais._client.values import Name, encoded
-from unisono.ais._services.arguments import (
+from unisono.ais.client.values import Name, encoded
+from unisono.ais.sa.checkpoints import read_request
+from unisono.ais.sa.functions import Function
+from unisono.ais.sa.service import ObjectHandle
+from unisono.ais.services.arguments import (
     check_name,
     check_open_channel,
     check_open_checkpoint,
     check_open_queue,
 )
-from unisono.ais._wire import ckpt, clm, evt, lck, msg
-from unisono.ais._wire.ckpt import CheckpointAttributes, Part
-from unisono.ais._wire.msg import QueueAttributes
-from unisono.ais._wire.objects import Kind, Unlink
-from unisono.ais.sa.checkpoints import read_request
-from unisono.ais.sa.functions import Function
-from unisono.ais.sa.service import ObjectHandle
+from unisono.ais.wire import ckpt, clm, evt, lck, msg
+from unisono.ais.wire.ckpt import CheckpointAttributes, Part
+from unisono.ais.wire.msg import QueueAttributes
+from unisono.ais.wire.objects import Kind, Unlink
 
 
 def _as_output(result: Any) -> tuple[Any, ...]:

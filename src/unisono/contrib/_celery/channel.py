@@ -20,7 +20,7 @@ from unisono.contrib._celery.routing import SUBSCRIBERS, Bindings, Broadcasts, b
 from unisono.contrib._celery.sources import FETCH_MAX, Fetched
 from unisono.contrib._celery.store import CeleryStore, is_in_worker, persist_in_worker
 from unisono.contrib._chunks import CHUNK_BYTES
-from unisono.replicated._limits import RESERVATIONS_PER_LEASE_MAX
+from unisono.store.limits import RESERVATIONS_PER_LEASE_MAX
 
 LOG: Final = logging.getLogger("unisono")
 HELD_MAX: Final = 1_000

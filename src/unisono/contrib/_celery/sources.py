@@ -16,7 +16,7 @@ from unisono import blocking
 from unisono.contrib._celery.routing import Broadcasts
 from unisono.contrib._celery.store import CeleryStore, persist
 from unisono.contrib._chunks import is_reference
-from unisono.replicated._client.sync.primitives import Event
+from unisono.store.client.sync.primitives import Event
 
 FETCH_MAX: Final = 256
 """The most that `Queue.take` returns."""

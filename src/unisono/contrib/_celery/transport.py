@@ -13,7 +13,7 @@ from unisono._base.version import VERSION
 from unisono.contrib._celery.channel import KombuChannel
 from unisono.contrib._celery.sources import BroadcastSource
 from unisono.contrib._celery.store import CeleryStore, persist_in_worker
-from unisono.replicated._client.sync.primitives import Event
+from unisono.store.client.sync.primitives import Event
 
 _LEASE_POLL_SECONDS: Final = 1.0
 """How often an idle consumer checks, without I/O, whether its lease has ended."""

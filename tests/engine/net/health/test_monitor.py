@@ -6,10 +6,10 @@ from tests.simulation.gray.cluster import GrayCluster, gray_cluster
 from tests.simulation.gray.deployment import Deployment
 from tests.simulation.gray.meter import Report
 from unisono._base.ids import MS, NodeId
-from unisono._base.status import TransportStatus
-from unisono._engine.net.health.reports import Verdict
-from unisono._engine.services import ServiceManager
-from unisono.testing._simulator.checkers import Liveness
+from unisono.engine.net.health.reports import Verdict
+from unisono.engine.services import ServiceManager
+from unisono.engine.status import TransportStatus
+from unisono.testing.simulator.checkers import Liveness
 
 FAST = Deployment("ust", failover_ms=400)
 FAST_KNET = Deployment("knet", failover_ms=400)

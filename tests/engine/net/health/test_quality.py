@@ -1,9 +1,9 @@
 """Tests of the measurements that decide whether a peer is degraded."""
 
 from unisono._base.ids import MS, SECOND, Nanos
-from unisono._engine.net.health.quality import PINGS, PINGS_MIN, Quality
-from unisono._engine.net.health.reports import Verdict
-from unisono._engine.net.health.timing import Timing
+from unisono.engine.net.health.quality import PINGS, PINGS_MIN, Quality
+from unisono.engine.net.health.reports import Verdict
+from unisono.engine.net.health.timing import Timing
 
 TIMING = Timing.derive(400 * MS, SECOND, SECOND)
 ROUND_TRIPS_NS = {".": MS, "s": SECOND}

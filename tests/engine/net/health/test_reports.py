@@ -6,8 +6,8 @@ from hypothesis import strategies as st
 
 from unisono._base.errors import WireError
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
-from unisono._engine.net.health.gossip import EMPTY_REPEATS, EXPIRY_TOKENS, Gossip
-from unisono._engine.net.health.reports import (
+from unisono.engine.net.health.gossip import EMPTY_REPEATS, EXPIRY_TOKENS, Gossip
+from unisono.engine.net.health.reports import (
     ENTRIES_MAX,
     Entry,
     Envelope,
@@ -16,8 +16,8 @@ from unisono._engine.net.health.reports import (
     decode_report,
     encode_report,
 )
-from unisono._engine.net.health.timing import NEVER, Timing
-from unisono._engine.net.links.events import CONTROL_BYTES_MAX
+from unisono.engine.net.health.timing import NEVER, Timing
+from unisono.engine.net.links.events import CONTROL_BYTES_MAX
 
 ONE, TWO, THREE, FOUR = map(NodeId, (1, 2, 3, 4))
 TIMING = Timing.derive(400 * MS, 3 * SECOND, 4 * SECOND)

@@ -3,9 +3,9 @@
 from collections.abc import Collection
 
 from unisono._base.ids import NodeId
-from unisono._base.quorum import Electorate
-from unisono._engine.net.health.reports import BROKEN, Entry, Report, Verdict
-from unisono._engine.net.health.selection import Selection
+from unisono.engine.net.health.reports import BROKEN, Entry, Report, Verdict
+from unisono.engine.net.health.selection import Selection
+from unisono.engine.quorum import Electorate
 
 OK, SUSPECT, SILENT, LOSSY = (
     Entry(verdict) for verdict in (Verdict.HEALTHY, Verdict.SUSPECT, Verdict.SILENT, Verdict.LOSSY)

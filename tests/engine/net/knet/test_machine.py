@@ -10,18 +10,14 @@ from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError
 from unisono._base.ids import MS, Nanos, NodeId, RingId, RingSeq
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import RingInstalled, SendAll, SendTo
-from unisono._engine.net.knet.context import KnetContext
-from unisono._engine.net.knet.events import CryptoDiffers, FinishCrypto, PrepareCrypto, SwitchCrypto
-from unisono._engine.net.knet.machine import OLD_CRYPTO_TIMEOUT_NS, KnetTransport
-from unisono._engine.net.knet.message_window import AHEAD_MAX
-from unisono._engine.net.knet.packet_seal import PacketCrypto, make_seal
-from unisono._engine.net.knet.statistics import (
-    HANDLE_KEYS,
-    LINK_KEYS,
-)
-from unisono._engine.net.knet.wire.packets import Data, Ping, decode_packet, encode_packet
-from unisono._engine.net.links.events import (
+from unisono.engine.net.knet.context import KnetContext
+from unisono.engine.net.knet.events import CryptoDiffers, FinishCrypto, PrepareCrypto, SwitchCrypto
+from unisono.engine.net.knet.machine import OLD_CRYPTO_TIMEOUT_NS, KnetTransport
+from unisono.engine.net.knet.message_window import AHEAD_MAX
+from unisono.engine.net.knet.packet_seal import PacketCrypto, make_seal
+from unisono.engine.net.knet.statistics import HANDLE_KEYS, LINK_KEYS
+from unisono.engine.net.knet.wire.packets import Data, Ping, decode_packet, encode_packet
+from unisono.engine.net.links.events import (
     FramesReceived,
     PathLimit,
     Paused,
@@ -30,9 +26,10 @@ from unisono._engine.net.links.events import (
     Transmit,
     Unreachable,
 )
-from unisono._engine.net.links.link_config import LinkConfig
-from unisono._engine.net.ust.wire import header as ust
-from unisono._engine.totem.wire.srp import MergeDetect, encode_merge_detect
+from unisono.engine.net.links.link_config import LinkConfig
+from unisono.engine.net.ust.wire import header as ust
+from unisono.engine.ring_interface import RingInstalled, SendAll, SendTo
+from unisono.engine.totem.wire.srp import MergeDetect, encode_merge_detect
 
 
 @pytest.mark.parametrize("count", [2, 3, pytest.param(8, marks=pytest.mark.long)])

@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 
 from tests.engine.net.knet.knet_vectors import reference_seal
 from tests.support.cases import in_one_test
-from unisono._base.datagram_batch import DatagramBatch
 from unisono._base.errors import UsageError, WireError
-from unisono._engine.net.knet.packet_seal import CIPHERS, HASHES, PacketCrypto, Seal, make_seal
+from unisono.engine.net.knet.packet_seal import CIPHERS, HASHES, PacketCrypto, Seal, make_seal
+from unisono.engine.net.links.datagram_batch import DatagramBatch
 
 KEY = bytes(range(256))
 KINDS = [

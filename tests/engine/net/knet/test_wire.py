@@ -13,10 +13,9 @@ from tests.support.cases import in_one_test, one_in
 from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import NodeId
 from unisono._base.limits import KNET_MESSAGE_BYTES_MAX
-from unisono._base.wire.compression import MODELS, compress, decompress, missing_package
-from unisono._engine.net.knet.packet_seal import PacketCrypto, Seal, make_seal
-from unisono._engine.net.knet.wire.fragments import count_consecutive, encode_message
-from unisono._engine.net.knet.wire.packets import (
+from unisono.engine.net.knet.packet_seal import PacketCrypto, Seal, make_seal
+from unisono.engine.net.knet.wire.fragments import count_consecutive, encode_message
+from unisono.engine.net.knet.wire.packets import (
     Data,
     MtuProbe,
     MtuReply,
@@ -27,6 +26,7 @@ from unisono._engine.net.knet.wire.packets import (
     encode_clock,
     encode_packet,
 )
+from unisono.engine.wire.compression import MODELS, compress, decompress, missing_package
 
 ONE = NodeId(1)
 CLOCK = encode_clock(3_000_000_007)

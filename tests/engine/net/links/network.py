@@ -6,14 +6,12 @@ from random import Random
 from typing import Any
 
 from tests.support.harness import Harness, M
-from unisono._base.config.settings import LinkSettings
-from unisono._base.datagram_batch import DatagramBatch
 from unisono._base.ids import SECOND, Buffer, NodeId
 from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
 from unisono._base.log_events import Log
-from unisono._base.ring_interface import Exclude, SendAll, SendTo
-from unisono._base.wire.announcement import Announcement
-from unisono._engine.net.links.events import (
+from unisono.engine.config.settings import LinkSettings
+from unisono.engine.net.links.datagram_batch import DatagramBatch
+from unisono.engine.net.links.events import (
     Begin,
     ControlReceived,
     FramesReceived,
@@ -21,7 +19,9 @@ from unisono._engine.net.links.events import (
     PeerGone,
     Transmit,
 )
-from unisono._engine.net.links.link_config import LinkConfig
+from unisono.engine.net.links.link_config import LinkConfig
+from unisono.engine.ring_interface import Exclude, SendAll, SendTo
+from unisono.engine.wire.announcement import Announcement
 
 
 def joined(packets: Sequence[Buffer]) -> Sequence[Buffer]:

@@ -4,12 +4,12 @@ import heapq
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from unisono._base.config.settings import LinkSettings
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.log_events import Log, LogEvent
-from unisono._engine.net.links.events import Transmit
-from unisono._engine.net.links.links import Links, Probe
-from unisono._engine.net.links.path_mtu import IDLE_FRAMES_MAX
+from unisono.engine.config.settings import LinkSettings
+from unisono.engine.net.links.events import Transmit
+from unisono.engine.net.links.links import Links, Probe
+from unisono.engine.net.links.path_mtu import IDLE_FRAMES_MAX
 
 SMALL = 53
 """The size of a packet that holds only a ping."""

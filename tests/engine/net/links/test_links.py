@@ -12,16 +12,14 @@ from tests.engine.net.links.paths import Path, World, plan
 from tests.support.cases import examples, in_one_test, one_in
 from unisono._base.errors import UsageError
 from unisono._base.ids import MS, SECOND, Nanos
-from unisono._engine.limits import (
+from unisono.engine.limits import (
     LINK_CHANGES_MAX,
     PAYLOAD_BYTES_BASE,
     PAYLOAD_BYTES_MIN,
     PINGS_OUTSTANDING_MAX,
     QUEUED_PROBES_MAX,
 )
-from unisono._engine.net.links.links import (
-    Links,
-)
+from unisono.engine.net.links.links import Links
 
 
 def two_links(mode: str = "passive", priorities: tuple[int, int] = (1, 1)) -> World:

@@ -11,8 +11,8 @@ from tests.support.cases import examples, in_one_test
 from unisono._base.ids import MS, SECOND
 from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
 from unisono._base.log_events import LogEvent
-from unisono._engine.limits import PAYLOAD_BYTES_BASE, PAYLOAD_BYTES_MIN
-from unisono._engine.net.links.path_mtu import PROBE_ATTEMPTS, STEP_BYTES
+from unisono.engine.limits import PAYLOAD_BYTES_BASE, PAYLOAD_BYTES_MIN
+from unisono.engine.net.links.path_mtu import PROBE_ATTEMPTS, STEP_BYTES
 
 
 def make_world(path: Path, mtu_bytes: int = 0) -> World:

@@ -8,11 +8,11 @@ import pytest
 from tests.engine.net.links.paths import Path, World, plan
 from tests.support.cases import in_one_test
 from unisono._base.ids import MS, SECOND, NodeId
-from unisono._base.incidents import Kind
 from unisono._base.log_events import LogEvent
-from unisono._engine.diagnosis.history import History, Subject
-from unisono._engine.diagnosis.link_watch import LinkWatch
-from unisono._engine.net.links.events import Transmit
+from unisono.engine.diagnosis.history import History, Subject
+from unisono.engine.diagnosis.link_watch import LinkWatch
+from unisono.engine.incidents import Kind
+from unisono.engine.net.links.events import Transmit
 
 MODES = ["passive", "active", "rr"]
 

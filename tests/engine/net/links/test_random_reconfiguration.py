@@ -10,9 +10,9 @@ from tests.engine.net.knet.network import Network as KnetNetwork
 from tests.engine.net.links.network import LinkedNetwork
 from tests.engine.net.ust.network import Network as SecureNetwork
 from unisono._base.ids import NodeId
-from unisono._engine.net.links.events import PathLimit, Paused, Reconfigure, Unreachable
-from unisono._engine.net.links.link_config import LinkConfig
-from unisono._engine.net.links.links import MODES
+from unisono.engine.net.links.events import PathLimit, Paused, Reconfigure, Unreachable
+from unisono.engine.net.links.link_config import LinkConfig
+from unisono.engine.net.links.links import MODES
 
 SETTLED_MS = 12_000
 

@@ -9,18 +9,18 @@ from tests.support.cases import examples, in_one_test
 from unisono._base.ids import MS, NO_RING, SECOND, Nanos, NodeId, RingSeq
 from unisono._base.levels import Levels
 from unisono._base.version import VERSION
-from unisono._base.wire.announcement import THIS_NODE, Announcement
-from unisono._engine.limits import BAD_PACKET_LOG_LINES_MAX, BAD_PACKET_SOURCES_MAX
-from unisono._engine.net.knet.foreign_packets import classify_for_knet
-from unisono._engine.net.links.rejected_packets import (
+from unisono.engine.limits import BAD_PACKET_LOG_LINES_MAX, BAD_PACKET_SOURCES_MAX
+from unisono.engine.net.knet.foreign_packets import classify_for_knet
+from unisono.engine.net.links.rejected_packets import (
     LOG_INTERVAL_NS,
     STATUS_RETENTION_NS,
     Reason,
     RejectedPackets,
     classify,
 )
-from unisono._engine.net.ust.wire.header import Header, PacketType
-from unisono._engine.totem.wire.srp import Join, MergeDetect, encode_join, encode_merge_detect
+from unisono.engine.net.ust.wire.header import Header, PacketType
+from unisono.engine.totem.wire.srp import Join, MergeDetect, encode_join, encode_merge_detect
+from unisono.engine.wire.announcement import THIS_NODE, Announcement
 
 A = "10.0.0.3:5405"
 START = Nanos(500 * SECOND)

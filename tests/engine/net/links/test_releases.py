@@ -11,8 +11,8 @@ from unisono._base.ids import NodeId
 from unisono._base.levels import Levels
 from unisono._base.log_events import LogEvent
 from unisono._base.version import VERSION
-from unisono._base.wire.announcement import RING_LEVELS, Announcement
-from unisono._engine.net.links.events import ControlReceived, SendControl, Topic
+from unisono.engine.net.links.events import ControlReceived, SendControl, Topic
+from unisono.engine.wire.announcement import RING_LEVELS, Announcement
 
 NEXT = Announcement(Levels(RING_LEVELS.high, RING_LEVELS.high + 1), "8.0.0")
 DISTANT = Announcement(Levels(RING_LEVELS.high + 1, RING_LEVELS.high + 2), "9.0.0")

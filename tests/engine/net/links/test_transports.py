@@ -7,9 +7,9 @@ import pytest
 from tests.engine.net.knet.network import Network as KnetNetwork
 from tests.engine.net.links.network import LinkedNetwork
 from tests.engine.net.ust.network import Network as SecureNetwork
-from unisono._engine.limits import PAYLOAD_BYTES_MIN
-from unisono._engine.net.ust.wire.header import HEADER_BYTES, TAG_BYTES
-from unisono._engine.net.ust.wire.records import (
+from unisono.engine.limits import PAYLOAD_BYTES_MIN
+from unisono.engine.net.ust.wire.header import HEADER_BYTES, TAG_BYTES
+from unisono.engine.net.ust.wire.records import (
     PEER_ADDRESSES_SENT,
     Peers,
     encode_records,

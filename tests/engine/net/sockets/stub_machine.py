@@ -1,9 +1,9 @@
 """A stub transport state machine that prefixes one byte instead of encrypting."""
 
-from unisono._base.config.settings import UST, LinkSettings, SecureSettings, TransportSettings
-from unisono._base.ring_interface import SendAll, SendTo
-from unisono._engine.net.links.events import Begin, FramesReceived, PathLimit, Transmit
-from unisono._engine.net.ust.events import SessionEstablished
+from unisono.engine.config.settings import UST, LinkSettings, SecureSettings, TransportSettings
+from unisono.engine.net.links.events import Begin, FramesReceived, PathLimit, Transmit
+from unisono.engine.net.ust.events import SessionEstablished
+from unisono.engine.ring_interface import SendAll, SendTo
 
 ENVELOPE = b"\x55"
 

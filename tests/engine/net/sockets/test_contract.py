@@ -15,15 +15,15 @@ from tests.engine.net.sockets.conftest import make_device
 from tests.support.allocations import allocating_less_than
 from tests.support.cases import examples
 from tests.support.loopback import LOOP
-from unisono._base.config.settings import UDP, UDPU, NodeSettings, Settings, TransportSettings
 from unisono._base.errors import ConfigError
 from unisono._base.ids import Buffer, NodeId
 from unisono._base.log_events import Log, LogEvent
-from unisono._engine.limits import DATAGRAM_BYTES_MAX, GSO_BYTES_MAX, GSO_SEGMENTS_MAX
-from unisono._engine.net.sockets.factory import open_transport
-from unisono._engine.net.sockets.interface import Transport
-from unisono._engine.net.sockets.reader import Sources
-from unisono._engine.net.sockets.sender import make_batches
+from unisono.engine.config.settings import UDP, UDPU, NodeSettings, Settings, TransportSettings
+from unisono.engine.limits import DATAGRAM_BYTES_MAX, GSO_BYTES_MAX, GSO_SEGMENTS_MAX
+from unisono.engine.net.sockets.factory import open_transport
+from unisono.engine.net.sockets.interface import Transport
+from unisono.engine.net.sockets.reader import Sources
+from unisono.engine.net.sockets.sender import make_batches
 
 PORT = 25405
 LOOPBACK = tuple(f"{LOOP}.0.{last}" for last in (1, 2, 3))

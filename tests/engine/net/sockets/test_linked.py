@@ -11,13 +11,12 @@ from tests.engine.net.sockets.conftest import make_device
 from tests.engine.net.sockets.stub_machine import ENVELOPE, StubMachine, secure_transport
 from tests.engine.net.sockets.test_contract import Inbox, Ring, check_transport, run
 from tests.support.loopback import LOOP
-from unisono._base.config.settings import NodeSettings, Settings
 from unisono._base.errors import ConfigError
 from unisono._base.ids import MS, Nanos, NodeId
 from unisono._base.limits import SECURE_FRAME_BYTES_MAX
 from unisono._base.log_events import Log, LogEvent
-from unisono._base.ring_interface import SendTo
-from unisono._engine.net.links.events import (
+from unisono.engine.config.settings import NodeSettings, Settings
+from unisono.engine.net.links.events import (
     Begin,
     PathLimit,
     Paused,
@@ -26,10 +25,11 @@ from unisono._engine.net.links.events import (
     Transmit,
     Unreachable,
 )
-from unisono._engine.net.sockets import linked, port_probe
-from unisono._engine.net.sockets.linked import LinkedTransport
-from unisono._engine.net.sockets.secure_factory import connect
-from unisono._engine.net.ust.events import KeysChanged, SessionEstablished
+from unisono.engine.net.sockets import linked, port_probe
+from unisono.engine.net.sockets.linked import LinkedTransport
+from unisono.engine.net.sockets.secure_factory import connect
+from unisono.engine.net.ust.events import KeysChanged, SessionEstablished
+from unisono.engine.ring_interface import SendTo
 
 PORT = 25505
 LOOPBACK = tuple((f"{LOOP}.1.{last}",) for last in (1, 2, 3))

@@ -9,15 +9,15 @@ import pytest
 from tests.engine.net.sockets.stub_machine import secure_transport
 from tests.engine.net.sockets.test_contract import Inbox
 from tests.support.loopback import LOOP
-from unisono._base.config.settings import NodeSettings, Settings
 from unisono._base.crypto.keys import derive
 from unisono._base.errors import UsageError
 from unisono._base.ids import NodeId
 from unisono._base.limits import SECURE_FRAME_BYTES_MAX
-from unisono._engine.net.sockets.factory import open_transport
-from unisono._engine.net.sockets.secure_factory import SecureOwner, open_secure_transport
-from unisono._engine.net.ust.context import Context, Keyring
-from unisono._engine.net.ust.sender_keys import CIPHERS
+from unisono.engine.config.settings import NodeSettings, Settings
+from unisono.engine.net.sockets.factory import open_transport
+from unisono.engine.net.sockets.secure_factory import SecureOwner, open_secure_transport
+from unisono.engine.net.ust.context import Context, Keyring
+from unisono.engine.net.ust.sender_keys import CIPHERS
 
 PORT = 25605
 ONE_LINK = tuple((f"{LOOP}.4.{last}",) for last in (1, 2, 3))

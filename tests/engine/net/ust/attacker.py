@@ -13,12 +13,12 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from unisono._base.crypto.keys import ClusterKeys, derive, group_key
-from unisono._base.crypto.noise import Handshake, Secrets
 from unisono._base.errors import WireError
 from unisono._base.ids import NodeId
-from unisono._engine.net.ust.cookies import is_first_mac
-from unisono._engine.net.ust.wire.fragments import FRAGMENT_HEADER_BYTES, decode_fragment
-from unisono._engine.net.ust.wire.handshake import (
+from unisono.engine.net.ust.cookies import is_first_mac
+from unisono.engine.net.ust.noise import Handshake, Secrets
+from unisono.engine.net.ust.wire.fragments import FRAGMENT_HEADER_BYTES, decode_fragment
+from unisono.engine.net.ust.wire.handshake import (
     MAC_BYTES,
     Answer,
     Payload,
@@ -26,7 +26,7 @@ from unisono._engine.net.ust.wire.handshake import (
     decode_hello,
     decode_payload,
 )
-from unisono._engine.net.ust.wire.header import (
+from unisono.engine.net.ust.wire.header import (
     HEADER_BYTES,
     Flag,
     Header,
@@ -34,7 +34,7 @@ from unisono._engine.net.ust.wire.header import (
     decode_header,
     encode_nonce,
 )
-from unisono._engine.net.ust.wire.records import Key, Record, decode_records
+from unisono.engine.net.ust.wire.records import Key, Record, decode_records
 
 KEY_BYTES = 32
 

@@ -3,15 +3,15 @@
 from random import Random
 
 from tests.engine.net.links.network import LinkedNetwork
-from unisono._base.config.settings import LinkSettings
 from unisono._base.crypto.keys import ClusterKeys, derive
-from unisono._base.crypto.noise import StaticKeys
 from unisono._base.ids import MS, NodeId
-from unisono._base.wire.announcement import THIS_NODE
-from unisono._engine.net.ust.context import Context, Keyring
-from unisono._engine.net.ust.events import KeyReceived, SessionEstablished
-from unisono._engine.net.ust.machine import SecureTransport
-from unisono._engine.net.ust.sender_keys import CIPHERS
+from unisono.engine.config.settings import LinkSettings
+from unisono.engine.net.ust.context import Context, Keyring
+from unisono.engine.net.ust.events import KeyReceived, SessionEstablished
+from unisono.engine.net.ust.machine import SecureTransport
+from unisono.engine.net.ust.noise import StaticKeys
+from unisono.engine.net.ust.sender_keys import CIPHERS
+from unisono.engine.wire.announcement import THIS_NODE
 
 KEYS = derive(bytes(range(256)), "demo")
 

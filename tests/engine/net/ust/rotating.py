@@ -10,25 +10,25 @@ from random import Random
 
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND, ClientId, Nanos, NodeId
-from unisono._base.keyring_interface import KeyringDelivered, KeyringRequested, KeyringView
 from unisono._base.log_events import Log, LogEvent
-from unisono._base.ring_interface import Multicast
-from unisono._base.wire.service.extension import HEADER_BYTES
-from unisono._base.wire.stream_protocol import Verb
-from unisono._engine.core import run_effects
-from unisono._engine.net.ust.authkeys import Authkey, Authkeys
-from unisono._engine.net.ust.context import Context, Keyring
-from unisono._engine.net.ust.events import KeyReceived, KeysChanged, SendRecord, SessionEstablished
-from unisono._engine.net.ust.keyring_messages import (
+from unisono.engine.core import run_effects
+from unisono.engine.keyring_interface import KeyringDelivered, KeyringRequested, KeyringView
+from unisono.engine.net.ust.authkeys import Authkey, Authkeys
+from unisono.engine.net.ust.context import Context, Keyring
+from unisono.engine.net.ust.events import KeyReceived, KeysChanged, SendRecord, SessionEstablished
+from unisono.engine.net.ust.keyring_messages import (
     CommandResult,
     Effect,
     Progress,
     Stored,
     StoreKeys,
 )
-from unisono._engine.net.ust.rotation import Rotation
-from unisono._engine.net.ust.sender_keys import CIPHERS
-from unisono._engine.net.ust.wire.records import Rotate
+from unisono.engine.net.ust.rotation import Rotation
+from unisono.engine.net.ust.sender_keys import CIPHERS
+from unisono.engine.net.ust.wire.records import Rotate
+from unisono.engine.ring_interface import Multicast
+from unisono.engine.wire.service.extension import HEADER_BYTES
+from unisono.engine.wire.stream_protocol import Verb
 
 CLUSTER = "demo"
 STEPS_MAX = 20_000

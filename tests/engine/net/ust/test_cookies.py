@@ -5,7 +5,7 @@ import pytest
 from unisono._base.crypto.keys import derive
 from unisono._base.errors import WireError
 from unisono._base.ids import Nanos
-from unisono._engine.net.ust.cookies import (
+from unisono.engine.net.ust.cookies import (
     COOKIE_LIFETIME_NS,
     CookieJar,
     first_mac,
@@ -13,7 +13,7 @@ from unisono._engine.net.ust.cookies import (
     open_cookie,
     second_mac,
 )
-from unisono._engine.net.ust.wire.handshake import NO_MAC
+from unisono.engine.net.ust.wire.handshake import NO_MAC
 
 KEYS = derive(bytes(range(256)), "demo")
 OTHERS = derive(bytes(range(256)), "other")

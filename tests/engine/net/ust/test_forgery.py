@@ -11,14 +11,14 @@ import pytest
 
 from tests.engine.net.ust.mutations import FORGERIES, forgeries
 from tests.engine.net.ust.network import KEYS, Network
-from unisono._base.crypto.noise import Handshake
 from unisono._base.errors import WireError
 from unisono._base.ids import Nanos, NodeId
 from unisono._base.log_events import LogEvent
-from unisono._engine.limits import BAD_PACKET_LOG_LINES_MAX
-from unisono._engine.net.ust.cookies import CookieJar, open_cookie
-from unisono._engine.net.ust.wire.fragments import decode_fragment, encode_fragments
-from unisono._engine.net.ust.wire.handshake import (
+from unisono.engine.limits import BAD_PACKET_LOG_LINES_MAX
+from unisono.engine.net.ust.cookies import CookieJar, open_cookie
+from unisono.engine.net.ust.noise import Handshake
+from unisono.engine.net.ust.wire.fragments import decode_fragment, encode_fragments
+from unisono.engine.net.ust.wire.handshake import (
     MAC_BYTES,
     KeyGrant,
     Payload,
@@ -31,14 +31,8 @@ from unisono._engine.net.ust.wire.handshake import (
     encode_hello,
     encode_payload,
 )
-from unisono._engine.net.ust.wire.header import (
-    HEADER_BYTES,
-    Flag,
-    Header,
-    PacketType,
-    decode_header,
-)
-from unisono._engine.net.ust.wire.records import (
+from unisono.engine.net.ust.wire.header import HEADER_BYTES, Flag, Header, PacketType, decode_header
+from unisono.engine.net.ust.wire.records import (
     Bye,
     Corrupted,
     Key,

@@ -11,11 +11,11 @@ from tests.support.cases import examples, in_one_test
 from unisono._base.errors import UsageError
 from unisono._base.ids import SECOND, Nanos, NodeId
 from unisono._base.limits import SECURE_FRAME_BYTES_MAX
-from unisono._engine.limits import PAYLOAD_BYTES_BASE, SECURE_PARTIAL_FRAMES_MAX
-from unisono._engine.net.links.assembly import REASSEMBLY_TIMEOUT_NS
-from unisono._engine.net.ust.frames import PER_FRAGMENT_NS
-from unisono._engine.net.ust.sender_keys import CIPHERS, OwnKey
-from unisono._engine.net.ust.wire.header import (
+from unisono.engine.limits import PAYLOAD_BYTES_BASE, SECURE_PARTIAL_FRAMES_MAX
+from unisono.engine.net.links.assembly import REASSEMBLY_TIMEOUT_NS
+from unisono.engine.net.ust.frames import PER_FRAGMENT_NS
+from unisono.engine.net.ust.sender_keys import CIPHERS, OwnKey
+from unisono.engine.net.ust.wire.header import (
     HEADER_BYTES,
     TAG_BYTES,
     Flag,

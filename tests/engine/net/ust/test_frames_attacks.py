@@ -11,10 +11,10 @@ from hypothesis import strategies as st
 from tests.engine.net.ust.line import PREFIX_BYTES, SENDER, Line
 from tests.support.cases import examples, in_one_test
 from unisono._base.ids import MS, Buffer, Nanos, NodeId
-from unisono._engine.limits import SECURE_PARTIAL_BYTES_MAX, SECURE_PARTIAL_FRAMES_MAX
-from unisono._engine.net.ust.frames import LOSS_AGE_NS
-from unisono._engine.net.ust.sender_keys import OwnKey
-from unisono._engine.net.ust.wire.header import HEADER_BYTES, Flag, Header, PacketType
+from unisono.engine.limits import SECURE_PARTIAL_BYTES_MAX, SECURE_PARTIAL_FRAMES_MAX
+from unisono.engine.net.ust.frames import LOSS_AGE_NS
+from unisono.engine.net.ust.sender_keys import OwnKey
+from unisono.engine.net.ust.wire.header import HEADER_BYTES, Flag, Header, PacketType
 
 LARGE = 9_000
 """The size of a frame with seven fragments."""
@@ -158,7 +158,7 @@ def test_flood_is_bounded_and_reported() -> None:
 def test_flood_of_large_fragments_is_bounded_in_bytes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("unisono._engine.net.links.assembly.SECURE_PARTIAL_BYTES_MAX", 100_000)
+    monkeypatch.setattr("unisono.engine.net.links.assembly.SECURE_PARTIAL_BYTES_MAX", 100_000)
     line = Line()
     for _ in range(100):
         line.open(forged_fragment(line, step=30_000))

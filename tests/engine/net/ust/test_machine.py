@@ -8,13 +8,13 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from tests.engine.net.ust.network import KEYS, Network
 from tests.support.cases import in_one_test
 from unisono._base.crypto.keys import derive
-from unisono._base.crypto.noise import StaticKeys
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.log_events import LogEvent
-from unisono._engine.net.links.events import Paused, PeerGone, Reconfigure, Shutdown, Unreachable
-from unisono._engine.net.links.link_config import LinkConfig
-from unisono._engine.net.ust.key_epochs import LIFETIME_NS
-from unisono._engine.net.ust.wire.header import PacketType
+from unisono.engine.net.links.events import Paused, PeerGone, Reconfigure, Shutdown, Unreachable
+from unisono.engine.net.links.link_config import LinkConfig
+from unisono.engine.net.ust.key_epochs import LIFETIME_NS
+from unisono.engine.net.ust.noise import StaticKeys
+from unisono.engine.net.ust.wire.header import PacketType
 
 OTHER_KEYS = derive(bytes(reversed(range(256))), "demo")
 
@@ -167,7 +167,7 @@ def test_handshakes_complete_under_heavy_loss() -> None:
 
 
 def test_session_renewal_loses_no_frames(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("unisono._engine.net.ust.peer.SESSION_RENEW_NS", 12 * SECOND)
+    monkeypatch.setattr("unisono.engine.net.ust.peer.SESSION_RENEW_NS", 12 * SECOND)
     network = Network(2)
     network.form()
     sent = 0

@@ -10,20 +10,20 @@ from unisono._base.crypto.keys import ClusterKeys, derive
 from unisono._base.errors import WireError
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.log_events import Log, LogEvent
-from unisono._engine.net.ust.context import Context, Keyring
-from unisono._engine.net.ust.cookies import CookieJar, first_mac
-from unisono._engine.net.ust.peer import (
+from unisono.engine.net.ust.context import Context, Keyring
+from unisono.engine.net.ust.cookies import CookieJar, first_mac
+from unisono.engine.net.ust.peer import (
     ALIVE_NS,
     HELLO_GONE_NS,
     HELLO_RETRY_NS_MAX,
     SILENCE_NS,
     Peer,
 )
-from unisono._engine.net.ust.sender_keys import CIPHERS, OwnKey
-from unisono._engine.net.ust.session import SESSION_RENEW_NS
-from unisono._engine.net.ust.wire.handshake import Cookie, decode_answer, decode_hello
-from unisono._engine.net.ust.wire.header import PacketType, decode_header
-from unisono._engine.net.ust.wire.records import Bye, Record
+from unisono.engine.net.ust.sender_keys import CIPHERS, OwnKey
+from unisono.engine.net.ust.session import SESSION_RENEW_NS
+from unisono.engine.net.ust.wire.handshake import Cookie, decode_answer, decode_hello
+from unisono.engine.net.ust.wire.header import PacketType, decode_header
+from unisono.engine.net.ust.wire.records import Bye, Record
 
 KEYS = derive(bytes(range(256)), "demo")
 CIPHER = CIPHERS["aes256"]

@@ -6,27 +6,27 @@ from tests.engine.net.ust.rotating import KEYS, NEW, OLD, OTHER, World
 from tests.support.cases import examples, in_one_test, one_in
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND, ClientId, Nanos, NodeId
-from unisono._base.keyring_interface import KeyringDelivered, KeyringRequested, KeyringView
 from unisono._base.log_events import LogEvent
-from unisono._base.ring_interface import Multicast
-from unisono._base.wire.service.extension import HEADER_BYTES
-from unisono._base.wire.service.keyring import (
+from unisono.engine.keyring_interface import KeyringDelivered, KeyringRequested, KeyringView
+from unisono.engine.net.ust.authkeys import Authkey, Authkeys
+from unisono.engine.net.ust.context import Context, Keyring
+from unisono.engine.net.ust.events import KeyReceived, SendRecord
+from unisono.engine.net.ust.key_transfer import KeyAssembly
+from unisono.engine.net.ust.keyring_messages import Effect, StoreKeys
+from unisono.engine.net.ust.member_keys import MemberKeys
+from unisono.engine.net.ust.rotation import Rotation
+from unisono.engine.net.ust.sender_keys import CIPHERS
+from unisono.engine.net.ust.wire.records import Rotate, rotate_records
+from unisono.engine.ring_interface import Multicast
+from unisono.engine.wire.service.extension import HEADER_BYTES
+from unisono.engine.wire.service.keyring import (
     KeyAction,
     KeyCommand,
     decode_keyring,
     encode_key_command,
     encode_key_state,
 )
-from unisono._base.wire.stream_protocol import Verb
-from unisono._engine.net.ust.authkeys import Authkey, Authkeys
-from unisono._engine.net.ust.context import Context, Keyring
-from unisono._engine.net.ust.events import KeyReceived, SendRecord
-from unisono._engine.net.ust.key_transfer import KeyAssembly
-from unisono._engine.net.ust.keyring_messages import Effect, StoreKeys
-from unisono._engine.net.ust.member_keys import MemberKeys
-from unisono._engine.net.ust.rotation import Rotation
-from unisono._engine.net.ust.sender_keys import CIPHERS
-from unisono._engine.net.ust.wire.records import Rotate, rotate_records
+from unisono.engine.wire.stream_protocol import Verb
 
 NOW = Nanos(0)
 INSTALL, USE, REMOVE, SHOW = Verb.INSTALL, Verb.USE, Verb.REMOVE, Verb.SHOW

@@ -8,8 +8,8 @@ from tests.engine.net.ust.line import READER, Line
 from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError
 from unisono._base.ids import Nanos, NodeId
-from unisono._engine.net.ust.sender_keys import CIPHERS, OwnKey, PeerKeys
-from unisono._engine.net.ust.wire.header import decode_header
+from unisono.engine.net.ust.sender_keys import CIPHERS, OwnKey, PeerKeys
+from unisono.engine.net.ust.wire.header import decode_header
 
 SENDER = NodeId(3)
 LINGER_NS = 10_000
@@ -130,7 +130,7 @@ def test_frame_from_another_sender_is_rejected() -> None:
 
 
 def test_key_is_exhausted_at_frame_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("unisono._engine.net.ust.sender_keys.FRAMES_PER_KEY_MAX", 3)
+    monkeypatch.setattr("unisono.engine.net.ust.sender_keys.FRAMES_PER_KEY_MAX", 3)
     key = own()
     for _ in range(3):
         assert not key.is_exhausted

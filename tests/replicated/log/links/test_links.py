@@ -8,9 +8,9 @@ from tests.replicated.log.links.world import PID, World
 from unisono._base.errors import UsageError
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono._base.limits import KIB, MIB
-from unisono.replicated._log.links import endpoint, relay
-from unisono.replicated._log.links.link import EARLY_SEGMENTS_MAX, Inbound
-from unisono.replicated._log.links.wire import (
+from unisono.replication.links import endpoint, relay
+from unisono.replication.links.link import EARLY_SEGMENTS_MAX, Inbound
+from unisono.replication.links.wire import (
     BACKLOG_BYTES_MAX,
     DATA,
     HEADER,

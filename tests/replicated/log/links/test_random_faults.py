@@ -5,9 +5,9 @@ import pytest
 from tests.mutants.mutant import Mutant
 from tests.replicated.log.links.world import Process, World
 from unisono._base.ids import MS, SECOND, NodeId
-from unisono.replicated._log.links.endpoint import Links
-from unisono.replicated._log.links.link import Inbound, Link, Outbound
-from unisono.replicated._log.links.wire import HEADER_BYTES
+from unisono.replication.links.endpoint import Links
+from unisono.replication.links.link import Inbound, Link, Outbound
+from unisono.replication.links.wire import HEADER_BYTES
 
 SEEDS = range(25)
 SIZES = (4, 5, 30, 100, 1_094, 1_095, 3_000, 11_258, 40_000, 150_000)

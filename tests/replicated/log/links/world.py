@@ -11,11 +11,11 @@ from typing import Any
 from unittest.mock import patch
 
 from unisono._base.ids import MS, SECOND, NodeId
-from unisono.replicated._log.interfaces import DIRECT_BYTES_MAX
-from unisono.replicated._log.links import MARKER, Links, endpoint
-from unisono.replicated._log.protocol.configuration import ProcessId
-from unisono.testing._simulator.network import Network, NetworkOptions
-from unisono.testing._simulator.scheduler import Scheduler
+from unisono.replication.interfaces import DIRECT_BYTES_MAX
+from unisono.replication.links import MARKER, Links, endpoint
+from unisono.replication.protocol.configuration import ProcessId
+from unisono.testing.simulator.network import Network, NetworkOptions
+from unisono.testing.simulator.scheduler import Scheduler
 
 PID = 7
 PATTERN = Random(0).randbytes(65_521) * 66

@@ -5,17 +5,11 @@ from random import Random
 from typing import Any
 
 from unisono._base.levels import Levels
-from unisono.replicated._log.protocol.configuration import Configuration, ProcessId, Voter
-from unisono.replicated._log.protocol.local_state import LocalState
-from unisono.replicated._log.protocol.log import (
-    LogEntry,
-    Participant,
-    Position,
-    ViewRecord,
-    make_entry,
-)
-from unisono.replicated._log.protocol.messages import DoViewChange
-from unisono.replicated._log.protocol.settings import ReplicaSettings, Tuning
+from unisono.replication.protocol.configuration import Configuration, ProcessId, Voter
+from unisono.replication.protocol.local_state import LocalState
+from unisono.replication.protocol.log import LogEntry, Participant, Position, ViewRecord, make_entry
+from unisono.replication.protocol.messages import DoViewChange
+from unisono.replication.protocol.settings import ReplicaSettings, Tuning
 
 CLUSTER = b"cluster"
 

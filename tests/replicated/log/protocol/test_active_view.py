@@ -3,10 +3,10 @@
 import pytest
 
 from tests.replicated.log.protocol.builders import process, record, voters
-from unisono.replicated._log.protocol.configuration import Configuration
-from unisono.replicated._log.protocol.log import Position
-from unisono.replicated._log.protocol.messages import StartView, ViewStarted
-from unisono.replicated._log.protocol.normal_operation import ActiveView
+from unisono.replication.protocol.configuration import Configuration
+from unisono.replication.protocol.log import Position
+from unisono.replication.protocol.messages import StartView, ViewStarted
+from unisono.replication.protocol.normal_operation import ActiveView
 
 FIRST = 11
 """The index of the view record."""

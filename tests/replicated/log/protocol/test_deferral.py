@@ -4,7 +4,7 @@ import pytest
 
 from tests.replicated.log.protocol.test_normal_operation import KILOBYTE, prepared
 from tests.replicated.log.protocol.test_replica import VIEW, Harness
-from unisono.replicated._log.protocol.messages import PrepareOk, Request
+from unisono.replication.protocol.messages import PrepareOk, Request
 
 
 def defer_both(*, is_durable: bool = False) -> Harness:

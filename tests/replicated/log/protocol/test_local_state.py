@@ -20,28 +20,24 @@ from tests.replicated.log.protocol.builders import (
     voters,
 )
 from unisono._base.errors import CommitUnknown, StorageError, WireError
-from unisono.replicated._log.limits import SESSIONS_MAX
-from unisono.replicated._log.protocol.catch_up import CatchUp, is_busy
-from unisono.replicated._log.protocol.client import Client
-from unisono.replicated._log.protocol.executor import Executor
-from unisono.replicated._log.protocol.local_state import (
-    COMMIT_DELAY_TICKS,
-    RESERVED_VIEWS,
-    LocalState,
-)
-from unisono.replicated._log.protocol.log import (
+from unisono.replication.limits import SESSIONS_MAX
+from unisono.replication.protocol.catch_up import CatchUp, is_busy
+from unisono.replication.protocol.client import Client
+from unisono.replication.protocol.executor import Executor
+from unisono.replication.protocol.local_state import COMMIT_DELAY_TICKS, RESERVED_VIEWS, LocalState
+from unisono.replication.protocol.log import (
     ENTRY_OVERHEAD_BYTES,
     ORIGIN,
     TRIM_ENTRIES_MAX,
     Position,
     make_entry,
 )
-from unisono.replicated._log.protocol.messages import GetState, NewState, Part, Request, StartView
-from unisono.replicated._log.protocol.settings import Tuning
-from unisono.replicated._log.protocol.snapshot import ClientRow, RecordAssembler, cut_into_chunks
-from unisono.replicated._log.protocol.space import Space
-from unisono.replicated._log.protocol.storage import AppendEntries, Contents, InstallSnapshot
-from unisono.replicated._log.protocol.transfer import Donation, Fetch
+from unisono.replication.protocol.messages import GetState, NewState, Part, Request, StartView
+from unisono.replication.protocol.settings import Tuning
+from unisono.replication.protocol.snapshot import ClientRow, RecordAssembler, cut_into_chunks
+from unisono.replication.protocol.space import Space
+from unisono.replication.protocol.storage import AppendEntries, Contents, InstallSnapshot
+from unisono.replication.protocol.transfer import Donation, Fetch
 from unisono.testing.simulated_disk import VirtualLog
 
 

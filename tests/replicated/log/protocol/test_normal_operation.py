@@ -5,8 +5,8 @@ from msgspec.structs import replace
 
 from tests.replicated.log.protocol.builders import client, process
 from tests.replicated.log.protocol.test_replica import VIEW, Harness
-from unisono.replicated._log.protocol.log import ENTRY_OVERHEAD_BYTES, Position, make_entry
-from unisono.replicated._log.protocol.messages import (
+from unisono.replication.protocol.log import ENTRY_OVERHEAD_BYTES, Position, make_entry
+from unisono.replication.protocol.messages import (
     CheckView,
     Prepare,
     PrepareOk,
@@ -16,7 +16,7 @@ from unisono.replicated._log.protocol.messages import (
     ViewStarted,
     decode_message,
 )
-from unisono.replicated._log.protocol.settings import Tuning
+from unisono.replication.protocol.settings import Tuning
 
 KILOBYTE = bytes(1_000 - ENTRY_OVERHEAD_BYTES)
 """An operation that takes up 1,000 bytes of a window."""

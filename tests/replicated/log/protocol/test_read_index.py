@@ -6,7 +6,7 @@ from tests.replicated.log.protocol.builders import process, voters
 from tests.replicated.log.protocol.test_active_view import make_view
 from tests.replicated.log.protocol.test_replica import VIEW, Harness
 from unisono._base.errors import CommitUnknown
-from unisono.replicated._log.protocol.messages import (
+from unisono.replication.protocol.messages import (
     CheckView,
     Prepare,
     PrepareOk,
@@ -14,7 +14,7 @@ from unisono.replicated._log.protocol.messages import (
     StartViewChange,
     ViewOk,
 )
-from unisono.replicated._log.protocol.read_index import ROUNDS_PER_CHOICE, ReadIndex
+from unisono.replication.protocol.read_index import ROUNDS_PER_CHOICE, ReadIndex
 
 
 class Reader(Harness):

@@ -19,8 +19,8 @@ from tests.replicated.log.protocol.builders import (
     voters,
 )
 from unisono._base.errors import StorageError
-from unisono.replicated._log.protocol.log import ORIGIN, Participant, Position, make_entry
-from unisono.replicated._log.protocol.messages import (
+from unisono.replication.protocol.log import ORIGIN, Participant, Position, make_entry
+from unisono.replication.protocol.messages import (
     PROBE,
     DoViewChange,
     GetState,
@@ -35,8 +35,8 @@ from unisono.replicated._log.protocol.messages import (
     decode_message,
     encode_message,
 )
-from unisono.replicated._log.protocol.settings import ReplicaSettings, Tuning
-from unisono.replicated._log.protocol.transfer import Donation
+from unisono.replication.protocol.settings import ReplicaSettings, Tuning
+from unisono.replication.protocol.transfer import Donation
 from unisono.testing.checked_replica import CheckedReplica
 
 M = TypeVar("M")

@@ -14,12 +14,12 @@ from tests.replicated.log.protocol.builders import (
     settings,
     voters,
 )
-from unisono.replicated._log.protocol.configuration import Configuration, Reconfiguration
-from unisono.replicated._log.protocol.local_state import LocalState
-from unisono.replicated._log.protocol.messages import DoViewChange, StartView
-from unisono.replicated._log.protocol.normal_operation import ActiveView
-from unisono.replicated._log.protocol.planning import Blocked, Proposal
-from unisono.replicated._log.protocol.view_change import ViewChange
+from unisono.replication.protocol.configuration import Configuration, Reconfiguration
+from unisono.replication.protocol.local_state import LocalState
+from unisono.replication.protocol.messages import DoViewChange, StartView
+from unisono.replication.protocol.normal_operation import ActiveView
+from unisono.replication.protocol.planning import Blocked, Proposal
+from unisono.replication.protocol.view_change import ViewChange
 
 THREE = voters("abc")
 IN_MEMORY = voters("abc", is_durable=False)

@@ -5,10 +5,10 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from unisono.replicated._log.protocol.configuration import Configuration, Voter
-from unisono.replicated._log.protocol.log import ORIGIN, LogEntry, Position, ViewRecord, make_entry
-from unisono.replicated._log.protocol.snapshot import SnapshotHeader
-from unisono.replicated._log.protocol.storage import (
+from unisono.replication.protocol.configuration import Configuration, Voter
+from unisono.replication.protocol.log import ORIGIN, LogEntry, Position, ViewRecord, make_entry
+from unisono.replication.protocol.snapshot import SnapshotHeader
+from unisono.replication.protocol.storage import (
     AppendEntries,
     Change,
     Contents,
@@ -17,8 +17,8 @@ from unisono.replicated._log.protocol.storage import (
     StageChunk,
     Transaction,
 )
-from unisono.replicated._log.storage.layout import LogFiles
-from unisono.replicated._log.storage.log_store import LogStore
+from unisono.replication.storage.layout import LogFiles
+from unisono.replication.storage.log_store import LogStore
 
 NAME = b"log"
 MEMBER = b"m" * 16

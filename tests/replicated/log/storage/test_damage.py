@@ -25,13 +25,13 @@ from tests.replicated.log.storage.model import (
     with_lists,
 )
 from unisono._base.errors import StorageError
-from unisono.replicated._log.protocol.storage import Contents
-from unisono.replicated._log.storage import journal, log_store
-from unisono.replicated._log.storage.database import PAGE_BYTES
-from unisono.replicated._log.storage.layout import SET_ASIDE_MAX, LogFiles
-from unisono.replicated._log.storage.maintenance import read_log
-from unisono.replicated._log.storage.records import FileId
-from unisono.replicated._log.storage.witness import SLOT_BYTES
+from unisono.replication.protocol.storage import Contents
+from unisono.replication.storage import journal, log_store
+from unisono.replication.storage.database import PAGE_BYTES
+from unisono.replication.storage.layout import SET_ASIDE_MAX, LogFiles
+from unisono.replication.storage.maintenance import read_log
+from unisono.replication.storage.records import FileId
+from unisono.replication.storage.witness import SLOT_BYTES
 
 Create = Callable[[Path], Model]
 

@@ -13,7 +13,7 @@ import unisono
 from tests.engine.embedded.cluster import unique_addresses
 from tests.replicated.log.storage.model import replace_in
 from unisono import Dict, StorageError
-from unisono.replicated._log.storage import maintenance
+from unisono.replication.storage import maintenance
 from unisono.testing import Cluster, Process
 
 PEERS = [f"10.0.0.{number}:7000" for number in (1, 2, 3)]

@@ -11,10 +11,10 @@ import pytest
 
 from tests.replicated.log.storage.model import NAME, Model
 from unisono._base.errors import StorageError
-from unisono.replicated._log import driver
-from unisono.replicated._log.driver import DiskWriter
-from unisono.replicated._log.storage.log_store import LogStore
-from unisono.replicated._log.store import open_store
+from unisono.replication import driver
+from unisono.replication.driver import DiskWriter
+from unisono.replication.storage.log_store import LogStore
+from unisono.replication.store import open_store
 
 
 class Harness:

@@ -18,10 +18,10 @@ from tests.replicated.log.storage.model import (
     opened,
     replace_in,
 )
-from unisono.replicated._log.storage import journal
-from unisono.replicated._log.storage.journal import BLOCK_BYTES, JournalImage
-from unisono.replicated._log.storage.maintenance import force_new_cluster, read_log
-from unisono.replicated._log.storage.records import STORE_ID_BYTES
+from unisono.replication.storage import journal
+from unisono.replication.storage.journal import BLOCK_BYTES, JournalImage
+from unisono.replication.storage.maintenance import force_new_cluster, read_log
+from unisono.replication.storage.records import STORE_ID_BYTES
 
 
 @pytest.fixture

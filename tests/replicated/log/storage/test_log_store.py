@@ -29,13 +29,13 @@ from tests.replicated.log.storage.model import (
 )
 from unisono._base.errors import StorageError
 from unisono._base.limits import KIB, MIB
-from unisono.replicated._log.protocol.storage import Transaction
-from unisono.replicated._log.storage import log_store, records
-from unisono.replicated._log.storage.database import PAGE_BYTES
-from unisono.replicated._log.storage.layout import LogFiles
-from unisono.replicated._log.storage.log_store import LogStore
-from unisono.replicated._log.storage.maintenance import read_log
-from unisono.replicated._log.store import open_store
+from unisono.replication.protocol.storage import Transaction
+from unisono.replication.storage import log_store, records
+from unisono.replication.storage.database import PAGE_BYTES
+from unisono.replication.storage.layout import LogFiles
+from unisono.replication.storage.log_store import LogStore
+from unisono.replication.storage.maintenance import read_log
+from unisono.replication.store import open_store
 
 DATA = st.lists(st.sampled_from([b"", b"a", b"b" * 5_000]), min_size=1, max_size=4)
 CHANGES = st.one_of(

@@ -23,10 +23,10 @@ from tests.replicated.log.storage.model import (
     replace_in,
 )
 from unisono._base.errors import StorageError, UsageError
-from unisono.replicated._log.protocol.log import decode_view_record
-from unisono.replicated._log.protocol.storage import Contents, Transaction
-from unisono.replicated._log.storage import maintenance
-from unisono.replicated._log.storage.maintenance import (
+from unisono.replication.protocol.log import decode_view_record
+from unisono.replication.protocol.storage import Contents, Transaction
+from unisono.replication.storage import maintenance
+from unisono.replication.storage.maintenance import (
     backup,
     find_problem,
     force_new_cluster,

@@ -11,11 +11,11 @@ import pytest
 
 from tests.replicated.log.storage.model import replace_in
 from unisono._base.errors import StorageError
-from unisono.replicated._log.driver import ReplicaDriver
-from unisono.replicated._log.protocol.configuration import Configuration
-from unisono.replicated._log.replica import _Adapter, create_driver
-from unisono.replicated._log.storage import maintenance
-from unisono.replicated._log.store import open_store
+from unisono.replication.driver import ReplicaDriver
+from unisono.replication.protocol.configuration import Configuration
+from unisono.replication.replica import _Adapter, create_driver
+from unisono.replication.storage import maintenance
+from unisono.replication.store import open_store
 from unisono.testing import Cluster
 
 NAME = b"words"
@@ -211,7 +211,7 @@ def test_forced_cluster_continues_from_the_survivor(members: Members, size: int)
 def test_compaction_discards_more_entries_than_one_trim(
     members: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("unisono.replicated._log.protocol.log.TRIM_ENTRIES_MAX", 1)
+    monkeypatch.setattr("unisono.replication.protocol.log.TRIM_ENTRIES_MAX", 1)
 
     async def main() -> None:
         async with members.running(1, size=1):

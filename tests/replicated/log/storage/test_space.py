@@ -13,11 +13,11 @@ import pytest
 from tests.replicated.log.storage.model import NAME, Model, load, opened
 from unisono._base.errors import StorageError
 from unisono._base.limits import KIB, MIB
-from unisono.replicated._log.protocol.space import Space
-from unisono.replicated._log.protocol.storage import Contents
-from unisono.replicated._log.storage import log_store
-from unisono.replicated._log.storage.layout import LogFiles
-from unisono.replicated._log.store import open_store
+from unisono.replication.protocol.space import Space
+from unisono.replication.protocol.storage import Contents
+from unisono.replication.storage import log_store
+from unisono.replication.storage.layout import LogFiles
+from unisono.replication.store import open_store
 
 
 @pytest.fixture

@@ -22,16 +22,11 @@ from tests.replicated.log.storage.model import (
 )
 from tests.support.file_tree import read_tree
 from unisono._base.errors import StorageError
-from unisono.replicated._levels import LEVELS
-from unisono.replicated._log.protocol.storage import Change, Contents, StageChunk, Transaction
-from unisono.replicated._log.storage import backup_file, database, records
-from unisono.replicated._log.storage.maintenance import (
-    backup,
-    force_new_cluster,
-    read_log,
-    restore,
-)
-from unisono.replicated._log.store import open_store
+from unisono.replication.levels import LEVELS
+from unisono.replication.protocol.storage import Change, Contents, StageChunk, Transaction
+from unisono.replication.storage import backup_file, database, records
+from unisono.replication.storage.maintenance import backup, force_new_cluster, read_log, restore
+from unisono.replication.store import open_store
 
 
 @contextmanager

@@ -18,17 +18,18 @@ from tests.replicated.server.gateway.test_authentication import (
     visit,
 )
 from unisono import Counter, PermissionDenied
-from unisono._base.crypto.certificates import NEVER, Authority
-from unisono._base.permissions import UNRESTRICTED
-from unisono._cli import credentials, keyring
-from unisono._cli.peers import count_key_faults
-from unisono._linux.key_file import write_key_file
-from unisono.replicated._client.aio.driver import LoopDialer
-from unisono.replicated._client.aio.session import Session
-from unisono.replicated._client.remote import channel, dial
-from unisono.replicated._server import keyring as member_keyring
-from unisono.replicated._server.admin import key_rotation
-from unisono.replicated._server.gateway import limits
+from unisono._os.linux.key_file import write_key_file
+from unisono.cli import keyring
+from unisono.cli.peers import count_key_faults
+from unisono.store.client.aio.driver import LoopDialer
+from unisono.store.client.aio.session import Session
+from unisono.store.client.remote import channel, dial
+from unisono.store.commands import credentials
+from unisono.store.server import keyring as member_keyring
+from unisono.store.server.admin import key_rotation
+from unisono.store.server.certificates import NEVER, Authority
+from unisono.store.server.gateway import limits
+from unisono.store.wire.permissions import UNRESTRICTED
 
 NEW = KEY[::-1]
 
@@ -81,7 +82,7 @@ async def test_client_keeps_its_lock_through_a_rotation(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The commands go to another member than the client does."""
-    monkeypatch.setattr("unisono._engine.net.ust.peer.SESSION_RENEW_NS", 10**15)
+    monkeypatch.setattr("unisono.engine.net.ust.peer.SESSION_RENEW_NS", 10**15)
     peers, there = [f"{HOST}:{17_690 + each}" for each in range(3)], ("--data-dir", tmp_path / "0")
     url, old = f"tls://{peers[1]}", issue(tmp_path / "old.pem", KEY)
     async with asyncio.timeout(120), AsyncExitStack() as stack:

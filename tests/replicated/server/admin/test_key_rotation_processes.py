@@ -14,7 +14,7 @@ import unisono
 from tests.replicated.server.admin.test_key_rotation import NEW, issue, put, run, working
 from tests.replicated.server.gateway.test_authentication import KEY, assert_refused
 from unisono import blocking
-from unisono._cli.local_cluster import configuration, free_network
+from unisono.cli.demo.local_cluster import configuration, free_network
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 NODES = 1, 2, 3

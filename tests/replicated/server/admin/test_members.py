@@ -10,7 +10,7 @@ import unisono
 from tests.replicated.server.admin.fleet import Fleet, grow_and_shrink, simulate
 from unisono import Unavailable, UsageError
 from unisono.admin import Admin
-from unisono.replicated._server.admin.reconfiguration import _check_candidate
+from unisono.replication.admin.reconfiguration import _check_candidate
 from unisono.testing import Cluster, Process
 
 

@@ -16,12 +16,12 @@ from unisono import ClusterError, UsageError
 from unisono._base.control import REQUEST_BYTES_MAX, make_header
 from unisono._base.errors import WireError
 from unisono._base.version import VERSION
-from unisono._client.control import ControlError, NotRunning, read_response, send_request
-from unisono._linux import control_server
-from unisono._linux.control_server import CONNECTIONS_MAX, OWNER, ControlServer
-from unisono._linux.qb.endpoint import shorten_path
-from unisono.replicated._server.admin.backup import DOWNLOADS_MAX, PART_BYTES, Downloads
-from unisono.replicated._server.admin.control_socket import SOCKET_NAME, admin_endpoint, serve_admin
+from unisono._os.linux import control_server
+from unisono._os.linux.control_client import ControlError, NotRunning, read_response, send_request
+from unisono._os.linux.control_server import CONNECTIONS_MAX, OWNER, ControlServer
+from unisono._os.linux.endpoint import shorten_path
+from unisono.replication.admin.backup import DOWNLOADS_MAX, PART_BYTES, Downloads
+from unisono.replication.admin.control_socket import SOCKET_NAME, admin_endpoint, serve_admin
 
 ECHO = json.dumps({**make_header(), "command": "echo", "text": "x"}).encode()
 

@@ -26,17 +26,17 @@ import unisono
 from tests.support.loopback import LOOP
 from unisono import Counter, Dict, PermissionDenied, UsageError, blocking
 from unisono._base.control import Credentials
-from unisono._base.crypto.certificates import NEVER, Authority
 from unisono._base.errors import ConfigError
 from unisono._base.ids import Pid
-from unisono._cli import credentials as command
-from unisono.replicated._client.keeper import Keeper
-from unisono.replicated._client.remote import dial
-from unisono.replicated._server.gateway import access, limits, listeners, server
-from unisono.replicated._server.gateway.budget import Budget
-from unisono.replicated._server.gateway.handshakes import Handshakes, _Handshake
-from unisono.replicated._server.gateway.server import Gateway
-from unisono.replicated._wire import tls
+from unisono.store.client.keeper import Keeper
+from unisono.store.client.remote import dial
+from unisono.store.commands import credentials as command
+from unisono.store.server.certificates import NEVER, Authority
+from unisono.store.server.gateway import access, limits, listeners, server
+from unisono.store.server.gateway.budget import Budget
+from unisono.store.server.gateway.handshakes import Handshakes, _Handshake
+from unisono.store.server.gateway.server import Gateway
+from unisono.store.wire import tls
 
 KEY = bytes(range(256))
 HOST = f"{LOOP}.73.1"

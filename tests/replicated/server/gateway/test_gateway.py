@@ -11,10 +11,10 @@ from tests.replicated.support.raw_client import HELLO, RawClient, until
 from tests.replicated.support.simulated_members import Members
 from unisono import CommitUnknown, CsError, PermissionDenied, Unavailable
 from unisono._base.levels import Levels
-from unisono.replicated import _limits as limits
-from unisono.replicated._log.protocol.client import CommitCallback
-from unisono.replicated._server.gateway.budget import Stopwatch
-from unisono.replicated._wire import messages
+from unisono.replication.protocol.client import CommitCallback
+from unisono.store import limits
+from unisono.store.server.gateway.budget import Stopwatch
+from unisono.store.wire import messages
 from unisono.testing import Cluster
 
 Test = Callable[[Members], Awaitable[None]]

@@ -15,15 +15,15 @@ from bench import connections
 from tests.replicated.server.gateway.test_authentication import HOST, KEY, Site, until, visit
 from unisono import Counter, PermissionDenied, UsageError, blocking
 from unisono._base.control import Credentials
-from unisono._base.crypto.certificates import NEVER, Authority, read_permissions
 from unisono._base.ids import Pid
-from unisono._base.permissions import READ_WRITE, UNRESTRICTED, Permissions, parse_uris
-from unisono._cli import credentials as command
-from unisono.replicated._server.clients import EMBEDDED_NAME, name_certificate
-from unisono.replicated._server.gateway import connection, listeners, reads, writes
-from unisono.replicated._server.gateway.access import UnixAccounts
-from unisono.replicated._state.operations import Evict
-from unisono.replicated._wire import tls
+from unisono.store.commands import credentials as command
+from unisono.store.server.certificates import NEVER, Authority, read_permissions
+from unisono.store.server.clients import EMBEDDED_NAME, name_certificate
+from unisono.store.server.gateway import connection, listeners, reads, writes
+from unisono.store.server.gateway.access import UnixAccounts
+from unisono.store.state.operations import Evict
+from unisono.store.wire import tls
+from unisono.store.wire.permissions import READ_WRITE, UNRESTRICTED, Permissions, parse_uris
 
 
 @pytest.fixture

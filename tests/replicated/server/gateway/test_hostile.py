@@ -12,16 +12,16 @@ from tests.replicated.support.raw_client import HELLO, RawClient, until
 from tests.replicated.support.simulated_members import Members
 from unisono import Counter, CsError, Dict, Put, UsageError
 from unisono._base.errors import WireError
-from unisono.replicated import _limits
-from unisono.replicated._limits import COMMANDS_PER_BATCH_MAX
-from unisono.replicated._server import queries
-from unisono.replicated._server.gateway import limits, writes
-from unisono.replicated._server.gateway.server import Gateway
-from unisono.replicated._server.queries import Need
-from unisono.replicated._state import collection_types
-from unisono.replicated._wire import messages
-from unisono.replicated._wire.keys import check_stored_key
-from unisono.replicated._wire.plain_values import encode
+from unisono.store import limits as _limits
+from unisono.store.limits import COMMANDS_PER_BATCH_MAX
+from unisono.store.server import queries
+from unisono.store.server.gateway import limits, writes
+from unisono.store.server.gateway.server import Gateway
+from unisono.store.server.queries import Need
+from unisono.store.state import collection_types
+from unisono.store.wire import messages
+from unisono.store.wire.keys import check_stored_key
+from unisono.store.wire.plain_values import encode
 from unisono.testing import Cluster
 
 URL = "tls://node1:7000"

@@ -12,14 +12,14 @@ import unisono
 from tests.replicated.support.raw_client import RawClient, until
 from tests.replicated.support.simulated_members import Members
 from unisono import Counter, Dict, PermissionDenied, Queue
-from unisono._base.permissions import Permissions
-from unisono.replicated import _limits
-from unisono.replicated._server import audit, queries
-from unisono.replicated._server.gateway.server import Gateway
-from unisono.replicated._state.object_table import BUILTIN_TYPES
-from unisono.replicated._wire import messages
-from unisono.replicated._wire.payloads import decode_error
-from unisono.replicated._wire.plain_values import encode
+from unisono.store import limits
+from unisono.store.server import audit, queries
+from unisono.store.server.gateway.server import Gateway
+from unisono.store.state.object_table import BUILTIN_TYPES
+from unisono.store.wire import messages
+from unisono.store.wire.payloads import decode_error
+from unisono.store.wire.permissions import Permissions
+from unisono.store.wire.plain_values import encode
 from unisono.testing import Cluster
 
 
@@ -171,7 +171,7 @@ async def test_listings_show_only_readable_names(site: Site) -> None:
         await (await site.owner.open(name, Counter)).add()
     raw, admin = await RawClient.connect(), site.client.admin
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(_limits, "LOCK_PAGE_ROWS", 1)
+        patch.setattr(limits, "LOCK_PAGE_ROWS", 1)
         assert (await raw.answer(raw.read("locks", b"", "list", b"")))[1] == b"public/1"
         assert [each.name for each in await admin.locks()] == ["own/1", "public/1", "public/2"]
         assert [each.name for each in await admin.locks("p")] == ["public/1", "public/2"]

@@ -9,8 +9,8 @@ import pytest
 
 from tests.replicated.server.gateway.test_authentication import KEY, Site
 from tests.support.allocations import allocating_less_than
-from unisono.replicated._server.gateway.access import create_member_context
-from unisono.replicated._wire import tls
+from unisono.store.server.gateway.access import create_member_context
+from unisono.store.wire import tls
 
 Pair = tuple[tls.TlsStream, tls.TlsStream]
 

@@ -1,1 +1,0 @@
-"""Prometheus metrics derived from the status of a daemon."""

@@ -1,1 +1,0 @@
-"""The blocking client. Most modules are generated from `unisono._client.aio`."""

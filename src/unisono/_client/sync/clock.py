@@ -1,6 +1,0 @@
-"""The clock of the blocking client. `unisono._client.aio.clock` is its counterpart."""
-
-from time import monotonic as now
-from time import sleep
-
-__all__ = ["now", "sleep"]

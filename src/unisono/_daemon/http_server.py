@@ -1,0 +1,158 @@
+"""A minimal HTTP/1.1 server that answers one GET request per connection. h11 parses the request.
+
+Slow or malicious clients cannot exhaust it. A connection is limited to `HTTP_REQUEST_SECONDS_MAX`
+and `HTTP_REQUEST_BYTES_MAX`, and beyond `HTTP_REQUESTS_MAX` connections the oldest one is closed.
+"""
+
+import asyncio
+import ipaddress
+import socket
+from collections.abc import Awaitable, Callable
+from functools import partial
+from http import HTTPStatus
+from typing import Final, NamedTuple, TypeAlias
+
+import h11
+
+from unisono._base.limits import KIB
+from unisono._os.linux.acceptor import Acceptor
+
+HTTP_REQUESTS_MAX: Final = 8
+"""Maximum number of concurrent HTTP connections. A new one evicts the oldest."""
+HTTP_REQUEST_BYTES_MAX: Final = 8 * KIB
+"""Maximum size of an HTTP request line and its headers."""
+HTTP_REQUEST_SECONDS_MAX: Final = 5
+"""Time limit for a whole HTTP exchange. It must exceed the timeouts for metrics."""
+
+
+PLAIN_TEXT: Final = "text/plain; charset=utf-8"
+
+
+class HttpError(Exception):
+    """An error that is sent to the client as a response with the given status code."""
+
+    def __init__(self, status: int, text: str) -> None:
+        super().__init__(text)
+        self.status = status
+
+
+class Request(NamedTuple):
+    """The parts of an HTTP request that the handlers use."""
+
+    method: str
+    path: str
+    accept: str = ""
+    host: str = ""
+
+
+class Response(NamedTuple):
+    """The content of a response. `headers` are sent in addition to the standard ones."""
+
+    body: bytes
+    content_type: str
+    headers: tuple[tuple[str, str], ...] = ()
+
+
+Handler: TypeAlias = Callable[[Request], Awaitable[Response]]
+"""A coroutine function that answers a GET request or raises HttpError."""
+
+
+class Server:
+    """An HTTP server that runs in the caller's task group until it is closed."""
+
+    __slots__ = ("_acceptor", "_handler", "_loop", "_open", "_tasks")
+
+    def __init__(self, listener: socket.socket, handler: Handler, tasks: asyncio.TaskGroup) -> None:
+        self._handler = handler
+        self._tasks = tasks
+        self._open: dict[socket.socket, asyncio.Task[None]] = {}
+        """The open connections and their tasks, oldest first."""
+        self._loop = asyncio.get_running_loop()
+        self._acceptor = Acceptor(listener, self._on_accept, batch_max=1)
+        self._acceptor.start()
+
+    def close(self) -> None:
+        """Stop accepting connections and cancel the open ones."""
+        self._acceptor.stop()
+        for task in self._open.values():
+            task.cancel()
+
+    # -- connections -------------------------------------------------------------------------------
+
+    def _on_accept(self, stream: socket.socket, _address: object) -> None:
+        if len(self._open) >= HTTP_REQUESTS_MAX:
+            oldest = next(iter(self._open))
+            self._open.pop(oldest).cancel()
+        task = self._open[stream] = self._tasks.create_task(self._serve(stream))
+        task.add_done_callback(partial(self._on_done, stream))
+
+    def _on_done(self, stream: socket.socket, _task: object) -> None:
+        self._open.pop(stream, None)
+        stream.close()
+
+    async def _serve(self, stream: socket.socket) -> None:
+        try:
+            async with asyncio.timeout(HTTP_REQUEST_SECONDS_MAX):
+                response = await self._build_response(stream)
+                await self._loop.sock_sendall(stream, response)
+        except (OSError, TimeoutError):
+            return  # the client disconnected or was too slow
+
+    # -- requests ----------------------------------------------------------------------------------
+
+    async def _build_response(self, stream: socket.socket) -> bytes:
+        try:
+            response = await self._handler(await self._read_request(stream))
+        except HttpError as error:
+            return _encode(error.status, Response(f"{error}\n".encode(), PLAIN_TEXT))
+        return _encode(200, response)
+
+    async def _read_request(self, stream: socket.socket) -> Request:
+        """Read the request line and headers.
+
+        Raises:
+            HttpError: Unless they form a valid GET request within the size limit.
+            ConnectionError: If the client disconnects first.
+        """
+        parser = h11.Connection(h11.SERVER, max_incomplete_event_size=HTTP_REQUEST_BYTES_MAX)
+        try:
+            while not isinstance(request := parser.next_event(), h11.Request):
+                if not (chunk := await self._loop.sock_recv(stream, HTTP_REQUEST_BYTES_MAX)):
+                    raise ConnectionResetError
+                parser.receive_data(chunk)
+        except h11.RemoteProtocolError as error:
+            raise HttpError(error.error_status_hint, f"invalid request: {error}") from None
+        if request.method != b"GET":
+            raise HttpError(405, "method not allowed: only GET is supported")
+        headers = {name: value.decode("latin-1") for name, value in request.headers}
+        path = request.target.decode("ascii").partition("?")[0]
+        return Request("GET", path, headers.get(b"accept", ""), headers.get(b"host", ""))
+
+
+def is_loopback(host: str) -> bool:
+    """Return True if a Host header is `localhost` or a loopback address."""
+    name, colon, port = host.rpartition(":")
+    if not colon or not port.isdecimal():
+        name = host
+    if name.lower() == "localhost":
+        return True
+    try:
+        return ipaddress.ip_address(name.removeprefix("[").removesuffix("]")).is_loopback
+    except ValueError:
+        return False
+
+
+def _encode(status: int, response: Response) -> bytes:
+    headers = [
+        ("Content-Type", response.content_type),
+        ("Content-Length", str(len(response.body))),
+        ("Connection", "close"),
+        *response.headers,
+    ]
+    if status == 405:
+        headers.append(("Allow", "GET"))
+    lines = [
+        f"HTTP/1.1 {status} {HTTPStatus(status).phrase}",
+        *(f"{name}: {text}" for name, text in headers),
+    ]
+    return "\r\n".join((*lines, "", "")).encode("latin-1") + response.body

@@ -1,8 +1,0 @@
-"""The sans-I/O part of diagnosis: incident history, link matrix and time series.
-
-A node only records what it observes. `unisono doctor` draws the conclusions.
-"""
-
-from unisono._engine.diagnosis.observer import Observer, Reading
-
-__all__ = ["Observer", "Reading"]

@@ -1,0 +1,208 @@
+"""Socket addresses of local servers: libqb's abstract names, or paths in a run directory.
+
+Abstract names are padded with NUL bytes to 108 bytes, as in libqb's lib/ipc_setup.c. A run
+directory that other users can write to is rejected, and a running server's socket is never
+replaced.
+"""
+
+import contextlib
+import errno
+import os
+import socket
+import stat
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from struct import Struct
+from typing import Final
+
+from unisono._base.errors import ClusterError, ConnectionLost, CsError
+from unisono._os.linux.credentials import pass_credentials, peer_credentials
+from unisono._os.linux.listen_socket import PathSocket
+from unisono._os.trusted_path import Role, check_path, is_trusted_server
+
+BACKLOG: Final = 128
+_TIMEVAL: Final = Struct("@ll")
+ADDRESS_BYTES: Final = 108
+"""The size of `sun_path` in `struct sockaddr_un`."""
+BUFFER_SLACK_BYTES: Final = 4_096
+"""Extra socket buffer space for the kernel's per-datagram overhead."""
+_SO_SNDBUFFORCE: Final = 32
+_SO_RCVBUFFORCE: Final = 33
+SOCKET_MODE: Final = 0o666
+"""Any user may connect. Access control uses the peer's credentials instead."""
+DIRECTORY_MODE: Final = 0o755
+FORCE_FILESYSTEM: Final = Path("/etc/libqb/force-filesystem-sockets")
+"""If this file exists, libqb's clients (Debian's build) look for sockets in SOCKET_DIRECTORY."""
+SOCKET_DIRECTORY: Final = Path("/tmp")  # noqa: S108  the directory is libqb's choice
+
+
+@dataclass(frozen=True, slots=True)
+class Endpoint:
+    """The address of a local server: the file `path`, or the abstract `name` if that is None."""
+
+    name: str
+    path: Path | None = None
+    has_account: bool = False
+    """Whether the server may run as a user for whom root has reserved `path`."""
+
+    @property
+    def address(self) -> bytes | str:
+        """The address for bind() and connect()."""
+        return abstract_address(self.name) if self.path is None else str(self.path)
+
+    def not_running_error(self) -> ConnectionLost:
+        """Return the error for a client to raise if no server is listening here."""
+        directory = SOCKET_DIRECTORY if self.path is None else self.path.parent
+        instance = "default" if directory == SOCKET_DIRECTORY else directory
+        daemon = self.name if self.name.startswith("unisono-") else "unisonod"
+        return ConnectionLost(f"Cannot connect to {daemon}: is it running? (instance: {instance})")
+
+    def check_server(self, uid: int) -> None:
+        """Raise ClusterError with code SECURITY unless a client may trust a server of this user."""
+        if is_trusted_server(uid, self.path if self.has_account else None):
+            return
+        remedy = "if that is the right server, run the client as that user"
+        if self.has_account:
+            remedy += ", or have root create its directory where no other user can write"
+        text = f"Refused to connect: {self} is served by uid {uid}, not by root or this user"
+        raise ClusterError(CsError.SECURITY, f"{text}: {remedy}")
+
+    def __str__(self) -> str:
+        return f"@{self.name}" if self.path is None else str(self.path)
+
+    def listen(self, *, credentials: bool = False) -> PathSocket:
+        """Return a non-blocking socket that listens at this endpoint.
+
+        If `credentials` is true, accepted sockets receive SCM_CREDENTIALS from their first byte on.
+        Raise OSError on failure, with EADDRINUSE if another server is running.
+        """
+        listener = PathSocket()
+        try:
+            if self.path is not None:
+                self._remove_stale(self.path)
+            pass_credentials(listener, credentials)
+            listener.bind(self.address)
+            if self.path is not None:
+                self.path.chmod(SOCKET_MODE)
+                listener.record_path(str(self.path))
+            listener.listen(BACKLOG)
+        except OSError as error:
+            listener.close()
+            raise OSError(error.errno, f"{self}: {error.strerror or error}") from error
+        return listener
+
+    def unlink(self) -> None:
+        """Remove the socket file, unless a server is listening on it."""
+        if self.path is not None:
+            with contextlib.suppress(OSError):
+                self._remove_stale(self.path)
+
+    def connect(self, timeout_seconds: float) -> socket.socket:
+        """Return a connected blocking socket with a timeout.
+
+        Raises:
+            OSError: If the connection fails.
+            ClusterError: With code SECURITY, if the server runs as an untrusted user.
+        """
+        stream = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        try:
+            # With a Python-level timeout, connect() would fail immediately if the backlog is full.
+            stream.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, _timeval(timeout_seconds))
+            with shorten_path(self.path) if self.path else contextlib.nullcontext() as short:
+                stream.connect(str(short) if short else self.address)
+            self.check_server(peer_credentials(stream).uid)
+            stream.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, _timeval(0))
+            stream.settimeout(timeout_seconds)
+        except BaseException:
+            stream.close()
+            raise
+        return stream
+
+    def _remove_stale(self, path: Path) -> None:
+        """Unlink a stale socket. Raise EADDRINUSE if it is in use or `path` is not a socket."""
+        try:
+            if not stat.S_ISSOCK(path.lstat().st_mode):
+                raise OSError(errno.EADDRINUSE, "exists and is not a socket")
+        except FileNotFoundError:
+            return
+        try:
+            with socket.socket(socket.AF_UNIX) as probe, contextlib.suppress(BlockingIOError):
+                probe.setblocking(False)  # a full backlog also means that a server is listening
+                probe.connect(self.address)
+        except ConnectionRefusedError:
+            path.unlink()
+            return
+        raise OSError(errno.EADDRINUSE, "another daemon is listening on this socket")
+
+
+@contextlib.contextmanager
+def shorten_path(path: Path) -> Iterator[Path]:
+    """Yield a path to the same file that fits into `sun_path`, even with a temporary suffix."""
+    if len(bytes(path) + b".12345678") < ADDRESS_BYTES:
+        yield path
+        return
+    descriptor = os.open(path.parent, os.O_PATH | os.O_DIRECTORY)
+    try:
+        yield Path(f"/proc/self/fd/{descriptor}/{path.name}")
+    finally:
+        os.close(descriptor)
+
+
+def _timeval(seconds: float) -> bytes:
+    return _TIMEVAL.pack(int(seconds), int(seconds % 1 * 1e6))
+
+
+def abstract_address(name: str) -> bytes:
+    """Return libqb's abstract socket address for `name`, padded to 108 bytes."""
+    address = b"\0" + name.encode()
+    if len(address) > ADDRESS_BYTES:
+        raise OSError(
+            errno.ENAMETOOLONG,
+            f"socket name {name!r} is too long (maximum {ADDRESS_BYTES - 1} bytes)",
+        )
+    return address.ljust(ADDRESS_BYTES, b"\0")
+
+
+def datagram_socket(message_bytes_max: int) -> socket.socket:
+    """Create a non-blocking datagram socket, with buffers for one full message if permitted."""
+    sock = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+    wanted = message_bytes_max + BUFFER_SLACK_BYTES
+    for plain, forced in (
+        (socket.SO_SNDBUF, _SO_SNDBUFFORCE),
+        (socket.SO_RCVBUF, _SO_RCVBUFFORCE),
+    ):
+        if sock.getsockopt(socket.SOL_SOCKET, plain) >= wanted:
+            continue
+        try:
+            sock.setsockopt(socket.SOL_SOCKET, forced, wanted)
+        except PermissionError:
+            sock.setsockopt(socket.SOL_SOCKET, plain, wanted)
+    return sock
+
+
+def default_endpoint(name: str) -> Endpoint:
+    """Return the endpoint at which unmodified libqb clients look for the service `name`."""
+    if FORCE_FILESYSTEM.exists():
+        return Endpoint(name, SOCKET_DIRECTORY / name)
+    return Endpoint(name)
+
+
+def instance_endpoint(directory: Path, name: str) -> Endpoint:
+    """Return the endpoint of the service `name` in an instance's run directory."""
+    return Endpoint(name, directory / name)
+
+
+def make_instance_directory(directory: Path) -> None:
+    """Create a run directory with mode 0755 if necessary, and check that it is safe to use."""
+    with contextlib.suppress(FileExistsError):
+        directory.mkdir(mode=DIRECTORY_MODE)
+    check_instance_directory(directory)
+
+
+def check_instance_directory(directory: Path) -> None:
+    """Raise OSError unless `directory` is a directory that no other user controls."""
+    status = directory.lstat()
+    if not stat.S_ISDIR(status.st_mode):
+        raise NotADirectoryError(errno.ENOTDIR, f"{directory} is not a directory")
+    check_path(directory, Role.PRIVATE)

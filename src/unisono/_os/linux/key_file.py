@@ -1,0 +1,124 @@
+"""Read and write key files, which only their owner may access.
+
+Writes are atomic and never replace an existing key unless the caller asks for it. Reads reject a
+file that other users can open. Error messages never include key material. Compare corosync-keygen.c
+and `read_keyfile` in Corosync's exec/totemconfig.c.
+"""
+
+import os
+import stat
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Final
+
+from unisono._base.errors import ConfigError
+from unisono._os.linux.atomic_file import sync_directory, write_atomically
+from unisono._os.trusted_path import Role, UntrustedPath, check_path, explain_distrust
+
+KEY_FILE_MODE: Final = 0o400
+_OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
+_OTHERS_READ: Final = stat.S_IRGRP | stat.S_IROTH
+
+
+class MissingKeyFile(ConfigError):
+    """The key file does not exist."""
+
+
+def next_path(path: Path) -> Path:
+    """Return the path of the key that is staged to replace the one at `path`."""
+    return path.with_name(f"{path.name}.next")
+
+
+def previous_path(path: Path) -> Path:
+    """Return the path where the previous key is kept during a rotation."""
+    return path.with_name(f"{path.name}.previous")
+
+
+def retired_path(path: Path) -> Path:
+    """Return the path of the file that lists the fingerprints of removed keys."""
+    return path.with_name(f"{path.name}.retired")
+
+
+def remove_key_file(path: Path) -> None:
+    """Durably remove a key file if it exists. Raise OSError on failure."""
+    try:
+        path.unlink()
+    except FileNotFoundError:
+        return
+    sync_directory(path.parent)
+
+
+def write_key_file(path: Path, key: bytes, *, replace: bool) -> None:
+    """Atomically write a key file with mode 0400.
+
+    Raises:
+        FileExistsError: If the file exists and `replace` is false.
+        OSError: If the file cannot be written.
+    """
+    write_atomically(path, key, mode=KEY_FILE_MODE, replace=replace)
+
+
+def restrict_key_file(path: Path, *, dry_run: bool = False) -> int | None:
+    """Remove other users' access to a key file that the current user owns.
+
+    Return the previous mode, or None if nothing had to or could be changed. A symbolic link is not
+    followed if another user could have created it, because it could point to any file.
+    """
+    with suppress(OSError), ExitStack() as stack:
+        check_path(path.parent, Role.PARENT)
+        is_safe = not (
+            explain_distrust(path.parent, Role.PRIVATE) or explain_distrust(path, Role.FILE)
+        )
+        no_follow = 0 if is_safe else os.O_NOFOLLOW
+        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | no_follow)
+        stack.callback(os.close, descriptor)
+        status = os.fstat(descriptor)
+        if stat.S_ISREG(status.st_mode) and status.st_uid == os.geteuid():
+            mode = stat.S_IMODE(status.st_mode)
+            if mode & _OTHERS:
+                if not dry_run:
+                    os.fchmod(descriptor, mode & ~_OTHERS)
+                return mode
+    return None
+
+
+def read_key_file(path: Path, bytes_max: int, *, checks_access: bool = True) -> bytes:
+    """Return the contents of a key file, up to `bytes_max` + 1 bytes.
+
+    Raises:
+        MissingKeyFile: If the file does not exist.
+        ConfigError: If the file is unreadable, not a regular file, or other users can access or
+            replace it.
+    """
+    try:
+        if checks_access:
+            if not stat.S_ISREG(path.stat().st_mode):
+                raise ConfigError(f"the key file {path} is not a regular file")
+            check_path(path, Role.SECRET)
+        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
+    except FileNotFoundError as error:
+        raise MissingKeyFile(f"the key file {path} is missing") from error
+    except UntrustedPath as error:
+        raise ConfigError(f"cannot trust the key file {path}: {error}") from error
+    except OSError as error:
+        raise ConfigError(f"cannot read the key file {path}: {error.strerror}") from error
+    try:
+        with os.fdopen(descriptor, "rb", closefd=False) as file:
+            return file.read(bytes_max + 1)
+    finally:
+        os.close(descriptor)
+
+
+def check_config_file(path: Path) -> None:
+    """Raise ConfigError if other users can read a configuration file that contains a key."""
+    try:
+        status = path.stat()
+    except OSError as error:
+        raise ConfigError(f"cannot stat {path}: {error.strerror}") from error
+    if status.st_mode & _OTHERS_READ:
+        raise ConfigError(
+            f"{path} contains totem.key and is readable by other users (mode "
+            f"{stat.S_IMODE(status.st_mode):04o}): run chmod 0600 {path}"
+        )
+    if problem := explain_distrust(path, Role.FILE):
+        raise ConfigError(f"cannot trust totem.key in {path}: {problem}")

@@ -1,1 +1,0 @@
-"""The blocking AIS client, generated from `unisono.ais._client.aio`."""

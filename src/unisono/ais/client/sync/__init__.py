@@ -1,0 +1,1 @@
+"""The blocking AIS client, generated from `unisono.ais.client.aio`."""

@@ -1,0 +1,195 @@
+# Generated from ../aio/checkpoints.py by tools/generate_blocking.py.
+"""The client side of the checkpoint service (CKPT)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import TypeVar
+
+from unisono._base.errors import CsError
+from unisono.ais.client.core import Refusal
+from unisono.ais.client.sync.link import Link
+from unisono.ais.client.sync.named_object import NamedObject
+from unisono.ais.client.sync.notices import Notices
+from unisono.ais.client.values import Name, encoded, time_after
+from unisono.ais.wire.ckpt import (
+    WHOLE_CHECKPOINT,
+    CheckpointAttributes,
+    CheckpointFlag,
+    CheckpointStatus,
+    CreateSection,
+    DeleteSection,
+    GetCheckpointStatus,
+    Iterate,
+    OpenCheckpoint,
+    Overwrite,
+    Part,
+    Range,
+    Read,
+    SectionsChanged,
+    SetExpiration,
+    TrackSections,
+    Write,
+)
+from unisono.ais.wire.identity import Entry
+
+D = TypeVar("D")
+
+
+class Checkpoint(NamedObject):
+    """A replicated table that outlives the process and the node that wrote it.
+
+    Create one with `Session.checkpoint` and open it with `with`. It maps keys to sections of
+    bytes; a key given as a string is encoded as UTF-8. Reads see every write that completed earlier
+    on any node. All methods can raise the errors described in `Session`.
+
+    Example:
+        >>> with session.checkpoint("sessions") as sessions:
+        ...     sessions.set("anna", b"logged in")
+        ...     sessions.get("anna")
+        b'logged in'
+    """
+
+    def __init__(
+        self,
+        link: Link,
+        name: bytes,
+        create: CheckpointAttributes | None,
+        writes: bool,
+        policy: tuple[Entry, ...],
+        expect: tuple[Entry, ...],
+    ) -> None:
+        flags = CheckpointFlag.READ | (CheckpointFlag.WRITE if writes else 0)
+        flags |= CheckpointFlag.CREATE if create else 0
+        super().__init__(link, name, OpenCheckpoint(name, flags, create, policy, expect))
+
+    # -- mapping interface -------------------------------------------------------------------------
+
+    def __getitem__(self, key: Name) -> bytes:
+        """Return the data of section `key`.
+
+        Raises:
+            Refusal: With code NOT_EXIST, if there is no such section.
+        """
+        return (self.read(Range(encoded(key))))[0]
+
+    def get(self, key: Name, default: D = None) -> bytes | D:  # type: ignore[assignment]  # same as dict.get
+        """Return the data of section `key`, or `default` if there is no such section."""
+        try:
+            return self[key]
+        except Refusal as error:
+            if error.code is not CsError.NOT_EXIST or error.part == WHOLE_CHECKPOINT:
+                raise
+            return default
+
+    def set(self, key: Name, data: bytes, *, expires: float | None = None) -> None:
+        """Create or overwrite a section.
+
+        Args:
+            key: The section's key.
+            data: Its new contents.
+            expires: Time until the section is deleted, in seconds. If None, an existing section
+                keeps its expiration time and a new one never expires.
+
+        Raises:
+            Refusal: If the checkpoint is read-only or one of its size limits would be exceeded.
+        """
+        section, expiration = encoded(key), time_after(expires)
+        while True:
+            try:
+                if expires is not None:
+                    self._link.request(SetExpiration(self._open_handle, section, expiration))
+                self._link.request(Overwrite(self._open_handle, section, data))
+                return
+            except Refusal as error:
+                if error.code is not CsError.NOT_EXIST:
+                    raise
+            try:
+                self._link.request(CreateSection(self._open_handle, section, expiration, data))
+                return
+            except Refusal as conflict:
+                if conflict.code is not CsError.EXIST:  # EXIST: another client created it first
+                    raise
+
+    def delete(self, key: Name) -> None:
+        """Delete section `key`.
+
+        Raises:
+            Refusal: With code NOT_EXIST, if there is no such section.
+        """
+        self._link.request(DeleteSection(self._open_handle, encoded(key)))
+
+    def keys(self) -> Sequence[bytes]:
+        """Return the keys of all sections, in order of creation."""
+        names: Sequence[bytes] = (self._link.request(Iterate(self._open_handle))).sections
+        return names
+
+    def __iter__(self) -> Iterator[bytes]:
+        yield from self.keys()
+
+    def items(self) -> Iterator[tuple[bytes, bytes]]:
+        """Yield `(key, data)` for each section, skipping those deleted during the iteration."""
+        for key in self.keys():
+            data = self.get(key)
+            if data is not None:
+                yield key, data
+
+    # -- section operations ------------------------------------------------------------------------
+
+    def create(self, data: bytes, key: Name = b"", *, expires: float | None = None) -> bytes:
+        """Create a section.
+
+        Args:
+            data: Its contents.
+            key: Its key. If empty, a key is generated.
+            expires: Time until the section is deleted, in seconds. None keeps it indefinitely.
+
+        Returns:
+            The section's key.
+
+        Raises:
+            Refusal: With code EXIST, if the key is already in use.
+        """
+        request = CreateSection(self._open_handle, encoded(key), time_after(expires), data)
+        section: bytes = (self._link.request(request)).section
+        return section
+
+    def write(self, *parts: Part) -> None:
+        """Atomically write to parts of existing sections.
+
+        Args:
+            *parts: The section, offset and data of each write.
+
+        Raises:
+            Refusal: If any write is invalid, in which case none is applied.
+        """
+        self._link.request(Write(self._open_handle, parts))
+
+    def read(self, *ranges: Range) -> Sequence[bytes]:
+        """Atomically read parts of one or more sections.
+
+        Args:
+            *ranges: The section, offset and size of each read.
+
+        Returns:
+            The data for each range, in the same order.
+
+        Raises:
+            Refusal: With code NOT_EXIST, if a section is missing.
+        """
+        data: Sequence[bytes] = (self._link.request(Read(self._open_handle, ranges))).data
+        return data
+
+    def status(self) -> CheckpointStatus:
+        """Return the checkpoint's attributes, number of sections and memory use."""
+        status: CheckpointStatus = self._link.request(GetCheckpointStatus(self._open_handle))
+        return status
+
+    def changes(self) -> Notices[SectionsChanged]:
+        """Return a stream that reports the sections that other clients write or delete.
+
+        Enter it with `with`, then iterate with `for`. A notification without sections
+        means that any may have changed, for example because the reader has fallen behind.
+        """
+        begin, end = (TrackSections(self._open_handle, enabled) for enabled in (True, False))
+        return Notices(self._link, self._open_handle, begin, end)

@@ -1,0 +1,73 @@
+"""The daemon's readings of the clocks that `ais.services.clock` describes."""
+
+import asyncio
+
+from unisono._base.ids import SECOND
+from unisono._os.wall_clock import wall_time
+from unisono.ais.services.clock import CLOCK_TOLERANCE_NS, ClusterClock
+from unisono.ais.services.context import Context
+
+
+class Clocks:
+    """Estimates the cluster time and the steady time between operations."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._cluster = ClusterClock(wall_time(), self._monotonic())
+        self._cluster.pause(self._monotonic())
+        self._steady: ClusterClock | None = None
+        self._has_announced = False
+        self._announced_offset = 0
+        """The wall clock's distance from the monotonic clock at the last announcement."""
+
+    @property
+    def has_steady_time(self) -> bool:
+        """Whether `start_steady_time` has been called."""
+        return self._steady is not None
+
+    @property
+    def was_wall_clock_set(self) -> bool:
+        """Whether the wall clock has jumped since the last announcement."""
+        return abs(wall_time() - self._monotonic() - self._announced_offset) > CLOCK_TOLERANCE_NS
+
+    def now(self) -> int:
+        """Return the current cluster time, in nanoseconds."""
+        return self._cluster.read(self._monotonic())
+
+    def announce(self) -> tuple[int, int]:
+        """Return the wall-clock time and the steady time for an `Announcement`."""
+        wall, monotonic = wall_time(), self._monotonic()
+        self._has_announced, self._announced_offset = True, wall - monotonic
+        return wall, self._steady.read(monotonic) if self._steady else 0
+
+    def to_steady_time(self, wall: int) -> int:
+        """Convert a local wall-clock time."""
+        assert self._steady is not None
+        return self._steady.convert(wall, wall_time(), self._monotonic())
+
+    def start_steady_time(self, context: Context) -> None:
+        """Take the steady time from a state that has counted the last outage."""
+        self._steady = ClusterClock(self.now() + context.downtime, self._monotonic())
+
+    def follow(self, context: Context) -> None:
+        """Follow the state's time. A daemon that has just started discards its own wall clock."""
+        monotonic = self._monotonic()
+        if self._has_announced or not context.now:
+            self._cluster.follow(context.now, monotonic)
+        else:
+            self._cluster.adopt(context.now, monotonic)
+        if self._steady is not None:
+            self._steady.follow(context.steady_time, monotonic)
+
+    def pause(self) -> None:
+        """Stop the cluster time."""
+        self._cluster.pause(self._monotonic())
+
+    def resume(self, context: Context) -> None:
+        """Let the cluster time continue, or start it at the wall clock if the state is new."""
+        self._cluster.resume(self._monotonic())
+        if not context.now:
+            self._cluster.adopt(wall_time(), self._monotonic())
+
+    def _monotonic(self) -> int:
+        return int(self._loop.time() * SECOND)

@@ -1,0 +1,702 @@
+"""The local replica of the AIS state and its queue of pending writes.
+
+This module implements the daemon's duties listed in docs/explanation/ais.md.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from math import inf
+from pathlib import Path
+
+from unisono._base.errors import CommitUnknown, CsError
+from unisono._base.levels import Levels
+from unisono._base.log_messages import Level
+from unisono.ais.daemon.ais_log import AIS_LOG_NAME, serve_admin_socket
+from unisono.ais.daemon.clocks import Clocks
+from unisono.ais.daemon.deadline_timer import DeadlineTimer
+from unisono.ais.daemon.divergence import DivergenceDetector
+from unisono.ais.daemon.leases import RECALL_SECONDS, Leases
+from unisono.ais.daemon.local_settings import LocalSettings
+from unisono.ais.daemon.reasons import (
+    DIVERGED,
+    FEWER_NODES,
+    FIRST_START,
+    LOST,
+    NEW_STATE,
+    NO_QUORUM,
+    NO_STATE,
+    NO_STORAGE,
+    RING_LOST,
+    STALLED,
+    TOO_FEW_DAEMONS,
+    WRONG_STATE,
+)
+from unisono.ais.daemon.ring_probe import RingProbe
+from unisono.ais.daemon.sealed_group import AisNode
+from unisono.ais.daemon.storage import describe_daemons
+from unisono.ais.daemon.supervision import supervise
+from unisono.ais.limits import AIS_BATCH_BYTES_MAX, AIS_DEFERRED_OUTPUTS_MAX
+from unisono.ais.services.cost import is_costly, weigh
+from unisono.ais.services.nodes import find_rule
+from unisono.ais.services.operation_queue import Account, OperationQueue, pack, unpack
+from unisono.ais.services.requests import Requests, with_steady_time
+from unisono.ais.services.state import Snapshot, State
+from unisono.ais.wire.identity import ConnectionId, NodeRule, Principal, Trust
+from unisono.ais.wire.messages import (
+    DROPPED,
+    Announcement,
+    ClientProcess,
+    Operation,
+    OperationType,
+    encode_operation,
+)
+from unisono.ais.wire.objects import (
+    END,
+    Closed,
+    Notification,
+    Output,
+    QuorumChanged,
+    Reply,
+    Response,
+    Settings,
+)
+from unisono.ais.wire.records import encode
+from unisono.ais.wire.series import split_run
+from unisono.ais.wire.versions import LEVELS, NO_LEVEL, UnsupportedLevel, check_level
+from unisono.engine.values import Gap, View
+from unisono.replication.interface import (
+    LogEntry,
+    Position,
+    ReplicaDriver,
+    SnapshotReceiver,
+    Synced,
+    ViewRecord,
+    Waiting,
+    create_driver,
+    open_store,
+)
+
+
+class SharedState:
+    """The local replica of the AIS state and its queue of pending writes."""
+
+    def __init__(
+        self,
+        node: int,
+        incarnation: int,
+        settings: Settings,
+        deliver: Callable[[Output], None],
+        log: Callable[[Level, str], None],
+        may_respond: Callable[[ConnectionId], bool] = lambda connection: True,
+        on_group_event: Callable[[object], None] = lambda event: None,
+        on_space_available: Callable[[], None] = lambda: None,
+        rules: tuple[NodeRule, ...] = (),
+        levels: Levels = LEVELS,
+        is_running: Callable[[int, int], bool] = lambda pid, process: False,
+    ) -> None:
+        """Create an empty replica.
+
+        Args:
+            node: The local node ID.
+            incarnation: The daemon's incarnation number.
+            settings: The cluster-wide settings from the local configuration.
+            deliver: Called with each response, notification and audit record.
+            log: Called with the level and text of each log message.
+            may_respond: Returns False while a client is not reading its output.
+            on_group_event: Called with each group event other than a message.
+            on_space_available: Called when the request queue has shrunk.
+            rules: The node rules, which must be identical on all nodes.
+            levels: The format levels that this daemon supports.
+            is_running: Returns True if a local client's process still exists.
+        """
+        self._loop = asyncio.get_running_loop()
+        self.node = node
+        self.incarnation = incarnation
+        self.state = State(node, rules)
+        self._rules = rules
+        self._levels = self._accepted_levels = levels
+        self._level = self.state.level
+        """The format level that was last seen in the replicated state."""
+        self._is_running = is_running
+        self._clocks = Clocks()
+        self.has_quorum = False
+        """Whether client requests can be served."""
+        self.required_state_id = ""
+        """The ID of the only state that may be served, or empty to serve any."""
+        is_trusted = find_rule(node, rules).trust == Trust.FULL
+        self._settings = LocalSettings(settings, is_trusted=is_trusted)
+        self._cluster_settings = self.state.context.settings
+        """The settings that were last seen in the replicated state."""
+        self._deliver = deliver
+        self._log = log
+        self._on_group_event = on_group_event
+        self._on_space_available = on_space_available
+        self._deferred: list[Output] | None = None
+        """The outputs produced while out of sync, or None if some of them are missing."""
+        self._queue = OperationQueue()
+        self._weigh = partial(weigh, self.state)
+        self.requests = Requests(self.state, self._write, may_respond, self._loop.time)
+        self._accounts: dict[ConnectionId, Account] = {}
+        """The account of each local connection."""
+        self._unannounced: set[ConnectionId] = set()
+        """The connections whose CONNECT operation has not been applied yet."""
+        self._ticks: dict[bytes, list[ConnectionId]] = {}
+        """The TICK operations in flight, with the connections that wait for each."""
+        self._own_sequence = 0
+        """The sequence number of the daemon's own operations, which makes each of them unique."""
+        self.divergence = DivergenceDetector(node, self.state, self._write_own, log)
+        self._pending_own_ops: dict[OperationType, bytes] = {}
+        """The COMPARE, DIGEST, RENEW and EXPIRE operations that are waiting to be sent."""
+        self._nodes: tuple[int, ...] = ()
+        """The nodes that take part in the view, excluding lagging ones."""
+        self._is_in_sync = False
+        self._must_send_joined = False
+        self._awaits_announcements = True
+        self._must_tick = False
+        self._must_compact = False
+        self._timer = DeadlineTimer(self._clocks.now, self._request_tick)
+        self._renewal_timer: asyncio.TimerHandle | None = None
+        self._unavailable_reason = NO_STATE
+        self._is_started = False
+        self._is_committing = False
+        """Whether a batch is in flight. The next one collects everything that arrives meanwhile."""
+        self._scheduled_send: asyncio.Handle | None = None
+        self.leases = Leases(node, self.state, self._write_own)
+        self._probe = RingProbe(self._request_tick, self._on_stall)
+        self.driver: ReplicaDriver | None = None
+        self._node: AisNode
+
+    @property
+    def position(self) -> Position | None:
+        """The position of the last applied log entry, or None if the replica is not running."""
+        return None if self.driver is None else self.driver.position
+
+    @property
+    def unavailable_reason(self) -> str:
+        """Why requests cannot be served, or an empty string."""
+        if self.has_quorum:
+            return ""
+        if self.driver and (reason := self.driver.explain_lost_peer()):
+            is_inquorate = self._unavailable_reason == NO_QUORUM
+            return f"this node has no quorum; {reason}" if is_inquorate else reason
+        own_reasons = NO_QUORUM, RING_LOST, STALLED, WRONG_STATE
+        if self.driver is None or self._unavailable_reason in own_reasons:
+            return self._unavailable_reason.decode().partition(";")[0]
+        return self._add_hint(self.driver.explain_unavailability()) or "the daemon is joining"
+
+    def _add_hint(self, reason: str) -> str:
+        """Add what the operator can do while a new cluster is waiting for all of its daemons."""
+        if not self.driver or not self.driver.is_blocked or self._node.mismatches:
+            return reason
+        if not self.driver.has_history:
+            return f"{reason}. {FIRST_START}"
+        return f"{reason}. {FEWER_NODES}" if reason.startswith("a new cluster") else reason
+
+    # -- Clients -----------------------------------------------------------------------------------
+
+    def connect(self, connection: ConnectionId, principal: Principal) -> None:
+        """Announce a new client to the cluster."""
+        self._accounts[connection] = principal.account
+        self._unannounced.add(connection)
+        self.requests.begin(connection, principal.account)
+        self._write(
+            Operation(OperationType.CONNECT, connection, 0, body=encode(Principal, principal))
+        )
+
+    def disconnect(self, connection: ConnectionId, *, by_client: bool = True) -> None:
+        """Announce that a connection has closed. Only its client can end its lease that way."""
+        if connection in self._accounts:
+            self.requests.end(connection)
+            # Without quorum the queue does not drain, so short-lived clients must not fill it.
+            account = self._accounts[connection]
+            if self.has_quorum or not self._queue.withdraw(account, connection):
+                body = b"" if by_client else DROPPED
+                self._write(Operation(OperationType.DISCONNECT, connection, 0, body=body))
+            del self._accounts[connection]
+            self._unannounced.discard(connection)
+            self.leases.requested.pop(connection, None)
+
+    def renew(self, connection: ConnectionId, number: int) -> None:
+        """Submit a renewal. It overtakes queued requests, and waits if there is no quorum."""
+        self.leases.requested[connection] = number
+        self._send_soon()
+
+    def request(self, connection: ConnectionId, sequence: int, body: bytes) -> None:
+        """Submit a client's request. The response is passed to `deliver`."""
+        if not self.has_quorum:
+            reason = self._unavailable_reason
+            if self.driver and self.driver.explain_lost_peer():
+                reason = f"{self.unavailable_reason}; the request was not executed".encode()
+            self._deliver(Reply(connection, sequence, Response(CsError.TRY_AGAIN, reason)))
+            return
+        body = with_steady_time(body, self._clocks.to_steady_time)
+        self.requests.add(connection, sequence, body)
+        self._send_soon()
+
+    def request_run(self, connection: ConnectionId, sequence: int, run: bytes) -> None:
+        """Submit a run of `BATCHABLE` requests, as one operation if possible."""
+        is_batchable = self.has_quorum and not is_costly(self.state, run)
+        if is_batchable and self.requests.add_run(connection, sequence, run):
+            return
+        for number, body in enumerate(split_run(run), sequence):
+            self.request(connection, number, body)
+
+    def resume(self, connection: ConnectionId) -> None:
+        """Continue with the requests of a slow client that has read its output."""
+        if connection in self.requests:
+            self.requests.resume(connection)
+            self._send_soon()
+
+    def waiting_bytes(self, principal: Principal) -> int:
+        """Return the size of a user's requests that are waiting to be sent or evaluated."""
+        return self._queue.size(principal.account) + self.requests.size(principal.account)
+
+    def _write(self, operation: Operation) -> None:
+        self._queue.add(self._accounts[operation.connection], operation)
+        self._send_soon()
+
+    def _write_own(self, kind: OperationType, body: bytes) -> None:
+        self._pending_own_ops[kind] = body
+        self._send_soon()
+
+    # -- Configuration -----------------------------------------------------------------------------
+
+    def configure(self, settings: Settings, max_level: int = 0, state_id: str = "") -> None:
+        """Replace and announce the local settings, format level limit and required state ID."""
+        low, high = self._levels
+        self._accepted_levels = Levels(low, max(low, min(high, max_level or high)))
+        self._settings = LocalSettings(settings, is_trusted=self._settings.is_trusted)
+        self._must_send_joined = True
+        self._send_soon()
+        self.required_state_id = state_id
+        if self.has_quorum or (self._is_in_sync and self._unavailable_reason == WRONG_STATE):
+            self._resume_service()
+
+    def _check_settings(self) -> None:
+        """Warn if the cluster's new settings differ from the local ones of the same version."""
+        daemons = self.state.daemons
+        is_decided = self._is_in_sync and daemons.announcements.keys() >= daemons.nodes
+        if not is_decided or self._settings.should_replace(self.state):
+            return
+        self._renew_absences()  # the grace period may have changed
+        self._cluster_settings = self.state.context.settings
+        if self._settings.conflict_with(self._cluster_settings):
+            text = "The local configuration differs from the cluster's but has the same ais.version"
+            hint = "a user or group may have a different ID on this node (see node.users)"
+            self._log(Level.WARNING, f"{text}, so the cluster's is used; {hint}")
+
+    # -- Sending -----------------------------------------------------------------------------------
+
+    async def run(
+        self,
+        node: AisNode,
+        group: str,
+        nodes: int | None = None,
+        state_dir: Path | None = None,
+        on_started: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Load the state, join the group and replicate until cancelled.
+
+        Args:
+            node: The connection to the ring daemon.
+            group: The name of the process group.
+            nodes: The number of nodes that run a daemon, or None for all configured nodes.
+            state_dir: The directory in which to store the state, or None to keep it in memory.
+            on_started: Called once the state is loaded and the group is joined.
+
+        Raises:
+            StorageError: If the directory is unusable, or the state cannot be used with the
+                cluster's or with this release.
+        """
+        driver = self.driver = await create_driver(
+            node,
+            self,
+            voters=nodes,
+            store=None if state_dir is None else open_store(state_dir, AIS_LOG_NAME),
+            watch=self._handle_group_event,
+            needs_ring_quorum=True,
+        )
+        driver.on_status, self._node = self._on_status, node
+        stall_timeout = self.leases.stall_timeout = await node.read_stall_timeout()
+        jobs = supervise(
+            self.divergence.run(self._is_leader),
+            self._probe.run(stall_timeout),
+            self.leases.follow_ring(node.node._exclusion_seconds),
+            self.leases.expire(),
+        )
+        try:
+            with jobs:
+                async with driver.run(node, group), serve_admin_socket(state_dir, driver):
+                    on_started()
+                    # After a normal exit from the block, the driver writes a final snapshot.
+                    with suppress(asyncio.CancelledError):
+                        await self._keep_sending()
+            raise asyncio.CancelledError
+        except UnsupportedLevel as error:
+            raise UnsupportedLevel(error.level, error.supported, driver.stored_release) from None
+        finally:
+            self.driver = None
+            self.has_quorum = False
+            self._timer.cancel()
+            if self._renewal_timer is not None:
+                self._renewal_timer.cancel()
+
+    async def _keep_sending(self) -> None:
+        self._is_started = True
+        try:
+            self.send()
+            await self._loop.create_future()
+        except asyncio.CancelledError:
+            await self._hand_over_locks()
+            raise
+        finally:
+            self._is_started = False
+
+    async def _hand_over_locks(self) -> None:
+        await self.leases.recall(self._deliver, self._can_commit)
+        final = self.leases.encode_final_leases(self._clocks.now())
+        if final and self.driver and self._can_commit():
+            with suppress(TimeoutError, CommitUnknown):
+                await asyncio.wait_for(self.driver.commit(*pack(final)), RECALL_SECONDS)
+
+    def _can_commit(self) -> bool:
+        return self.has_quorum and self.driver is not None and not self.driver.stopped.is_set()
+
+    def _send_soon(self) -> None:
+        if self._scheduled_send is None and not self._is_committing:
+            self._scheduled_send = self._loop.call_soon(self.send)
+
+    def send(self) -> None:
+        """Submit the next batch without waiting for the event loop, unless one is in flight."""
+        if self._scheduled_send is not None:
+            self._scheduled_send.cancel()
+            self._scheduled_send = None
+        driver = self.driver
+        if self._is_committing or not (driver and self._is_started and self._is_in_sync):
+            return
+        if self._must_compact:
+            self._must_compact = False
+            driver.compact()  # not every release can execute entries of the previous level
+        if batch := self._take_batch():
+            self._is_committing = True
+            self._probe.begin_write()
+            driver.submit(tuple(pack(batch)), self._on_committed)
+            self._on_space_available()
+
+    def _on_committed(self, unknown: CommitUnknown | None) -> None:
+        self._probe.end_write()
+        self._loop.call_soon(self._finish_batch, unknown)  # the replica is still executing
+
+    def _finish_batch(self, unknown: CommitUnknown | None) -> None:
+        self._is_committing = False
+        if not self._is_started:
+            return
+        if unknown is not None:
+            self._notify_clients(Closed(0, LOST))
+        for answer in self.leases.confirm():
+            self._deliver(answer)
+        if not self.has_quorum and self._unavailable_reason == STALLED:
+            self._unavailable_reason = NO_STATE
+            self._on_status()
+        while self._ticks:  # they were applied while the replica was out of sync
+            self.requests.requeue(self._ticks.popitem()[1])
+        self.send()
+
+    def _take_batch(self) -> list[bytes]:
+        """Return the encoded operations to send next, in order."""
+        batch: list[bytes] = []
+        if self._must_send_joined or self._clocks.was_wall_clock_set:
+            self._must_send_joined = False
+            batch.append(self._encode_own(OperationType.JOINED, self._encode_announcement()))
+        if self._settings.should_replace(self.state):
+            batch.append(self._encode_own(OperationType.SETTINGS, self._settings.encoded))
+        if self.leases.requested:
+            batch += self.leases.take_renewals(self._clocks.now())
+        while self._pending_own_ops:
+            batch.append(self._encode_own(*self._pending_own_ops.popitem()))
+        waiting: list[ConnectionId] = []
+        # Until then, clients could read sections that have expired during an outage.
+        if not self.state.daemons.has_majority_announced:
+            self._awaits_announcements = True
+        else:
+            for operation in self._queue.take(AIS_BATCH_BYTES_MAX, self._weigh):
+                self.requests.written(operation)
+                batch.append(encode_operation(operation._replace(time=self._clocks.now())))
+            waiting = self.requests.take_waiting()
+        if waiting or self._must_tick:
+            self._must_tick = False
+            batch.append(self._encode_own(OperationType.TICK))
+            self._ticks[batch[-1]] = waiting
+        return batch
+
+    def _encode_announcement(self) -> bytes:
+        fields = self._accepted_levels, self._rules, self._settings.digest
+        return encode(Announcement, Announcement(*fields, *self._clocks.announce()))
+
+    def _encode_own(self, kind: OperationType, body: bytes = b"") -> bytes:
+        self._own_sequence += 1
+        me = ConnectionId(self.node, self.incarnation, 0)
+        now = self._clocks.now()
+        return encode_operation(Operation(kind, me, now, self._own_sequence, body=body))
+
+    # -- State machine interface -------------------------------------------------------------------
+
+    def apply(self, entry: LogEntry) -> None:
+        """Apply a committed batch of operations and deliver its outputs."""
+        state = self.state
+        outputs: list[Output] = []
+        for operation in unpack(entry.data):
+            state.apply(operation, entry.sender[0])
+            if state.level != self._level:
+                self._on_level_change()
+            outputs += state.drain()
+            while state.compared:
+                compared = state.compared.popleft()
+                # An old digest may describe a state that has been replaced since.
+                if self._is_in_sync and self.divergence.check(*compared, self._nodes):
+                    self._recover_from_divergence()
+            if self._ticks and self._is_in_sync and (waiting := self._ticks.pop(operation, None)):
+                outputs += self.requests.dry_run(waiting)
+        self._clocks.follow(state.context)
+        self._deliver_or_defer(outputs)
+        if self._awaits_announcements and self._is_in_sync:
+            self._check_announcements()
+        if self._unannounced:
+            self._unannounced.difference_update(state.connections)
+        while self.state.faults:
+            self._log(
+                Level.ERROR, f"Internal error in the AIS services: {self.state.faults.popleft()}"
+            )
+        if self.state.context.settings is not self._cluster_settings:
+            self._check_settings()
+        if self._must_compact or self._settings.should_replace(self.state):
+            self._send_soon()
+        self._schedule_tick()
+
+    def _on_level_change(self) -> None:
+        """Follow the state's format level. Raises UnsupportedLevel."""
+        previous, level = self._level, self.state.level
+        check_level(level, self._levels)
+        self._level = level
+        if previous == NO_LEVEL:
+            return
+        if self._is_in_sync:
+            self._log(Level.NOTICE, f"The format level has changed from {previous} to {level}")
+        self._must_compact = True
+
+    def _deliver_or_defer(self, outputs: list[Output]) -> None:
+        """Deliver outputs, unless the replica is catching up.
+
+        An old entry may grant a lock to a client that the cluster has since disconnected.
+        """
+        if self._is_in_sync:
+            for output in outputs:
+                self._deliver(output)
+        elif self._deferred is not None:
+            self._deferred += outputs
+            if len(self._deferred) > AIS_DEFERRED_OUTPUTS_MAX:
+                self._deferred = None
+
+    def start_view(self, index: int, view: ViewRecord) -> None:
+        """Record the membership. A lagging daemon's clients stay connected."""
+        active = {participant.process[0] for participant in view.participants}
+        self._nodes = tuple(sorted(active))
+        configuration = view.configuration
+        self.state.start_view(
+            describe_daemons(view), configuration.cluster, configuration.token_base
+        )
+        self._must_send_joined = True
+        self._send_soon()
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Return a copy of the state's records for a state transfer."""
+        return iter(list(self.state.snapshot()))
+
+    def begin_restore(self) -> SnapshotReceiver:
+        """Return a receiver that replaces the state with another daemon's snapshot."""
+        return _Receiver(self.node, self._levels, self._restore)
+
+    def _restore(self, snapshot: Snapshot) -> None:
+        self.state.restore(snapshot)
+        self._level = self.state.level
+        self._clocks.follow(self.state.context)
+        self._deferred = None
+        self._unannounced.difference_update(self.state.connections)
+
+    def merge(self, records: Iterator[bytes]) -> None:
+        """Refuse to merge, which the protocol never asks of a state that needs a majority."""
+        raise NotImplementedError
+
+    def _renew_absences(self) -> None:
+        """Keep the objects of local clients that are still running but have not reconnected."""
+        grace = self.state.context.settings.grace_seconds
+        if self._renewal_timer is not None:
+            self._renewal_timer.cancel()
+        self._renewal_timer = self._loop.call_later(grace / 4, self._renew_absences)
+        running = tuple(
+            each.process
+            for each in self.state.context.absent_holders
+            if each.process.node == self.node
+            and self._is_running(each.process.pid, each.process.process)
+        )
+        if running:
+            self._write_own(OperationType.RENEW, encode(tuple[ClientProcess, ...], running))
+
+    def _recover_from_divergence(self) -> None:
+        """Request a state transfer and disconnect the clients, which may have read bad data."""
+        assert self.driver is not None
+        self._suspend_service(DIVERGED)
+        self._notify_clients(Closed(0, DIVERGED))
+        self.driver.discard_state()
+
+    # -- Membership --------------------------------------------------------------------------------
+
+    def _handle_group_event(self, event: object) -> None:
+        self._on_group_event(event)
+        match event:
+            case View(quorate=False):
+                self._suspend_service(NO_QUORUM)
+                if self.driver and self.driver.explain_lost_peer():
+                    self._log(Level.NOTICE, f"Waiting for other daemons: {self.unavailable_reason}")
+            case Gap():
+                self._suspend_service(RING_LOST)
+            case Waiting(nodes=missing, reason=reason):
+                self._suspend_service(TOO_FEW_DAEMONS if missing else NO_STATE)
+                self._log(Level.NOTICE, f"Waiting for other daemons: {self._add_hint(reason)}")
+            case Synced(copied_to=copied_to) if copied_to:
+                self._log(Level.INFO, f"Transferred the state to {len(copied_to)} daemons")
+
+    def on_ring_status(self, is_available: bool) -> None:
+        """Suspend service as soon as the ring daemon is lost, or resume after a false alarm."""
+        if is_available:
+            self._on_status()
+        else:
+            self._is_in_sync = False
+            self._suspend_service(RING_LOST)
+
+    def _request_tick(self) -> None:
+        self._must_tick = True
+        self._send_soon()
+
+    def _on_stall(self) -> None:
+        """Disconnect the clients, because the cluster has probably released what they hold."""
+        if self.has_quorum:
+            self._suspend_service(STALLED)
+            self._notify_clients(Closed(0, STALLED.partition(b";")[0]))
+
+    def _on_status(self) -> None:
+        self._is_in_sync = self.driver is not None and self.driver.is_synced
+        if self._is_in_sync:
+            self._unavailable_reason = NO_STATE
+            self._on_synced()
+        elif self.driver is not None and self.driver.storage_error is not None:
+            self._suspend_service(NO_STORAGE)
+
+    def _on_synced(self) -> None:
+        self._clocks.resume(self.state.context)
+        if not self.state.context.now:
+            self._log(Level.WARNING, NEW_STATE)
+        self._must_send_joined = True
+        self._check_incarnation()
+        self._renew_absences()
+        self._close_discarded_connections()
+        if self._clocks.has_steady_time:
+            self._resume_service()
+        deferred, self._deferred = self._deferred, []
+        self._deliver_or_defer(self.state.catch_up(self.node) if deferred is None else deferred)
+        self._timer.cancel()  # the clock may have changed
+        self._schedule_tick()
+        self._send_soon()
+
+    def _check_announcements(self) -> None:
+        """Continue with the clients' requests once the state has counted the last outage."""
+        if not self.state.daemons.has_majority_announced:
+            return
+        self._awaits_announcements = False
+        self._send_soon()
+        if not self._clocks.has_steady_time:
+            self._clocks.start_steady_time(self.state.context)
+            self._resume_service()
+
+    def _resume_service(self) -> None:
+        """Serve clients, unless the state is not the required one."""
+        state_id = self.state.context.state_id.hex()
+        if self.required_state_id not in ("", state_id):
+            self._suspend_service(WRONG_STATE)
+            text = f"The state's ID is {state_id}, but ais.state_id is {self.required_state_id}"
+            self._log(Level.CRIT, f"{text}: restore the data, or set ais.state_id to the new ID")
+        elif not self.has_quorum:
+            self._clocks.resume(self.state.context)
+            self.has_quorum = True
+            self.leases.serving_since = self._loop.time()
+            self._log(Level.NOTICE, f"Serving client requests; nodes: {self._nodes}")
+            self._notify_clients(QuorumChanged(True))
+
+    def _suspend_service(self, reason: bytes) -> None:
+        """Stop serving and notify the clients."""
+        self._unavailable_reason = reason
+        self._clocks.pause()
+        self.leases.serving_since = inf
+        if self.has_quorum:
+            self.has_quorum = False
+            self._log(Level.WARNING, f"Rejecting client requests: {reason.decode()}")
+            self._notify_clients(QuorumChanged(False))
+        for reply in self.requests.refuse(CsError.TRY_AGAIN, reason):
+            self._deliver(reply)
+        for operation in self._queue.drop_requests():
+            self.requests.written(operation)
+            messages = (
+                split_run(operation.body)
+                if operation.input == OperationType.REQUESTS
+                else (operation.body,)
+            )
+            for sequence, _ in enumerate(messages, operation.sequence):
+                self._deliver(
+                    Reply(operation.connection, sequence, Response(CsError.TRY_AGAIN, reason))
+                )
+        self._on_space_available()
+
+    def _notify_clients(self, value: object) -> None:
+        for connection in tuple(self._accounts):
+            self._deliver(Notification(connection, value))
+
+    def _close_discarded_connections(self) -> None:
+        """Close the connections that the cluster discarded while this node was partitioned."""
+        for connection in tuple(self._accounts):
+            if connection not in self._unannounced and connection not in self.state.connections:
+                self._deliver(Notification(connection, Closed(0, LOST)))
+
+    def _check_incarnation(self) -> None:
+        """Ensure that the incarnation exceeds all earlier ones, even if the clock was set back."""
+        incarnations = [
+            connection.incarnation
+            for connection in self.state.connections
+            if connection.node == self.node
+        ]
+        if incarnations and max(incarnations) > self.incarnation:
+            for connection in tuple(self._accounts):
+                self._deliver(
+                    Notification(connection, Closed(0, b"the clock was set back; reconnect"))
+                )
+            self.incarnation = max(incarnations) + 1
+
+    def _is_leader(self) -> bool:
+        """Return True if this daemon is in sync and has the lowest node ID."""
+        return self._is_in_sync and self._nodes[:1] == (self.node,)
+
+    def _schedule_tick(self) -> None:
+        """Schedule a TICK for the next deadline, if this daemon is the leader."""
+        self._timer.set(self.state.deadline() if self._is_leader() else END)
+
+
+class _Receiver(Snapshot):
+    """An incoming snapshot that is passed to `install` once it is complete."""
+
+    def __init__(self, node: int, levels: Levels, install: Callable[[Snapshot], None]) -> None:
+        super().__init__(node, levels)
+        self._install = install
+
+    def finish(self) -> None:
+        self._install(self)

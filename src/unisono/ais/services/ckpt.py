@@ -1,0 +1,526 @@
+"""The checkpoint service (CKPT).
+
+Writes are atomic. A checkpoint's maximum size is charged to its owner's quota at creation, so a
+write never fails for lack of quota. Every node holds a replica; the active replica matters only for
+collocated checkpoints. Writers other than the owner get only a share of the sections and bytes.
+The requests are defined in `unisono.ais.wire.ckpt`.
+"""
+
+from contextlib import suppress
+from typing import Final
+
+from unisono._base.errors import CsError
+from unisono.ais.limits import AIS_PARTS_MAX, AIS_SECTION_BYTES_MAX
+from unisono.ais.services.arguments import check_open_checkpoint
+from unisono.ais.services.checkpoint import (
+    Checkpoint,
+    Section,
+    bytes_max,
+    generate_name_number,
+    matches_filter,
+)
+from unisono.ais.services.collection import Collection, Handle, Handlers, SeriesHandlers
+from unisono.ais.services.context import Context, RequestError
+from unisono.ais.services.policy import is_same
+from unisono.ais.services.shares import Shares
+from unisono.ais.wire import ckpt as wire
+from unisono.ais.wire.ckpt import CheckpointFlag, CreationFlag
+from unisono.ais.wire.identity import ConnectionId, Right
+from unisono.ais.wire.messages import DONE, DONE_RESPONSE
+from unisono.ais.wire.objects import END, Done, Kind, Opened, Quota, Response, add_duration
+
+_RETENTION: Final = 0
+_SECTION: Final = 1
+
+
+class Checkpoints(Collection[Checkpoint]):
+    """The collection of all checkpoints."""
+
+    kind = Kind.CHECKPOINT
+    record = Checkpoint
+
+    def __init__(self, context: Context) -> None:
+        super().__init__(context)
+        self._expired: dict[int, list[bytes]] = {}
+        """The expired sections of each checkpoint that trackers have not yet been notified of."""
+        self._guest_sections = Shares()
+        self._guest_bytes = Shares()
+
+    def handlers(self) -> Handlers:
+        return {
+            wire.OpenCheckpoint: self.open_checkpoint,
+            wire.SetRetention: self.set_retention,
+            wire.SetActiveReplica: self.set_active,
+            wire.GetCheckpointStatus: self.status,
+            wire.CreateSection: self.create,
+            wire.DeleteSection: self.delete,
+            wire.SetExpiration: self.set_expiration,
+            wire.Write: self.write,
+            wire.Overwrite: self.overwrite,
+            wire.Read: self.read,
+            wire.Iterate: self.iterate,
+            wire.NextSection: self.next_section,
+            wire.Synchronize: self.synchronize,
+            wire.TrackSections: self.track,
+        }
+
+    def series_handlers(self) -> SeriesHandlers:
+        return {wire.Overwrite: self.overwrite_all}
+
+    # -- Opening and closing -----------------------------------------------------------------------
+
+    def open_checkpoint(self, connection: ConnectionId, request: wire.OpenCheckpoint) -> Opened:
+        """Open or create a checkpoint. Any attributes must match those of an existing one."""
+        name, flags, attributes, policy, _, timeout, _ = request
+        check_open_checkpoint(flags, attributes)
+        if timeout <= 0:
+            raise RequestError(CsError.TIMEOUT)
+        rights = Right.OPEN | (flags & 3) << 1  # maps the READ and WRITE flags to their rights
+        checkpoint = self.find_to_open(connection, request, rights, creates=attributes is not None)
+        if checkpoint is not None:
+            if attributes and attributes._replace(retention=0) != checkpoint.attributes._replace(
+                retention=0
+            ):
+                raise RequestError(
+                    CsError.EXIST, "checkpoint already exists with different attributes"
+                )
+            self.context.begin_mutation()
+        else:
+            assert attributes is not None
+            self.check_create(connection, name, policy, bytes_max(attributes))
+            self.context.begin_mutation()
+            sections = {b"": Section(b"", END, 0, b"")} if attributes.sections_max == 1 else {}
+            retention = attributes.retention
+            checkpoint = self.add(
+                connection, name, policy, attributes, retention, END, 0, sections, 0, {}, 0
+            )
+        checkpoint.kept_until = END
+        self._set_deadline(checkpoint)
+        return self.open(connection, checkpoint, flags, rights, policy)
+
+    def set_retention(self, connection: ConnectionId, request: wire.SetRetention) -> Done:
+        """Set the retention time. Callers other than the owner need MANAGE."""
+        checkpoint, _ = self._resolve_writable(connection, request.handle)
+        if not is_same(self.principal_of(connection), checkpoint.owner):
+            self.check(connection, checkpoint, Right.MANAGE)
+        if checkpoint.is_unlinked:
+            raise RequestError(
+                CsError.BAD_OPERATION, "cannot set the retention time of an unlinked checkpoint"
+            )
+        if request.duration < 0:
+            raise RequestError(
+                CsError.INVALID_PARAM, f"duration must not be negative, got {request.duration}"
+            )
+        self.context.begin_mutation()
+        checkpoint.retention = request.duration
+        return DONE
+
+    def on_close(self, checkpoint: Checkpoint, handle: int) -> None:
+        """Stop tracking, and deactivate the replica if its node has no other handle."""
+        checkpoint.trackers.pop(handle, None)
+        self._count_trackers(checkpoint)
+        nodes = [
+            item.connection.node
+            for other_handle, item in checkpoint.handles.items()
+            if other_handle != handle
+        ]
+        if checkpoint.active not in nodes:
+            checkpoint.active = 0
+
+    def settle(self, checkpoint: Checkpoint) -> None:
+        """Start the retention period once the last handle is closed."""
+        super().settle(checkpoint)
+        if checkpoint.ident in self.objects and not self.is_in_use(checkpoint):
+            checkpoint.kept_until = add_duration(self.context.now, checkpoint.retention)
+            self._set_deadline(checkpoint)
+
+    def expire(self, checkpoint: Checkpoint, deadline_type: int, name: bytes) -> None:
+        """Delete an expired section, or a checkpoint whose retention period has ended."""
+        if deadline_type == _SECTION:
+            self._drop_section(checkpoint, name)
+            self._expired.setdefault(checkpoint.ident, []).append(name)
+        else:
+            self.remove(checkpoint)
+
+    def remove(self, checkpoint: Checkpoint) -> None:
+        """Delete the checkpoint and cancel all of its deadlines."""
+        super().remove(checkpoint)
+        self._guest_sections.discard(checkpoint.ident)
+        self._guest_bytes.discard(checkpoint.ident)
+        self.context.deadlines.cancel((self.kind, checkpoint.ident, _RETENTION, b""))
+        for name in checkpoint.sections:
+            self.context.deadlines.cancel((self.kind, checkpoint.ident, _SECTION, name))
+
+    def _set_deadline(self, checkpoint: Checkpoint) -> None:
+        self.context.deadlines.set(
+            (self.kind, checkpoint.ident, _RETENTION, b""), checkpoint.kept_until
+        )
+
+    def count(self, checkpoint: Checkpoint, sign: int) -> None:
+        """Charge the checkpoint's maximum size to its owner's quota."""
+        super().count(checkpoint, sign)
+        self.context.use(checkpoint.owner, Quota.BYTES, sign * bytes_max(checkpoint.attributes))
+
+    def index(self, checkpoint: Checkpoint) -> None:
+        """Register the checkpoint and derive its deadlines from the stored times."""
+        super().index(checkpoint)
+        self._count_trackers(checkpoint)
+        self._set_deadline(checkpoint)
+        for name, section in checkpoint.sections.items():
+            self._count_section(checkpoint, section, 1)
+            self._schedule_expiration(checkpoint, name, section.expires)
+
+    def reschedule_expirations(self) -> None:
+        """Move the deadlines of all sections after `Context.downtime` has grown."""
+        for checkpoint in self.objects.values():
+            for name, section in checkpoint.sections.items():
+                self._schedule_expiration(checkpoint, name, section.expires)
+
+    def _schedule_expiration(self, checkpoint: Checkpoint, name: bytes, expires: int) -> None:
+        due = END if expires == END else expires - self.context.downtime
+        self.context.deadlines.set((self.kind, checkpoint.ident, _SECTION, name), due)
+
+    # -- Whole-checkpoint requests -----------------------------------------------------------------
+
+    def set_active(self, connection: ConnectionId, request: wire.SetActiveReplica) -> Done:
+        """Make the caller's node the active replica."""
+        checkpoint, _ = self._resolve_writable(connection, request.handle)
+        if not checkpoint.is_collocated:
+            raise RequestError(
+                CsError.BAD_OPERATION,
+                "only collocated checkpoints with asynchronous updates have an active replica",
+            )
+        self.context.begin_mutation()
+        checkpoint.active = connection.node
+        return DONE
+
+    def status(
+        self, connection: ConnectionId, request: wire.GetCheckpointStatus
+    ) -> wire.CheckpointStatus:
+        checkpoint, _ = self._resolve(connection, request.handle, 0)
+        attributes = checkpoint.attributes._replace(retention=checkpoint.retention)
+        return wire.CheckpointStatus(attributes, len(checkpoint.sections), checkpoint.memory_used)
+
+    def synchronize(self, connection: ConnectionId, request: wire.Synchronize) -> Done:
+        """Succeed without further work: total order implies that earlier writes are applied."""
+        checkpoint, _ = self._resolve(connection, request.handle, CheckpointFlag.WRITE)
+        if checkpoint.attributes.update & CreationFlag.ALL_REPLICAS:
+            raise RequestError(
+                CsError.BAD_OPERATION,
+                "cannot synchronize a checkpoint whose writes are already synchronous",
+            )
+        if request.timeout <= 0:
+            raise RequestError(CsError.TIMEOUT)
+        self.context.begin_mutation()
+        return DONE
+
+    def track(self, connection: ConnectionId, request: wire.TrackSections) -> Done:
+        """Enable or disable change notifications for a handle."""
+        checkpoint, _ = self._resolve(connection, request.handle, CheckpointFlag.READ)
+        self.context.begin_mutation()
+        checkpoint.trackers.pop(request.handle, None)
+        if request.wanted:
+            checkpoint.trackers[request.handle] = True
+        self._count_trackers(checkpoint)
+        return DONE
+
+    def _count_trackers(self, checkpoint: Checkpoint) -> None:
+        self.listener_counts[checkpoint.ident] = len(checkpoint.trackers)
+        if not checkpoint.trackers:
+            del self.listener_counts[checkpoint.ident]
+
+    # -- Sections ----------------------------------------------------------------------------------
+
+    def create(self, connection: ConnectionId, request: wire.CreateSection) -> wire.SectionName:
+        """Create a section, generating a name if none is given."""
+        checkpoint, _ = self._resolve(connection, request.handle, CheckpointFlag.WRITE)
+        _, name, expires, data = request
+        attributes = checkpoint.attributes
+        if len(name) > attributes.section_name_bytes_max:
+            raise RequestError(
+                CsError.INVALID_PARAM,
+                f"section name too long: {len(name)} bytes (maximum "
+                f"{attributes.section_name_bytes_max})",
+            )
+        if expires <= self.context.steady_time:
+            raise RequestError(CsError.INVALID_PARAM, f"expiration time {expires} is in the past")
+        if attributes.sections_max == 1 or name in checkpoint.sections:
+            raise RequestError(CsError.EXIST, "section already exists")
+        if len(checkpoint.sections) >= attributes.sections_max:
+            raise RequestError(
+                CsError.NO_SPACE, f"too many sections (maximum {attributes.sections_max})"
+            )
+        self._check_size(checkpoint, b"", len(data), CsError.NO_SPACE)
+        guest = self._guest(connection, checkpoint)
+        self._check_share(checkpoint, guest, 1, len(data), CsError.NO_SPACE)
+        number = 0 if name else generate_name_number(checkpoint)
+        self.context.begin_mutation()
+        if number:
+            name, checkpoint.last_generated_name = b"%d" % number, number
+        checkpoint.sections[name] = section = Section(b"", expires, 0, b"")
+        self._store(checkpoint, section, data, guest)
+        self._schedule_expiration(checkpoint, name, expires)
+        self._notify_trackers(checkpoint, name, exclude=request.handle)
+        return wire.SectionName(name)
+
+    def delete(self, connection: ConnectionId, request: wire.DeleteSection) -> Done:
+        checkpoint, _ = self._resolve_section(connection, request.handle, request.section)
+        self.context.begin_mutation()
+        self._drop_section(checkpoint, request.section)
+        self.context.deadlines.cancel((self.kind, checkpoint.ident, _SECTION, request.section))
+        self._notify_trackers(checkpoint, request.section, exclude=request.handle)
+        return DONE
+
+    def set_expiration(self, connection: ConnectionId, request: wire.SetExpiration) -> Done:
+        """Set a section's expiration time. A time in the past expires it after this operation."""
+        checkpoint, section = self._resolve_section(connection, request.handle, request.section)
+        self.context.begin_mutation()
+        section.expires = request.expires
+        self._schedule_expiration(checkpoint, request.section, request.expires)
+        return DONE
+
+    def write(self, connection: ConnectionId, request: wire.Write) -> Done:
+        """Write all parts in order, or none if any part is invalid."""
+        checkpoint, _ = self._resolve(connection, request.handle, CheckpointFlag.WRITE)
+        if not 0 < len(request.parts) <= AIS_PARTS_MAX:
+            raise RequestError(
+                CsError.INVALID_PARAM,
+                f"invalid number of write parts {len(request.parts)}: expected 1 to "
+                f"{AIS_PARTS_MAX}",
+            )
+        sizes: dict[bytes, int] = {}
+        for index, (name, offset, data) in enumerate(request.parts):
+            section = checkpoint.sections.get(name)
+            if section is None:
+                raise RequestError(CsError.NOT_EXIST, "section does not exist", index)
+            end = offset + len(data)
+            if not data or offset < 0 or end > checkpoint.attributes.section_bytes_max:
+                could_fit = offset >= 0 and 0 < len(data) <= checkpoint.attributes.section_bytes_max
+                raise RequestError(
+                    CsError.NO_RESOURCES if could_fit else CsError.INVALID_PARAM,
+                    f"invalid write of {len(data)} bytes at offset {offset}: expected a "
+                    f"non-empty range within {checkpoint.attributes.section_bytes_max} bytes",
+                    index,
+                )
+            sizes[name] = max(sizes.get(name, len(section.data)), end)
+        growth = sum(size - len(checkpoint.sections[name].data) for name, size in sizes.items())
+        if checkpoint.memory_used + growth > checkpoint.attributes.size:
+            raise RequestError(
+                CsError.NO_RESOURCES,
+                f"checkpoint is full (maximum {checkpoint.attributes.size} bytes)",
+            )
+        guest = self._guest(connection, checkpoint)
+        self._check_share(checkpoint, guest, 0, growth, CsError.NO_RESOURCES)
+        self.context.begin_mutation()
+        checkpoint.memory_used += growth
+        for name, offset, data in request.parts:
+            section = checkpoint.sections[name]
+            self._count_section(checkpoint, section, -1)
+            stored = section.open_data()
+            stored.extend(bytes(max(0, offset - len(stored))))
+            stored[offset : offset + len(data)] = data
+            section.updated, section.guest = self.context.timestamp, guest
+            self._count_section(checkpoint, section, 1)
+        self._notify_trackers(checkpoint, *sizes, exclude=request.handle)
+        return Done(len(request.parts))
+
+    def overwrite(self, connection: ConnectionId, request: wire.Overwrite) -> Done:
+        checkpoint, _ = self._resolve(connection, request.handle, CheckpointFlag.WRITE)
+        self._overwrite(checkpoint, self._guest(connection, checkpoint), *request)
+        return DONE
+
+    def overwrite_all(
+        self, connection: ConnectionId, first: wire.Overwrite, strings: list[bytes]
+    ) -> list[Response]:
+        """Overwrite a series of sections, stopping before the first request that fails."""
+        checkpoint, _ = self._resolve(connection, first.handle, CheckpointFlag.WRITE)
+        guest = self._guest(connection, checkpoint)
+        responses: list[Response] = []
+        with suppress(RequestError):
+            pairs = zip(strings[::2], strings[1::2], strict=True)
+            for name, data in ((first.section, first.data), *pairs):
+                self._overwrite(checkpoint, guest, first.handle, name, data)
+                responses.append(DONE_RESPONSE)
+        return responses
+
+    def _overwrite(
+        self, checkpoint: Checkpoint, guest: bytes, handle: int, name: bytes, data: bytes
+    ) -> None:
+        section = checkpoint.sections.get(name) or self._section(checkpoint, name)  # saves a call
+        self._check_size(checkpoint, section.data, len(data), CsError.NO_RESOURCES)
+        if guest:
+            growth = len(data) - len(section.data)
+            self._check_share(checkpoint, guest, 0, growth, CsError.NO_RESOURCES)
+        self.context.begin_mutation()
+        self._store(checkpoint, section, data, guest)
+        if checkpoint.trackers:
+            self._notify_trackers(checkpoint, name, exclude=handle)
+
+    def read(self, connection: ConnectionId, request: wire.Read) -> wire.ReadData:
+        checkpoint, _ = self._resolve(connection, request.handle, CheckpointFlag.READ)
+        if len(request.ranges) > AIS_PARTS_MAX:
+            raise RequestError(
+                CsError.INVALID_PARAM,
+                f"too many read ranges: {len(request.ranges)} (maximum {AIS_PARTS_MAX})",
+            )
+        responses, total = [], 0
+        for index, (name, offset, size) in enumerate(request.ranges):
+            section = checkpoint.sections.get(name)
+            if section is None:
+                raise RequestError(CsError.NOT_EXIST, "section does not exist", index)
+            if not 0 <= offset <= len(section.data) or size < 0:
+                raise RequestError(
+                    CsError.INVALID_PARAM,
+                    f"invalid read of {size} bytes at offset {offset}: the section has "
+                    f"{len(section.data)} bytes",
+                    index,
+                )
+            responses.append(bytes(section.data[offset : offset + size]))
+            total += len(responses[-1])
+            if total > AIS_SECTION_BYTES_MAX:
+                raise RequestError(
+                    CsError.TOO_BIG,
+                    f"read too large: {total} bytes (maximum {AIS_SECTION_BYTES_MAX})",
+                    index,
+                )
+        return wire.ReadData(tuple(responses))
+
+    # -- Iteration. The client holds the iterator state, so the service cannot leak any. -----------
+
+    def iterate(self, connection: ConnectionId, request: wire.Iterate) -> wire.SectionNames:
+        """Return the current names of the matching sections."""
+        checkpoint, _ = self._resolve(connection, request.handle, CheckpointFlag.READ)
+        _, selection, time = request
+        names = (
+            name
+            for name, section in checkpoint.sections.items()
+            if matches_filter(section, selection, time)
+        )
+        return wire.SectionNames(tuple(names))
+
+    def next_section(
+        self, connection: ConnectionId, request: wire.NextSection
+    ) -> wire.SectionStatus:
+        """Return the status of the first listed section that still exists."""
+        checkpoint, _ = self._resolve(connection, request.handle, CheckpointFlag.READ)
+        for position, name in enumerate(request.sections[:AIS_PARTS_MAX]):
+            if section := checkpoint.sections.get(name):
+                size = len(section.data)
+                return wire.SectionStatus(
+                    name,
+                    self.context.to_wall_time(section.expires),
+                    size,
+                    section.updated,
+                    position=position,
+                )
+        raise RequestError(CsError.NO_SECTIONS)
+
+    # -- Shared checks -----------------------------------------------------------------------------
+
+    def _resolve_writable(self, connection: ConnectionId, handle: int) -> tuple[Checkpoint, Handle]:
+        checkpoint, open_handle = self.resolve_handle(connection, handle)
+        if not open_handle.flags & CheckpointFlag.WRITE:
+            raise RequestError(CsError.ACCESS, "checkpoint was not opened for writing")
+        return checkpoint, open_handle
+
+    def _resolve(
+        self, connection: ConnectionId, handle: int, flag: int
+    ) -> tuple[Checkpoint, Handle]:
+        """Resolve a handle that was opened with `flag` and whose data is accessible."""
+        checkpoint, open_handle = self.resolve_handle(connection, handle)
+        if flag & ~open_handle.flags:
+            raise RequestError(
+                CsError.ACCESS,
+                f"checkpoint was not opened with the {CheckpointFlag(flag).name} flag",
+            )
+        if checkpoint.is_collocated and not checkpoint.active:
+            raise RequestError(
+                CsError.NOT_EXIST,
+                "collocated checkpoint has no active replica: set one first",
+                wire.WHOLE_CHECKPOINT,
+            )
+        return checkpoint, open_handle
+
+    def _section(self, checkpoint: Checkpoint, name: bytes) -> Section:
+        if name not in checkpoint.sections:
+            raise RequestError(CsError.NOT_EXIST, "section does not exist")
+        return checkpoint.sections[name]
+
+    def _resolve_section(
+        self, connection: ConnectionId, handle: int, name: bytes
+    ) -> tuple[Checkpoint, Section]:
+        """Look up a section in order to delete it or set its expiry time."""
+        checkpoint, _ = self._resolve(connection, handle, CheckpointFlag.WRITE)
+        if not name:
+            raise RequestError(
+                CsError.INVALID_PARAM, "the unnamed section cannot be deleted or expire"
+            )
+        return checkpoint, self._section(checkpoint, name)
+
+    def _store(self, checkpoint: Checkpoint, section: Section, data: bytes, guest: bytes) -> None:
+        if section.guest:
+            self._count_section(checkpoint, section, -1)
+        checkpoint.memory_used += len(data) - len(section.data)
+        section.data, section.updated, section.guest = data, self.context.timestamp, guest
+        if guest:
+            self._count_section(checkpoint, section, 1)
+
+    def _drop_section(self, checkpoint: Checkpoint, name: bytes) -> None:
+        section = checkpoint.sections.pop(name)
+        checkpoint.memory_used -= len(section.data)
+        self._count_section(checkpoint, section, -1)
+
+    def _guest(self, connection: ConnectionId, checkpoint: Checkpoint) -> bytes:
+        """Return the key of the caller's share, or an empty string if it is not limited to one."""
+        account = self.principal_of(connection).account
+        if account == checkpoint.owner.account or checkpoint.attributes.sections_max == 1:
+            return b""  # a single section cannot be divided
+        return b"%d:%d:%s" % account
+
+    def _count_section(self, checkpoint: Checkpoint, section: Section, sign: int) -> None:
+        if section.guest:
+            self._guest_sections.add(checkpoint.ident, section.guest, sign)
+            self._guest_bytes.add(checkpoint.ident, section.guest, sign * len(section.data))
+
+    def _check_share(
+        self, checkpoint: Checkpoint, guest: bytes, sections: int, size: int, error: CsError
+    ) -> None:
+        """Raise `RequestError` if a guest may not add this many sections and bytes."""
+        ident, limits = checkpoint.ident, checkpoint.attributes
+        if guest and not (
+            self._guest_sections.allows(
+                ident, guest, sections, len(checkpoint.sections), limits.sections_max
+            )
+            and self._guest_bytes.allows(ident, guest, size, checkpoint.memory_used, limits.size)
+        ):
+            raise RequestError(
+                error, "the caller has used up its share of another user's checkpoint"
+            )
+
+    def _check_size(self, checkpoint: Checkpoint, old: bytes, size: int, error: CsError) -> None:
+        if size > checkpoint.attributes.section_bytes_max:
+            raise RequestError(
+                CsError.INVALID_PARAM,
+                f"section data too large: {size} bytes (maximum "
+                f"{checkpoint.attributes.section_bytes_max})",
+            )
+        if checkpoint.memory_used - len(old) + size > checkpoint.attributes.size:
+            raise RequestError(
+                error, f"checkpoint is full (maximum {checkpoint.attributes.size} bytes)"
+            )
+
+    def _notify_trackers(self, checkpoint: Checkpoint, *names: bytes, exclude: int = 0) -> None:
+        for handle in checkpoint.trackers:
+            if handle != exclude:
+                recipient = checkpoint.handles[handle].connection
+                self.context.notify(recipient, wire.SectionsChanged(handle, names))
+
+    def notify_expired(self) -> None:
+        """Send one notification per checkpoint for all sections that have just expired.
+
+        Thousands can expire together. If there are too many to list, the notification has no names.
+        """
+        expired, self._expired = self._expired, {}
+        for ident, names in expired.items():
+            if checkpoint := self.objects.get(ident):
+                self._notify_trackers(checkpoint, *names if len(names) <= AIS_PARTS_MAX else ())

@@ -1,0 +1,270 @@
+"""Messages of the checkpoint service (CKPT).
+
+A checkpoint holds data that outlives the process and the node that wrote it. Flag values match the
+AIS specification.
+"""
+
+from enum import IntEnum
+from typing import Final, NamedTuple
+
+from unisono.ais.wire.identity import Entry
+from unisono.ais.wire.objects import END
+
+WHOLE_CHECKPOINT: Final = -1
+"""The `part` of a NOT_EXIST response that is not about a section, which may well exist."""
+
+
+class CheckpointFlag(IntEnum):
+    """Flags for opening a checkpoint."""
+
+    READ = 1
+    WRITE = 2
+    CREATE = 4
+
+
+class CreationFlag(IntEnum):
+    """Checkpoint creation flags: exactly one update mode, optionally combined with COLLOCATED."""
+
+    ALL_REPLICAS = 1
+    ACTIVE_REPLICA = 2
+    ACTIVE_REPLICA_WEAK = 4
+    COLLOCATED = 8
+
+
+class SectionFilter(IntEnum):
+    """A criterion that selects sections by expiration time during iteration."""
+
+    FOREVER = 1
+    EXPIRING_UNTIL = 2
+    EXPIRING_FROM = 3
+    CORRUPTED = 4
+    """Matches no section, because writes are atomic and cannot leave one corrupted."""
+    ANY = 5
+
+
+class CheckpointAttributes(NamedTuple):
+    """The creation attributes of a checkpoint.
+
+    Only the retention time can be changed after the checkpoint has been created.
+
+    Example:
+        >>> attributes = ais.CheckpointAttributes(
+        ...     update=1,
+        ...     size=4096,
+        ...     retention=0,
+        ...     sections_max=4,
+        ...     section_bytes_max=1024,
+        ...     section_name_bytes_max=32,
+        ... )
+        >>> attributes.size
+        4096
+    """
+
+    update: int
+    size: int
+    """The maximum total size of all sections, in bytes."""
+    retention: int
+    """How long the checkpoint is kept after its last handle is closed, in nanoseconds."""
+    sections_max: int
+    """The maximum number of sections. If 1, the checkpoint has one permanent, unnamed section."""
+    section_bytes_max: int
+    section_name_bytes_max: int
+
+
+class OpenCheckpoint(NamedTuple):
+    """A request to open or create a checkpoint. The result is `Opened`."""
+
+    name: bytes
+    flags: int
+    attributes: CheckpointAttributes | None = None
+    """The creation attributes. Required with the CREATE flag and forbidden without it."""
+    policy: tuple[Entry, ...] = ()
+    expect: tuple[Entry, ...] = ()
+    timeout: int = END
+    incarnation: bytes = b""
+
+
+class SetRetention(NamedTuple):
+    """A request to change a checkpoint's retention time."""
+
+    handle: int
+    duration: int
+
+
+class SetActiveReplica(NamedTuple):
+    """A request to make the caller's node the active replica of a collocated checkpoint."""
+
+    handle: int
+
+
+class GetCheckpointStatus(NamedTuple):
+    """A request for the status of a checkpoint. The result is `CheckpointStatus`."""
+
+    handle: int
+
+
+class CreateSection(NamedTuple):
+    """A request to create a section. The result is `SectionName`."""
+
+    handle: int
+    section: bytes
+    """The section name. If empty, the service generates one."""
+    expires: int = END
+    data: bytes = b""
+
+
+class DeleteSection(NamedTuple):
+    """A request to delete a named section. The unnamed section cannot be deleted."""
+
+    handle: int
+    section: bytes
+
+
+class SetExpiration(NamedTuple):
+    """A request to set a section's absolute expiration time. `END` means that it never expires."""
+
+    handle: int
+    section: bytes
+    expires: int
+
+
+class Part(NamedTuple):
+    """One part of a checkpoint write: `data` to store in `section` at byte `offset`."""
+
+    section: bytes
+    offset: int
+    data: bytes
+
+
+class Write(NamedTuple):
+    """A request to write several parts atomically.
+
+    If it fails, `Response.part` is the index of the offending part.
+    """
+
+    handle: int
+    parts: tuple[Part, ...]
+
+
+class Overwrite(NamedTuple):
+    """A request to replace the entire contents of a section."""
+
+    handle: int
+    section: bytes
+    data: bytes
+
+
+class Range(NamedTuple):
+    """One range of a checkpoint read: up to `size` bytes of `section`, from byte `offset`.
+
+    By default the range covers the whole section.
+    """
+
+    section: bytes
+    offset: int = 0
+    size: int = END
+    """The maximum number of bytes to read."""
+
+
+class Read(NamedTuple):
+    """A request to read ranges from a checkpoint. The result is `ReadData`."""
+
+    handle: int
+    ranges: tuple[Range, ...]
+
+
+class Iterate(NamedTuple):
+    """A request to list the current sections. The result is `SectionNames`.
+
+    The client then fetches the status of each section with `NextSection`.
+    """
+
+    handle: int
+    selection: SectionFilter = SectionFilter.ANY
+    time: int = 0
+
+
+class NextSection(NamedTuple):
+    """A request for the status of the first of `sections` that still exists.
+
+    The result is `SectionStatus`, or the error NO_SECTIONS if none exists. Clients should send only
+    a few of the remaining names at a time.
+    """
+
+    handle: int
+    sections: tuple[bytes, ...]
+
+
+class Synchronize(NamedTuple):
+    """A request that completes once all replicas have received all earlier writes."""
+
+    handle: int
+    timeout: int = END
+
+
+class TrackSections(NamedTuple):
+    """A request to enable or disable `SectionsChanged` notifications for other handles' writes."""
+
+    handle: int
+    wanted: bool
+
+
+# -- Results and notifications ---------------------------------------------------------------------
+
+
+class CheckpointStatus(NamedTuple):
+    """The attributes, section count and memory use of a checkpoint."""
+
+    attributes: CheckpointAttributes
+    sections: int
+    memory_used: int
+
+
+class SectionName(NamedTuple):
+    """The name of a newly created section."""
+
+    section: bytes
+
+
+class ReadData(NamedTuple):
+    """The data read from a checkpoint, with one item per requested range."""
+
+    data: tuple[bytes, ...]
+
+
+class SectionNames(NamedTuple):
+    """The names of a checkpoint's sections, in creation order."""
+
+    sections: tuple[bytes, ...]
+
+
+class SectionStatus(NamedTuple):
+    """The expiration time, size and last update time of a section."""
+
+    section: bytes
+    expires: int
+    size: int
+    updated: int
+    """The cluster time of the last write, in nanoseconds."""
+    is_corrupted: bool = False
+    position: int = 0
+    """The index of this section in `NextSection.sections`."""
+
+
+class SectionsChanged(NamedTuple):
+    """A notification that sections were created, written or removed.
+
+    If `sections` is empty, any section may have changed.
+    """
+
+    handle: int
+    sections: tuple[bytes, ...]
+
+
+MESSAGES: Final = (
+    OpenCheckpoint, SetRetention, SetActiveReplica, GetCheckpointStatus, CreateSection,
+    DeleteSection,
+    SetExpiration, Write, Overwrite, Read, Iterate, NextSection, Synchronize, TrackSections,
+    CheckpointStatus, SectionName, ReadData, SectionNames, SectionStatus, SectionsChanged,
+)  # fmt: skip
+"""The message types in numbering order. Append new types at the end."""

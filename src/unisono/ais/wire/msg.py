@@ -1,0 +1,307 @@
+"""Messages of the message service (MSG).
+
+A queue is read by one client at a time, and a queue group addresses several queues by one name.
+Flag, policy and change values match the AIS specification.
+"""
+
+from enum import IntEnum
+from typing import Final, NamedTuple
+
+from unisono.ais.wire.identity import Entry, Principal
+from unisono.ais.wire.objects import END
+
+PRIORITIES: Final = 4
+"""The number of message priorities. Priority 0 is the highest."""
+NO_REPLY: Final = -1
+
+
+class QueueFlag(IntEnum):
+    """Flags for opening a message queue."""
+
+    CREATE = 1
+    RECEIVE_CALLBACK = 2
+    """Send `MessageArrived` for each message that no pending `Get` consumes."""
+    EMPTY = 4
+    """Discard any messages that are already in the queue."""
+
+
+class GroupPolicy(IntEnum):
+    """The rule by which a queue group selects the queue that receives a message."""
+
+    ROUND_ROBIN = 1
+    """Select the queues in turn, preferring those that have a reader."""
+    LOCAL_ROUND_ROBIN = 2
+    """Select the queues in turn, preferring those with a reader on the sender's node."""
+    LOCAL_BEST_QUEUE = 3
+    """Select the queue with the most free space among those read on the sender's node."""
+    BROADCAST = 4
+
+
+class GroupTrack(IntEnum):
+    """Flags that select which queue group information a client receives."""
+
+    CURRENT = 1
+    CHANGES = 2
+    """Report all members on each change."""
+    CHANGES_ONLY = 4
+
+
+class GroupChange(IntEnum):
+    """How a queue's membership in a group changed."""
+
+    NO_CHANGE = 1
+    ADDED = 2
+    REMOVED = 3
+
+
+class QueueAttributes(NamedTuple):
+    """The creation attributes of a message queue.
+
+    Only the retention time can be changed after the queue has been created.
+
+    Example:
+        >>> attributes = ais.QueueAttributes(sizes=(4096,) * 4, is_persistent=True)
+        >>> sum(attributes.sizes)
+        16384
+    """
+
+    sizes: tuple[int, ...]
+    """The capacity of each of the four priority areas, in bytes."""
+    is_persistent: bool = False
+    """Whether the queue exists until it is unlinked."""
+    retention: int = 0
+    """How long a non-persistent queue is kept after it is closed, in nanoseconds."""
+
+
+class OpenQueue(NamedTuple):
+    """A request to open a queue for reading, which is exclusive. The result is `Opened`."""
+
+    name: bytes
+    flags: int = 0
+    attributes: QueueAttributes | None = None
+    """The creation attributes. Required with the CREATE flag and forbidden without it."""
+    policy: tuple[Entry, ...] = ()
+    expect: tuple[Entry, ...] = ()
+    timeout: int = END
+    incarnation: bytes = b""
+
+
+class GetQueueStatus(NamedTuple):
+    """A request for the status of a queue. The result is `QueueStatus`."""
+
+    name: bytes
+    as_admin: bool = False
+    expect: tuple[Entry, ...] = ()
+    incarnation: bytes = b""
+
+
+class SetQueueRetention(NamedTuple):
+    """A request to change the retention time of a non-persistent queue."""
+
+    handle: int
+    duration: int
+
+
+class SetThresholds(NamedTuple):
+    """A request to set the high (`full`) and low (`free`) watermarks of each priority.
+
+    The reader receives `QueueCapacity` when usage rises to `full` bytes or falls back to `free`.
+    """
+
+    handle: int
+    full: tuple[int, ...]
+    free: tuple[int, ...]
+
+
+class Get(NamedTuple):
+    """A request to take the next message, waiting if necessary. The result is `Received`."""
+
+    handle: int
+    bytes_max: int = END
+    """The largest acceptable message. A larger one stays queued and the request fails with
+    NO_SPACE.
+    """
+    timeout: int = END
+    """The maximum time to wait, in nanoseconds. 0 fails immediately if the queue is empty."""
+
+
+class CancelGets(NamedTuple):
+    """A request to abort all pending `Get` requests on a queue with INTERRUPT."""
+
+    handle: int
+
+
+class Send(NamedTuple):
+    """A request to send a message to a queue or group.
+
+    The result is `Done` or, if a reply is expected, `Replied`.
+    """
+
+    destination: bytes
+    data: bytes = b""
+    priority: int = PRIORITIES - 1
+    type: int = 0
+    version: int = 0
+    claim: bytes = b""
+    """The name that the sender claims. It is not verified."""
+    reply_bytes_max: int = NO_REPLY
+    expect: tuple[Entry, ...] = ()
+    """The accepted owners of the group and its queues. Unless empty, it covers readers too."""
+    timeout: int = END
+
+
+class Reply(NamedTuple):
+    """A request to reply to a message that the same connection has received."""
+
+    message: int
+    data: bytes = b""
+    type: int = 0
+    version: int = 0
+    claim: bytes = b""
+    timeout: int = END
+
+
+class CreateGroup(NamedTuple):
+    """A request to create a queue group. `Unlink` deletes the group."""
+
+    name: bytes
+    selection: GroupPolicy = GroupPolicy.ROUND_ROBIN
+    policy: tuple[Entry, ...] = ()
+
+
+class InsertQueue(NamedTuple):
+    """A request to add a queue to a group."""
+
+    group: bytes
+    queue: bytes
+    expect: tuple[Entry, ...] = ()
+
+
+class RemoveQueue(NamedTuple):
+    """A request to remove a queue from a group."""
+
+    group: bytes
+    queue: bytes
+    expect: tuple[Entry, ...] = ()
+
+
+class TrackGroup(NamedTuple):
+    """A request to track the members of a group.
+
+    The result is `GroupMembers`. Changes arrive as `GroupMembers` notifications until the returned
+    handle is closed.
+    """
+
+    name: bytes
+    flags: int
+    expect: tuple[Entry, ...] = ()
+    incarnation: bytes = b""
+
+
+# -- Results and notifications ---------------------------------------------------------------------
+
+
+class AreaStatus(NamedTuple):
+    """The capacity and usage of one priority area of a queue."""
+
+    size: int
+    used: int
+    messages: int
+    full: int = END
+    """The high watermark, the usage in bytes at which the area is reported as full."""
+    free: int = 0
+    """The low watermark, the usage in bytes at which the area is reported as available again."""
+
+
+class QueueStatus(NamedTuple):
+    """The retention settings and per-priority usage of a queue."""
+
+    is_persistent: bool
+    retention: int
+    closed: int
+    """The cluster time at which the queue was last closed, or 0 while it is open."""
+    areas: tuple[AreaStatus, ...]
+
+
+class Received(NamedTuple):
+    """A message that has been taken from a queue."""
+
+    ident: int
+    sender: Principal
+    """The sender's credentials, as reported by the kernel on the sending node."""
+    sent: int
+    """The cluster time at which the message was sent, in nanoseconds."""
+    priority: int
+    type: int
+    version: int
+    claim: bytes
+    data: bytes
+    expects_reply: bool
+    is_abandoned: bool = False
+    """Whether the sender asked for a reply, but had stopped waiting when the message was taken."""
+
+
+class Replied(NamedTuple):
+    """The reply to a message, from the client that received it.
+
+    Attributes:
+        sender: The replier's credentials, as reported by the kernel on its node.
+        sent: The cluster time at which the reply was sent, in nanoseconds.
+        type: An application-defined message type.
+        version: An application-defined message version.
+        claim: The name that the replier claims. It is not verified.
+        data: The payload.
+    """
+
+    sender: Principal
+    sent: int
+    type: int
+    version: int
+    claim: bytes
+    data: bytes
+
+
+class MessageArrived(NamedTuple):
+    """A notification that a message is available in the queue."""
+
+    handle: int
+
+
+class QueueCapacity(NamedTuple):
+    """A notification that a priority area has crossed a watermark."""
+
+    handle: int
+    priority: int
+    is_full: bool
+
+
+class GroupMember(NamedTuple):
+    """A queue's name and the change in its group membership."""
+
+    queue: bytes
+    change: GroupChange
+
+
+class GroupMembers(NamedTuple):
+    """The members of a queue group, or a change to them.
+
+    Each item of `members` has a `queue` (its name) and a `change` (a `GroupChange`). `handle`
+    identifies the tracking request; it is 0 if no notifications will follow.
+    """
+
+    handle: int
+    members: tuple[GroupMember, ...]
+    size: int
+    """The current number of queues in the group."""
+    incarnation: bytes = b""
+    """The group's incarnation, in a response that opens a handle. Otherwise it is empty."""
+    selection: GroupPolicy = GroupPolicy.ROUND_ROBIN
+    """The rule by which the group selects the queue that receives a message."""
+
+
+MESSAGES: Final = (
+    OpenQueue, GetQueueStatus, SetQueueRetention, SetThresholds, Get, CancelGets, Send, Reply,
+    CreateGroup, InsertQueue, RemoveQueue, TrackGroup, QueueStatus, Received, Replied,
+    MessageArrived, QueueCapacity, GroupMembers,
+)  # fmt: skip
+"""The message types in numbering order. Append new types at the end."""

@@ -1,0 +1,284 @@
+"""The layout of the recorder's ring buffer: a header, 40-byte cells and a fault report area.
+
+This is version 1, little-endian. Unlike in libqb's lib/ringbuffer.c, the shared memory holds no
+indexes. Each cell instead stores its sequence number in its first and last field, and cell n is at
+index n modulo the number of cells. A torn, stale or misplaced cell is therefore detectable.
+"""
+
+from bisect import bisect_left
+from collections.abc import Callable, Iterator
+from struct import Struct
+from typing import Final
+from zlib import crc32
+
+from unisono._base.errors import WireError
+from unisono._base.event import event
+from unisono._base.limits import BLACKBOX_CELLS_MAX
+from unisono.blackbox.limits import (
+    BLACKBOX_NAME_BYTES_MAX,
+    BLACKBOX_TEXT_BYTES_MAX,
+    FAULT_REPORT_BYTES,
+)
+from unisono.blackbox.wire.dump_file import CELL_BYTES, RING_HEADER_BYTES
+from unisono.blackbox.wire.entry import DamageReport
+
+MAGIC: Final = b"UNIFLT\r\n"
+VERSION: Final = 1
+KIND_EVENT: Final = 1
+"""A single cell that holds a log event and its two integer fields."""
+KIND_TEXT: Final = 2
+"""A multi-cell record. The first cell holds the checksum and length of the body."""
+KIND_SKIP: Final = 3
+"""Padding to the end of the buffer, where a multi-cell record did not fit."""
+
+# The trailing number is written last and is zero until then, so a process that dies mid-write
+# leaves an invalid cell. This check is free, whereas a CRC would make recording 50% slower.
+CELL_LAYOUT: Final = Struct("<QQQIHBBQ")
+"""Sequence number, monotonic time (ns), b, a, log event, kind, cell count, sequence number."""
+EVENT_LAYOUT: Final = Struct("<QQQIHHQ")
+"""CELL_LAYOUT with kind and cell count merged into EVENT_CELL, to pack one argument fewer."""
+EVENT_CELL: Final = KIND_EVENT | 1 << 8
+CONTINUATION_LAYOUT: Final = Struct("<Q32s")
+"""A continuation cell: its sequence number with CONTINUED set, and a chunk of the body. Text never
+occupies the start of a cell, so it cannot be crafted to look like a record.
+"""
+CHUNK_BYTES: Final = 32
+CONTINUED: Final = 1 << 63
+HEADER_LAYOUT: Final = Struct("<8sIIII16sIIQqqI")
+"""Magic, version, cell count, cell size, fault report size, boot ID, PID, node ID, process start
+time (ticks since boot), monotonic and real time (ns), and a CRC32 of the preceding fields.
+"""
+RECORD_LAYOUT: Final = Struct("<16s16sIIBB")
+"""The fields a and b (signed, 128 bits), line, tag, priority and length of the function name. The
+name and the text follow.
+"""
+assert CELL_LAYOUT.size == EVENT_LAYOUT.size == CONTINUATION_LAYOUT.size == CELL_BYTES
+assert HEADER_LAYOUT.size == 76
+assert RECORD_LAYOUT.size == 42
+
+HEADER_BYTES: Final = RING_HEADER_BYTES
+_CRC: Final = Struct("<I")
+_WIDE_BYTES: Final = 16
+_WIDE_MAX: Final = (1 << 127) - 1
+TEXT_CELLS_MAX: Final = 1 + -(
+    -(RECORD_LAYOUT.size + BLACKBOX_NAME_BYTES_MAX + BLACKBOX_TEXT_BYTES_MAX) // CHUNK_BYTES
+)
+"""The number of cells that the largest record occupies."""
+assert TEXT_CELLS_MAX < 256
+EVENT_PRIORITY: Final = 255
+"""The priority value that marks a record as a log event, whose level comes from LOG_MESSAGES."""
+
+
+@event
+class RingHeader:
+    """The size of a ring buffer, the process that owns it, and reference times for its clock."""
+
+    cells: int
+    boot_id: bytes
+    pid: int
+    node_id: int
+    start_ticks: int
+    monotonic_ns: int
+    realtime_ns: int
+
+
+@event
+class BlackboxRecord:
+    """A log event or log line in the ring buffer. Only log lines have a priority and function."""
+
+    number: int
+    monotonic_ns: int
+    event: int
+    a: int
+    b: int
+    priority: int = EVENT_PRIORITY
+    function: str = ""
+    line: int = 0
+    tag: int = 0
+    text: str = ""
+
+
+def encode_header(header: RingHeader) -> bytes:
+    """Encode the ring buffer header, padded to HEADER_BYTES."""
+    fields = (
+        MAGIC, VERSION, header.cells, CELL_BYTES, FAULT_REPORT_BYTES,
+        header.boot_id, header.pid, header.node_id,
+        header.start_ticks, header.monotonic_ns, header.realtime_ns,
+    )  # fmt: skip
+    body = HEADER_LAYOUT.pack(*fields, 0)[: -_CRC.size]
+    return (body + _CRC.pack(crc32(body))).ljust(HEADER_BYTES, b"\0")
+
+
+def decode_header(data: bytes) -> RingHeader:
+    """Decode the ring buffer header. Raises WireError if it is damaged or unsupported."""
+    if len(data) < HEADER_BYTES or not data.startswith(MAGIC):
+        raise WireError("not a blackbox ring: the header is missing or has the wrong magic bytes")
+    _, version, cells, cell_bytes, report_bytes, *rest, crc = HEADER_LAYOUT.unpack_from(data)
+    if crc32(data[: HEADER_LAYOUT.size - _CRC.size]) != crc:
+        raise WireError("the ring header is damaged (checksum mismatch)")
+    if (version, cell_bytes) != (VERSION, CELL_BYTES):
+        raise WireError(
+            f"unsupported ring version {version} with {cell_bytes}-byte cells: expected "
+            f"version {VERSION} with {CELL_BYTES}-byte cells"
+        )
+    if report_bytes != FAULT_REPORT_BYTES:
+        raise WireError(
+            f"unsupported fault report size {report_bytes}: expected {FAULT_REPORT_BYTES} bytes"
+        )
+    if not TEXT_CELLS_MAX <= cells <= BLACKBOX_CELLS_MAX:
+        raise WireError(
+            f"invalid ring size of {cells} cells: expected {TEXT_CELLS_MAX} to {BLACKBOX_CELLS_MAX}"
+        )
+    return RingHeader(cells, *rest)
+
+
+def encode_record(number: int, monotonic_ns: int, record: BlackboxRecord) -> bytes:
+    """Encode a multi-cell record that starts at cell `number`, truncating oversized text."""
+    function = _truncate(record.function, BLACKBOX_NAME_BYTES_MAX)
+    body = (
+        RECORD_LAYOUT.pack(
+            _encode_int128(record.a),
+            _encode_int128(record.b),
+            record.line & 0xFFFFFFFF,
+            record.tag & 0xFFFFFFFF,
+            record.priority & 0xFF,
+            len(function),
+        )
+        + function
+        + _truncate(record.text, BLACKBOX_TEXT_BYTES_MAX)
+    )
+    cells = 1 + -(-len(body) // CHUNK_BYTES)
+    crc = _record_crc(number, monotonic_ns, record.event, body)
+    head = CELL_LAYOUT.pack(
+        number, monotonic_ns, crc, len(body), record.event, KIND_TEXT, cells, number
+    )
+    continuations = (
+        CONTINUATION_LAYOUT.pack(
+            CONTINUED | number + 1 + offset // CHUNK_BYTES, body[offset : offset + CHUNK_BYTES]
+        )
+        for offset in range(0, len(body), CHUNK_BYTES)
+    )
+    return head + b"".join(continuations)
+
+
+def _record_crc(number: int, monotonic_ns: int, event: int, body: bytes) -> int:
+    return crc32(body, crc32(b"%d %d %d" % (number, monotonic_ns, event)))
+
+
+def _encode_int128(value: int) -> bytes:
+    bounded = max(-_WIDE_MAX, min(value, _WIDE_MAX))
+    return bounded.to_bytes(_WIDE_BYTES, "little", signed=True)
+
+
+def _truncate(text: str, bytes_max: int) -> bytes:
+    raw = text.encode(errors="replace")
+    return raw if len(raw) <= bytes_max else raw[:bytes_max].decode(errors="ignore").encode()
+
+
+_Cell = tuple[int, int, int, int, int, int, int, int]
+
+
+def next_cell_number(cells: bytes, count: int) -> int:
+    """Return the sequence number that follows the newest record in a ring of `count` cells."""
+    return max((cell[0] + cell[6] for cell in _first_cells(cells, count)), default=0)
+
+
+def decode_cells(cells: bytes, count: int, damage: DamageReport) -> list[BlackboxRecord]:
+    """Return the valid records in a ring of `count` cells, oldest first. Gaps go to `damage`."""
+    valid = sorted(_first_cells(cells, count))
+    if not valid:
+        return []
+    oldest = valid[-1][0] + valid[-1][6] - count
+    records: list[BlackboxRecord] = []
+    expected: int | None = None
+    for cell in valid:
+        number, length = cell[0], cell[6]
+        if number < oldest or (expected is not None and number < expected):
+            continue  # left over from the previous lap, or inside a multi-cell record
+        record = _decode_record(cell, cells, number % count)
+        if record is None and cell[5] != KIND_SKIP:
+            continue
+        if expected is not None and number > expected:
+            damage.add(f"{number - expected} cells are missing before record {number}")
+        expected = number + length
+        if record is not None:
+            records.append(record)
+    return records
+
+
+def read_newest(
+    read: Callable[[int, int], bytes], cells_max: int, since_ns: int
+) -> list[BlackboxRecord]:
+    """Return the records since `since_ns` in the newest cells of a ring that may be in use.
+
+    `read(size, offset)` returns part of the ring. The cells of the current lap precede all others,
+    so a binary search finds the write position. A record that is being written is left out.
+    """
+    count = decode_header(read(HEADER_BYTES, 0)).cells
+
+    def read_cells(index: int, length: int) -> bytes:
+        return read(length * CELL_BYTES, HEADER_BYTES + index * CELL_BYTES)
+
+    def lap_at(index: int) -> int:
+        number: int = CELL_LAYOUT.unpack(read_cells(index, 1))[0] & ~CONTINUED
+        return number // count if number % count == index else -1
+
+    # The first cell is blank while a record is written there, which leaves the previous lap.
+    lap = max(lap_at(0), lap_at(1))
+    end = bisect_left(range(count), True, 1, key=lambda index: lap_at(index) < lap)
+    length = min(cells_max, count)
+    wrapped = max(0, length - end)
+    cells = read_cells(count - wrapped, wrapped) + read_cells(
+        max(0, end - length), length - wrapped
+    )
+    first = lap * count + end - length
+    records = (
+        _decode_record(cell, cells, index)
+        for index, cell in enumerate(CELL_LAYOUT.iter_unpack(cells))
+        if cell[0] == cell[7] == first + index and cell[1] >= since_ns
+    )
+    return [record for record in records if record is not None]
+
+
+def _first_cells(cells: bytes, count: int) -> Iterator[_Cell]:
+    """Return the cells that are a valid start of a record."""
+    return (
+        cell
+        for index, cell in enumerate(CELL_LAYOUT.iter_unpack(cells[: count * CELL_BYTES]))
+        if cell[0] == cell[7] < CONTINUED
+        and cell[0] % count == index
+        and _is_well_formed(cell, count)
+    )
+
+
+def _is_well_formed(cell: _Cell, count: int) -> bool:
+    kind, length = cell[5], cell[6]
+    if not 1 <= length <= count - cell[0] % count:
+        return False
+    return length == 1 if kind == KIND_EVENT else kind in {KIND_TEXT, KIND_SKIP}
+
+
+def _decode_record(cell: _Cell, cells: bytes, index: int) -> BlackboxRecord | None:
+    number, monotonic_ns, b, a, event, kind, length, _ = cell
+    if kind == KIND_EVENT:
+        return BlackboxRecord(number, monotonic_ns, event, a, b)
+    if kind != KIND_TEXT or not RECORD_LAYOUT.size <= a <= (length - 1) * CHUNK_BYTES:
+        return None
+    first = index + 1
+    starts = range(first * CELL_BYTES, (first + length - 1) * CELL_BYTES, CELL_BYTES)
+    body = b"".join(
+        cells[offset + CELL_BYTES - CHUNK_BYTES : offset + CELL_BYTES] for offset in starts
+    )[:a]
+    if len(body) != a or _record_crc(number, monotonic_ns, event, body) != b:
+        return None
+    wide_a, wide_b, line, tag, priority, name_bytes = RECORD_LAYOUT.unpack_from(body)
+    name_end = RECORD_LAYOUT.size + name_bytes
+    return BlackboxRecord(
+        number, monotonic_ns, event,
+        int.from_bytes(wide_a, "little", signed=True),
+        int.from_bytes(wide_b, "little", signed=True),
+        priority,
+        body[RECORD_LAYOUT.size : name_end].decode(errors="replace"),
+        line, tag,
+        body[name_end:].decode(errors="replace"),
+    )  # fmt: skip

@@ -1,0 +1,179 @@
+"""Conversion of the daemon's incident history into a list of events for people to read.
+
+When one node fails, every other node reports it. Such reports are merged into one event, so that
+the list is as short in a cluster of 32 nodes as in one of three.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from unisono._os.printable import printable
+from unisono.cli.health import Names, format_duration
+from unisono.engine.incidents import Kind
+
+if TYPE_CHECKING:
+    from unisono.engine.status import IncidentStatus, MatrixRow, RingChangeStatus, Status
+
+MERGE_SECONDS: Final = 10.0
+"""Reports that begin within this time of each other can describe the same fault."""
+STALE_MS: Final = 4_000
+STALE_MS_PER_NODE: Final = 100
+"""Together, the age from which a peer's report is stale. Larger clusters report less often."""
+_LINK_KINDS: Final = frozenset(
+    (Kind.NO_CONTACT, Kind.LINK_DOWN, Kind.ONE_WAY, Kind.LATENCY, Kind.LOSS, Kind.MTU)
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Event:
+    """An incident, as reported by one or more nodes. Times are Unix times."""
+
+    kind: str
+    is_warning: bool
+    node: int | None
+    text: str
+    start: float
+    time: float
+    """When the latest occurrence began."""
+    end: float | None
+    """None if the event is ongoing, or if the nodes that could report its end are unreachable."""
+    is_ongoing: bool = False
+    count: int = 1
+
+    @property
+    def extent(self) -> str:
+        """A few words on how long the event lasted and how often it occurred."""
+        if self.is_ongoing:
+            extent = "ongoing"
+        elif self.end is None:
+            extent = "end unknown"
+        else:
+            seconds = self.end - self.time
+            extent = f"lasted {format_duration(seconds)}" if seconds >= 0.1 else ""
+        return ", ".join(filter(None, (extent, f"{self.count} times" if self.count > 1 else "")))
+
+
+def is_stale(row: MatrixRow, status: Status) -> bool:
+    """Return True if the row's node has stopped answering the daemon's requests for reports."""
+    return row["age_ms"] > STALE_MS + STALE_MS_PER_NODE * len(status.get("nodes", ()))
+
+
+def read_events(status: Status) -> list[Event]:
+    """Return the events in a status, newest first."""
+    diagnosis = status.get("diagnosis")
+    if diagnosis is None:
+        return []
+    names, local = Names(status), status.get("node_id", 0)
+    reachable = {row["node"] for row in diagnosis["matrix"] if not is_stale(row, status)}
+    reachable.update(status.get("members", ()), [local])
+    incidents = [
+        incident
+        for incident in (*diagnosis["incidents"], *diagnosis["observations"])
+        if incident["kind"] != Kind.NO_CONTACT or incident["end"] is None  # normal at start-up
+    ]
+    events = [
+        _merge(node, reports, names, local, reachable)
+        for concurrent in _group_concurrent(incidents)
+        for node, reports in _group_by_node(concurrent, local)
+    ]
+    return sorted(events, key=lambda event: event.time)[::-1]
+
+
+def without_short_pauses(events: Iterable[Event]) -> list[Event]:
+    """Drop the events that a busy host produces in such numbers that they would fill a screen."""
+    return [event for event in events if event.kind != Kind.SHORT_PAUSE]
+
+
+def format_event(event: Event, now: float) -> tuple[str, str]:
+    """Return the time of an event, with the date unless it is today, and its description."""
+    at = time.localtime(event.time)
+    pattern = "%H:%M:%S" if at[:3] == time.localtime(now)[:3] else "%b %d %H:%M:%S"
+    return time.strftime(pattern, at), event.text + (f" ({event.extent})" if event.extent else "")
+
+
+def _group_concurrent(incidents: Iterable[IncidentStatus]) -> list[list[IncidentStatus]]:
+    """Group the incidents of the same kind and link that different observers saw together."""
+    groups: list[list[IncidentStatus]] = []
+    latest: dict[tuple[str, int | None], list[IncidentStatus]] = {}
+    for incident in sorted(incidents, key=lambda incident: incident["start"]):
+        key = incident["kind"], incident["link"]
+        group = latest.get(key)
+        if not group or "ring" in incident or incident["start"] - group[0]["start"] > MERGE_SECONDS:
+            group = latest[key] = []
+            groups.append(group)
+        group.append(incident)
+    return groups
+
+
+def _group_by_node(
+    incidents: list[IncidentStatus], local: int
+) -> Iterator[tuple[int | None, list[IncidentStatus]]]:
+    """Attribute each incident to a node: for a link, to the end that has more such incidents."""
+    ends = Counter(end for item in incidents for end in (item["node"], item["reporter"]))
+    groups: defaultdict[int | None, list[IncidentStatus]] = defaultdict(list)
+    for incident in incidents:
+        node = incident["node"]
+        if node and incident["kind"] in _LINK_KINDS:
+            node = max(node, incident["reporter"], key=lambda end: (ends[end], end != local, end))
+        groups[node].append(incident)
+    yield from groups.items()
+
+
+def _merge(
+    node: int | None,
+    reports: list[IncidentStatus],
+    names: Names,
+    local: int,
+    reachable: Collection[int],
+) -> Event:
+    # One outlier, such as the link to a node that has a fault of its own, must not speak for all.
+    median = sorted(item["value"] for item in reports)[len(reports) // 2]
+    lead = max(reports, key=lambda item: (item["value"] == median, item["reporter"] == local))
+    is_ongoing = any(item["end"] is None and item["reporter"] in reachable for item in reports)
+    ends = [item["end"] for item in reports if item["end"] is not None]
+    most_frequent = max(reports, key=lambda item: (item["count"], item is lead))
+    return Event(
+        kind=lead["kind"],
+        is_warning=lead["severity"] == "warning",
+        node=node,
+        text=_describe(node, lead, reports, names),
+        start=reports[0]["start"],
+        time=most_frequent["last"],
+        end=None if is_ongoing else max(ends, default=None),
+        is_ongoing=is_ongoing,
+        count=most_frequent["count"],
+    )
+
+
+def _describe(
+    node: int | None, lead: IncidentStatus, reports: list[IncidentStatus], names: Names
+) -> str:
+    detail = printable(lead["detail"] or lead["kind"])
+    if "ring" in lead:
+        return _describe_ring(detail, lead["ring"], names)
+    if node is None:
+        return detail
+    others = {end for item in reports for end in (item["node"], item["reporter"]) if end} - {node}
+    if others and lead["kind"] in _LINK_KINDS:
+        return f"{names.short(node)} to {names.join(others)}: {detail}"
+    return f"{names.short(node)}: {detail}"
+
+
+def _describe_ring(ring: str, change: RingChangeStatus, names: Names) -> str:
+    stopped = set(change["stopped"])
+    changes = [
+        f"{names.join(nodes)} {verb}"
+        for nodes, verb in (
+            (set(change["left"]) - stopped, "dropped out"),
+            (stopped, "left cleanly"),
+            (set(change["joined"]), "joined"),
+        )
+        if nodes
+    ]
+    size = len(change["members"])
+    return f"{'; '.join(changes) or 'same members'}: {ring} has {size} member{'s' * (size != 1)}"

@@ -1,0 +1,168 @@
+"""What `status`, `doctor`, `view` and `metrics` observe: a daemon, a member, or both."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import logging
+import os
+from contextlib import aclosing, suppress
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
+
+from msgspec import msgpack
+
+from unisono._base.errors import (
+    ConnectionLost,
+    PermissionDenied,
+    Unavailable,
+    UnisonoError,
+    UsageError,
+)
+from unisono._daemon.instance import Instance
+from unisono._os.command import between
+from unisono._os.linux.endpoint import Endpoint
+from unisono.engine.client.discovery import connect_stream, libqb_endpoint, stream_endpoint
+from unisono.engine.client.instance import find_instance
+from unisono.store.commands.client_command import add_location, connect, find_url
+from unisono.store.server.admin.overview import Overview, decode_overview
+from unisono.store.wire.addresses import UNIX, is_tcp
+
+if TYPE_CHECKING:
+    from unisono.engine.status import Status
+    from unisono.store.client.aio.cluster import Cluster
+
+TIMEOUT_SECONDS: Final = 10.0
+RING_TIMEOUT_SECONDS: Final = 3.0
+_SILENCE: Final = logging.NullHandler()
+
+
+class Reading(NamedTuple):
+    """A member's answer, or else the `error` that says why there is none."""
+
+    store: Overview | None
+    ring: Status | None = None
+    """The member's view of its ring, unless the local daemon is observed or the ring has none."""
+    error: str = ""
+    is_denied: bool = False
+
+
+def add_target(parser: argparse.ArgumentParser) -> None:
+    """Add the options from which a `Target` is created."""
+    group = parser.add_argument_group("connection")
+    add_location(group)
+    group.add_argument(
+        "--timeout",
+        type=between(0.1, 86_400.0, float),
+        default=TIMEOUT_SECONDS,
+        metavar="SECONDS",
+        help=f"how long to wait for a member (default: {TIMEOUT_SECONDS:g})",
+    )
+
+
+class Target:
+    """Never forgets a daemon or a member that it has found, so that its exit shows as a failure."""
+
+    def __init__(self, options: argparse.Namespace) -> None:
+        """Apply the options. Raises UsageError if they are invalid."""
+        self.url = find_url(options)
+        self.instance = self.url.instance if self.url.has_daemon else find_instance(None)
+        self.is_named = not self.url.has_daemon
+        """Whether the user has named a member, which makes this host's daemons irrelevant."""
+        self.timeout: float = options.timeout
+        self._options = options
+        self._client: Cluster | None = None
+        self._has_seen_daemon = False
+        self._expects_member = self.is_named or bool(self.url.namespace)
+        if options.credentials and not self.is_named:
+            raise UsageError("--credentials needs the URL of a member: pass --url tls://HOST:PORT")
+
+    def has_member(self) -> bool:
+        """Return True unless the URL is a daemon's, and no member has been seen beside it."""
+        path = self.url.addresses[0].removeprefix(UNIX)
+        self._expects_member = self._expects_member or os.access(path, os.F_OK)
+        return self._expects_member
+
+    def has_daemon(self) -> bool:
+        """Return True unless there is a member, and it does without a unisonod on this host."""
+        if self.is_named:
+            return False
+        if not self.has_member() or self._has_seen_daemon:
+            return True
+        if _listens(stream_endpoint(self.instance)):
+            self._has_seen_daemon = True
+            return True
+        if _listens(libqb_endpoint(self.instance, "cpg")):
+            return False  # Corosync
+        has_crashed = os.access(Instance(self.instance).pid_file, os.F_OK)
+        return has_crashed or not self.url.may_lack_daemon
+
+    def explain(self, error: object) -> str:
+        """Return the daemon's failure, and how to get a member if there is none either."""
+        if self.has_member():
+            return str(error)
+        return f"{error}; there is no member either ({self.url.advise()})"
+
+    async def read(self, *, diagnosis: bool = True) -> Reading | None:
+        """Ask the member, if there is one. The connection stays open until `aclose`."""
+        needs_ring = not self.has_daemon()
+        if not self._expects_member:
+            return None
+        try:
+            async with asyncio.timeout(self.timeout):
+                return await self._ask(needs_ring=needs_ring, diagnosis=diagnosis)
+        except (UnisonoError, OSError) as error:
+            reason = str(error)
+            if self._client and not reason:
+                session = self._client._session
+                reason = session.explain_unavailability() or f"{session.address}: no answer"
+            await self.aclose()
+            text = f"Cannot query the member: {reason}"
+            return Reading(None, error=text, is_denied=isinstance(error, PermissionDenied))
+
+    async def _ask(self, *, needs_ring: bool, diagnosis: bool) -> Reading:
+        if self._client is None:
+            logging.getLogger("unisono").addHandler(_SILENCE)  # the reading gives the reason
+            self._client = connect(self._options, timeout=None)
+        session = self._client._session
+        is_local = not any(map(is_tcp, session.addresses))  # so that a failure is certain
+        if is_local and (reason := await session.try_members()):
+            raise Unavailable(reason)
+        store = decode_overview(await session.read("admin", "", "overview"))
+        ring = None
+        if needs_ring:
+            with suppress(UnisonoError):  # it is Corosync's, or its daemon is lost
+                arguments = "admin", "", "ring", (diagnosis,)
+                ring = msgpack.decode(await session.read(*arguments, timeout=RING_TIMEOUT_SECONDS))
+        return Reading(store, cast("Status | None", ring))
+
+    def read_once(self, pause: float = 0.0) -> list[Reading]:
+        """Return a reading if there is a member, and with its ring another one after `pause`."""
+
+        async def read() -> list[Reading | None]:
+            async with aclosing(self):
+                first = await self.read()
+                if not (pause and first and first.ring):
+                    return [first]
+                await asyncio.sleep(pause)
+                return [first, await self.read()]
+
+        self.has_daemon()
+        return [*filter(None, asyncio.run(read()))] if self._expects_member else []
+
+    def is_optional(self, reading: Reading) -> bool:
+        """Return True if a user who observes the daemon merely has no access to its member."""
+        return reading.is_denied and not self._options.namespace and self.has_daemon()
+
+    async def aclose(self) -> None:
+        """Disconnect from the member."""
+        client, self._client = self._client, None
+        if client is not None:
+            await client.close()
+
+
+def _listens(endpoint: Endpoint) -> bool:
+    try:
+        connect_stream(endpoint).close()
+    except (UnisonoError, OSError) as error:
+        return not isinstance(error, ConnectionLost)
+    return True

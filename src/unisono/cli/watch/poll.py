@@ -1,0 +1,99 @@
+"""Periodic status queries for the live views, with automatic reconnection."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from contextlib import aclosing
+from pathlib import Path
+from typing import TYPE_CHECKING, cast
+
+from unisono._base.errors import ClusterError, CsError, UnisonoError
+from unisono.cli.limits import WATCH_TIMEOUT_SECONDS
+from unisono.cli.target import Target
+from unisono.cli.watch.history import History, Timestamp
+from unisono.cli.watch.store_panel import summarize_store
+from unisono.engine.client.aio import node as aio
+from unisono.engine.client.daemon_status import check_ring_status, read_status
+from unisono.engine.client.discovery import status_endpoint
+
+if TYPE_CHECKING:
+    from unisono.engine.status import Status
+
+
+def now() -> Timestamp:
+    """Return the current wall-clock and monotonic time."""
+    return Timestamp(time.time(), time.monotonic())
+
+
+async def poll(
+    target: Target, history: History, seconds: float, on_update: Callable[[], object] = lambda: None
+) -> None:
+    """Update `history` every `seconds` forever. Neither daemon nor member delays the other."""
+    try:
+        async with aclosing(target), asyncio.TaskGroup() as tasks:
+            tasks.create_task(_poll_member(target, history, seconds, on_update))
+            while True:
+                if target.has_daemon():
+                    history.has_ring = True
+                    await _follow_daemon(target, history, seconds, on_update)
+                await asyncio.sleep(seconds)
+    except ExceptionGroup as errors:  # such as a closed pipe, which the command handles
+        raise errors.exceptions[0] from None
+
+
+async def _poll_member(
+    target: Target, history: History, seconds: float, on_update: Callable[[], object]
+) -> None:
+    while True:
+        if reading := await target.read():
+            history.store = summarize_store(reading.store, reading.error)
+            if not target.has_daemon():
+                history.has_ring = reading.ring is not None
+                if reading.ring is None:
+                    history.record_error(reading.error or "no status of the ring", now(), "member")
+                else:
+                    history.record_status(reading.ring, now())
+                on_update()
+        await asyncio.sleep(seconds)
+
+
+async def _follow_daemon(
+    target: Target, history: History, seconds: float, on_update: Callable[[], object]
+) -> None:
+    """Query the daemon until the connection fails."""
+    instance = target.instance
+    try:
+        async with aio.connect(instance, protocol="stream", timeout=WATCH_TIMEOUT_SECONDS) as node:
+            while True:
+                history.record_status(await _query_status(node), now())
+                on_update()
+                await asyncio.sleep(seconds)
+    except (UnisonoError, OSError) as error:  # OSError: out of file descriptors
+        if status := await _query_status_socket(instance):
+            history.record_status(status, now())
+        else:
+            history.record_error(target.explain(error), now())
+        on_update()
+
+
+async def _query_status(node: aio.Node) -> Status:
+    try:
+        async with asyncio.timeout(WATCH_TIMEOUT_SECONDS):
+            return cast("Status", await node.status(diagnosis=True))
+    except TimeoutError:
+        text = f"status request timed out after {WATCH_TIMEOUT_SECONDS} s"
+        raise ClusterError(CsError.TIMEOUT, text) from None
+
+
+async def _query_status_socket(instance: Path | None) -> Status | None:
+    """Query the socket that answers even during a membership change, but lists no groups."""
+    try:
+        endpoint = status_endpoint(instance)
+        status = await asyncio.to_thread(read_status, endpoint, WATCH_TIMEOUT_SECONDS)
+        check_ring_status(status)
+    except (UnisonoError, OSError):
+        return None
+    status.pop("groups", None)
+    return cast("Status", status)

@@ -1,0 +1,162 @@
+"""A member's status, formatted once for `status`, its live view and the web page."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from itertools import chain
+from typing import Final
+
+from unisono._os.printable import printable
+from unisono.cli.doctor.store_rules import find_faults, find_risks, list_notes, list_resources
+from unisono.cli.health import format_duration
+from unisono.replication.latency import Latency
+from unisono.store.server.admin.overview import LockSummary, Overview, QueueSummary
+
+LABEL_WIDTH: Final = 12
+HEALTHY: Final = "healthy"
+
+
+@dataclass(frozen=True, slots=True)
+class Table:
+    """Rows of text, which may be only the first of `total`."""
+
+    title: str
+    columns: tuple[str, ...]
+    rows: list[tuple[str, ...]]
+    total: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class StorePanel:
+    """Everything that is displayed about the store."""
+
+    verdict: str
+    """`healthy`, `degraded`, `unavailable`, or `unknown` if the member does not answer."""
+    problems: tuple[str, ...] = ()
+    notes: tuple[str, ...] = ()
+    origin: str = ""
+    facts: tuple[tuple[str, str], ...] = ()
+    tables: tuple[Table, ...] = ()
+    sample: dict[str, float | None] | None = None
+    """The next point of each line in the page's graphs."""
+
+
+def summarize_store(store: Overview | None, error: str = "") -> StorePanel:
+    """Format a member's status, or else the `error` with which the request has failed."""
+    if store is None:
+        return StorePanel("unknown", (error,))
+    faults = [*find_faults(store)]
+    return StorePanel(
+        "unavailable" if not store.is_ready else "degraded" if faults else HEALTHY,
+        tuple(each.text for each in chain(faults, find_risks(store))),
+        tuple(list_notes(store)),
+        f"namespace {store.namespace}, seen from {store.name}",
+        tuple(_list_facts(store)),
+        (_list_members(store), _list_queues(store), _list_locks(store), _list_clients(store)),
+        _take_sample(store),
+    )
+
+
+def _take_sample(store: Overview) -> dict[str, float | None]:
+    sample: dict[str, float | None] = {"ready": store.jobs.ready, "dead": store.jobs.dead}
+    for label, each in ("reads", store.read_latency), ("writes", store.write_latency):
+        sample[label] = each.per_second
+        sample[f"{label}_ms"] = round(1000 * each.median_seconds, 2) if each.per_second else None
+    return sample | {each.label: round(100 * each.share, 1) for each in list_resources(store)}
+
+
+def _list_facts(store: Overview) -> Iterator[tuple[str, str]]:
+    present = len(store.voters) - len(store.missing_voters)
+    yield "voters", f"{present} of {max(store.size, len(store.voters))} present"
+    yield "primary", store.primary or "none"
+    for label, each in ("reads", store.read_latency), ("writes", store.write_latency):
+        yield (
+            label,
+            f"{each.per_second:,.1f}/s, {_format_latency(each)}" if each.samples else "none",
+        )
+    yield "commit", _format_latency(store.commit_latency)
+    yield "disk", _format_latency(store.disk_latency)
+    yield from ((each.label, each.usage) for each in list_resources(store))
+    if store.queue_count:
+        yield (
+            "jobs",
+            "{} ready, {} delayed, {} reserved, {} dead, oldest {}".format(
+                *_format_jobs(store.jobs)
+            ),
+        )
+    yield "objects", f"{store.object_count:,}"
+    yield "connections", f"{store.clients.get('connected', 0):,}"
+    yield "log", f"index {store.commit_index:,}, view {store.view}, level {store.level}"
+    if store.keys:
+        yield "keys", ", ".join(f"{role} {key}" for role, key in store.keys.items())
+
+
+def _format_latency(latency: Latency) -> str:
+    if not latency.samples:
+        return "latency unknown"
+    median, longest = 1000 * latency.median_seconds, 1000 * latency.max_seconds
+    return f"latency {median:,.1f} ms (max {longest:,.1f} ms)"
+
+
+def _list_members(store: Overview) -> Table:
+    rows: list[tuple[str, ...]] = [
+        (x.name, x.role, x.state, "-" if x.lag is None else f"{x.lag:,}", x.release or "-")
+        for x in store.members
+    ]
+    return Table("members", ("member", "role", "state", "lag", "release"), rows)
+
+
+def _format_jobs(jobs: QueueSummary) -> tuple[str, ...]:
+    counts = (f"{each:,}" for each in (jobs.ready, jobs.delayed, jobs.reserved, jobs.dead))
+    return *counts, format_duration(jobs.oldest_seconds) if jobs.ready else "-"
+
+
+def _list_queues(store: Overview) -> Table:
+    rows = [(name, *_format_jobs(jobs)) for name, jobs in store.queues.items()]
+    columns = "queue", "ready", "delayed", "reserved", "dead", "oldest"
+    return Table("queues", columns, rows, store.queue_count)
+
+
+def _list_locks(store: Overview) -> Table:
+    rows: list[tuple[str, ...]] = [
+        (each.name, f"{each.waiters:,}", _format_holders(each)) for each in store.locks
+    ]
+    return Table("locks", ("lock", "waiters", "held by"), rows, store.lock_count)
+
+
+def _format_holders(lock: LockSummary) -> str:
+    text = ", ".join(f"{each.client} on {each.host} (pid {each.pid})" for each in lock.holders)
+    more = lock.holder_count - len(lock.holders)
+    return f"{text} and {more:,} more" if more else text or "-"
+
+
+def _list_clients(store: Overview) -> Table:
+    rows: list[tuple[str, ...]] = []
+    for each in store.connected_clients:
+        seconds = each.expires_in_seconds
+        expiry = "-" if seconds is None else format_duration(max(seconds, 0))
+        rows.append((each.name, each.host, f"{each.connections:,}", expiry))
+    return Table("clients", ("client", "host", "connections", "expires in"), sorted(rows))
+
+
+def format_panel(panel: StorePanel, rows_max: int | None = None) -> Iterator[str]:
+    """Yield the panel as lines of printable text. `rows_max` limits all tables but the members."""
+    labelled = [
+        ("store", f"{panel.verdict} ({panel.origin})" if panel.origin else panel.verdict),
+        *(("PROBLEM", each) for each in panel.problems),
+        *panel.facts,
+        *(("note", each) for each in panel.notes),
+    ]
+    yield from (f"{label:<{LABEL_WIDTH}}{printable(text)}" for label, text in labelled)
+    for table in panel.tables:
+        yield from _format_table(table, None if table.title == "members" else rows_max)
+
+
+def _format_table(table: Table, rows_max: int | None) -> Iterator[str]:
+    rows = [[*map(printable, row)] for row in table.rows[:rows_max]]
+    cells = [[*map(str.upper, table.columns)], *rows] if rows else []
+    widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
+    lines = ["  ".join(map(str.ljust, row, widths)).rstrip() for row in cells]
+    if omitted := max(table.total, len(table.rows)) - len(rows):
+        lines.append(f"{omitted:,} not listed")
+    for number, line in enumerate(lines or ["none"]):
+        yield f"{'' if number else table.title:<{LABEL_WIDTH}}{line}"

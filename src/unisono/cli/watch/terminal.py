@@ -1,0 +1,240 @@
+"""The terminal front end of `unisono status --watch`, rendered with rich.
+
+Text from the cluster is never interpreted as markup or control characters. If the output is not a
+terminal, each update is printed as plain text.
+"""
+
+import asyncio
+import signal
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from typing import Final
+
+from rich.console import Console, Group
+from rich.live import Live
+from rich.text import Text
+
+from unisono._os.command import EXIT_INTERRUPTED
+from unisono._os.printable import printable
+from unisono.cli.events import format_event, without_short_pauses
+from unisono.cli.health import format_duration
+from unisono.cli.target import Target
+from unisono.cli.watch.history import History
+from unisono.cli.watch.poll import now, poll
+from unisono.cli.watch.snapshot import Daemon, Link, Node, Snapshot
+from unisono.cli.watch.store_panel import format_panel
+
+STYLE_OK: Final = "green"
+STYLE_WARNING: Final = "yellow"
+STYLE_ERROR: Final = "bold red"
+STYLE_DIM: Final = "dim"
+UNKNOWN: Final = "unknown"
+PLAIN_HEIGHT: Final = 100
+"""The number of lines available to an update that is not written to a terminal."""
+PLAIN_EVENT_LINES_MAX: Final = 12
+LINES_PER_LOCK: Final = 8
+"""The height of the screen for each lock and client that is listed."""
+RING_LINES_MIN: Final = 4
+WARNINGS_SHOWN_MAX: Final = 3
+NAME_WIDTH_MAX: Final = 24
+LINK_WIDTH: Final = 19
+_LEVEL_STYLES: Final = {"good": "", "warn": STYLE_WARNING, "bad": STYLE_ERROR}
+_STATE_STYLES: Final = {"member": STYLE_OK, "suspect": STYLE_WARNING}
+
+
+def watch(target: Target, seconds: float) -> int:
+    """Show the live view until interrupted, and return the exit status."""
+    with suppress(asyncio.CancelledError):
+        asyncio.run(_watch(target, seconds, Console(highlight=False)))
+    return EXIT_INTERRUPTED
+
+
+async def _watch(target: Target, seconds: float, console: Console) -> None:
+    history = History(now())
+
+    def print_plain() -> None:
+        lines = render(history.snapshot, console, is_plain=True)
+        print(*(line.plain.rstrip() for line in lines), "", sep="\n", flush=True)
+
+    def draw() -> None:
+        live.update(Group(*render(history.snapshot, console)), refresh=True)
+
+    if not console.is_terminal or console.is_dumb_terminal:
+        await poll(target, history, seconds, print_plain)
+        return
+    task = asyncio.current_task()
+    assert task is not None
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        asyncio.get_running_loop().add_signal_handler(number, task.cancel)
+    with Live(console=console, screen=True, auto_refresh=False) as live:
+        await poll(target, history, seconds, draw)
+
+
+def render(snapshot: Snapshot, console: Console, *, is_plain: bool = False) -> list[Text]:
+    """Return the lines of one screen. The store comes first, but leaves some room for the ring."""
+    height = PLAIN_HEIGHT if is_plain else console.height
+    lines = []
+    for text in format_panel(snapshot.store, height // LINES_PER_LOCK) if snapshot.store else ():
+        is_problem = text.startswith("PROBLEM")
+        lines += (
+            _wrap(Text(text, STYLE_ERROR), console, console.width) if is_problem else [Text(text)]
+        )
+    if snapshot.has_ring:
+        del lines[height - RING_LINES_MIN :]
+        lines += _ring(snapshot, console, height - len(lines), is_plain=is_plain)
+    for line in lines:
+        line.rstrip()
+        line.truncate(console.width, overflow="ellipsis")
+    return lines[:height]
+
+
+def _ring(snapshot: Snapshot, console: Console, height: int, *, is_plain: bool) -> list[Text]:
+    """Reserve a third for events. The nodes come next, then more events, then the rates."""
+    daemon = snapshot.daemon
+    head = list(_head(snapshot, console))
+    events = _events(snapshot, console)[: PLAIN_EVENT_LINES_MAX if is_plain else height]
+    traffic = [_groups(daemon), *_rates(snapshot.rates, console.width)]
+    brief = 2  # the groups and the first line of rates
+    room = height - len(head) - brief - min(len(events), height // 3)
+    nodes = _nodes(daemon, room)
+    room = height - len(head) - len(nodes)
+    traffic = traffic[: max(brief, room - len(events))]
+    return [*head, *nodes, *traffic, *events][:height]
+
+
+def _head(snapshot: Snapshot, console: Console) -> Iterator[Text]:
+    daemon = snapshot.daemon
+    line = Text().append(time.strftime("%H:%M:%S  ", time.localtime(snapshot.time)), STYLE_DIM)
+    if daemon is None:
+        yield line.append("cluster state unknown", STYLE_ERROR)
+        yield from Text(printable(snapshot.error), STYLE_ERROR).wrap(console, console.width)
+        return
+    line.append(
+        printable(daemon.cluster) or ("ring" if snapshot.store else "(unnamed cluster)"), "bold"
+    )
+    quorum_text, style = ("quorate", STYLE_OK) if daemon.quorate else ("NO QUORUM", STYLE_ERROR)
+    line.append("  ").append(quorum_text, style)
+    line.append(f": {printable(daemon.quorum_reason)}" if daemon.quorum_reason else "")
+    yield from line.wrap(console, console.width)
+    yield Text(
+        f"seen from {daemon.name}, ring {daemon.ring} {daemon.state}, "
+        f"transport {daemon.transport}, up {format_duration(daemon.uptime_seconds)}",
+        STYLE_DIM,
+    )
+    for warning in daemon.warnings[:WARNINGS_SHOWN_MAX]:
+        yield from _wrap(Text(printable(warning), STYLE_ERROR), console, console.width)
+
+
+def _wrap(text: Text, console: Console, width: int) -> list[Text]:
+    """Wrap text onto at most two lines. The second may be too long, and is truncated later."""
+    first, *rest = text.wrap(console, max(1, width))
+    return [first, Text().join(rest)] if rest else [first]
+
+
+def _heading(title: str, note: str = "") -> Text:
+    return Text.assemble((title, "bold"), (note and f"  {note}", STYLE_DIM))
+
+
+def _nodes(daemon: Daemon | None, room: int) -> list[Text]:
+    """Return at most `room` lines. The nodes that need the least attention are summarised."""
+    if daemon is None:
+        return [_heading("nodes", UNKNOWN)]
+    note = "* link in use" if daemon.measures_links else f"{daemon.transport} measures no links"
+    shown: Sequence[Node] = daemon.nodes
+    folded: Sequence[Node] = ()
+    if len(shown) >= room:
+        ranked, count = sorted(shown, key=_urgency, reverse=True), max(0, room - 2)
+        shown, folded = sorted(ranked[:count], key=lambda node: node.node_id), ranked[count:]
+    id_width = max((len(str(node.node_id)) for node in shown), default=0)
+    name_width = min(NAME_WIDTH_MAX, max((len(node.name) for node in shown), default=0))
+    releases = {node.release for node in daemon.nodes} - {""}
+    release_width = max(map(len, releases)) if len(releases) > 1 else 0
+    if releases:
+        release = "" if release_width else f"release {releases.pop()}, "
+        note = f"{release}ring level {daemon.ring_level}; {note}"
+    lines = [_heading("nodes", note)]
+    lines += (_node(node, id_width, name_width, release_width) for node in shown)
+    return [*lines, _folded(folded)] if folded else lines
+
+
+def _urgency(node: Node) -> tuple[bool, int]:
+    return node.state != "member", sum(link.state != "up" or _is_poor(link) for link in node.links)
+
+
+def _is_poor(link: Link) -> bool:
+    return any(
+        item and item.level != "good" for item in (link.latency_ms, link.loss_percent, link.mtu)
+    )
+
+
+def _folded(nodes: Sequence[Node]) -> Text:
+    if sick := sum(any(_urgency(node)) for node in nodes):
+        return Text(f"  and {len(nodes)} more, {sick} of them with problems", STYLE_ERROR)
+    names = " ".join(node.name for node in nodes)
+    return Text(f"  and {len(nodes)} healthy members: {names}", STYLE_DIM)
+
+
+def _node(node: Node, id_width: int, name_width: int, release_width: int) -> Text:
+    name = Text(node.name)
+    name.truncate(name_width, overflow="ellipsis", pad=True)
+    line = Text.assemble((f"  {node.node_id:>{id_width}} ", STYLE_DIM), name, "  ")
+    line.append(f"{node.state:<6}  ", _STATE_STYLES.get(node.state, STYLE_ERROR))
+    if release_width and node.release:
+        line.append(f"{node.release:<{release_width}}  ")
+    if node.cause:
+        return line.append(node.cause)
+    if node.is_local:
+        return line.append("local node", STYLE_DIM)
+    return line.append_text(Text("  ").join(map(_link, node.links)))
+
+
+def _link(link: Link) -> Text:
+    text = Text(f"link {link.number}{'*' if link.is_active else ' '}")
+    if link.state != "up":
+        text.append(f" {link.state.upper()}", STYLE_ERROR)
+    elif latency := link.latency_ms:
+        mark = "" if latency.level == "good" else "!"
+        text.append(f"{latency.value:8.2f} ms{mark}", _LEVEL_STYLES[latency.level])
+    else:
+        text.append(" up")
+    for item, template in ((link.loss_percent, " {:.0f}% loss"), (link.mtu, " MTU {:.0f}")):
+        if item and item.level != "good":
+            text.append(template.format(item.value), _LEVEL_STYLES[item.level])
+    text.pad_right(max(0, LINK_WIDTH - len(text)))
+    return text
+
+
+def _groups(daemon: Daemon | None) -> Text:
+    if daemon is None or daemon.groups is None:
+        return _heading("groups", UNKNOWN)
+    listed = ", ".join(f"{printable(group.name)} ({group.size})" for group in daemon.groups)
+    return _heading("groups").append(f"  {daemon.groups_total}: {listed}" if listed else "  none")
+
+
+def _rates(rates: dict[str, float] | None, width: int) -> list[Text]:
+    """Return the rates, with as many on each line as fit."""
+    if rates is None:
+        return [_heading("per second", UNKNOWN)]
+    lines = [_heading("per second")]
+    for name, rate in rates.items():
+        item = Text.assemble((f"  {name} ", STYLE_DIM), f"{rate:,.1f}")
+        if len(lines[-1]) + len(item) > width:
+            lines.append(Text())
+        lines[-1].append_text(item)
+    return lines
+
+
+def _events(snapshot: Snapshot, console: Console) -> list[Text]:
+    events = without_short_pauses(snapshot.events)[:PLAIN_HEIGHT]
+    lines = [_heading("recent events", "newest first" if events else "none")]
+    for event in events:
+        at, description = format_event(event, snapshot.time)
+        style = "" if not event.is_warning else STYLE_ERROR if event.is_ongoing else STYLE_WARNING
+        prefix = f"  {at}  "
+        for part in _wrap(
+            Text(printable(description), style), console, console.width - len(prefix)
+        ):
+            lines.append(Text.assemble((prefix, STYLE_DIM), part))
+            prefix = " " * len(prefix)
+    return lines

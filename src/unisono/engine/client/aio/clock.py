@@ -1,0 +1,10 @@
+"""The clock of the asyncio client. `unisono.engine.client.sync.clock` is its blocking counterpart."""
+
+from asyncio import get_running_loop, sleep
+
+__all__ = ["now", "sleep"]
+
+
+def now() -> float:
+    """Return the running event loop's time in seconds, which is virtual in a simulation."""
+    return get_running_loop().time()

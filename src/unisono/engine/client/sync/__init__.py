@@ -1,0 +1,1 @@
+"""The blocking client. Most modules are generated from `unisono.engine.client.aio`."""

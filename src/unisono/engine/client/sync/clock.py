@@ -1,0 +1,6 @@
+"""The clock of the blocking client. `unisono.engine.client.aio.clock` is its counterpart."""
+
+from time import monotonic as now
+from time import sleep
+
+__all__ = ["now", "sleep"]

@@ -1,0 +1,289 @@
+"""`corosync-quorumtool`: show quorum, votes and members, or change votes.
+
+With `-s`, the exit status is 0 only in a quorate partition. With a command that changes votes, it
+is 0 only if the change was made. See tools/corosync-quorumtool.c and corosync-quorumtool(8).
+"""
+
+import argparse
+import time
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final
+
+from unisono._base.config.directive import U32_MAX
+from unisono._base.errors import UnisonoError
+from unisono._base.version import VERSION
+from unisono._os.cli_arguments import CommandParser
+from unisono.engine.client.service import Service, await_verdict, report_errors_as
+from unisono.engine.commands.options import (
+    SelectAction,
+    add_common_options,
+    fail,
+    integer_type,
+    print_json,
+    tool_parser,
+)
+from unisono.engine.commands.quorum_view import (
+    VOTES_PROVIDER,
+    AddressFormat,
+    Node,
+    QuorumServices,
+    QuorumView,
+)
+from unisono.engine.wire.ipc import votequorum
+from unisono.engine.wire.ipc.votequorum import InfoFlag
+
+EXIT_NOT_QUORATE: Final = 2
+VOTES_MAX: Final = 0x7FFF_FFFF
+_EXPECTED: Final = integer_type(
+    1, VOTES_MAX, "New expected votes value was not valid, try a positive number"
+)
+_VOTES: Final = integer_type(
+    0, VOTES_MAX, "New votes value was not valid, try a positive number or zero"
+)
+_NODE: Final = integer_type(1, U32_MAX, "The nodeid was not valid, try a positive number")
+_FLAGS: Final = {
+    InfoFlag.TWO_NODE: "2Node",
+    InfoFlag.QUORATE: "Quorate",
+    InfoFlag.WAIT_FOR_ALL: "WaitForAll",
+    InfoFlag.LAST_MAN_STANDING: "LastManStanding",
+    InfoFlag.AUTO_TIE_BREAKER: "AutoTieBreaker",
+    InfoFlag.ALLOW_DOWNSCALE: "AllowDownscale",
+    InfoFlag.QDEVICE_REGISTERED: "Qdevice",
+}
+_SORT_KEYS: Final[dict[str, Callable[[Node], Any] | None]] = {
+    "a": None,
+    "i": lambda node: node.node_id,
+    "n": lambda node: node.name,
+}
+
+
+def parser() -> CommandParser:
+    """Build the argument parser."""
+    parser = tool_parser(
+        "corosync quorumtool",
+        "Show quorum, votes and members, or change votes. Options, output and exit status match "
+        "corosync-quorumtool(8), except that the tool prints nothing and exits with 1 if the "
+        "daemon does not report the votes or address of a member.",
+        {
+            0: "success; for -s, this node is in a quorate partition",
+            1: "the operation failed",
+            EXIT_NOT_QUORATE: "-s: this partition is not quorate",
+        },
+        "status",
+    )
+    add = parser.add_argument
+    for flag, action, text in (
+        ("-s", "status", "show quorum, votes and members (default)"),
+        ("-l", "nodes", "show members"),
+        ("-m", "monitor", "show the status after every change"),
+        ("-f", "unregister", "unregister the quorum device from this node, which may lose quorum"),
+        ("-V", "version", "print the version"),
+    ):
+        add(flag, dest="action", action="store_const", const=action, help=text)
+    add("-e", dest="expected", action=SelectAction, const="expect", type=_EXPECTED, metavar="VOTES",
+        help="change the expected votes of the cluster")  # fmt: skip
+    add("-v", dest="votes", action=SelectAction, const="vote", type=_VOTES, metavar="VOTES",
+        help="change the votes of a node")  # fmt: skip
+    add(
+        "-n",
+        dest="node",
+        type=_NODE,
+        metavar="NODEID",
+        help="with -v: node to change (default: the local node)",
+    )
+    add("-a", dest="show_all", action="store_true", help="show all addresses of each node")
+    add("-i", dest="numeric", action="store_true", help="show addresses instead of names")
+    add("-p", dest="parsable", action="store_true", help="always show the Qdevice column")
+    add("-H", dest="hexadecimal", action="store_true", help="show node IDs in hexadecimal")
+    add("-o", dest="order", metavar="ORDER", default="a",
+        help="sort nodes by address (a, the default), node ID (i) or name (n)")  # fmt: skip
+    add_common_options(parser)
+    return parser
+
+
+# -- text --------------------------------------------------------------------------------------
+
+
+def describe(view: QuorumView, options: argparse.Namespace) -> Iterator[str]:
+    """Yield the lines of the `-s` output."""
+    local_info = view.local_info
+    yield from _heading("Quorum information")
+    yield _row("Date", time.ctime())
+    yield _row("Quorum provider", view.provider or "Not configured")
+    yield _row("Nodes", len(view.nodes))
+    yield _row("Node ID", _node_id(view.local, options).strip())
+    rep, seq = view.ring
+    yield _row("Ring ID", f"{rep}.{seq:x}" if local_info else f"{seq:x}")
+    yield _row("Quorate", "Yes" if view.quorate else "No")
+    if local_info is not None:
+        yield ""
+        yield from _heading("Votequorum information")
+        yield _row("Expected votes", local_info.expected_votes)
+        yield _row("Highest expected", local_info.highest_expected)
+        yield _row("Total votes", local_info.total_votes)
+        blocked = " " if local_info.flags & InfoFlag.QUORATE else "Activity blocked"
+        yield _row("Quorum", f"{local_info.quorum} {blocked}")
+        yield _row("Flags", "".join(f"{name} " for name in flag_names(local_info)))
+    yield from describe_nodes(view, options)
+
+
+def describe_nodes(view: QuorumView, options: argparse.Namespace) -> Iterator[str]:
+    """Yield the lines of the membership table."""
+    has_votes = view.local_info is not None
+    devices = [node.info for node in view.nodes if node.info and _has_device(node.info)]
+    has_column = has_votes and (bool(devices) or options.parsable)
+    names = ["Nodeid", *["Votes"] * has_votes, *["Qdevice"] * has_column]
+    yield ""
+    yield from _heading("Membership information")
+    yield "".join(f"{name:>10} " for name in names) + "Name"
+    for node in sort_nodes(view.nodes, options.order):
+        cells = [_node_id(node.node_id, options)]
+        if node.info:
+            cells += [str(node.info.votes), *[_device_state(node.info)] * has_column]
+        local_marker = " (local)" if node.node_id == view.local else ""
+        yield "".join(f"{cell:>10} " for cell in cells) + node.name + local_marker
+    if devices and view.local_info:
+        yield _device_row(
+            view.local_info if _has_device(view.local_info) else devices[0],
+            view.local_info,
+            options,
+        )
+
+
+def sort_nodes(nodes: Sequence[Node], order: str) -> list[Node]:
+    """Sort nodes for the `-o` option. The daemon already lists them by address."""
+    key = _SORT_KEYS[order]
+    return list(nodes) if key is None else sorted(nodes, key=key)
+
+
+def flag_names(info: votequorum.Info) -> list[str]:
+    """Return the names of the votequorum flags that are set for a node."""
+    return [name for flag, name in _FLAGS.items() if info.flags & flag]
+
+
+def _heading(text: str) -> Iterator[str]:
+    yield text
+    yield "-" * len(text)
+
+
+def _row(label: str, value: object) -> str:
+    return f"{label + ':':<18}{value}"
+
+
+def _node_id(node: int, options: argparse.Namespace) -> str:
+    return f"0x{node:08x}" if options.hexadecimal else str(node)
+
+
+def _has_device(info: votequorum.Info) -> bool:
+    return bool(info.flags & InfoFlag.QDEVICE_REGISTERED)
+
+
+def _device_state(info: votequorum.Info) -> str:
+    if not _has_device(info):
+        return "NR"
+    flags = info.flags
+    return ",".join(
+        (
+            "A" if flags & InfoFlag.QDEVICE_ALIVE else "NA",
+            "V" if flags & InfoFlag.QDEVICE_CAST_VOTE else "NV",
+            "MW" if flags & InfoFlag.QDEVICE_MASTER_WINS else "NMW",
+        )
+    )
+
+
+def _device_row(
+    info: votequorum.Info, local_info: votequorum.Info, options: argparse.Namespace
+) -> str:
+    """Format the quorum device's row, with the votes that it casts for the local node."""
+    casts_vote = bool(local_info.flags & InfoFlag.QDEVICE_CAST_VOTE)
+    votes = info.device_votes if casts_vote else 0
+    name = info.device_name.decode(errors="replace")
+    withheld_note = "" if casts_vote else f" (votes {info.device_votes})"
+    return f"{_node_id(0, options):>10} {votes:>10} {'':10} {name}{withheld_note}"
+
+
+def to_json(view: QuorumView, order: str) -> dict[str, Any]:
+    """Convert a view for JSON output."""
+    local_info = view.local_info
+    names = ("expected_votes", "highest_expected", "total_votes", "quorum")
+    votes = local_info and {name: getattr(local_info, name) for name in names} | {
+        "flags": flag_names(local_info)
+    }
+    nodes = []
+    for node in sort_nodes(view.nodes, order):
+        fields: dict[str, Any] = {"node_id": node.node_id, "name": node.name}
+        if node.info:
+            fields |= {"votes": node.info.votes, "device": _device_state(node.info)}
+        nodes.append(fields)
+    return {
+        "provider": view.provider,
+        "node_id": view.local,
+        "quorate": view.quorate,
+        "ring": list(view.ring),
+        "votequorum": votes,
+        "nodes": nodes,
+    }
+
+
+# -- actions -----------------------------------------------------------------------------------
+
+
+def _show(options: argparse.Namespace, services: QuorumServices) -> int:
+    """Run the `-s`, `-l` or `-m` action and return the exit status."""
+    addresses = AddressFormat(numeric=options.numeric, show_all=options.show_all)
+    follow = options.action == "monitor"
+    status = 0
+    for view in services.views(follow=follow, addresses=addresses):
+        if options.json:
+            print_json(to_json(view, options.order), indent=None if follow else 2)
+        elif options.action == "nodes":
+            print("\n".join(describe_nodes(view, options)))
+        else:
+            print("\n".join(describe(view, options)) + "\n" * follow, flush=True)
+        status = 0 if view.quorate or options.action == "nodes" else EXIT_NOT_QUORATE
+    return status
+
+
+def _set_expected_votes(options: argparse.Namespace, votes: Service, _: int) -> None:
+    with report_errors_as("Unable to set expected votes: "):
+        votes.execute(votequorum.encode_setexpected(options.expected))
+
+
+def _set_votes(options: argparse.Namespace, votes: Service, local: int) -> None:
+    node = options.node or local
+    with report_errors_as(f"Unable to set votes {options.votes} for nodeid: {node}: "):
+        votes.execute(votequorum.encode_setvotes(options.votes, node))
+
+
+def _unregister(_: argparse.Namespace, votes: Service, local: int) -> None:
+    with report_errors_as("Unable to get quorum device info: "):
+        request = votequorum.encode_getinfo(local)
+        info = await_verdict(lambda: votes.query(request, votequorum.decode_getinfo_reply))
+    if info is not None and _has_device(info):
+        kind = votequorum.Request.QDEVICE_UNREGISTER
+        with report_errors_as("Unable to unregister quorum device: "):
+            votes.execute(votequorum.encode_device_name(kind, info.device_name))
+
+
+_CHANGES: Final = {"expect": _set_expected_votes, "vote": _set_votes, "unregister": _unregister}
+
+
+def run(arguments: Sequence[str]) -> int:
+    """Run the selected action and return the exit status."""
+    options = parser().parse_args(arguments)
+    if options.action == "version":
+        print(f"corosync-quorumtool version: {VERSION} (Unisono)")
+        return 0
+    if options.order not in _SORT_KEYS:
+        return fail("Invalid ordering option. valid orders are a(address), i(node ID) or n(name)")
+    try:
+        with QuorumServices(options.instance) as services:
+            change = _CHANGES.get(options.action)
+            if change is None:
+                return _show(options, services)
+            if services.votes is None:
+                return fail(f"Cannot change votes: quorum.provider is not {VOTES_PROVIDER}")
+            change(options, services.votes, services.local)
+    except UnisonoError as error:
+        return fail(str(error), as_json=options.json)
+    return 0

@@ -1,0 +1,14 @@
+"""Entry point of `unisonod` and `python -m unisono.engine.daemon`."""
+
+import sys
+
+from unisono._daemon.program import run_program
+
+
+def run() -> int:
+    """Import and run the daemon, and return its exit status."""
+    return run_program("unisono.engine.daemon.main")
+
+
+if __name__ == "__main__":
+    sys.exit(run())

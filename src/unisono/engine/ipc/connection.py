@@ -1,0 +1,336 @@
+"""Base classes for the server side of a client connection.
+
+Every transport carries whole messages: requests from the client, and replies and events to it.
+Replies stay in order, as do events, and the amount of unread output is bounded. The counterpart in
+libqb is struct qb_ipcs_connection in lib/ipcs.c.
+"""
+
+import asyncio
+import select
+import socket
+from abc import ABC, abstractmethod
+from collections import deque
+from collections.abc import Sequence
+from typing import ClassVar, Final, Protocol
+
+from unisono._base.control import Credentials
+from unisono._base.errors import CsError, WireError
+from unisono._base.ids import Buffer, ClientId
+from unisono._base.log_events import LogEvent
+from unisono.engine.ipc.handler import Handler
+from unisono.engine.ipc.shm_ring import Message
+from unisono.engine.ipc.zero_copy import ZeroCopyBuffers
+from unisono.engine.ipc_interface import CONTROL_SERVICES, ClientBehind, ClientRequest, Service
+from unisono.engine.limits import CLIENT_OUTPUT_BYTES_SLOW, CLIENTS_OUTPUT_BYTES_MAX
+from unisono.engine.wire.ipc import cpg, qb
+
+COPIED_BYTES_MAX: Final = 16 * 1024
+"""Size below which a backlogged message is copied out of its datagram.
+
+A datagram has at most 64 KiB, so a larger message pins at most four times its own size.
+"""
+HANGUP_POLL_SECONDS: Final = 0.25
+"""Interval at which a held client's socket is polled for a hang-up."""
+_ZERO_COPY: Final = frozenset((cpg.Request.ZC_ALLOC, cpg.Request.ZC_FREE, cpg.Request.ZC_EXECUTE))
+
+
+class ConnectionOwner(Protocol):
+    """The server interface that a connection relies on."""
+
+    handler: Handler
+    loop: asyncio.AbstractEventLoop
+    paused: bool
+    service: Service
+
+    def drop(self, connection: "Connection", event: LogEvent, reason: str) -> None:
+        """Close the connection. None of its methods is called afterwards."""
+        ...
+
+    def retry(self, connection: "Connection") -> None:
+        """Schedule another `flush` of the connection in a few milliseconds."""
+        ...
+
+    def end_batch(self) -> None:
+        """Flush all connections with new events and tell the handler that the batch is complete."""
+        ...
+
+    def on_log(self, event: LogEvent, connection: "Connection", reason: str) -> None:
+        """Emit a log event about a client."""
+        ...
+
+
+class Connection(ABC):
+    """The server side of one client's connection. `client` identifies it within the daemon."""
+
+    __slots__ = ("_has_hung_up", "alive", "client", "credentials", "holds", "is_behind", "is_held",
+                 "output_bytes", "owner", "taken_bytes")  # fmt: skip
+
+    def __init__(self, owner: ConnectionOwner, client: ClientId, credentials: Credentials) -> None:
+        self.owner = owner
+        self.client = client
+        self.credentials = credentials
+        self.alive = True
+        self.is_behind = False
+        """Whether the last flush left output that the client had no room for."""
+        self.is_held = False
+        """Whether reading is suspended for this client, independently of the server's state."""
+        self.holds = 0
+        """The number of `HoldClient` effects that have not been released yet."""
+        self._has_hung_up = False
+        self.output_bytes = 0
+        """Bytes queued for the client and not yet sent."""
+        self.taken_bytes = 0
+        """Total bytes sent to the client since it connected."""
+
+    @abstractmethod
+    def start(self) -> None:
+        """Start or resume reading requests."""
+
+    @abstractmethod
+    def stop(self) -> None:
+        """Stop reading requests."""
+
+    @abstractmethod
+    def reply(self, message: Buffer) -> None:
+        """Send the reply to the oldest request, after any events that are already queued."""
+
+    @abstractmethod
+    def notify(self, pieces: Sequence[Buffer]) -> None:
+        """Queue an event. The caller flushes it within the same event-loop iteration."""
+
+    def notify_all(self, events: Sequence[tuple[Buffer, Buffer]]) -> None:
+        """Queue several events, each given as a header and a payload."""
+        for pieces in events:
+            if self.alive:
+                self.notify(pieces)
+
+    @abstractmethod
+    def flush(self) -> None:
+        """Send as much queued output as possible without blocking.
+
+        Raises:
+            WireError: If the client has corrupted the transport.
+            OSError: If the connection is broken.
+        """
+
+    @abstractmethod
+    def close(self) -> None:
+        """Release all resources, including files created for the client."""
+
+    def flush_or_drop(self) -> None:
+        """Flush queued output, and drop the client if that fails."""
+        if not self.alive:
+            return
+        try:
+            self.flush()
+        except WireError as error:
+            self.fail(LogEvent.CLIENT_MALFORMED, str(error))
+        except OSError as error:
+            self.fail(LogEvent.CLIENT_GONE, str(error))
+
+    def fail(self, event: LogEvent, reason: str) -> None:
+        """Drop this connection and log the reason."""
+        self.owner.drop(self, event, reason)
+
+    def copy_if_backlogged(self, pieces: Sequence[Buffer], length: int) -> Sequence[Buffer]:
+        """Return `pieces`, or a copy if they are small and likely to stay queued.
+
+        A message is a view of the datagram that it arrived in and keeps the whole datagram alive.
+        """
+        is_copied = self.is_behind and length < COPIED_BYTES_MAX
+        return (b"".join(pieces),) if is_copied else pieces
+
+    def count_output(self, length: int) -> None:
+        """Account for `length` bytes of new output, and drop the client if it exceeds its limit."""
+        self.output_bytes += length
+        if self.output_bytes > CLIENT_OUTPUT_BYTES_SLOW:
+            self._check_output()
+
+    def mark_behind(self) -> None:
+        """Record that the client is not keeping up with its output, and notify the handler."""
+        self.is_behind = True
+        self.owner.handler.submit(ClientBehind(self.client))
+
+    def _check_output(self) -> None:
+        if self.owner.service in CONTROL_SERVICES:
+            limit = CLIENT_OUTPUT_BYTES_SLOW  # These services never wait for slow readers.
+        else:
+            limit = CLIENTS_OUTPUT_BYTES_MAX
+            self.owner.handler.submit(ClientBehind(self.client, is_slow=True))
+        if self.output_bytes > limit:
+            pid, size = self.credentials.pid, self.output_bytes
+            text = f"pid {pid} left {size} bytes of messages unread (limit {limit})"
+            self.fail(LogEvent.CLIENT_TOO_SLOW, text)
+
+    def may_serve(self) -> bool:
+        """Return True if a request may be submitted now.
+
+        Submitting a request can change the result, so check before each one.
+        """
+        return self.alive and not self.owner.paused and not self.is_held
+
+    def hold(self, is_held: bool) -> None:
+        """Suspend or resume reading this client's requests. A paused server stays paused."""
+        if is_held is self.is_held or self._has_hung_up:
+            return
+        self.is_held = is_held
+        if is_held:
+            self.stop()
+        elif not self.owner.paused:
+            self.start()
+
+    def release_hold_permanently(self) -> None:
+        """Release any hold for good, so that a departed client's remaining requests are served."""
+        self.hold(False)
+        self._has_hung_up = True
+
+
+class SocketConnection(Connection):
+    """A connection to a client in another process."""
+
+    __slots__ = ("_timer", "stream")
+
+    def __init__(
+        self,
+        owner: ConnectionOwner,
+        stream: socket.socket,
+        client: ClientId,
+        credentials: Credentials,
+    ) -> None:
+        super().__init__(owner, client, credentials)
+        self.stream = stream
+        self._timer: asyncio.TimerHandle | None = None
+
+    def hold(self, is_held: bool) -> None:
+        """Suspend or resume reading, and poll for a hang-up while the socket is not being read."""
+        super().hold(is_held)
+        if self.is_held and self._timer is None:
+            self._timer = self.owner.loop.call_later(HANGUP_POLL_SECONDS, self._poll_for_hangup)
+
+    def _poll_for_hangup(self) -> None:
+        self._timer = None
+        if not (self.alive and self.is_held):
+            return
+        poll = select.poll()
+        poll.register(self.stream, getattr(select, "POLLRDHUP", select.POLLHUP))
+        if poll.poll(0):
+            self.release_hold_permanently()
+        else:
+            self._timer = self.owner.loop.call_later(HANGUP_POLL_SECONDS, self._poll_for_hangup)
+
+    def watch_writable(self, stream: socket.socket, wait: bool) -> None:
+        """Start or stop waiting for `stream` to become writable in order to flush again."""
+        if wait == self.is_behind:
+            return
+        if wait:
+            self.mark_behind()
+            self.owner.loop.add_writer(stream, self.flush_or_drop)
+        else:
+            self.is_behind = False
+            self.owner.loop.remove_writer(stream)
+
+
+class QbConnection(SocketConnection):
+    """A libqb connection, which has separate channels for replies and events."""
+
+    __slots__ = ("events", "message_bytes_max", "replies", "zero_copy")
+
+    def __init__(
+        self,
+        owner: ConnectionOwner,
+        stream: socket.socket,
+        client: ClientId,
+        credentials: Credentials,
+        message_bytes_max: int,
+    ) -> None:
+        super().__init__(owner, stream, client, credentials)
+        self.message_bytes_max = message_bytes_max
+        self.zero_copy: ZeroCopyBuffers | None = None
+        """The client's zero-copy buffers. Only CPG connections have them."""
+        self.events: deque[Message] = deque()
+        self.replies: deque[Message] = deque()
+
+    descriptors: ClassVar[int]
+    """Number of file descriptors that a connection of this type keeps open."""
+
+    @property
+    @abstractmethod
+    def paths(self) -> tuple[bytes, bytes, bytes]:
+        """The three path fields of the connect reply."""
+
+    @property
+    @abstractmethod
+    def kind(self) -> int:
+        """The connection type in the connect reply."""
+
+    def reply(self, message: Buffer) -> None:
+        length = len(message)
+        self.replies.append((length, (message,)))
+        self.count_output(length)
+        self.flush_or_drop()
+
+    def notify(self, pieces: Sequence[Buffer]) -> None:
+        length = sum(map(len, pieces))
+        if length > self.message_bytes_max:
+            self.fail(
+                LogEvent.CLIENT_MALFORMED,
+                f"event too large: {length} bytes (negotiated maximum {self.message_bytes_max})",
+            )
+            return
+        self.events.append((length, self.copy_if_backlogged(pieces, length)))
+        self.count_output(length)
+
+    def notify_all(self, events: Sequence[tuple[Buffer, Buffer]]) -> None:
+        lengths = [len(header) + len(payload) for header, payload in events]
+        if self.is_behind or max(lengths) > self.message_bytes_max:
+            super().notify_all(events)
+        else:
+            self.events.extend(zip(lengths, events, strict=True))
+            self.count_output(sum(lengths))
+
+    def submit(self, message: memoryview, *, has_more: bool = False) -> None:
+        """Validate a request's header and submit it, or drop the client if it is invalid."""
+        length = len(message)
+        if length < qb.REQUEST_HEADER.size:
+            self.fail(
+                LogEvent.CLIENT_MALFORMED,
+                f"request too short: {length} bytes (minimum {qb.REQUEST_HEADER.size})",
+            )
+            return
+        message_id, size = qb.REQUEST_HEADER.unpack_from(message)
+        if size != length:
+            if not qb.REQUEST_HEADER.size <= size < length:
+                self.fail(
+                    LogEvent.CLIENT_MALFORMED,
+                    f"invalid size {size} in the header of a {length}-byte request",
+                )
+                return
+            message = message[:size]
+        if message_id == qb.DISCONNECT:
+            self.fail(LogEvent.CLIENT_GONE, "client requested a disconnect")
+            return
+        if self.zero_copy is not None and message_id in _ZERO_COPY:
+            self._serve_zero_copy(self.zero_copy, message_id, message)
+            return
+        self.owner.handler.submit(ClientRequest(self.client, message, has_more))
+
+    def _serve_zero_copy(
+        self, buffers: ZeroCopyBuffers, message_id: int, message: memoryview
+    ) -> None:
+        try:
+            if message_id == cpg.Request.ZC_EXECUTE:
+                request = memoryview(buffers.read(message))
+                self.owner.handler.submit(ClientRequest(self.client, request))
+            else:
+                operation = buffers.allocate if message_id == cpg.Request.ZC_ALLOC else buffers.free
+                self.reply(operation(message))
+        except (OSError, WireError):
+            self.reply(qb.encode_status(cpg.Response.MCAST, CsError.INVALID_PARAM))
+
+    def pop_sent(self, queue: deque[Message], count: int) -> None:
+        """Remove the first `count` messages from `queue` and account for them as sent."""
+        size = 0
+        for _ in range(count):
+            size += queue.popleft()[0]
+        self.output_bytes -= size
+        self.taken_bytes += size

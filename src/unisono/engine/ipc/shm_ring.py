@@ -1,0 +1,368 @@
+"""The producer and consumer of a libqb shared-memory ring (libqb's lib/ringbuffer.c).
+
+A ring consists of a header file (indices, semaphore and flow control) and a data file (chunks). The
+peer is untrusted, so we never access the shared pages directly: data moves with pread and pwrite,
+and shared words change through futex(2). We keep a private copy of our own index and validate the
+peer's. The peer therefore cannot crash us by truncating or overwriting the files.
+`engine/ipc/DESIGN.md` has the full argument.
+"""
+
+import os
+from collections.abc import Iterable, Sequence
+from typing import Final, TypeAlias
+
+from unisono._base.errors import WireError
+from unisono._base.ids import Buffer
+from unisono.engine.ipc.futex import ADD_MAX, SharedWords
+from unisono.engine.ipc.semaphore import initial_semaphore
+from unisono.engine.wire.ipc.shm import (
+    CHUNK,
+    COMMITTED,
+    FLOW_OFFSET,
+    HEADER,
+    HEADER_BYTES,
+    READ_OFFSET,
+    REFERENCE_COUNT_OFFSET,
+    SEMAPHORE_OFFSET,
+    WORD,
+    WRITE_OFFSET,
+    data_bytes,
+)
+
+WINDOW_BYTES: Final = 64 * 1024
+"""Maximum number of bytes per read, unless a single chunk is larger."""
+JOIN_BYTES_MAX: Final = 64 * 1024
+"""Up to this size, joining the buffers was measured to be cheaper than pwritev."""
+IOVEC_COUNT_MAX: Final = 1_000
+"""Maximum number of buffers per pwritev call. IOV_MAX is 1024."""
+INDEX_ATTEMPTS_MAX: Final = 8
+_PAGE_BYTES: Final = os.sysconf("SC_PAGESIZE")
+
+
+Message: TypeAlias = tuple[int, Sequence[Buffer]]
+"""A message to write: its total length in bytes and its buffers."""
+
+
+class RingBroken(WireError):
+    """The peer has corrupted, truncated or misused the ring, and must be disconnected."""
+
+
+class Ring:
+    """The two files of a ring. Close it exactly once, and do not use it afterwards."""
+
+    __slots__ = ("data_fd", "header_fd", "message_bytes_max", "word_size", "words")
+
+    def __init__(self, header_fd: int, data_fd: int, message_bytes_max: int) -> None:
+        """Take ownership of both descriptors. If mapping fails, close them and raise OSError."""
+        self.header_fd = header_fd
+        self.data_fd = data_fd
+        self.message_bytes_max = message_bytes_max
+        self.word_size = data_bytes(message_bytes_max, _PAGE_BYTES) // 4
+        try:
+            self.words = SharedWords(header_fd, HEADER_BYTES)
+        except OSError:
+            os.close(header_fd)
+            os.close(data_fd)
+            raise
+
+    def set_flow_control(self, level: int) -> None:
+        """Set the flow-control level (0 to 2) that the client checks before it sends."""
+        self._store(FLOW_OFFSET, level)
+
+    def set_reference_count(self, count: int) -> None:
+        """Store libqb's reference count (0 on teardown, 2 while a client is connected)."""
+        self._store(REFERENCE_COUNT_OFFSET, count)
+
+    def load(self, offset: int) -> int:
+        """Read a header word non-atomically. Use it only for hints or single-byte changes."""
+        raw = os.pread(self.header_fd, 4, offset)
+        if len(raw) != 4:
+            raise RingBroken("ring header file is truncated")
+        return int(WORD.unpack(raw)[0])
+
+    def _store(self, offset: int, value: int) -> None:
+        try:
+            os.pwrite(self.header_fd, WORD.pack(value), offset)
+        except OSError as error:
+            raise RingBroken(f"cannot write to the ring header file: {error}") from error
+
+    def close(self) -> None:
+        """Unmap the header and close both files."""
+        self.words.close()
+        os.close(self.header_fd)
+        os.close(self.data_fd)
+
+
+def create_ring(
+    directory_fd: int, base: str, message_bytes_max: int, owner: tuple[int, int] | None
+) -> Ring:
+    """Create a ring's files, `<base>-header` and `<base>-data`, and reserve their memory.
+
+    Args:
+        directory_fd: The directory in which to create the files, with mode 0600.
+        base: The absolute path prefix, which is recorded in the header. Its last component names
+            the files.
+        message_bytes_max: The size of the largest message.
+        owner: The (uid, gid) to own the files, or None for this process's.
+
+    Raises:
+        OSError: If any step fails. The files may be left behind.
+    """
+    name = base.rpartition("/")[2]
+    size = data_bytes(message_bytes_max, _PAGE_BYTES)
+    header = HEADER.pack(
+        0,
+        0,
+        size // 4,
+        f"{base}-header".encode(),
+        f"{base}-data".encode(),
+        1,
+        initial_semaphore(),
+        0,
+    )
+    data_fd = create_file(directory_fd, f"{name}-data", size, owner)
+    try:
+        header_fd = create_file(directory_fd, f"{name}-header", HEADER_BYTES, owner)
+        os.pwrite(header_fd, header, 0)
+    except OSError:
+        os.close(data_fd)
+        raise
+    return Ring(header_fd, data_fd, message_bytes_max)
+
+
+def create_file(directory_fd: int, name: str, size: int, owner: tuple[int, int] | None) -> int:
+    """Create a zero-filled file of `size` bytes, owned by `owner`, and return its descriptor."""
+    flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
+    fd = os.open(name, flags, 0o600, dir_fd=directory_fd)
+    try:
+        os.posix_fallocate(fd, 0, size)
+        if owner is not None:
+            os.fchown(fd, *owner)
+    except OSError:
+        os.close(fd)
+        raise
+    return fd
+
+
+def open_ring(base: str, message_bytes_max: int) -> Ring:
+    """Open a ring that a server has created. Raise OSError, or RingBroken if it is malformed."""
+    header_fd = os.open(f"{base}-header", os.O_RDWR | os.O_CLOEXEC)
+    try:
+        raw = os.pread(header_fd, HEADER.size, 0)
+        if len(raw) < HEADER.size:
+            raise RingBroken(
+                f"{base}-header is truncated: {len(raw)} bytes, expected at least {HEADER.size}"
+            )
+        fields = HEADER.unpack(raw)
+        data_path = fields[4].partition(b"\0")[0]
+        data_fd = os.open(data_path, os.O_RDWR | os.O_CLOEXEC)
+    except BaseException:
+        os.close(header_fd)
+        raise
+    ring = Ring(header_fd, data_fd, message_bytes_max)
+    if fields[2] != ring.word_size or os.fstat(data_fd).st_size != ring.word_size * 4:
+        ring.close()
+        raise RingBroken(
+            f"ring {base} has the wrong size: {fields[2]} words, expected {ring.word_size}"
+        )
+    return ring
+
+
+class Consumer:
+    """The reading end of a ring. A ring has exactly one."""
+
+    __slots__ = ("_chunk_bytes", "_read", "_ring")
+
+    def __init__(self, ring: Ring) -> None:
+        self._ring = ring
+        self._read = 0
+        self._chunk_bytes = 0
+
+    @property
+    def committed(self) -> int:
+        """The number of unread chunks, according to the producer."""
+        return self._ring.load(SEMAPHORE_OFFSET)
+
+    def take(self, count: int, *, counted: bool = True) -> list[memoryview]:
+        """Remove between one and `count` chunks and return private copies of them.
+
+        The caller must know that `count` chunks are committed, from the notification byte sent for
+        each. Pass `counted=False` if the caller has already decremented the semaphore. Raise
+        RingBroken if a chunk is invalid.
+        """
+        chunks, length = self._find(count)
+        if counted and not self._ring.words.add(SEMAPHORE_OFFSET, -len(chunks)):
+            raise RingBroken("ring header file is truncated")
+        self._chunk_bytes = length // len(chunks)
+        self._advance(length // 4)
+        return chunks
+
+    def _find(self, count: int) -> tuple[list[memoryview], int]:
+        """Return between one and `count` chunks, and the number of ring bytes that they occupy."""
+        window = self._window(self._estimate_read_size(count))
+        chunks, offset_in_window = self._parse(window, count)
+        if not chunks:
+            length = self._chunk_length(window)
+            window = self._window(CHUNK.size + length)
+            chunks, offset_in_window = self._parse(window, 1)
+            if not chunks:
+                raise RingBroken("ring data file is truncated")
+        return chunks, offset_in_window
+
+    def _parse(self, window: bytes, count: int) -> tuple[list[memoryview], int]:
+        """Return up to `count` complete chunks from `window`, and the offset of the next chunk."""
+        chunks: list[memoryview] = []
+        view = memoryview(window)
+        offset_in_window = 0
+        end = len(window) - CHUNK.size
+        longest = self._ring.message_bytes_max
+        unpack = CHUNK.unpack_from
+        while offset_in_window <= end and count:
+            length, magic = unpack(window, offset_in_window)
+            if magic != COMMITTED or length > longest:
+                raise RingBroken(
+                    f"invalid chunk with length {length} and magic {magic:#x}: expected at "
+                    f"most {longest} bytes and magic {COMMITTED:#x}"
+                )
+            start = offset_in_window + 8
+            if start + length > len(window):
+                break
+            chunks.append(view[start : start + length])
+            offset_in_window = start + (length + 3 & ~3)
+            count -= 1
+        return chunks, offset_in_window
+
+    def _chunk_length(self, window: bytes) -> int:
+        if len(window) < CHUNK.size:
+            raise RingBroken("ring data file is truncated")
+        return int(CHUNK.unpack_from(window)[0])
+
+    def _estimate_read_size(self, count: int) -> int:
+        """Estimate how many bytes to read for `count` chunks, based on the previous ones."""
+        return min(_PAGE_BYTES + count * self._chunk_bytes, WINDOW_BYTES)
+
+    def _window(self, length: int) -> bytes:
+        """Read `length` bytes from the read index, wrapping around at the end of the file."""
+        ring = self._ring
+        offset, size = self._read * 4, ring.word_size * 4
+        if offset + length <= size:
+            return os.pread(ring.data_fd, length, offset)
+        head = os.pread(ring.data_fd, size - offset, offset)
+        if len(head) != size - offset:
+            raise RingBroken("ring data file is truncated")
+        return head + os.pread(ring.data_fd, length - len(head), 0)
+
+    def _advance(self, steps: int) -> None:
+        """Advance the shared read index by `steps` words.
+
+        The producer may read the index at any time, so every intermediate value must lie between
+        the old and the new position.
+        """
+        words, old = self._ring.words, self._read
+        new = old + steps
+        intact = True
+        if new >= self._ring.word_size:
+            new -= self._ring.word_size
+            intact = words.clear(READ_OFFSET)
+            old = 0
+        while intact and new > old:
+            step = min(new - old, ADD_MAX)
+            intact = words.add(READ_OFFSET, step)
+            old += step
+        if not intact:
+            raise RingBroken("ring header file is truncated")
+        self._read = new
+
+
+class Producer:
+    """The writing end of a ring. A ring has exactly one."""
+
+    __slots__ = ("_free", "_ring", "_write")
+
+    def __init__(self, ring: Ring) -> None:
+        self._ring = ring
+        self._write = 0
+        self._free = ring.word_size - 1
+
+    def put(self, messages: Iterable[Message]) -> int:
+        """Append as many messages as fit and return their number.
+
+        They become visible to the consumer together. Raise RingBroken if the ring is corrupt.
+        """
+        buffers: list[Buffer] = []
+        count = words = 0
+        refreshed = False
+        for length, message in messages:
+            need = (length + 11) // 4
+            if words + need >= self._free:
+                if not refreshed:
+                    refreshed = True
+                    self._refresh()
+                if words + need >= self._free:
+                    break
+            buffers.append(CHUNK.pack(length, COMMITTED))
+            buffers.extend(message)
+            if length & 3:
+                buffers.append(bytes(-length & 3))
+            words += need
+            count += 1
+        if count:
+            self._write_buffers(buffers, words * 4)
+            self._commit(words, count)
+        return count
+
+    def _write_buffers(self, buffers: list[Buffer], length: int) -> None:
+        ring = self._ring
+        offset, size = self._write * 4, ring.word_size * 4
+        try:
+            if offset + length > size:
+                whole = b"".join(buffers)
+                written = os.pwrite(ring.data_fd, whole[: size - offset], offset)
+                written += os.pwrite(ring.data_fd, whole[size - offset :], 0)
+            elif length <= JOIN_BYTES_MAX:
+                written = os.pwrite(ring.data_fd, b"".join(buffers), offset)
+            else:
+                written = 0
+                for start in range(0, len(buffers), IOVEC_COUNT_MAX):
+                    batch = buffers[start : start + IOVEC_COUNT_MAX]
+                    written += os.pwritev(ring.data_fd, batch, offset + written)
+        except OSError as error:
+            raise RingBroken(f"cannot write to the ring data file: {error}") from error
+        if written != length:
+            raise RingBroken(f"short write to the ring data file: {written} of {length} bytes")
+
+    def _commit(self, words: int, count: int) -> None:
+        ring = self._ring
+        self._write = (self._write + words) % ring.word_size
+        self._free -= words
+        self._publish()
+        while count:
+            step = min(count, ADD_MAX)
+            if not ring.words.add(SEMAPHORE_OFFSET, step, step):
+                raise RingBroken("ring header file is truncated")
+            count -= step
+
+    def _publish(self) -> None:
+        """Publish the write index. A torn write is harmless, as readers rely on the semaphore."""
+        try:
+            os.pwrite(self._ring.header_fd, WORD.pack(self._write), WRITE_OFFSET)
+        except OSError:
+            return
+
+    def _refresh(self) -> None:
+        """Recompute the free space from the consumer's read index, which may only move forward."""
+        ring = self._ring
+        for _ in range(INDEX_ATTEMPTS_MAX):
+            read = ring.load(READ_OFFSET)
+            if ring.words.equals(READ_OFFSET, read):
+                break
+        else:
+            return
+        if read >= ring.word_size:
+            raise RingBroken(
+                f"read index {read} is out of range: the ring has {ring.word_size} words"
+            )
+        free = (read - self._write - 1) % ring.word_size
+        if free < self._free:
+            raise RingBroken(f"read index moved backwards to {read}")
+        self._free = free

@@ -1,0 +1,594 @@
+"""The knet state machine, which converts between ring datagrams and knet packets.
+
+It has the same interface as `SecureTransport`. Every dropped packet is counted by reason, and
+replies go to a host's configured address, never to the packet's source. See libknet's threads_tx.c,
+threads_rx.c, threads_heartbeat.c and threads_pmtud.c.
+"""
+
+from collections.abc import Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from unisono._base.errors import UsageError, WireError
+from unisono._base.ids import MS, SECOND, Buffer, Nanos, NodeId
+from unisono._base.log_events import Log, LogEvent
+from unisono.engine.link_state import LinkStates
+from unisono.engine.net.health.monitor import HealthMonitor, PingPeer
+from unisono.engine.net.health.timing import NEVER
+from unisono.engine.net.knet.context import KnetContext
+from unisono.engine.net.knet.control import ControlChannel
+from unisono.engine.net.knet.events import (
+    CryptoDiffers,
+    Effect,
+    ExpectCrypto,
+    FinishCrypto,
+    PrepareCrypto,
+    Request,
+    SwitchCrypto,
+)
+from unisono.engine.net.knet.foreign_packets import classify_for_knet
+from unisono.engine.net.knet.host import Host
+from unisono.engine.net.knet.key_slots import KeySlots
+from unisono.engine.net.knet.message_sealer import MessageSealer, Recipients, data_bytes_max
+from unisono.engine.net.knet.statistics import HANDLE_KEYS, RX_COMPRESSED_KEYS
+from unisono.engine.net.knet.wire.packets import (
+    HOST_MAX,
+    NONCE_BYTES,
+    Control,
+    Data,
+    MtuProbe,
+    MtuReply,
+    Ping,
+    decode_packet,
+    encode_packet,
+)
+from unisono.engine.net.links.datagram_batch import DatagramBatch
+from unisono.engine.net.links.events import (
+    ALL_NODES,
+    CONTROL_BYTES_MAX,
+    DIRECT_PREFIX,
+    TOPICS,
+    Begin,
+    ControlReceived,
+    FramesReceived,
+    PathLimit,
+    Paused,
+    Reconfigure,
+    RingNotification,
+    SendControl,
+    Shutdown,
+    Topic,
+    Transmit,
+    Unreachable,
+)
+from unisono.engine.net.links.link_config import LinkConfig
+from unisono.engine.net.links.rejected_packets import Reason, RejectedPackets
+from unisono.engine.ring_interface import LeaseReceived, SendAll, SendTo
+from unisono.engine.totem.wire.srp import target_of
+from unisono.engine.wire.announcement import decode_announcement, encode_announcement
+
+if TYPE_CHECKING:
+    from unisono.engine.status import TransportStatus
+
+RELOAD_BACKOFF_NS: Final = SECOND
+"""The initial interval between `CryptoDiffers` effects; it doubles, as the cause can be forged."""
+RELOAD_BACKOFF_NS_MAX: Final = 64 * SECOND
+"""The longest interval between `CryptoDiffers` effects, and the quiet period that resets it."""
+UNSENT_AGE_NS_MAX: Final = 500 * MS
+"""How long a unicast may wait for a link to come up."""
+OLD_CRYPTO_TIMEOUT_NS: Final = 10 * SECOND
+"""How long the old settings stay accepted after we follow a peer to the new ones.
+
+A timeout is needed because `FinishCrypto` may have been lost too, and the old settings may be
+plaintext.
+"""
+_REASONS: Final = (
+    "stranger", "impostor", "unreadable", "malformed", "wrong_link", "misdirected", "incompatible",
+)  # fmt: skip
+
+
+class KnetTransport:
+    """One node's endpoint of the knet transport."""
+
+    __slots__ = (
+        "_context", "_deadline", "_dropped", "_effects", "_health", "_hosts", "_is_stale",
+        "_is_started", "_limits", "_mode", "_next_reload_at", "_old_crypto_expires_at",
+        "_recipients", "_rejected", "_reload_backoff_ns", "_sealer", "_slots",
+    )  # fmt: skip
+
+    def __init__(self, config: LinkConfig, context: KnetContext, now: Nanos) -> None:
+        """Create the transport, which sends nothing until it receives `Begin`.
+
+        Raises:
+            UsageError: If a node ID does not fit in 16 bits.
+        """
+        if not 0 < context.me <= HOST_MAX or any(node > HOST_MAX for node in config.links):
+            raise UsageError(
+                f"transport knet requires node IDs in 1..{HOST_MAX}, got "
+                f"{sorted((context.me, *config.links))}"
+            )
+        self._context = context
+        self._slots = KeySlots(context.crypto, context.entropy)
+        self._sealer = MessageSealer(context.me, self._slots, config.compression)
+        self._limits: dict[int, int] = {}
+        """The largest UDP payload that each link's interface accepts."""
+        self._hosts = {node: self._make_host(node, config, now) for node in config.links}
+        self._health = HealthMonitor(context.me, now, lambda node: self._hosts[node].is_unisono)
+        self._reconfigure_health(config, now)
+        self._mode = config.link_mode
+        self._rejected = RejectedPackets()
+        self._next_reload_at = now
+        """The earliest time for the next `CryptoDiffers` effect."""
+        self._reload_backoff_ns = RELOAD_BACKOFF_NS
+        self._old_crypto_expires_at: Nanos | None = None
+        """When to discard the previous crypto settings if no `FinishCrypto` arrives."""
+        self._dropped = dict.fromkeys(_REASONS, 0)
+        self._effects: list[Effect] = []
+        self._is_started = False
+        self._deadline: Nanos | None = None
+        self._is_stale = True
+        """Whether `_deadline` must be recomputed."""
+        self._recipients: dict[NodeId, Recipients] = {}
+        """Cached recipients by target, cleared by any event other than a message."""
+
+    # -- driver interface --------------------------------------------------------------------------
+
+    def submit(self, request: Request, now: Nanos) -> None:
+        """Process a request. Datagrams that cannot be sent are dropped, as the network might do."""
+        match request:
+            case SendAll():
+                self._send(request.datagrams, ALL_NODES, now)
+                return
+            case SendTo():
+                self._send([request.datagram], request.target, now)
+                return
+            case SendControl():
+                self._send_control(request.node, request.topic, request.payload, now)
+                return
+            case Begin():
+                self._is_started = True
+                for host in self._hosts.values():
+                    self._start_host(host, now)
+            case Shutdown():  # knet has no shutdown message
+                self._is_started = False
+            case Unreachable():
+                if self.is_silent_unisono(request.node):
+                    self._effects.append(Log(LogEvent.PEER_GONE, request.node))
+            case PathLimit():
+                self._limits[request.link] = request.bytes
+                for host in self._hosts.values():
+                    host.links.limit(request.link, request.bytes, now)
+                    self._update_host(host, now)
+            case Reconfigure():
+                self._flush_statistics()  # before any links are removed
+                self._reconfigure(request.config, now)
+            case ExpectCrypto():
+                self._slots.expect(request.crypto)
+            case PrepareCrypto():
+                self._slots.prepare(request.crypto)
+            case SwitchCrypto():
+                self._old_crypto_expires_at = None  # FinishCrypto will follow
+                self._switch(now)
+            case FinishCrypto():
+                self._slots.finish()
+            case _ if isinstance(request, RingNotification):
+                for message in self._health.submit(request, now):
+                    self._send_control(message.node, message.topic, message.payload, now)
+            case Paused():
+                pass  # the links compensate for pauses themselves
+        self._invalidate_caches()
+
+    def receive(
+        self, batch: Sequence[Buffer], source: str, node: NodeId | None, link: int, now: Nanos
+    ) -> None:
+        """Process the packets of one read.
+
+        `source` is the sender's address and port, and `node` the node configured for it on this
+        link. Packets that are invalid or have an unknown source are counted and dropped.
+        """
+        if not self._is_started:
+            return
+        host = self._hosts.get(node) if node is not None else None
+        if host is None or link not in host.statistics:
+            self._dropped["stranger"] += len(batch)
+            return
+        self._slots.peer_has_switched = False
+        packets = self._slots.open_batch(batch) if isinstance(batch, DatagramBatch) else None
+        if packets is None:
+            packets = self._open_each(batch, source, host.node, link, now)
+        self._dispatch(packets, host, source, link, now)
+
+    def expire(self, now: Nanos) -> None:
+        """Handle all timers that are due."""
+        self._invalidate_caches()
+        if self._old_crypto_expires_at is not None and self._old_crypto_expires_at <= now:
+            self._old_crypto_expires_at = None
+            self._slots.finish()
+        if not self._is_started:
+            return
+        for host in self._hosts.values():
+            due = host.deadline
+            if due is not None and due <= now:
+                host.expire(now)
+                self._update_host(host, now)
+        if self._health.deadline <= now:
+            self._run_health(now)
+
+    def deadline(self) -> Nanos | None:
+        """Return when `expire` must be called next, or None."""
+        if self._is_stale:
+            self._is_stale = False
+            deadlines = [self._health.deadline, *(host.deadline for host in self._hosts.values())]
+            earliest = min(due for due in deadlines if due is not None)
+            self._deadline = earliest if self._is_started and earliest != NEVER else None
+        return self._deadline
+
+    def drain(self) -> list[Effect]:
+        """Remove and return the pending effects, in order."""
+        effects, self._effects = self._effects, []
+        return effects
+
+    # -- fast paths --------------------------------------------------------------------------------
+
+    def try_fast_send(
+        self, datagram: bytes, now: Nanos, target: NodeId = ALL_NODES
+    ) -> Transmit | None:
+        """Encrypt one small datagram directly, or return None if the caller must use `submit`."""
+        to = self._recipients.get(target)
+        if to is None or self._effects or self._mode == "rr" or not to.paths:
+            return None
+        packet = self._sealer.seal_whole(datagram, to, target == ALL_NODES)
+        if packet is None:
+            return None
+        packets = [packet]
+        if target and datagram[:2] != DIRECT_PREFIX:
+            self._hosts[target].links.last_unicast = now, packets
+        return Transmit(to.paths, packets)
+
+    def try_fast_receive(self, packet: bytes, node: NodeId, link: int, now: Nanos) -> bytes | None:
+        """Decrypt one unfragmented packet, or return None if the caller must use `receive`."""
+        host = self._hosts.get(node)
+        if host is None or not self._is_started or self._effects or link not in host.statistics:
+            return None
+        if self._slots.has_multiple or node in self._health.excluded:
+            return None
+        try:
+            message = host.try_single_packet(self._slots.seal.open(packet), link, now)
+        except WireError:
+            return None
+        return None if message is None or self._is_misdirected(message) else message
+
+    # -- sending -----------------------------------------------------------------------------------
+
+    def _find_recipients(self, target: NodeId) -> Recipients:
+        """Return the reachable hosts among `target`, with the paths and packet size to use."""
+        known = self._recipients.get(target)
+        if known is not None:
+            if self._mode != "rr":
+                return known
+            known.flush_statistics()  # the link is chosen separately for each message
+        nodes = self._hosts.keys() if target == ALL_NODES else self._hosts.keys() & {target}
+        hosts = [self._hosts[node] for node in nodes if node not in self._health.excluded]
+        chosen = [host for host in hosts if self._is_started and host.begin_sending()]
+        found = self._recipients[target] = Recipients(chosen, self._slots.seal)
+        return found
+
+    def _send(self, datagrams: Sequence[bytes], target: NodeId, now: Nanos) -> None:
+        recipients = self._find_recipients(target)
+        is_token = target != ALL_NODES and datagrams[0][:2] != DIRECT_PREFIX
+        if not recipients.paths:
+            if is_token and target in self._hosts and target not in self._health.excluded:
+                self._hosts[target].unsent = now, datagrams
+            return
+        self._is_stale |= self._health.on_frames_sent(now)
+        small: list[bytes] = []
+        for datagram in datagrams:
+            if self._sealer.advance_seq():
+                self._announce_seq(now)
+            packets = self._sealer.seal(datagram, recipients, target == ALL_NODES)
+            if is_token:
+                self._hosts[target].links.last_unicast = now, packets
+            if len(packets) == 1:
+                small += packets
+                continue
+            if small:
+                self._effects.append(Transmit(recipients.paths, small))
+                small = []
+            self._effects.append(Transmit(recipients.paths, packets))
+        if small:
+            self._effects.append(Transmit(recipients.paths, small))
+
+    def _send_control(self, node: NodeId, topic: Topic, payload: bytes, now: Nanos) -> None:
+        assert len(payload) <= CONTROL_BYTES_MAX
+        host = self._hosts.get(node)
+        if host is None or not self._is_started:
+            return
+        if (packet := host.control.make(self._context.me, topic, payload)) is not None:
+            for link in host.links.for_control():
+                sealed = self._slots.seal.seal(encode_packet(packet._replace(link=link)))
+                self._effects.append(Transmit(((node, link),), [sealed]))
+
+    def _announce_seq(self, now: Nanos) -> None:
+        """Ping all hosts with our sequence number, so that rarely addressed ones keep up."""
+        for host in self._hosts.values():
+            host.links.ping_all(now)
+            self._send_probes(host, is_timed=False)
+
+    # -- receiving ---------------------------------------------------------------------------------
+
+    def _open_each(
+        self, batch: Sequence[Buffer], source: str, node: NodeId, link: int, now: Nanos
+    ) -> list[bytes]:
+        packets: list[bytes] = []
+        for sealed in batch:
+            try:
+                packets.append(self._slots.open(bytes(sealed)))
+            except WireError:
+                self._dropped["unreadable"] += 1
+                reason = classify_for_knet(sealed)
+                if reason is Reason.UNENCRYPTED_PEER and self._slots.crypto.is_clear:
+                    continue  # an unknown packet type
+                self._log_rejection(reason, source, node, link, now)
+                if reason is Reason.CRYPTO_DIFFERS and self._next_reload_at <= now:
+                    self._request_reload(node, now)
+        return packets
+
+    def _request_reload(self, node: NodeId, now: Nanos) -> None:
+        """Emit `CryptoDiffers`, with exponential back-off."""
+        if now - self._next_reload_at > RELOAD_BACKOFF_NS_MAX:
+            self._reload_backoff_ns = RELOAD_BACKOFF_NS
+        self._next_reload_at = Nanos(now + self._reload_backoff_ns)
+        self._reload_backoff_ns = min(2 * self._reload_backoff_ns, RELOAD_BACKOFF_NS_MAX)
+        self._effects.append(CryptoDiffers(node))
+
+    def _dispatch(
+        self, packets: Sequence[bytes], host: Host, source: str, link: int, now: Nanos
+    ) -> None:
+        """Dispatch the decrypted packets of one read."""
+        messages: list[Buffer] = []
+        has_control = False
+        offset = 0
+        while offset < len(packets):
+            count, message = 1, None
+            try:
+                packet = decode_packet(packets[offset])
+                if packet.host != host.node:
+                    self._dropped["impostor"] += 1
+                    sender = packet.host if packet.host in self._hosts else host.node
+                    self._log_rejection(Reason.WRONG_ADDRESS, source, sender, link, now)
+                elif isinstance(packet, Data):
+                    count, message = host.on_data(packet, packets, offset, link, now)
+                elif packet.link != link:
+                    self._dropped["wrong_link"] += 1
+                else:
+                    has_control = True
+                    self._on_control_packet(packet, host, source, now)
+            except WireError:
+                self._dropped["malformed"] += 1
+            if message is not None and not self._is_misdirected(message):
+                messages.append(message)
+            offset += count
+        if messages:
+            self._emit_received(host.node, messages)
+        if self._slots.peer_has_switched and (messages or has_control):
+            self._switch(now)  # Corosync drops the old key two rotations after the switch
+            self._old_crypto_expires_at = Nanos(now + OLD_CRYPTO_TIMEOUT_NS)
+            has_control = True
+        if has_control:
+            self._update_host(host, now)
+            self._invalidate_caches()
+        self._update_deadline(host)
+
+    def _is_misdirected(self, message: Buffer) -> bool:
+        """Return True, and count the drop, if `message` is addressed to another node."""
+        if target_of(message) in (ALL_NODES, self._context.me):
+            return False
+        self._dropped["misdirected"] += 1
+        return True
+
+    def _emit_received(self, node: NodeId, messages: list[Buffer]) -> None:
+        """Emit received messages, merging consecutive ones from the same host into one effect."""
+        if node in self._health.excluded:
+            return
+        last = self._effects[-1] if self._effects else None
+        if isinstance(last, FramesReceived) and last.node == node:
+            last.frames += messages
+        else:
+            self._effects.append(FramesReceived(node, messages))
+
+    def _update_deadline(self, host: Host) -> None:
+        """Bring the deadline forward if one of the host's partial messages expires earlier."""
+        due = host.reassembly_deadline
+        if due is not None and (self._deadline is None or due < self._deadline):
+            self._deadline = due  # no other timer has changed
+
+    def _on_control_packet(
+        self, packet: Ping | MtuProbe | MtuReply | Control, host: Host, source: str, now: Nanos
+    ) -> None:
+        """Handle any packet other than data."""
+        if isinstance(packet, Control):
+            if host.control.accept(packet) and packet.topic in TOPICS:
+                self._on_control_message(packet, source, now)
+        elif isinstance(packet, MtuReply) or (isinstance(packet, Ping) and packet.is_answer):
+            host.on_answer(packet, now)
+        else:
+            self._on_probe(packet, host, now)
+
+    def _on_probe(self, packet: Ping | MtuProbe, host: Host, now: Nanos) -> None:
+        """Answer a ping or an MTU probe, or tell an incompatible host which release this is."""
+        if isinstance(packet, Ping):
+            host.control.on_ping(packet.clock)
+        if host.control.is_incompatible:
+            self._dropped["incompatible"] += 1
+            announcement = encode_announcement(self._context.announcement)
+            self._send_control(host.node, Topic.RELEASE, announcement, now)
+        else:
+            self._send_packet(host, host.on_probe(packet, self._context.me, now))
+
+    def _on_control_message(self, packet: Control, source: str, now: Nanos) -> None:
+        node, topic, payload = packet.host, TOPICS[packet.topic], packet.payload
+        if topic is Topic.HEALTH:
+            self._health.on_report(node, payload, now)
+        elif topic is Topic.LEASE:
+            self._effects.append(LeaseReceived(node, payload))
+        elif topic is Topic.RELEASE:
+            ours, theirs = self._context.announcement, decode_announcement(payload)
+            self._effects += self._rejected.note_incompatible(
+                source, node, packet.link, ours, theirs, now
+            )
+        else:
+            self._effects.append(ControlReceived(node, topic, payload))
+
+    def _log_rejection(
+        self, reason: Reason, source: str, node: NodeId, link: int, now: Nanos
+    ) -> None:
+        line = self._rejected.note(source, link, node, reason, now)
+        if line is not None:
+            self._effects.append(Log(LogEvent.INVALID_DIGEST, node, link, line))
+
+    # -- hosts and links ---------------------------------------------------------------------------
+
+    def _make_host(self, node: NodeId, config: LinkConfig, now: Nanos) -> Host:
+        context = self._context
+        control = ControlChannel(context.entropy(NONCE_BYTES), context.announcement.levels)
+        return Host(node, config, now, control)
+
+    def _start_host(self, host: Host, now: Nanos) -> None:
+        host.links.resume(now)
+        self._update_host(host, now)
+
+    def _update_host(self, host: Host, now: Nanos) -> None:
+        """Send the host's queued probes and report its link state changes."""
+        self._send_probes(host)
+        for number, is_up in host.links.take_changes():
+            event = LogEvent.LINK_UP if is_up else LogEvent.LINK_DOWN
+            self._effects.append(Log(event, host.node, number))
+        self._effects += host.links.take_effects(host.node)
+        if host.unsent is not None and host.links.any_up:
+            self._send_unsent(host, *host.unsent, now)
+
+    def _send_unsent(
+        self, host: Host, submitted: Nanos, datagrams: Sequence[bytes], now: Nanos
+    ) -> None:
+        """Send a recent token to a host whose link has just come up.
+
+        The joins of a host that resumes after a pause arrive before its link counts as up. The
+        commit token that answers them would otherwise wait a second for its retransmission.
+        """
+        host.unsent = None
+        if now - submitted <= UNSENT_AGE_NS_MAX:
+            self._invalidate_caches()
+            self._send(datagrams, host.node, now)
+
+    def _send_probes(self, host: Host, *, is_timed: bool = True) -> None:
+        """Send the pings and MTU probes that the host's links have queued."""
+        plain_bytes_max = self._slots.seal.plain_bytes_max
+        host.links_deadline = host.links.deadline
+        for probe in host.links.take_probes():
+            packet: Ping | MtuProbe
+            if probe.size:
+                packet = host.make_mtu_probe(probe, self._context.me, plain_bytes_max(probe.size))
+            else:
+                packet = host.make_ping(
+                    probe, self._context.me, self._sealer.seq, is_timed=is_timed
+                )
+            self._send_packet(host, packet)
+
+    def _send_packet(self, host: Host, packet: Ping | MtuProbe | MtuReply) -> None:
+        """Send a ping, an MTU probe or a reply over the link that it names."""
+        sealed = self._slots.seal.seal(encode_packet(packet))
+        packet_type = (
+            "pmtu" if not isinstance(packet, Ping) else "pong" if packet.is_answer else "ping"
+        )
+        host.statistics[packet.link].record_sent(packet_type, 1, len(sealed))
+        self._effects.append(Transmit(((host.node, packet.link),), [sealed]))
+
+    def _reconfigure(self, config: LinkConfig, now: Nanos) -> None:
+        previous, self._hosts = self._hosts, {}
+        self._mode = config.link_mode
+        self._sealer.compression = config.compression
+        for node in config.links:
+            host = self._hosts[node] = previous.get(node) or self._make_host(node, config, now)
+            if node in previous:
+                host.reconfigure(config, now)
+            for link, payload in self._limits.items():
+                host.links.limit(link, payload, now)
+            if self._is_started:
+                self._start_host(host, now)
+        self._reconfigure_health(config, now)
+
+    def _reconfigure_health(self, config: LinkConfig, now: Nanos) -> None:
+        links = {node: host.links for node, host in self._hosts.items()}
+        self._health.reconfigure(config, links, now)
+
+    def _run_health(self, now: Nanos) -> None:
+        for effect in self._health.expire(now):
+            match effect:
+                case PingPeer():
+                    host = self._hosts[effect.node]
+                    host.links.ping_all(now)
+                    self._update_host(host, now)
+                case SendControl():
+                    self._send_control(effect.node, effect.topic, effect.payload, now)
+                case _:
+                    self._effects.append(effect)
+
+    def _switch(self, now: Nanos) -> None:
+        """Activate the prepared crypto settings and rediscover the MTU for their overhead."""
+        if self._slots.switch():
+            for host in self._hosts.values():
+                host.links.restart_mtu_discovery(now)
+                self._update_host(host, now)
+
+    def _invalidate_caches(self) -> None:
+        """Invalidate the cached recipients and deadline."""
+        self._is_stale = True
+        self._flush_statistics()
+        self._recipients.clear()
+
+    def _flush_statistics(self) -> None:
+        """Add the cached recipients' send counts to the link statistics."""
+        for recipients in self._recipients.values():
+            recipients.flush_statistics()
+
+    # -- status ------------------------------------------------------------------------------------
+
+    def status(self, now: Nanos) -> "TransportStatus":
+        """Return the transport's status, using the secure transport's keys where possible."""
+        crypto = self._slots.crypto
+        return {
+            "crypto": "none" if crypto.is_clear else f"{crypto.cipher}/{crypto.hash}",
+            "peers": [
+                {"node": host.node, "links": host.links.status(), "frames": dict(host.counters)}
+                for host in self._hosts.values()
+            ],
+            **self._health.status(),
+            "dropped": {**self._dropped, "bad_report": self._health.malformed},
+            "complaints": self._rejected.status(now),
+        }
+
+    def is_silent_unisono(self, node: NodeId) -> bool:
+        """Return True if all links to `node` are down, and it was last known to run Unisono."""
+        host = self._hosts.get(node)
+        return host is not None and host.control.is_unisono and not host.links.any_up
+
+    def link_states(self) -> LinkStates:
+        """Return the state of each link."""
+        message_bytes = partial(data_bytes_max, self._slots.seal)
+        return {node: host.links.states(message_bytes) for node, host in self._hosts.items()}
+
+    def link_traffic(self, node: NodeId, link: int) -> dict[str, int]:
+        """Return the traffic counters of `stats.knet.nodeID.linkN`."""
+        self._flush_statistics()
+        return self._hosts[node].statistics[link].as_dict()
+
+    def handle_statistics(self) -> dict[str, int]:
+        """Return the values of `stats.knet.handle`."""
+        counts = dict.fromkeys(HANDLE_KEYS, 0) | self._sealer.statistics()
+        for host in self._hosts.values():
+            for key, count in zip(RX_COMPRESSED_KEYS, host.compressed, strict=True):
+                counts[key] += count
+            if not self._slots.crypto.is_clear:
+                statistics = host.statistics.values()
+                counts["rx_crypt_packets"] += sum(link.rx_data_packets for link in statistics)
+        return counts

@@ -1,0 +1,255 @@
+"""knet's packet protection: optional AES-CBC followed by an HMAC.
+
+An encrypted packet consists of a 16-byte IV, the PKCS #7 padded ciphertext and the HMAC of both.
+The authkey's bytes are used directly as keys. The HMAC is verified in constant time before anything
+is decrypted. The format is that of libknet's crypto_nss.c and crypto_openssl.c.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Final, Protocol
+
+from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.ciphers import Cipher
+from cryptography.hazmat.primitives.ciphers.algorithms import AES
+from cryptography.hazmat.primitives.ciphers.modes import CBC
+from cryptography.hazmat.primitives.hmac import HMAC
+
+from unisono._base.crypto.keys import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN
+from unisono._base.errors import UsageError, WireError
+from unisono.engine.net.links.datagram_batch import DatagramBatch
+
+CIPHERS: Final = {"none": 0, "aes128": 16, "aes192": 24, "aes256": 32}
+"""The key size in bytes for each value of `totem.crypto_cipher`."""
+HASHES: Final = {
+    "none": None,
+    "md5": hashes.MD5(),
+    "sha1": hashes.SHA1(),
+    "sha256": hashes.SHA256(),
+    "sha384": hashes.SHA384(),
+    "sha512": hashes.SHA512(),
+}
+"""The values of `totem.crypto_hash`; md5 and sha1 are only for existing clusters."""
+BLOCK_BYTES: Final = 16
+_PADDING: Final = tuple([bytes((size,)) * size for size in range(BLOCK_BYTES + 1)])
+_FORGED: Final = "packet failed HMAC verification"
+
+
+@dataclass(frozen=True, slots=True)
+class PacketCrypto:
+    """The values of `totem.crypto_cipher` and `totem.crypto_hash`, and the authkey."""
+
+    cipher: str = "none"
+    hash: str = "none"
+    key: bytes = field(default=b"", repr=False)
+    """The contents of the authkey file, 128 to 4096 bytes; unused if the hash is `none`."""
+
+    def __post_init__(self) -> None:
+        """Raise `UsageError` for settings that libknet also rejects."""
+        if self.cipher not in CIPHERS or self.hash not in HASHES:
+            raise UsageError(
+                f"unsupported cipher {self.cipher!r} or hash {self.hash!r}: expected one of "
+                f"{', '.join(CIPHERS)} and one of {', '.join(HASHES)}"
+            )
+        if self.hash == "none":
+            if self.cipher != "none":
+                raise UsageError(
+                    f"cipher {self.cipher} requires a hash other than none: set totem.crypto_hash"
+                )
+        elif not AUTHKEY_BYTES_MIN <= len(self.key) <= AUTHKEY_BYTES_MAX:
+            bounds = f"{AUTHKEY_BYTES_MIN} to {AUTHKEY_BYTES_MAX}"
+            raise UsageError(f"invalid authkey size {len(self.key)}: expected {bounds} bytes")
+
+    @property
+    def is_clear(self) -> bool:
+        """Whether packets are neither encrypted nor authenticated."""
+        return self.hash == "none"
+
+
+class Seal(Protocol):
+    """Protects and verifies packets under one set of crypto settings."""
+
+    overhead_bytes: int
+    """The size of the HMAC that is appended to each packet."""
+
+    def plain_bytes_max(self, payload: int) -> int:
+        """Return the size of the largest plaintext that fits in `payload` bytes once protected."""
+
+    def seal(self, packet: bytes) -> bytes:
+        """Protect one packet."""
+
+    def seal_batch(self, packets: Sequence[bytes]) -> DatagramBatch:
+        """Protect a batch of equally sized packets, of which the last may be shorter."""
+
+    def open(self, packet: bytes) -> bytes:
+        """Verify a packet and return its plaintext, or raise `WireError`."""
+
+    def open_batch(self, run: DatagramBatch) -> list[bytes] | None:
+        """Return the plaintext of every packet in a batch, or None if any is invalid."""
+
+
+def make_seal(crypto: PacketCrypto, entropy: Callable[[int], bytes]) -> Seal:
+    """Create the `Seal` for the given crypto settings."""
+    algorithm = HASHES[crypto.hash]
+    if algorithm is None:
+        return PlaintextSeal()
+    mac = HMAC(crypto.key, algorithm)
+    if not CIPHERS[crypto.cipher]:
+        return HmacSeal(mac)
+    return EncryptingSeal(mac, crypto.key[: CIPHERS[crypto.cipher]], entropy)
+
+
+class PlaintextSeal:
+    """A `Seal` that leaves packets unprotected."""
+
+    __slots__ = ()
+    overhead_bytes = 0
+
+    def plain_bytes_max(self, payload: int) -> int:
+        return payload
+
+    def seal(self, packet: bytes) -> bytes:
+        return packet
+
+    def seal_batch(self, packets: Sequence[bytes]) -> DatagramBatch:
+        return DatagramBatch(b"".join(packets), len(packets[0]))
+
+    def open(self, packet: bytes) -> bytes:
+        return packet
+
+    def open_batch(self, run: DatagramBatch) -> list[bytes] | None:
+        return run.cut()
+
+
+class HmacSeal:
+    """A `Seal` that appends an HMAC to the plaintext."""
+
+    __slots__ = ("_mac", "overhead_bytes")
+
+    def __init__(self, mac: HMAC) -> None:
+        self._mac = mac
+        self.overhead_bytes = mac.algorithm.digest_size
+
+    def plain_bytes_max(self, payload: int) -> int:
+        return payload - self.overhead_bytes
+
+    def seal(self, packet: bytes) -> bytes:
+        mac = self._mac.copy()
+        mac.update(packet)
+        return packet + mac.finalize()
+
+    def seal_batch(self, packets: Sequence[bytes]) -> DatagramBatch:
+        data = b"".join(map(self.seal, packets))
+        return DatagramBatch(data, len(packets[0]) + self.overhead_bytes)
+
+    def open(self, packet: bytes) -> bytes:
+        return self._verify(packet)
+
+    def open_batch(self, run: DatagramBatch) -> list[bytes] | None:
+        try:
+            return list(map(self._verify, run.cut()))
+        except WireError:
+            return None
+
+    def _verify(self, packet: bytes) -> bytes:
+        """Verify and strip the HMAC, or raise `WireError`."""
+        size = len(packet) - self.overhead_bytes
+        if size <= 0:
+            raise WireError(
+                f"authenticated packet too short: {len(packet)} bytes, expected more than "
+                f"{self.overhead_bytes}"
+            )
+        plain = packet[:size]
+        mac = self._mac.copy()
+        mac.update(plain)
+        try:
+            mac.verify(packet[size:])
+        except InvalidSignature:
+            raise WireError(_FORGED) from None
+        return plain
+
+
+class EncryptingSeal(HmacSeal):
+    """A `Seal` that encrypts with AES-CBC under a random IV and appends an HMAC.
+
+    Creating a cipher object per packet would cost more than the encryption, so one CBC chain is
+    used for all packets. Each starts with 16 random bytes, whose ciphertext serves as the IV for
+    the rest.
+    """
+
+    __slots__ = ("_decrypt", "_encrypt", "_entropy")
+
+    def __init__(self, mac: HMAC, key: bytes, entropy: Callable[[int], bytes]) -> None:
+        super().__init__(mac)
+        cipher = Cipher(AES(key), CBC(bytes(BLOCK_BYTES)))
+        self._encrypt = cipher.encryptor().update
+        self._decrypt = cipher.decryptor().update
+        self._entropy = entropy
+
+    def plain_bytes_max(self, payload: int) -> int:
+        blocks = (payload - self.overhead_bytes) // BLOCK_BYTES - 1
+        return blocks * BLOCK_BYTES - 1
+
+    def seal(self, packet: bytes) -> bytes:
+        padding = _PADDING[BLOCK_BYTES - len(packet) % BLOCK_BYTES]
+        body = self._encrypt(self._entropy(BLOCK_BYTES) + packet + padding)
+        mac = self._mac.copy()
+        mac.update(body)
+        return body + mac.finalize()
+
+    def seal_batch(self, packets: Sequence[bytes]) -> DatagramBatch:
+        count, size = len(packets), len(packets[0])
+        random = self._entropy(count * BLOCK_BYTES)
+        parts = [_PADDING[BLOCK_BYTES - size % BLOCK_BYTES]] * (3 * count)
+        parts[::3] = [
+            random[offset : offset + BLOCK_BYTES] for offset in range(0, len(random), BLOCK_BYTES)
+        ]
+        parts[1::3] = packets
+        parts[-1] = _PADDING[BLOCK_BYTES - len(packets[-1]) % BLOCK_BYTES]
+        text = self._encrypt(b"".join(parts))
+        step = size + len(parts[2]) + BLOCK_BYTES
+        sealed: list[bytes] = []
+        for offset in range(0, len(text), step):
+            body = text[offset : offset + step]
+            mac = self._mac.copy()
+            mac.update(body)
+            sealed += body, mac.finalize()
+        return DatagramBatch(b"".join(sealed), step + self.overhead_bytes)
+
+    def open(self, packet: bytes) -> bytes:
+        # A partial block would desynchronise the shared CBC chain permanently.
+        blocks, rest = divmod(len(packet) - self.overhead_bytes, BLOCK_BYTES)
+        if rest or blocks < 2:
+            raise WireError(
+                f"invalid encrypted packet size {len(packet)}: expected at least two whole "
+                f"{BLOCK_BYTES}-byte blocks plus the HMAC"
+            )
+        text = self._decrypt(self._verify(packet))
+        return text[BLOCK_BYTES : _padding_start(text, len(text))]
+
+    def open_batch(self, run: DatagramBatch) -> list[bytes] | None:
+        step = run.step - self.overhead_bytes
+        last = (len(run.data) - 1) % run.step + 1 - self.overhead_bytes
+        if min(step, last) < 2 * BLOCK_BYTES or step % BLOCK_BYTES or last % BLOCK_BYTES:
+            return None
+        bodies = super().open_batch(run)
+        if bodies is None:
+            return None
+        text = self._decrypt(b"".join(bodies))
+        ends = [*range(step, len(text), step), len(text)]
+        try:
+            return [
+                text[start + BLOCK_BYTES : _padding_start(text, end)]
+                for start, end in zip(range(0, len(text), step), ends, strict=True)
+            ]
+        except WireError:
+            return None
+
+
+def _padding_start(text: bytes, end: int) -> int:
+    """Return where the padding starts in the packet that ends at `end`, or raise `WireError`."""
+    size = text[end - 1]
+    if not 0 < size <= BLOCK_BYTES or text[end - size : end] != _PADDING[size]:
+        raise WireError("decrypted packet has invalid PKCS #7 padding")
+    return end - size

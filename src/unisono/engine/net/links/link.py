@@ -1,0 +1,368 @@
+"""Monitoring of one link to one peer: its state, latency and path MTU.
+
+Only timely replies to our own pings keep a link up, so a link counts as down if it is one-way or if
+its round trips exceed the ping timeout. So does one that cannot carry packets of the minimum size.
+Silence counts only while this process was running and had a ping outstanding. The settings
+correspond to knet's ping interval, ping timeout and pong count.
+"""
+
+from typing import TYPE_CHECKING, Final
+
+from unisono._base.ids import MS, Nanos
+from unisono.engine.config.settings import LinkSettings
+from unisono.engine.limits import PINGS_OUTSTANDING_MAX
+from unisono.engine.link_state import Latency, LinkState
+from unisono.engine.net.links.heartbeats import Heartbeats
+from unisono.engine.net.links.path_mtu import IDLE_FRAMES_MAX, PathMtu
+from unisono.engine.net.links.quality import Quality
+
+if TYPE_CHECKING:
+    from unisono.engine.status import LinkStatus
+
+FAST_PING_NS: Final = 50 * MS
+"""The ping interval on a link that is down although the peer is known to be alive."""
+_SMOOTHING: Final = 8
+"""The divisor of the round-trip time's moving average, as in RFC 6298."""
+
+
+class Link:
+    """One link to one peer. It sends pings only between `start` and `stop`."""
+
+    __slots__ = (
+        "_answers", "_arrivals", "_frames", "_is_postponed", "_is_running", "_last_heartbeat_at",
+        "_last_latency_ns", "_latency", "_outstanding", "_ping_at", "_pings_second", "_pong_streak",
+        "_probes", "_resumed_at", "_silent_since", "_timely_at", "_was_late", "answered_at",
+        "changes", "config", "heartbeats", "interval_ns", "is_idle", "is_one_way", "is_up",
+        "late_handshakes", "latency_ns", "losses", "path", "quality",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        config: LinkSettings,
+        *,
+        mtu_bytes: int,
+        mtu_interval_ns: int,
+        pings_second: bool = False,
+    ) -> None:
+        """Create a stopped link.
+
+        Exactly one end sets `pings_second`. On an idle link, that end waits for the other
+        end to ping first.
+        """
+        self.config = config
+        self.interval_ns = max(config.ping_interval_ns, MS)
+        self.path = PathMtu(mtu_bytes=mtu_bytes, interval_ns=mtu_interval_ns)
+        self.heartbeats = Heartbeats()
+        self.quality = Quality(self.heartbeats)
+        self.is_up = False
+        self.is_one_way = False
+        """Whether the peer's packets arrive although the link is down."""
+        self.latency_ns = 0
+        """The smoothed round-trip time, or 0 before the first measurement."""
+        self._last_latency_ns = 0
+        self._latency = Latency()
+        self._answers = 0
+        self._arrivals = 0
+        self.late_handshakes = 0
+        """The number of answers to a handshake that had already been abandoned."""
+        self.losses = 0
+        """The number of heartbeats that went unanswered."""
+        self.changes = 0
+        """The number of transitions between up and down."""
+        self.is_idle = False
+        """Whether the link carries almost no traffic."""
+        self._is_running = False
+        self._outstanding: dict[int, None] = {}
+        """The timestamps of the unanswered scheduled heartbeats, oldest first."""
+        self._probes: dict[int, tuple[Nanos, int]] = {}
+        """The send time and size of each unanswered MTU probe by its timestamp, oldest first."""
+        self._ping_at = Nanos(0)
+        self._last_heartbeat_at = Nanos(0)
+        """When the last heartbeat was sent."""
+        self.answered_at = Nanos(0)
+        """When a ping was last answered, adjusted for pauses of this process."""
+        self._timely_at = Nanos(0)
+        """The same, for answers within the ping timeout."""
+        self._was_late = False
+        """Whether the last pong arrived after the ping timeout."""
+        self._resumed_at = Nanos(0)
+        """When this process last resumed from a pause, which inflates earlier round trips."""
+        self._silent_since = Nanos(0)
+        """The earliest time from which the ping timeout counts, as idle links are pinged less
+        often.
+        """
+        self._pings_second = pings_second
+        self._is_postponed = False
+        """Whether the next ping has been postponed because the link is idle."""
+        self._frames = 0
+        """The number of frames sent to the peer as of the last heartbeat."""
+        self._pong_streak = 0
+        """The number of consecutive pongs received while the link is down."""
+
+    def reconfigure(self, config: LinkSettings) -> None:
+        """Apply new timing and priority settings."""
+        self.config = config
+        self.interval_ns = max(config.ping_interval_ns, MS)
+
+    @property
+    def deadline(self) -> Nanos | None:
+        """When the next ping or timeout is due, or None."""
+        if not self._is_running:
+            return None
+        deadlines = [self._ping_at]
+        if self.is_up:
+            deadlines.append(self._down_at)
+            if self.quality.miss_at is not None:
+                deadlines.append(self.quality.miss_at)
+        if (probe_at := self.path.deadline) is not None:
+            deadlines.append(probe_at)
+        return min(deadlines)
+
+    @property
+    def _down_at(self) -> Nanos:
+        return Nanos(max(self._timely_at, self._silent_since) + self.config.ping_timeout_ns)
+
+    @property
+    def _is_answering(self) -> bool:
+        return self._last_heartbeat_at - self.answered_at < 2 * self.config.ping_timeout_ns
+
+    @property
+    def is_late(self) -> bool:
+        """Whether pongs arrive, but only after the ping timeout."""
+        return self._was_late and self._is_answering
+
+    @property
+    def is_too_narrow(self) -> bool:
+        """Whether heartbeats are answered but packets of the minimum size are not."""
+        return self.path.is_too_narrow and self._is_running and self._is_answering
+
+    # -- states ------------------------------------------------------------------------------------
+
+    def start(self, now: Nanos) -> None:
+        """Start monitoring the link, with an immediate ping."""
+        if not self._is_running:
+            self._is_running = True
+            self._pong_streak = 0
+            self._ping_at = now
+
+    def ping_soon(self, now: Nanos) -> None:
+        """Bring the next ping forward if the link is down although the peer is alive."""
+        if self._is_running and not self.is_up:
+            self._ping_at = min(
+                self._ping_at, Nanos(max(now, self._last_heartbeat_at + FAST_PING_NS))
+            )
+
+    def stop(self) -> bool:
+        """Stop monitoring the link, and return True if it was up."""
+        was_up = self.is_up
+        self._is_running = False
+        self._outstanding.clear()
+        self._probes.clear()
+        self.heartbeats = Heartbeats(self.heartbeats.loss.total_lost)
+        self.quality = Quality(self.heartbeats)
+        self.path.stop()
+        if was_up:
+            self._set_down()
+        return was_up
+
+    def set_up(self, now: Nanos) -> bool:
+        """Mark the link as up, and return True if it was down and is not too narrow."""
+        self.path.start(now)
+        if self.is_up or self.path.is_too_narrow:
+            return False
+        self.is_up = True
+        self.is_one_way = False
+        self.changes += 1
+        self.answered_at = self._timely_at = now
+        self.quality.on_up(now)
+        return True
+
+    def on_received(self) -> None:
+        """Record an authentic packet, which by itself does not bring the link up."""
+        if not self.is_up:
+            self.is_one_way = True
+            self._arrivals += 1
+
+    def _set_down(self) -> None:
+        self.is_up = False
+        self.is_one_way = False
+        self.changes += 1
+        self._pong_streak = 0
+
+    # -- timers ------------------------------------------------------------------------------------
+
+    def compensate_pause(self, late: int, now: Nanos) -> None:
+        """Extend the ping timeout by the `late` nanoseconds for which the process was paused."""
+        self.answered_at = Nanos(min(self.answered_at + late, now))
+        self._timely_at = Nanos(min(self._timely_at + late, now))
+        self._resumed_at = now
+        self._silent_since = Nanos(min(self._silent_since + late, now))
+
+    def check_timeout(self, now: Nanos) -> bool:
+        """Mark the link as down and return True if its pings have timed out."""
+        if not self.is_up or now < self._down_at:
+            return False
+        self._set_down()
+        self.path.stop()
+        return True
+
+    def check_width(self) -> bool:
+        """Mark the link as down and return True if it has turned out to be too narrow."""
+        if not self.is_up or not self.path.is_too_narrow:
+            return False
+        self._set_down()
+        return True
+
+    def take_heartbeat(self, frames: int, now: Nanos) -> bool:
+        """Return True if a heartbeat is due, and schedule the next one.
+
+        `frames` is the total number of frames sent to the peer.
+        """
+        if not self._is_running or now < self._ping_at:
+            return False
+        self._last_heartbeat_at = now
+        self._ping_at = Nanos(now + self.interval_ns)
+        self.is_idle = frames - self._frames <= IDLE_FRAMES_MAX
+        self._frames = frames
+        self._is_postponed = False
+        return True
+
+    def take_postponed_heartbeat(self, frames: int, now: Nanos) -> bool:
+        """Return True if a postponed heartbeat is nearly due, and schedule the next one."""
+        if (
+            not self._is_postponed
+            or self._ping_at > now + self.config.idle_interval_ns - self.interval_ns
+        ):
+            return False
+        self._ping_at = now
+        return self.take_heartbeat(frames, now)
+
+    def sent_heartbeat(self, time_ns: int, now: Nanos, *, is_scheduled: bool) -> None:
+        """Record an outstanding heartbeat. Only scheduled ones can bring the link up."""
+        self.heartbeats.sent(time_ns, now)
+        if is_scheduled:
+            if len(self._outstanding) >= PINGS_OUTSTANDING_MAX:
+                self._forget(next(iter(self._outstanding)))
+            self._outstanding[time_ns] = None
+
+    def sent_probe(self, time_ns: int, size: int, now: Nanos) -> None:
+        """Record an outstanding MTU probe of `size` bytes."""
+        if len(self._probes) >= PINGS_OUTSTANDING_MAX:
+            del self._probes[next(iter(self._probes))]
+        self._probes[time_ns] = now, size
+
+    # -- pongs -------------------------------------------------------------------------------------
+
+    def on_probe_reply(self, time_ns: int, now: Nanos) -> Nanos | None:
+        """Process the reply to an MTU probe, and return when it was sent, or None if it was not."""
+        probe = self._probes.pop(time_ns, None)
+        if probe is None:
+            return None
+        sent, size = probe
+        self.path.answered(size, now)
+        if self._note_answer(sent, now):
+            self._postpone_ping(sent)
+        return sent
+
+    def on_pong(self, time_ns: int, now: Nanos) -> Nanos | None:
+        """Process the reply to a heartbeat, and return when it was sent, or None if it was not."""
+        sent = self.heartbeats.answered(time_ns, self.config.ping_timeout_ns)
+        if sent is None:
+            return None
+        is_timely = self._note_answer(sent, now)
+        if sent >= self._resumed_at:
+            self._measure(max(0, now - sent))
+        self.path.on_heartbeat_answered(sent, self.heartbeats.loss.percent, now)
+        if time_ns in self._outstanding:
+            del self._outstanding[time_ns]
+            self._expire_older_pings(time_ns)
+            if is_timely:
+                self._postpone_ping(sent)
+                self._count_pong(now)
+        return sent
+
+    def _note_answer(self, sent: Nanos, now: Nanos) -> bool:
+        """Record the answer to a ping of time `sent`, and return True if it is timely.
+
+        A late answer is no evidence either way. After a pause of the peer, timely ones follow.
+        """
+        self.answered_at = max(self.answered_at, now)
+        if now - sent > self.config.ping_timeout_ns:
+            self._was_late = True
+            if self._is_running:
+                self.path.start(now)  # ust uses a late link if it has no other
+            return False
+        self._timely_at = max(self._timely_at, now)
+        self._was_late = False
+        self.quality.on_answer()
+        return True
+
+    def _postpone_ping(self, sent: Nanos) -> None:
+        """Postpone the next ping if the link is idle, healthy and has a confirmed MTU."""
+        is_low_latency = self.latency_ns < self.interval_ns
+        if self.is_idle and self.is_up and is_low_latency and not self.path.is_unconfirmed:
+            due = sent + self.config.idle_interval_ns
+            # Align all links' pings to share one wake-up. The second end pings with its pong.
+            due += (
+                self.interval_ns // 2
+                if self._pings_second
+                else -(due % self.config.idle_interval_ns)
+            )
+            self._ping_at = Nanos(max(self._ping_at, due))
+            self._silent_since = Nanos(self._ping_at - self.interval_ns)
+            self._is_postponed = True
+
+    def _count_pong(self, now: Nanos) -> None:
+        if not self.is_up:
+            self._pong_streak += 1
+            if self._pong_streak >= self.config.pong_count:
+                self.set_up(now)
+
+    def _expire_older_pings(self, answered: int) -> None:
+        """Count the unanswered heartbeats that are older than `answered` as lost."""
+        for time_ns in [item for item in self._outstanding if item < answered]:
+            self._forget(time_ns)
+
+    def _forget(self, time_ns: int) -> None:
+        del self._outstanding[time_ns]
+        self.losses += 1
+        self._pong_streak = 0
+
+    def _measure(self, round_trip: int) -> None:
+        self._latency.add(round_trip, self.config.ping_precision)
+        self._answers += 1
+        self._last_latency_ns = round_trip
+        self.heartbeats.measure(round_trip)
+        if not self.latency_ns:
+            self.latency_ns = round_trip
+        else:
+            self.latency_ns += (round_trip - self.latency_ns) // _SMOOTHING
+
+    def state(self, mtu_bytes: int) -> LinkState:
+        """Return the link's state for Corosync's interfaces."""
+        return LinkState(self.is_up, mtu_bytes, self.changes, self._latency)
+
+    def status(self, *, is_active: bool) -> "LinkStatus":
+        """Return the link's state and statistics for `unisono status`."""
+        is_answering = self.is_up or (self._is_running and self._is_answering)
+        return {
+            "link": self.config.number,
+            "up": self.is_up,
+            "one_way": self.is_one_way and not (self.is_late or self.is_too_narrow),
+            "latency_us": self.latency_ns // 1_000,
+            "last_latency_us": self._last_latency_ns // 1_000,
+            "answers": self._answers,
+            "arrivals_while_down": self._arrivals,
+            "late_handshakes": self.late_handshakes,
+            "lost_pings": self.heartbeats.loss.total_lost,
+            "recent_losses": self.heartbeats.loss.lost,
+            "is_narrow": self.path.is_narrow,
+            "max_payload": self.path.max_payload,
+            "losses": self.losses,
+            "loss_percent": self.heartbeats.loss.percent if is_answering else 100,
+            "is_active": is_active and (self.is_up or self.is_late),
+            "degraded": self.is_up and bool(self.quality.problem),
+            "lossy": self.heartbeats.is_lossy and is_answering,
+            "slow": self.is_up and self.quality.is_slow,
+            "changes": self.changes,
+        }

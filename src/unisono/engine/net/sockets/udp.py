@@ -1,0 +1,233 @@
+"""The udp transport: multicast or broadcast for messages, and unicast for tokens.
+
+As in Corosync's exec/totemudp.c, multicasts arrive at group:port and tokens at local:port, and both
+are sent from local:port-1. Multicasts loop back so that several daemons can share a host; our own
+are recognised by their source and ignored. A token is passed on only after the multicasts that
+arrived before it.
+"""
+
+import asyncio
+import functools
+import socket
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from unisono._base.errors import ConfigError
+from unisono._base.ids import Buffer, NodeId
+from unisono._base.limits import READS_PER_WAKE_UP_MAX
+from unisono._base.log_events import Log, LogEvent
+from unisono._os.linux.interfaces import interface_of
+from unisono._os.linux.sockets import (
+    SocketAddress,
+    allow_broadcast,
+    join_group,
+    set_multicast_sender,
+    socket_address,
+)
+from unisono.engine.config.settings import Settings
+from unisono.engine.net.sockets.bind import bind_ring_socket, own_address, socket_error
+from unisono.engine.net.sockets.interface import OnLog, Receive, TransportCounters
+from unisono.engine.net.sockets.reader import DatagramReader, Sources
+from unisono.engine.net.sockets.sender import Sender
+
+if TYPE_CHECKING:
+    from unisono.engine.status import TransportStatus
+
+BROADCAST_ADDRESS = "255.255.255.255"
+POLL_INTERVAL_SECONDS: Final = 10.0
+"""How often to check whether the interface has been recreated."""
+
+
+class UdpTransport:
+    """The `Transport` for `transport: udp`."""
+
+    __slots__ = (
+        "_addresses",
+        "_group",
+        "_interface_index",
+        "_poll_timer",
+        "_loop",
+        "_me",
+        "_multicasts",
+        "_on_log",
+        "_port",
+        "_receive",
+        "_sender",
+        "_sending",
+        "_settings",
+        "_sources",
+        "_targets",
+        "_tokens",
+        "counters",
+    )
+
+    def __init__(
+        self,
+        settings: Settings,
+        receive: Receive,
+        *,
+        on_log: OnLog,
+        loop: asyncio.AbstractEventLoop,
+    ) -> None:
+        """Bind the sockets, join the multicast group and start reading, or raise `ConfigError`."""
+        config = settings.transport
+        self.counters = TransportCounters()
+        self._settings = settings
+        self._on_log = on_log
+        self._loop = loop
+        self._receive = receive
+        self._me = settings.node_id
+        self._port = config.port
+        self._addresses = {node.node_id: node.addresses[0] for node in settings.nodes}
+        self._targets: dict[NodeId, SocketAddress] = {
+            node: socket_address(address, config.port) for node, address in self._addresses.items()
+        }
+        self._sources = Sources(
+            {address: node for node, address in self._addresses.items()},
+            block_unlisted=config.block_unlisted_ips,
+            own=(config.bind_address, config.port - 1),
+        )
+        entry = interface_of(config.bind_address)
+        if entry is None:
+            raise ConfigError(
+                f"{config.bind_address} is not an address of this host; correct nodelist or "
+                "bindnetaddr"
+            )
+        self._open(entry.interface_index)
+        self._poll_timer = loop.call_later(POLL_INTERVAL_SECONDS, self._poll)
+
+    def _open(self, interface_index: int) -> None:
+        """Open the sockets and start reading, or raise `ConfigError`."""
+        self._interface_index = 0
+        opened = _open_sockets(self._settings, interface_index, self._on_log)
+        self._interface_index = interface_index
+        self._group, self._sending, multicasts, tokens = opened
+        self._sender = Sender(self._sending, self.counters, self._on_log)
+        reader = functools.partial(
+            DatagramReader,
+            sources=self._sources,
+            counters=self.counters,
+            on_log=self._on_log,
+            loop=self._loop,
+        )
+        self._multicasts = reader(multicasts, self._receive)
+        self._tokens = reader(tokens, self._receive_token)
+
+    def _poll(self) -> None:
+        """Reopen the sockets if the interface was recreated, which drops the group membership."""
+        self._poll_timer = self._loop.call_later(POLL_INTERVAL_SECONDS, self._poll)
+        entry = None
+        with suppress(OSError):  # out of descriptors; try again on the next poll
+            entry = interface_of(self._settings.transport.bind_address)
+        if entry is None or entry.interface_index == self._interface_index:
+            return
+        self._close_sockets()
+        try:
+            self._open(entry.interface_index)
+        except ConfigError as error:
+            self._on_log(Log(LogEvent.LINK_NOT_OPENED, 0, text=str(error)))
+        else:
+            self._on_log(Log(LogEvent.LINK_OPENED, 0))
+
+    def _receive_token(
+        self, datagrams: Sequence[Buffer], source: NodeId | None, *, has_more: bool = False
+    ) -> None:
+        """Pass on a token after the multicasts that are waiting on the other socket."""
+        for _ in range(READS_PER_WAKE_UP_MAX):
+            if self._multicasts.read() < READS_PER_WAKE_UP_MAX:
+                break
+        self._receive(datagrams, source, has_more=has_more)
+
+    def send_to(self, node: NodeId, datagram: bytes) -> None:
+        address = self._targets.get(node)
+        if address is None:
+            self.counters.send_errors += 1
+            self._on_log(Log(LogEvent.TARGET_UNKNOWN, node))
+            return
+        self._sender.send(datagram, address)
+
+    def send_all(self, datagrams: Sequence[bytes]) -> None:
+        self._sender.send_each(datagrams, (self._group,))
+
+    def discard_unread(self) -> int:
+        return self._multicasts.discard() + self._tokens.discard()
+
+    def readdress(self, node: NodeId, link: int, address: str) -> None:
+        """Change a peer's address. This transport has only link 0."""
+        if link == 0 and node != self._me and node in self._addresses:
+            self._addresses[node] = address
+            self._rebuild_index()
+
+    def reconfigure(self, settings: Settings) -> None:
+        self._settings = settings
+        self._sources.block_unlisted = settings.transport.block_unlisted_ips
+        self._addresses = {node.node_id: node.addresses[0] for node in settings.nodes}
+        self._rebuild_index()
+
+    def _rebuild_index(self) -> None:
+        self._sources.learn({address: node for node, address in self._addresses.items()})
+        self._targets = {
+            node: socket_address(address, self._port) for node, address in self._addresses.items()
+        }
+
+    def announce_shutdown(self) -> None:
+        """Do nothing; the ring's leave message is the only shutdown notification."""
+
+    def status(self) -> "TransportStatus":
+        return {}
+
+    def close(self) -> None:
+        self._poll_timer.cancel()
+        self._close_sockets()
+
+    def _close_sockets(self) -> None:
+        self._multicasts.close()
+        self._tokens.close()
+        self._sending.close()
+
+
+def _open_sockets(
+    settings: Settings, index: int, on_log: OnLog
+) -> tuple[SocketAddress, socket.socket, socket.socket, socket.socket]:
+    """Return the group address and the send, multicast and token sockets for an interface.
+
+    If any step fails, the sockets opened so far are closed.
+    """
+    config = settings.transport
+    local = own_address(config.bind_address, config.port)
+    group = _group_address(settings, index)
+    opened: list[socket.socket] = []
+    try:
+        source = _with_port(local, config.port - 1)
+        opened.append(bind_ring_socket(source, on_log=on_log, dscp=config.dscp))
+        # All three sockets get the same buffer size, so log a refusal only once.
+        opened.append(bind_ring_socket(group, on_log=None, shared=True))
+        opened.append(bind_ring_socket(local, on_log=None))
+        sending, multicasts, tokens = opened
+        try:
+            if config.broadcast:
+                allow_broadcast(sending)
+            else:
+                set_multicast_sender(sending, local, interface_index=index, ttl=config.ttl)
+                join_group(multicasts, group[0], interface_index=index)
+        except OSError as error:
+            raise socket_error("join", group, error) from error
+    except BaseException:
+        for sock in opened:
+            sock.close()
+        raise
+    return group, sending, multicasts, tokens
+
+
+def _group_address(settings: Settings, interface_index: int) -> SocketAddress:
+    config = settings.transport
+    if config.broadcast:
+        return (BROADCAST_ADDRESS, config.port)
+    if ":" in config.multicast_address:
+        return (config.multicast_address, config.port, 0, interface_index)
+    return (config.multicast_address, config.port)
+
+
+def _with_port(address: SocketAddress, port: int) -> SocketAddress:
+    return (address[0], port, *address[2:])

@@ -1,0 +1,268 @@
+"""Validation and dispatch of all packets other than frames.
+
+The address, sender, MAC and cookie are checked before any key agreement is computed. Every dropped
+packet is counted by reason, and key mismatches are logged.
+"""
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from unisono._base.errors import WireError
+from unisono._base.ids import Buffer, Nanos, NodeId
+from unisono._base.log_events import Log, LogEvent
+from unisono.engine.limits import BAD_PACKET_SOURCES_MAX
+from unisono.engine.net.links.events import Transmit
+from unisono.engine.net.links.rejected_packets import Reason, RejectedPackets, classify, host_of
+from unisono.engine.net.ust.channel import Channel
+from unisono.engine.net.ust.context import Context
+from unisono.engine.net.ust.events import UnlistedHello
+from unisono.engine.net.ust.handshake_limiter import HandshakeLimiter, HandshakeRejected
+from unisono.engine.net.ust.key_epochs import KeyEpochs
+from unisono.engine.net.ust.session import Forged, Replayed
+from unisono.engine.net.ust.wire.handshake import (
+    HELLO_BYTES,
+    decode_answer,
+    decode_cookie,
+    decode_hello,
+)
+from unisono.engine.net.ust.wire.header import (
+    HEADER_BYTES,
+    MAGIC,
+    VERSION,
+    Header,
+    PacketType,
+    claims_sender,
+    decode_header,
+)
+from unisono.engine.wire.announcement import Announcement
+
+if TYPE_CHECKING:
+    from unisono.engine.status import RejectionStatus
+
+REASONS: Final = (
+    "malformed", "not_ust", "stranger", "impostor", "other_key", "forged_handshake",
+    "handshake_failed", "cookies_sent", "hellos_repeated", "hellos_dropped", "session_unknown",
+    "pair_forged", "pair_replayed", "incompatible",
+)  # fmt: skip
+"""The reasons for dropping a packet. A HELLO that is answered with a cookie counts as dropped."""
+
+
+class Origin(NamedTuple):
+    """A packet's source address and port, the node configured for it, and its link."""
+
+    source: str
+    node: NodeId | None
+    link: int
+
+
+class PacketInput:
+    """Validates handshake and session packets and passes them to the peers' channels."""
+
+    __slots__ = (
+        "_channels", "_context", "_keys", "_limiter", "_logged_sources", "_rejected", "counters",
+        "effects",
+    )  # fmt: skip
+
+    def __init__(
+        self, context: Context, channels: Mapping[NodeId, Channel], keys: KeyEpochs
+    ) -> None:
+        self._context = context
+        self._channels = channels
+        self._keys = keys
+        self._limiter = HandshakeLimiter(context)
+        self._logged_sources: set[str] = set()
+        """The addresses of unlisted nodes that have already been logged."""
+        self.reconfigure()
+        self._rejected = RejectedPackets()
+        self.counters = dict.fromkeys(REASONS, 0)
+        self.effects: list[Transmit | Log | UnlistedHello] = []
+        """Effects that do not belong to a channel; drained by the transport."""
+
+    def reconfigure(self) -> None:
+        """Adapt to a change in the set of peers or links."""
+        self._logged_sources.clear()
+        self._limiter.set_path_count(
+            sum(len(item.links.numbers) for item in self._channels.values())
+        )
+
+    def status(self, now: Nanos) -> "list[RejectionStatus]":
+        """Return a summary of the packets rejected in the last minute."""
+        return self._rejected.status(now)
+
+    def screen(self, batch: Iterable[Buffer], origin: Origin, now: Nanos) -> list[Buffer]:
+        """Count and drop the packets of one read that are not worth decoding, and return the rest.
+
+        Discarding early keeps a flood from taking all CPU time (Mogul and Ramakrishnan,
+        "Eliminating Receive Livelock", 1997). Each packet is judged by itself, because the kernel
+        may coalesce a genuine packet with forgeries that have the same source address.
+        """
+        plausible: list[Buffer] = []
+        foreign: list[Buffer] = []
+        for packet in batch:
+            size = len(packet)
+            if size < 1 or packet[0] != MAGIC or (size > 1 and packet[1] >> 4 != VERSION):
+                foreign.append(packet)
+            elif size < HEADER_BYTES:
+                self.counters["malformed"] += 1
+            elif size == HELLO_BYTES and self._limiter.is_repeated(packet, now):
+                self.counters["hellos_repeated"] += 1
+            else:
+                plausible.append(packet)
+        if foreign:
+            self._on_foreign_packets(foreign, origin, now)
+        return plausible
+
+    def receive(self, packet: Buffer, origin: Origin, now: Nanos) -> Channel | None:
+        """Process a screened packet, and return any channel that now has effects. Never raises."""
+        try:
+            header = decode_header(packet)
+            channel = self._channel_for(header, origin, now)
+            if channel is None:
+                if header.type is PacketType.HELLO:
+                    self._on_unlisted_hello(header, packet, origin)
+                return None
+            if header.type is PacketType.PAIR:
+                accepted = self._on_pair(channel, header, packet, origin, now)
+            else:
+                accepted = self._on_handshake(channel, header, packet, origin, now)
+        except HandshakeRejected as error:
+            is_other_key = error.reason is not Reason.CORRUPT_OR_FORGED
+            self.counters["other_key" if is_other_key else "forged_handshake"] += 1
+            self.log_rejection(error.reason, origin, now, error.theirs)
+            return None
+        except WireError:
+            self.counters["malformed"] += 1
+            return None
+        if not accepted:
+            return None
+        channel.collect_effects(origin.link, now)
+        return channel
+
+    def log_rejection(
+        self, reason: Reason, origin: Origin, now: Nanos, theirs: str = "", count: int = 1
+    ) -> None:
+        """Record packets with a wrong or missing key, and log them unless rate-limited."""
+        ours = self._context.keyring.active.fingerprint if theirs else ""
+        source, node, link = origin
+        line = self._rejected.note(
+            source, link, node, reason, now, theirs=theirs, ours=ours, count=count
+        )
+        if line is not None:
+            self.effects.append(Log(LogEvent.INVALID_DIGEST, node or 0, link, line))
+
+    def _on_foreign_packets(self, packets: list[Buffer], origin: Origin, now: Nanos) -> None:
+        """Record packets of another protocol. They share a source, so the first explains all."""
+        self.counters["not_ust"] += len(packets)
+        is_other_version = claims_sender(packets[0], origin.node)
+        reason = Reason.PROTOCOL_VERSION if is_other_version else classify(packets[0])
+        self.log_rejection(reason, origin, now, count=len(packets))
+
+    def _log_incompatible(self, theirs: Announcement, origin: Origin, now: Nanos) -> None:
+        ours = self._context.announcement
+        self.effects += self._rejected.note_incompatible(*origin, ours, theirs, now)
+
+    def _channel_for(self, header: Header, origin: Origin, now: Nanos) -> Channel | None:
+        """Return the sender's channel, or None if it is unknown or does not match the address."""
+        if header.sender == self._context.me or origin.node not in {None, header.sender}:
+            self.counters["impostor"] += 1
+            if origin.node is not None:
+                sender = header.sender if header.sender in self._channels else origin.node
+                self.log_rejection(Reason.WRONG_ADDRESS, origin._replace(node=sender), now)
+            return None
+        channel = self._channels.get(header.sender)
+        if channel is None:
+            self.counters["stranger"] += 1
+        return channel
+
+    def _on_unlisted_hello(self, header: Header, packet: Buffer, origin: Origin) -> None:
+        """Report a HELLO from an unlisted node, or log its address once."""
+        is_known = header.sender == self._context.me or header.sender in self._channels
+        if is_known or origin.node not in {None, header.sender}:
+            return  # the claimed sender does not match the address
+        if self._context.accepts_unlisted:
+            self._limiter.authenticate(header, packet)
+            self.effects.append(UnlistedHello(header.sender, origin.source))
+            return
+        address = host_of(origin.source)
+        if (
+            address not in self._logged_sources
+            and len(self._logged_sources) < BAD_PACKET_SOURCES_MAX
+        ):
+            self._logged_sources.add(address)
+            self.effects.append(Log(LogEvent.DATAGRAM_UNLISTED_SOURCE, text=address))
+
+    def _on_pair(
+        self, channel: Channel, header: Header, packet: Buffer, origin: Origin, now: Nanos
+    ) -> bool:
+        node, session = self._context.sessions.get(header.key, (channel.node, None))
+        if session is None or node != channel.node:
+            self.counters["session_unknown"] += 1
+            return False
+        try:
+            records = session.open(header, packet)
+        except Forged:
+            self.counters["pair_forged"] += 1
+            self.log_rejection(Reason.CORRUPT_OR_FORGED, origin, now)
+        except Replayed:
+            self.counters["pair_replayed"] += 1
+        else:
+            channel.on_records(session, records, origin.link, now)
+            return True
+        return False
+
+    def _on_handshake(
+        self, channel: Channel, header: Header, packet: Buffer, origin: Origin, now: Nanos
+    ) -> bool:
+        """Process a HELLO, ANSWER or COOKIE, and return True if it was accepted."""
+        match header.type:
+            case PacketType.HELLO:
+                return self._on_hello(channel, header, packet, origin, now)
+            case PacketType.ANSWER:
+                answer = decode_answer(packet)
+                self._limiter.authenticate(header, packet)
+                is_accepted = self._try_step(lambda: channel.peer.on_answer(answer, now))
+                if not is_accepted:
+                    channel.links.on_contact(origin.link, is_late_answer=True)
+                return is_accepted
+            case _:
+                cookie = decode_cookie(packet)
+                self._limiter.authenticate(header, packet)
+                return self._try_step(lambda: channel.peer.on_cookie(cookie, now))
+
+    def _on_hello(
+        self, channel: Channel, header: Header, packet: Buffer, origin: Origin, now: Nanos
+    ) -> bool:
+        hello = decode_hello(packet)
+        limiter = self._limiter
+        if limiter.is_repeated(packet, now):  # of one earlier in the same read
+            self.counters["hellos_repeated"] += 1
+            return False
+        keys = limiter.authenticate(header, packet)
+        if hello.destination != self._context.me:
+            self.counters["impostor"] += 1
+            self.log_rejection(Reason.WRONG_ADDRESS, origin, now)
+        elif self._context.announcement.level_with(hello.announcement) is None:
+            self.counters["incompatible"] += 1
+            self._log_incompatible(hello.announcement, origin._replace(node=channel.node), now)
+        elif limiter.is_busy() and not limiter.has_valid_cookie(origin.source, packet, now):
+            if not limiter.may_send_cookie(hello):
+                self.counters["hellos_dropped"] += 1
+                return False
+            self.counters["cookies_sent"] += 1
+            cookie = limiter.cookie(keys, hello, origin.source, now)
+            self.effects.append(Transmit(((channel.node, origin.link),), [cookie]))
+        else:
+            channel.links.on_contact(origin.link)
+            return self._try_step(
+                lambda: channel.peer.on_hello(hello, keys, self._keys.granted, now)
+            )
+        return False
+
+    def _try_step(self, step: Callable[[], None]) -> bool:
+        """Run a handshake step and return True on success. A failure only increments a counter."""
+        try:
+            step()
+        except WireError:
+            self.counters["handshake_failed"] += 1
+            return False
+        return True

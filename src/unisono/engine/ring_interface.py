@@ -1,0 +1,226 @@
+"""Requests, events and effects exchanged between the ordering layer and the services.
+
+Totem and the services both import this module, so neither has to import the other. It corresponds
+to totempg_groups_* in Corosync's exec/totempg.h. The semantics are those of section 2 of "The Totem
+Single-Ring Ordering and Membership Protocol".
+"""
+
+from collections.abc import Mapping
+from dataclasses import field
+from enum import Enum, IntEnum
+
+from unisono._base.event import event
+from unisono._base.ids import Buffer, NodeId, RingId, Seq
+from unisono.engine.quorum import Electorate
+
+
+class Guarantee(IntEnum):
+    """The delivery guarantee of a multicast.
+
+    AGREED delivers in total order. SAFE also waits until every member has received the message.
+    """
+
+    AGREED = 0
+    SAFE = 1
+
+
+class ConfigurationKind(Enum):
+    """The type of a configuration. A transitional one precedes each regular one."""
+
+    TRANSITIONAL = "transitional"
+    REGULAR = "regular"
+
+
+class SubmitResult(Enum):
+    """The outcome of submitting a request: accepted, or rejected because the queue is full."""
+
+    ACCEPTED = "accepted"
+    FULL = "full"
+
+
+# -- Requests from the services to the ordering layer ----------------------------------------------
+
+
+@event
+class Multicast:
+    """A request to send `payload` to all members of the process group `group`.
+
+    `client` is the local client on whose behalf the message is sent, or 0 for the daemon's own
+    messages. One client's messages stay in order, but may be overtaken by those of another.
+    """
+
+    group: bytes
+    payload: Buffer
+    guarantee: Guarantee = Guarantee.AGREED
+    client: int = 0
+
+
+@event
+class SyncFinished:
+    """Notification that the services have synchronised on `ring` and normal traffic may resume.
+
+    `all_unisono` is True if all members are known to run Unisono. Every member computes the same
+    value.
+    """
+
+    all_unisono: bool
+    ring: RingId
+
+
+@event
+class Leave:
+    """A request to leave the ring gracefully. `Left` signals completion."""
+
+
+@event
+class ReformRing:
+    """An administrator's request to form a new ring from all reachable nodes."""
+
+
+@event
+class NodeDown:
+    """A request to form a ring without `node`, which seems to have exited.
+
+    As an effect, it tells the transport that a member has announced its exit.
+    """
+
+    node: NodeId
+
+
+@event
+class Exclude:
+    """A request to keep `nodes` out of all rings from now on. It replaces the previous one."""
+
+    nodes: frozenset[NodeId]
+    standby: Mapping[NodeId, frozenset[NodeId]] = field(default_factory=dict)
+    """Working nodes to wait for whenever the others have no majority in `electorate`.
+
+    Each comes with the nodes that it cannot share a ring with.
+    """
+    electorate: Electorate | None = None
+    pending: frozenset[NodeId] = frozenset()
+    """The nodes to fail if the consensus timeout expires, instead of all that have not agreed."""
+    failover_ns: int = 0
+    """The failover timeout to propose for new rings, or 0 for Corosync's timers."""
+    distrusted: frozenset[NodeId] = frozenset()
+    """The nodes whose failed lists must not be adopted, because the fault is probably their own."""
+
+
+@event
+class LeaseReceived:
+    """A lease message from `node`, which need not be a member."""
+
+    node: NodeId
+    payload: bytes
+
+
+# -- Events from the ordering layer to the services ------------------------------------------------
+
+
+@event
+class Delivered:
+    """A message delivered in total order. `ring` and `seq` identify its last packet."""
+
+    origin: NodeId
+    group: bytes
+    payload: memoryview
+    ring: RingId
+    seq: Seq
+
+
+@event
+class ConfigurationChanged:
+    """A configuration change. `ring` is the new regular ring, even for a transitional one."""
+
+    kind: ConfigurationKind
+    ring: RingId
+    members: tuple[NodeId, ...]
+    left: tuple[NodeId, ...]
+    joined: tuple[NodeId, ...]
+
+
+@event
+class LeaseChanged:
+    """Notification that this node has lost or regained the lease that it needs to report quorum."""
+
+    is_held: bool | None
+    """None while a daemon that has resumed after a long pause is asking its peers."""
+
+
+@event
+class LeasesRefused:
+    """Notification, also for the transport, of whether a member insists on Corosync's timers."""
+
+    is_refused: bool
+
+
+# -- Effects that the drivers execute --------------------------------------------------------------
+
+
+@event
+class RingInstalled:
+    """Notification for the transport that a regular configuration has been installed."""
+
+    ring: RingId
+    members: tuple[NodeId, ...]
+    is_synced: bool = False
+    """Set in a second notification, which a large cluster sends after synchronisation."""
+
+
+@event
+class StoreVote:
+    """Notification for the transport of whether this node's member of the store can vote."""
+
+    quorum: int
+    """The number of voters that the store needs, or 0 if the member cannot be one of them."""
+    is_guest: bool = False
+    """Whether the ring is a daemon's, and so has other users than the store."""
+
+
+@event
+class DeadlineMissed:
+    """Notification for the transport that a delivery deadline has passed without progress."""
+
+    deadline_ns: int
+    stalled_ns: int
+    """The sum of the deadlines that have passed since the last progress."""
+
+
+@event
+class SendLease:
+    """A request to send a lease message outside the ring. A late token sends one to all (0)."""
+
+    node: NodeId
+    payload: bytes
+
+
+@event
+class SendTo:
+    """A request to unicast a datagram, such as the token, to `target`."""
+
+    target: NodeId
+    datagram: bytes
+
+
+@event
+class SendAll:
+    """A request to send datagrams, in order, to all configured nodes except the local one."""
+
+    datagrams: list[bytes]
+
+
+@event
+class StoreRingSeq:
+    """A request to persist a ring sequence reservation in the background, and then confirm it."""
+
+    seq: int
+
+
+@event
+class Left:
+    """Notification that the state machine has left the ring and will send nothing more."""
+
+
+@event
+class Discard:
+    """A request to drop the datagrams that the sockets queued while the process was paused."""

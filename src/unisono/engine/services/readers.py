@@ -1,0 +1,275 @@
+"""Detection of lagging and stalled clients from the size of their output queues.
+
+A *lagging* client is behind but still reading. Its group is held however slowly it reads. A client
+that reads nothing for the stall timeout is *stalled*: its group is released and only its own queue
+grows, until it is disconnected. Nothing here ever slows down the ring or another group.
+
+Holding senders can deadlock a process that reads only after it has sent. As in Parks' scheduler for
+process networks ("Bounded Scheduling of Process Networks", 1995), such a deadlock is resolved by
+enlarging the full queue. We cannot observe a deadlock directly, so we infer it when a process with
+a held connection reads nothing for a while. That time grows with the queue, up to the stall
+timeout, so a process that is merely slow soon stops being mistaken for a deadlocked one.
+
+Corosync has no equivalent: it buffers whatever its clients do not read.
+"""
+
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
+from typing import Final, NamedTuple, Protocol
+
+from unisono._base.ids import MS, SECOND, ClientId, Nanos, NodeId, Pid
+from unisono._base.log_events import Log, LogEvent
+from unisono.engine.ipc_interface import Disconnect
+from unisono.engine.limits import (
+    CLIENT_OUTPUT_BYTES_SLOW,
+    CLIENT_PROGRESS_BYTES_MIN,
+    CLIENT_QUEUED_BYTES_MAX,
+    CLIENT_STALL_SECONDS,
+    CLIENTS_OUTPUT_BYTES_MAX,
+    REPLICA_STALL_MS,
+    RING_SHARE_BYTES,
+    STALLED_OUTPUT_BYTES_MAX,
+)
+
+DEADLOCK_WAIT_MIN_NS: Final = 20 * MS
+"""The shortest time without reading after which a held process counts as deadlocked."""
+INCIDENT_END_NS: Final = 2 * SECOND
+"""How long a client must keep up before the end of its backlog is logged.
+
+A slow reader catches up and falls behind many times a second, which is logged as one incident.
+"""
+LOW_MEMORY_DIVISOR: Final = 8
+"""The factor by which the lag threshold shrinks while half of the total limit is in use."""
+
+
+class Queue(Protocol):
+    """The output queue of one client."""
+
+    @property
+    def client(self) -> ClientId:
+        """The client's id."""
+
+    @property
+    def output_bytes(self) -> int:
+        """The number of bytes that the client has not read yet."""
+
+    @property
+    def taken_bytes(self) -> int:
+        """The number of bytes that the client has read since it connected."""
+
+
+class Reader(NamedTuple):
+    """What the services know about a local client."""
+
+    node: NodeId
+    pid: Pid
+    group: bytes = b""
+    can_hold_senders: bool = False
+    """Whether holding the group stops the client's queue from growing."""
+    is_blocked: bool = False
+    """Whether this or another connection of the process is waiting for a held group."""
+    is_replica: bool = False
+
+
+class Bounds(NamedTuple):
+    """The thresholds of client flow control; see `limits`. The simulator uses smaller values."""
+
+    slow_bytes: int = CLIENT_OUTPUT_BYTES_SLOW
+    stalled_bytes: int = STALLED_OUTPUT_BYTES_MAX
+    all_bytes: int = CLIENTS_OUTPUT_BYTES_MAX
+    progress_bytes: int = CLIENT_PROGRESS_BYTES_MIN
+    stall_timeout_ns: int = CLIENT_STALL_SECONDS * SECOND
+    replica_stall_timeout_ns: int = REPLICA_STALL_MS * MS
+    ring_share_bytes: int = RING_SHARE_BYTES
+    queued_bytes: int = CLIENT_QUEUED_BYTES_MAX
+
+
+BOUNDS: Final = Bounds()
+
+
+@dataclass(slots=True)
+class _Backlog:
+    """The state of a client whose queue has exceeded the lag threshold."""
+
+    reader: Reader
+    taken_bytes: int
+    read_at: int
+    """When the client last made progress."""
+    waiting_since: int
+    """When the client last made progress or was not both lagging and blocked."""
+    size: int = 0
+    excused_bytes: int = 0
+    """The part of the queue that does not count towards the lag threshold."""
+    is_lagging: bool = False
+    is_stalled: bool = False
+
+
+@dataclass(slots=True)
+class _Incident:
+    """A backlog whose start has been logged."""
+
+    reader: Reader
+    description: str
+    seen_at: int
+    is_stalled: bool = False
+
+    def log(self, event: LogEvent) -> Log:
+        return Log(event, self.reader.node, self.reader.pid, self.description)
+
+
+class Readers:
+    """The monitor that decides which clients hold their groups and which are disconnected."""
+
+    __slots__ = (
+        "_backlogs", "_bounds", "_find", "_incidents", "_process_name", "lagging", "stalled",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        find: Callable[[ClientId], Reader | None],
+        process_name: Callable[[int], str],
+        bounds: Bounds = BOUNDS,
+    ) -> None:
+        self._find = find
+        self._process_name = process_name
+        self._bounds = bounds
+        self._backlogs: dict[ClientId, _Backlog] = {}
+        self._incidents: dict[ClientId, _Incident] = {}
+        self.lagging: dict[ClientId, bytes] = {}
+        """The clients that senders must wait for, and their groups."""
+        self.stalled: frozenset[ClientId] = frozenset()
+        """The clients that have a backlog and have stopped reading."""
+
+    @property
+    def has_open_incidents(self) -> bool:
+        """Whether the end of a backlog has yet to be logged."""
+        return bool(self._incidents)
+
+    def is_behind(self, client: ClientId) -> bool:
+        """Return True if the client had a backlog at the last update."""
+        return client in self._backlogs
+
+    def describe(self, client: ClientId) -> str:
+        """Return a client's pid, process name and group, for the log and the status."""
+        reader = self._find(client)
+        if reader is None:
+            return "a client that has exited"
+        name = self._process_name(reader.pid)
+        group = reader.group.decode("utf-8", "backslashreplace")
+        parts = (f"pid {reader.pid}", name and f"process {name}", group and f"group {group}")
+        return ", ".join(filter(None, parts))
+
+    def update(self, queues: Collection[Queue], now: Nanos) -> list[Log | Disconnect]:
+        """Reclassify the clients and return the effects. Call this often while any is lagging."""
+        bounds = self._bounds
+        total = sum(queue.output_bytes for queue in queues)
+        is_memory_low = total > bounds.all_bytes // 2
+        threshold = bounds.slow_bytes // (LOW_MEMORY_DIVISOR if is_memory_low else 1)
+        backlogs: dict[ClientId, _Backlog] = {}
+        for queue in queues:
+            backlog = self._track(queue, threshold, now)
+            if backlog is not None:
+                self._classify(backlog, threshold, now)
+                backlogs[queue.client] = backlog
+        self._backlogs = backlogs
+        self.lagging = {key: item.reader.group for key, item in backlogs.items() if item.is_lagging}
+        self.stalled = frozenset(key for key, item in backlogs.items() if item.is_stalled)
+        return [*self._report(now), *self._evict(total)]
+
+    def _track(self, queue: Queue, threshold: int, now: Nanos) -> _Backlog | None:
+        """Record a client's progress, and return its backlog or None if it has none."""
+        backlog, size, taken = (
+            self._backlogs.get(queue.client),
+            queue.output_bytes,
+            queue.taken_bytes,
+        )
+        # Hysteresis: a client stays behind until its queue is down to half the threshold.
+        if size <= (threshold if backlog is None else threshold // 2):
+            return None
+        reader = self._find(queue.client)
+        if reader is None:
+            return None
+        if backlog is None:
+            backlog = _Backlog(reader, taken, now, now)
+        elif taken - backlog.taken_bytes >= self._bounds.progress_bytes:
+            backlog.taken_bytes, backlog.read_at, backlog.waiting_since = taken, now, now
+        elif not (backlog.is_lagging and reader.is_blocked):
+            backlog.waiting_since = now
+        backlog.reader, backlog.size = reader, size
+        return backlog
+
+    def _classify(self, backlog: _Backlog, threshold: int, now: Nanos) -> None:
+        bounds, size = self._bounds, backlog.size
+        is_replica = backlog.reader.is_replica
+        timeout_ns = bounds.replica_stall_timeout_ns if is_replica else bounds.stall_timeout_ns
+        backlog.is_stalled = now - backlog.read_at >= timeout_ns
+        if backlog.is_stalled or now - backlog.waiting_since >= self._deadlock_wait_ns(size):
+            # A stalled client is excused too, so that its group need not wait while it catches up.
+            backlog.excused_bytes, backlog.is_lagging = size, False
+            return
+        backlog.excused_bytes = min(backlog.excused_bytes, size)
+        excess = size - backlog.excused_bytes
+        if excess > threshold:
+            backlog.is_lagging = True
+        elif backlog.is_lagging and excess <= threshold // 2:
+            # It does read while its group is held, so shrink its queue back step by step.
+            backlog.excused_bytes = max(0, backlog.excused_bytes - threshold // 4)
+            backlog.is_lagging = False
+
+    def _deadlock_wait_ns(self, size: int) -> int:
+        """Return how long a blocked client with a queue of `size` bytes waits before it grows."""
+        bounds = self._bounds
+        wait_ns = bounds.stall_timeout_ns * size**4 // bounds.stalled_bytes**4
+        return max(DEADLOCK_WAIT_MIN_NS, wait_ns)
+
+    def _report(self, now: Nanos) -> list[Log]:
+        """Return log events for the backlogs that have started, stalled, resumed or ended."""
+        logs: list[Log] = []
+        for client, backlog in self._backlogs.items():
+            if client not in self._incidents and (backlog.is_lagging or backlog.is_stalled):
+                incident = _Incident(backlog.reader, self.describe(client), now)
+                self._incidents[client] = incident
+                logs.append(incident.log(LogEvent.CLIENT_BACKLOG_STARTED))
+        for client, incident in list(self._incidents.items()):
+            is_stalled = client in self.stalled
+            if is_stalled != incident.is_stalled and self._find(client) is not None:
+                incident.is_stalled = is_stalled
+                event = LogEvent.CLIENT_ASLEEP if is_stalled else LogEvent.CLIENT_AWAKE
+                logs.append(incident.log(event))
+            if client in self._backlogs:
+                incident.seen_at = now
+            elif now - incident.seen_at >= INCIDENT_END_NS:
+                logs.append(self._incidents.pop(client).log(LogEvent.CLIENT_BACKLOG_ENDED))
+        return logs
+
+    def _evict(self, total: int) -> list[Disconnect]:
+        """Disconnect the clients that exceed a limit although nothing can stop their senders."""
+        bounds = self._bounds
+        candidates = sorted(
+            (not backlog.is_stalled, -backlog.size, client)
+            for client, backlog in self._backlogs.items()
+            if self._may_keep_growing(backlog)
+        )
+        effects: list[Disconnect] = []
+        for *_, client in candidates:
+            backlog = self._backlogs[client]
+            if backlog.is_stalled and backlog.size > bounds.stalled_bytes:
+                cause = f"it has stopped reading (limit {bounds.stalled_bytes})"
+            elif total > bounds.all_bytes:
+                cause = f"all clients together exceed the limit of {bounds.all_bytes}"
+            else:
+                break
+            total -= backlog.size
+            reason = f"{self.describe(client)}: {backlog.size} bytes are unread and {cause}"
+            effects.append(Disconnect(client, reason, LogEvent.CLIENT_TOO_SLOW))
+        return effects
+
+    def _may_keep_growing(self, backlog: _Backlog) -> bool:
+        """Return True if holding the client's group cannot be relied on to bound its queue."""
+        return (
+            backlog.is_stalled
+            or not backlog.reader.can_hold_senders
+            or (backlog.reader.is_blocked and backlog.excused_bytes > 0)
+            # A sender is held only after a whole message, so new connections and fragments get by.
+            or backlog.size - backlog.excused_bytes > self._bounds.stalled_bytes
+        )

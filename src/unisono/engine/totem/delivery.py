@@ -1,0 +1,203 @@
+"""Delivery of ordered packets and configuration changes to the layer above.
+
+During sync, packets are delivered one at a time, so that the services' response takes effect before
+the next packet. Sync has its own reassembly buffers; the regular ones are left untouched until it
+ends. See totempg_deliver_fn and totempg_waiting_trans_ack_cb in Corosync's exec/totempg.c, and
+messages_deliver_to_app in exec/totemsrp.c.
+"""
+
+from collections import deque
+from collections.abc import Collection
+
+from unisono._base.errors import WireError
+from unisono._base.ids import SEQ_MASK, NodeId, RingId, Seq, seq_add, seq_less
+from unisono._base.log_events import Log, LogEvent
+from unisono.engine.ring_interface import ConfigurationChanged, ConfigurationKind, Delivered
+from unisono.engine.totem.sort_queue import SortQueue
+from unisono.engine.totem.totempg_assembly import Assembler
+from unisono.engine.totem.wire.pg import decode_prefix
+from unisono.engine.totem.wire.single import decode_single
+from unisono.engine.totem.wire.srp import MCAST_HEADER_BYTES, Mcast
+
+
+class Delivery:
+    """Converts ordered packets and configuration changes into effects."""
+
+    __slots__ = ("_effects", "_departed", "_normal", "_sync", "_undrained_changes", "assembler",
+                 "caller_syncing", "ring", "syncing", "waiting")  # fmt: skip
+
+    def __init__(self, effects: list[object]) -> None:
+        self._effects = effects
+        self._normal = Assembler()
+        self._sync = Assembler()
+        self._departed: tuple[NodeId, ...] = ()
+        self._undrained_changes = 0
+        """The number of configuration changes in the effect list that have not been drained."""
+        self.assembler = self._normal
+        self.waiting: deque[Mcast | ConfigurationChanged] = deque()
+        """Ordered packets and configuration changes that are queued behind an unfinished sync."""
+        self.syncing = False
+        """True from a transitional configuration until sync completes on the regular one."""
+        self.ring: RingId | None = None
+        """The ID of the most recently installed regular configuration."""
+        self.caller_syncing = False
+        """The value of `syncing` as seen by the caller, which only knows the drained effects."""
+
+    # -- input from the ring -----------------------------------------------------------------------
+
+    def deliver(self, store: SortQueue) -> None:
+        """Deliver the messages in `store` up to the first gap or unconfirmed safe message.
+
+        Agreed messages wait behind a safe one, because both share one total order. Corosync members
+        do not wait for safe messages.
+        """
+        messages, packet = store.messages, self._deliver_packet
+        seq = store.delivered
+        next_seq = (seq + 1) & SEQ_MASK
+        while (message := messages.get(next_seq)) is not None:
+            if message.guarantee and seq_less(store.safe_point, next_seq):
+                break
+            packet(message)
+            seq = next_seq
+            next_seq = (seq + 1) & SEQ_MASK
+        store.delivered = seq
+
+    def deliver_transitional(self, store: SortQueue, trans_members: Collection[NodeId]) -> None:
+        """Deliver the remaining messages of the old ring in the transitional configuration.
+
+        Everything up to the first gap is delivered, including unconfirmed safe messages. After a
+        gap, only messages from `trans_members` are, because the others may causally depend on a
+        missing message. This is the last step of the paper's recovery protocol.
+        """
+        gap = False
+        seq = store.delivered
+        while seq != store.high:
+            seq = seq_add(seq, 1)
+            message = store.messages.get(seq)
+            if message is None:
+                gap = True
+            elif not gap or message.system_from in trans_members:
+                self._deliver_packet(message)
+            else:
+                self._effects.append(Log(LogEvent.MESSAGE_SKIPPED, message.system_from, seq))
+        store.delivered = store.high
+
+    def configuration(
+        self,
+        kind: ConfigurationKind,
+        ring: RingId,
+        members: tuple[NodeId, ...],
+        *,
+        left: tuple[NodeId, ...] = (),
+        joined: tuple[NodeId, ...] = (),
+    ) -> None:
+        """Deliver a configuration change after all messages that were ordered before it."""
+        change = ConfigurationChanged(kind, ring, members, left, joined)
+        if self.syncing or self.waiting:
+            self.waiting.append(change)
+        else:
+            self._install(change)
+
+    def _deliver_packet(self, message: Mcast) -> None:
+        """Deliver one packet, or queue it if a sync is in progress."""
+        if self.syncing or self.waiting:
+            self.waiting.append(message)
+        else:
+            self._unpack(message)
+
+    # -- interface to the caller -------------------------------------------------------------------
+
+    def sync_finished(self, ring: RingId) -> None:
+        """End the sync for `ring`, unless a later configuration has already been installed."""
+        if ring == self.ring:
+            self.syncing = self.caller_syncing = False
+            self.assembler = self._normal
+
+    def take_effects(self) -> list[object]:
+        """Remove and return the next batch of effects, which is empty only if none remain."""
+        effects = self._effects
+        if not effects and self.waiting:
+            self._deliver_waiting()
+        count = self._batch_size() if self._undrained_changes else len(effects)
+        batch = effects[:count]
+        del effects[:count]
+        return batch
+
+    def _deliver_waiting(self) -> None:
+        """Deliver queued items, stopping after the first one that has effects during sync."""
+        waiting = self.waiting
+        while waiting:
+            item = waiting.popleft()
+            if isinstance(item, ConfigurationChanged):
+                self._install(item)
+            else:
+                self._unpack(item)
+            if self.syncing and self._effects:
+                return
+
+    def _batch_size(self) -> int:
+        """Return the size of the next batch, in which a configuration change is always alone.
+
+        Otherwise the caller's response to an earlier message could be mistaken for part of the
+        sync.
+        """
+        effects = self._effects
+        index = next(
+            n for n, effect in enumerate(effects) if isinstance(effect, ConfigurationChanged)
+        )
+        if index:
+            return index
+        self._undrained_changes -= 1
+        self.caller_syncing = True
+        return 1
+
+    # -- packets and configurations ---------------------------------------------------------------
+
+    def _install(self, change: ConfigurationChanged) -> None:
+        if change.kind is ConfigurationKind.TRANSITIONAL:
+            self.syncing = True
+            self._departed = change.left
+        else:
+            # Wait until now, because the transitional configuration still used the old buffers.
+            for node in self._departed:
+                self._normal.discard(node)
+            self._sync.clear()
+            self.assembler = self._sync
+            self.ring = change.ring
+        self._effects.append(change)
+        self._undrained_changes += 1
+
+    def _unpack(self, message: Mcast) -> None:
+        if message.encapsulated:
+            return  # its payload was delivered with the old ring's messages
+        effects = self._effects
+        origin = message.origin
+        ring, seq = message.ring, Seq(message.seq)
+        if message.complete is not None:
+            for group, payload in message.complete:
+                effects.append(Delivered(origin, group, memoryview(payload), ring, seq))
+            return
+        assembler = self.assembler
+        if origin not in assembler.partial and (single := decode_single(message.datagram)):
+            effects.append(Delivered(origin, single[0], single[1], ring, seq))
+            return
+        orphans = assembler.orphans
+        try:
+            messages = assembler.accept(origin, memoryview(message.datagram)[MCAST_HEADER_BYTES:])
+        except WireError as error:
+            effects.append(Log(LogEvent.PACKET_MALFORMED, origin, seq, str(error)))
+            return
+        if assembler.orphans != orphans:
+            effects.append(Log(LogEvent.FRAGMENT_ORPHANED, origin, seq))
+        prefix, start = None, 0
+        groups: list[bytes] = []
+        for data in messages:
+            if prefix is None or data[:start] != prefix:  # it is usually that of the last message
+                try:
+                    groups, start = decode_prefix(data)
+                except WireError as error:
+                    effects.append(Log(LogEvent.PACKET_MALFORMED, origin, seq, str(error)))
+                    continue
+                prefix = data[:start]
+            for group in groups:
+                effects.append(Delivered(origin, group, data[start:], ring, seq))

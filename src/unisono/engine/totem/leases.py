@@ -1,0 +1,418 @@
+"""Quorum leases (Gray and Cheriton, SOSP 1989), which make fast failover safe.
+
+A node reports quorum only while enough nodes for a quorum have promised not to move on without it.
+Any other quorate ring would need one of them, and that one's `Gate` is closed. The holder counts
+the term from before the promise was made, so the clocks need only run at about the same rate.
+
+A token that returns has visited every member since it left, and so renews the lease for free. A
+node sends requests only while the token is late.
+
+With Corosync's timers, a node may report quorum for the token plus consensus timeout after its ring
+has broken. Beyond that it is in overtime, and needs grants as above. Where they cannot be asked
+for, a join stands in for its sender's grant. Corosync keeps quorum until the next ring has formed,
+so that is never the longer overlap.
+"""
+
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+from typing import Final
+
+from unisono._base.ids import MS, NO_NODE, Nanos, NodeId
+from unisono.engine.quorum import Electorate
+from unisono.engine.ring_interface import LeasesRefused, SendLease
+from unisono.engine.scaling import extra_nodes, stretch
+from unisono.engine.totem.context import Context
+from unisono.engine.totem.gate import Gate
+from unisono.engine.totem.timers import NEVER, Timer
+from unisono.engine.totem.wire.lease import Kind, Lease, encode_lease
+from unisono.engine.totem.wire.srp import CommitToken, Join
+
+TICKS_PER_TIMEOUT: Final = 8
+"""The intervals below are in eighths of the failover timeout. Requests repeat once per tick."""
+HOLD_TICKS: Final = 2
+"""The longest token hold. The lease of a healthy node is at most two holds old."""
+RENEW_TICKS: Final = 2 * HOLD_TICKS + 1
+"""The age of a lease at which the token is late."""
+TERM_TICKS: Final = RENEW_TICKS + TICKS_PER_TIMEOUT
+"""The length of a promise, which lets a lease outlast a pause of one failover timeout."""
+RETRY_TICKS_MAX: Final = 3
+"""The interval between requests on a large ring, where a lost grant rarely matters."""
+ROUND_TRIP_TICKS_MAX: Final = 32
+"""The longest round trip for which a node requests a longer term."""
+OVERTIME_TERMS_PER_TOKEN: Final = 2
+"""Terms are short in overtime, since the node that prevents a ring may obtain one too."""
+DELAYS_PER_TOKEN: Final = 20
+"""The ratio of the token timeout to the longest network delay that we design for."""
+MARGIN_DIVISOR: Final = 16
+"""The holder gives up this part of each term, to allow for clock drift and a late timer."""
+
+
+class Leases:
+    """This node's lease, and its promises to the other nodes.
+
+    Attributes:
+        gate: The promises.
+        offer_ms: The failover timeout that this node proposes for new rings, or 0.
+        expires_at: The time from which this node must not report quorum.
+    """
+
+    __slots__ = (
+        "_context", "_electorate", "_grants", "_installed", "_is_dynamic", "_is_needed",
+        "_is_refused", "_latest", "_members", "_offered_ms", "_renew_at", "_renews",
+        "_resigned_at", "_resigned_seq", "_round_trip_ns", "_started_at", "_tick_ns",
+        "_token_tick_ns", "_valid_until", "_visited_at", "expires_at", "gate", "offer_ms",
+        "_was_quorate", "_ring_due", "_grace_ns", "_joins", "_is_mixed", "_doubt_until",
+        "_opponents", "_joins_due",
+    )  # fmt: skip
+
+    def __init__(self, context: Context, ring_seq: int, *, is_dynamic: bool) -> None:
+        """Create the state. With `is_dynamic`, there is no nodelist and each node has one vote."""
+        self._context = context
+        self._is_dynamic = is_dynamic
+        self._electorate: Electorate | None = None
+        self.gate = Gate()
+        self.offer_ms = self._offered_ms = 0
+        self.expires_at = NEVER
+        self._is_refused = False
+        self._started_at = 0
+        # the ring whose token is circulating, which may still be in recovery
+        self._members: Collection[NodeId] = ()
+        self._token_tick_ns = 0
+        self._renews = False
+        self._visited_at = 0
+        self._latest: tuple[int, Collection[NodeId]] = ring_seq, ()
+        """The last ring that this node has committed to and that may have become quorate."""
+        # the installed ring
+        self._installed: tuple[int, Collection[NodeId]] = ring_seq, ()
+        self._tick_ns = 0
+        self._was_quorate = False
+        """Whether clients may have seen quorum at any time since the last synchronisation."""
+        self._is_needed = False
+        """Whether this node's quorum depends on other nodes."""
+        self._resigned_seq = self._resigned_at = 0
+        """The installed ring if clients know that it has no quorum, or 0; and since when."""
+        self._grants: dict[NodeId, int] = {}
+        self._valid_until = self._renew_at = self._round_trip_ns = 0
+        self._ring_due = NEVER
+        """When overtime begins, with Corosync's timers."""
+        self._grace_ns = NEVER
+        """What was left of the lease when a ring was installed that may turn out inquorate."""
+        self._is_mixed = False
+        self._joins: dict[NodeId, int] = {}
+        """Until when each node's last join or token stands in for a grant."""
+        self._joins_due = 0
+        """Until when they last made a lease. It equals `_ring_due` while that rests on them."""
+        self._opponents: set[NodeId] = set()
+        self._doubt_until = 0
+
+    # -- votes -------------------------------------------------------------------------------------
+
+    def set_electorate(self, electorate: Electorate) -> None:
+        """Apply a change of votes. Without any, there is no quorum to protect."""
+        self._electorate = electorate
+        self._renews = self.may_be_quorate(self._members)
+        if self._resigned_seq and self.may_be_quorate(self._installed[1]):
+            self._resigned_seq, self._latest = 0, self._installed
+            self._was_quorate = True
+        self._update_need()
+
+    def _votes(self, nodes: Collection[NodeId]) -> Electorate:
+        assert self._electorate is not None
+        if self._is_dynamic:
+            return replace(self._electorate, votes=dict.fromkeys(nodes, 1))
+        return self._electorate
+
+    def may_be_quorate(self, nodes: Collection[NodeId]) -> bool:
+        """Return True if a ring of `nodes` could have quorum, perhaps through a quorum device."""
+        if self._electorate is None:
+            return False
+        votes = self._votes(nodes)
+        return votes.is_majority(nodes) or votes.is_quorate(nodes, with_device=True)
+
+    def _suffice(self, grantors: set[NodeId]) -> bool:
+        """Return True if promises from `grantors` make a lease. A quorum device makes none."""
+        members = self._installed[1]
+        if grantors.issuperset(members) and self.may_be_quorate(members):
+            return True
+        return self._votes(grantors).is_quorate(grantors)
+
+    def _vouched_until(self, promises: Mapping[NodeId, int]) -> int:
+        """Return until when enough of `promises` last to make a lease, or 0."""
+        grantors = {self._context.me}
+        for grantor, until in sorted(promises.items(), key=lambda item: -item[1]):
+            grantors.add(grantor)
+            if self._suffice(grantors):
+                return until
+        return 0
+
+    def _update_need(self) -> None:
+        self._is_needed = self._electorate is not None and not self._suffice({self._context.me})
+        self._schedule()
+
+    # -- the life of a ring ------------------------------------------------------------------------
+
+    @property
+    def failover_ns(self) -> int:
+        """The failover timeout of the installed ring, or 0 if it uses Corosync's timers."""
+        return TICKS_PER_TIMEOUT * self._tick_ns
+
+    @property
+    def _timers_ns(self) -> int:
+        settings = self._context.settings
+        return settings.token_timeout_ns + settings.consensus_ns
+
+    @property
+    def _term_ns(self) -> int:
+        return TERM_TICKS * self._token_tick_ns or self._timers_ns
+
+    @property
+    def _request_tick_ns(self) -> int:
+        token_ns = self._context.settings.token_timeout_ns
+        return self._tick_ns or token_ns // (OVERTIME_TERMS_PER_TOKEN * TERM_TICKS)
+
+    @property
+    def _trusts_joins(self) -> bool:
+        return self._is_mixed or not self._context.settings.has_leases
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the failover timeout has changed enough to be worth a new ring."""
+        has_peers = len(self._installed[1]) > 1
+        return has_peers and 4 * abs(self.offer_ms - self._offered_ms) > self._offered_ms
+
+    def is_secure(self, now: Nanos) -> bool:
+        """Return True if the lease will last long enough to be worth reporting quorum again."""
+        return now + HOLD_TICKS * self._tick_ns < self.expires_at
+
+    def doubt_until(self, resumed_at: int) -> int:
+        """Return when a lease that has ended must be reported as lost, despite a recent pause."""
+        if self._doubt_until <= self.expires_at:  # or a node that stutters would never step down
+            # After a pause, Corosync stays silent until libknet has brought its links up again.
+            settings = self._context.settings
+            wait_ns = settings.consensus_ns if self._is_mixed else settings.token_timeout_ns // 2
+            self._doubt_until = resumed_at + wait_ns
+        return 0 if self._tick_ns else self._doubt_until
+
+    def start(self, now: Nanos) -> None:
+        """Record when this incarnation began."""
+        self._started_at = self._resigned_at = now
+
+    def on_commit(self, commit: CommitToken) -> None:
+        """Add our offer to a commit token. The most tolerant one wins, and 0 beats all others."""
+        if commit.failover_ms is not None:
+            offers = commit.failover_ms, self.offer_ms
+            commit.failover_ms = max(offers) if all(offers) else 0
+        self._offered_ms = self.offer_ms
+        if self.may_be_quorate(commit.addr):
+            self._latest = commit.ring.seq, commit.addr
+
+    def on_recovery(self, commit: CommitToken, now: Nanos) -> None:
+        """Make the first promise to the members of a new ring."""
+        self._members, self._visited_at = commit.addr, now
+        tick_ns = self._token_tick_ns = (commit.failover_ms or 0) * MS // TICKS_PER_TIMEOUT
+        self._renews = self.may_be_quorate(commit.addr)
+        self._is_mixed = commit.failover_ms is None
+        is_limited = tick_ns and len(commit.addr) > 1
+        self._context.hold_ns_max = HOLD_TICKS * tick_ns if is_limited else NEVER
+        self.gate.prune(now)
+        for node in commit.addr:
+            self.gate.promise(node, commit.ring.seq, now + self._term_ns)
+
+    def on_token(self, forwarded_at: int, now: Nanos, *, is_installed: bool) -> None:
+        """Renew the promises, and the lease from when this node last forwarded the token."""
+        self._visited_at = now
+        if (tick_ns := self._token_tick_ns) and self._renews:
+            until = forwarded_at + _usable_ns(TERM_TICKS * tick_ns)
+            if until > self._valid_until:
+                self._valid_until, self._round_trip_ns = until, 0
+                self._renew_at = forwarded_at + RENEW_TICKS * tick_ns
+                self._schedule()
+        if not is_installed:
+            self._joins |= dict.fromkeys(self._members, now + self._timers_ns)
+        elif not self._tick_ns:
+            self._restart_timers(now)
+
+    def _restart_timers(self, now: Nanos) -> None:
+        if self._grace_ns > 0:
+            self._ring_due = now + self._timers_ns
+        self._schedule()
+
+    def on_join(self, join: Join, now: Nanos) -> None:
+        """Let a join vouch for us, unless its sender may have had a ring without us meanwhile."""
+        if self._context.me in join.failed or join.leave:
+            self._opponents.add(join.system_from)
+            if not join.leave:
+                self._heed_proposal(join, now)
+        elif self._context.me in join.proc and join.system_from not in self._opponents:
+            self._joins[join.system_from] = now + self._timers_ns
+
+    def _heed_proposal(self, join: Join, now: Nanos) -> None:
+        """Cut short the earlier joins of a quorum that may be moving on without us.
+
+        Otherwise a node that receives but cannot send would keep quorum for another term. A half
+        does not count, because the quorum device may yet choose ours.
+        """
+        rivals = {*join.proc} - {*join.failed}
+        if self._electorate is None or not self._votes(rivals).is_quorate(rivals):
+            return
+        until = now + self._context.settings.token_timeout_ns
+        for node in rivals & self._joins.keys():
+            self._joins[node] = min(self._joins[node], until)
+        if self._ring_due == self._joins_due > until:
+            self._ring_due = until
+            self._schedule()
+
+    def on_installed(self, ring_seq: int, now: Nanos) -> None:
+        """Adopt the terms of the ring that has completed recovery."""
+        self._installed, self._resigned_seq = (ring_seq, self._members), 0
+        self._tick_ns = self._token_tick_ns
+        self._grants = {node: self._grants[node] for node in self._members if node in self._grants}
+        self._joins, self._opponents = {}, set()
+        # A half whose rings never synchronise must not outlast the one that the device has chosen.
+        is_certain = self._renews and self._votes(self._members).is_quorate(self._members)
+        self._grace_ns = NEVER if is_certain else min(self._grace_ns, self.expires_at - now)
+        self._restart_timers(now)
+        self._update_need()
+        if self._is_refused != bool(self._offered_ms and not self._tick_ns):
+            self._is_refused = not self._is_refused
+            self._context.effects.append(LeasesRefused(self._is_refused))
+
+    def on_synced(self, now: Nanos) -> None:
+        """Release the other nodes if clients have just learnt that the ring has no quorum."""
+        self._was_quorate, self._grace_ns = self._renews, NEVER
+        self._restart_timers(now)
+        if self._renews and not self._tick_ns:  # Totem's timers apply, which a reload may shorten
+            self.gate.shorten(self._members, now)
+        if self._electorate is None or self._renews:
+            return
+        self._resigned_seq, self._resigned_at = self._installed[0], now
+        self._grants.clear()
+        self._valid_until = self._renew_at = 0
+        self._schedule()
+        for node in self._latest[1]:
+            if node not in self._members:
+                self._send(node, Lease(Kind.RELEASE, self._resigned_seq))
+
+    def on_token_stopped(self, forwarded_at: int) -> None:
+        """Record the promises that the token's last visit implies."""
+        if not self._resigned_seq or self._renews:
+            self.gate.extend(self._members, max(self._visited_at, forwarded_at) + self._term_ns)
+
+    def await_ring(self, now: Nanos, *, from_now: bool) -> None:
+        """Set when overtime begins. Without `from_now`, that can only become earlier."""
+        if from_now:
+            self.postpone(NEVER, now)
+        # The others may have formed their new ring up to one network delay before ours ended.
+        limit_ns = self._timers_ns - self._context.settings.token_timeout_ns // DELAYS_PER_TOKEN
+        self._ring_due = min(self._ring_due, now + min(self._grace_ns, limit_ns))
+        self._schedule()
+
+    def postpone(self, ring_due: int, now: Nanos) -> None:
+        """Delay overtime. Once the lease has ended, only other nodes can restore it."""
+        if now < self.expires_at:
+            self._ring_due = max(self._ring_due, ring_due)
+            self._schedule()
+
+    def on_shortcut(self, node: NodeId, interrupted_at: int, now: Nanos) -> None:
+        """Allow for a node without a lease whose timers our gather or our joins have restarted."""
+        if self._renews and not self._token_tick_ns and node in self._members:
+            started_at = now if self._trusts_joins else interrupted_at
+            self.gate.extend([node], started_at + self._timers_ns)
+
+    # -- the gate ----------------------------------------------------------------------------------
+
+    def opens_at(self, members: Collection[NodeId], now: Nanos) -> int:
+        """Return when this node may commit to a ring of `members`."""
+        if not self.may_be_quorate(members):
+            return now
+        return max(now, self._forgotten_until(members), *self.gate.awaited(members, now).values())
+
+    def _forgotten_until(self, members: Collection[NodeId]) -> int:
+        """Return until when an absent node's lease may depend on our previous incarnation."""
+        votes = self._votes(members)
+        present = sum(votes.votes.get(node, 0) for node in members) + votes.device_votes
+        if present >= votes.expected or votes.is_majority({*members} - {self._context.me}):
+            return 0
+        return self._started_at + TERM_TICKS * self.offer_ms * MS // TICKS_PER_TIMEOUT
+
+    def recall(self, members: Collection[NodeId], now: Nanos) -> None:
+        """Ask the nodes that delay a ring of `members` whether they have given up quorum."""
+        if (awaited := self.gate.awaited(members, now)) and self.may_be_quorate(members):
+            for node in awaited:
+                self._send(node, Lease(Kind.RECALL))
+
+    # -- messages ----------------------------------------------------------------------------------
+
+    def receive(
+        self, node: NodeId, message: Lease, candidates: Collection[NodeId], now: Nanos
+    ) -> None:
+        """Handle a message from `node`. `candidates` is our current or proposed ring."""
+        match message.kind:
+            case Kind.REQUEST if self._may_grant(node, message.ring_seq, candidates):
+                term_ns = min(message.term_ns, 2 * self._timers_ns)
+                self.gate.promise(node, message.ring_seq, now + term_ns)
+                self._send(node, message._replace(kind=Kind.GRANT, term_ns=term_ns))
+            case Kind.GRANT if self._is_needed and self._resigned_at < message.requested_at <= now:
+                self._on_grant(node, message, now)
+            case Kind.RECALL if self._resigned_seq:
+                self._send(node, Lease(Kind.RELEASE, self._resigned_seq))
+            case Kind.RELEASE:
+                self.gate.release(node, message.ring_seq - 1)
+            case _:
+                pass
+
+    def _may_grant(self, node: NodeId, ring_seq: int, candidates: Collection[NodeId]) -> bool:
+        """Return False if this node has moved on without `node`, or is waiting to do so.
+
+        An excluded node does grant leases, since the members may come to need its vote.
+        """
+        latest_seq, latest_members = self._latest
+        is_current = node in latest_members or ring_seq > latest_seq
+        return is_current and (node in candidates or not self.may_be_quorate(candidates))
+
+    def _on_grant(self, node: NodeId, grant: Lease, now: Nanos) -> None:
+        until = grant.requested_at + _usable_ns(grant.term_ns)
+        if until <= max(self._valid_until, self._grants.get(node, 0)):
+            return
+        self._grants[node] = until
+        if (until := self._vouched_until(self._grants)) > self._valid_until:
+            self._renew(until, now - grant.requested_at)
+
+    def _renew(self, until: int, round_trip_ns: int) -> None:
+        tick_ns = self._request_tick_ns
+        self._valid_until = until
+        self._round_trip_ns = min(round_trip_ns, ROUND_TRIP_TICKS_MAX * tick_ns)
+        began = until - _usable_ns(TERM_TICKS * tick_ns) - self._round_trip_ns
+        self._renew_at = min(until, max(self._renew_at, began + RENEW_TICKS * tick_ns))
+        self._schedule()
+
+    def expire(self, now: Nanos) -> None:
+        """Ask all nodes for a lease, and wake up again no later than the current one ends."""
+        term_ns = TERM_TICKS * self._request_tick_ns + self._round_trip_ns
+        self._send(NO_NODE, Lease(Kind.REQUEST, self._installed[0], now, term_ns))
+        if self._trusts_joins:
+            self._joins_due = self._vouched_until(self._joins)
+            self._ring_due = max(self._ring_due, self._joins_due)
+        ticks = min(stretch(1, len(self._installed[1])), RETRY_TICKS_MAX)
+        ends = [end for end in (self.expires_at, self._doubt_until) if now < end]
+        self._renew_at = min([now + ticks * self._request_tick_ns, *ends])
+        self._schedule()
+
+    def _schedule(self) -> None:
+        due = self.expires_at = NEVER
+        if self._is_needed and self._tick_ns:
+            self.expires_at = self._valid_until
+            # Requests would slow a large ring's first synchronisation, with no quorum to keep.
+            is_starting = not self._was_quorate and extra_nodes(len(self._installed[1]))
+            due = NEVER if self._resigned_seq or is_starting else self._renew_at
+        elif self._was_quorate and (self._is_needed or self._grace_ns <= 0):
+            self.expires_at = max(self._ring_due, self._valid_until)
+            due = max(self._renew_at, self._ring_due - TICKS_PER_TIMEOUT * self._request_tick_ns)
+        self._context.timers.deadlines[Timer.LEASE] = due
+
+    def _send(self, node: NodeId, message: Lease) -> None:
+        self._context.effects.append(SendLease(node, encode_lease(message)))
+
+
+def _usable_ns(term_ns: int) -> int:
+    return term_ns - term_ns // MARGIN_DIVISOR

@@ -1,0 +1,312 @@
+"""IPC codecs for the votequorum service.
+
+The layouts follow Corosync's include/corosync/ipc_votequorum.h, votequorum.h and lib/votequorum.c.
+Only the GETINFO reply has a body. Device names are NUL-terminated.
+"""
+
+from collections.abc import Sequence
+from enum import IntEnum, IntFlag
+from struct import Struct
+from typing import Final
+
+from unisono._base.errors import CsError, WireError
+from unisono._base.event import event
+from unisono._base.ids import NodeId, RingId, RingSeq
+from unisono._base.limits import NODES_MAX
+from unisono.engine.wire.ipc import qb
+
+NAME_BYTES_MAX: Final = 254
+"""Maximum length of a quorum device name, excluding the terminating NUL."""
+
+
+class Request(IntEnum):
+    """Votequorum request IDs (enum req_votequorum_types)."""
+
+    GETINFO = 0
+    SETEXPECTED = 1
+    SETVOTES = 2
+    TRACKSTART = 3
+    TRACKSTOP = 4
+    QDEVICE_REGISTER = 5
+    QDEVICE_UNREGISTER = 6
+    QDEVICE_UPDATE = 7
+    QDEVICE_POLL = 8
+    QDEVICE_MASTER_WINS = 9
+
+
+class Response(IntEnum):
+    """Votequorum reply and event IDs (enum res_votequorum_types)."""
+
+    STATUS = 0
+    GETINFO = 1
+    QUORUM = 3
+    EXPECTEDVOTES = 4
+    NODELIST = 5
+
+
+class NodeState(IntEnum):
+    """A node's membership state (VOTEQUORUM_NODESTATE_*)."""
+
+    MEMBER = 1
+    DEAD = 2
+    LEAVING = 3
+
+
+class InfoFlag(IntFlag):
+    """Flags in a GETINFO reply (VOTEQUORUM_INFO_*)."""
+
+    TWO_NODE = 1
+    QUORATE = 2
+    WAIT_FOR_ALL = 4
+    LAST_MAN_STANDING = 8
+    AUTO_TIE_BREAKER = 16
+    ALLOW_DOWNSCALE = 32
+    QDEVICE_REGISTERED = 64
+    QDEVICE_ALIVE = 128
+    QDEVICE_CAST_VOTE = 256
+    QDEVICE_MASTER_WINS = 512
+
+
+_SETVOTES: Final = Struct("<i4xi4xII")
+_TRACKSTART: Final = Struct("<i4xi4xQI4x")
+_NAME: Final = Struct("<i4xi4x255sx")
+_UPDATE: Final = Struct("<i4xi4x255s255s2x")
+_POLL: Final = Struct("<i4xi4x255sxi4xI4xQ")
+_MASTER_WINS: Final = Struct("<i4xi4x255sxI4x")
+_GETINFO_REPLY: Final = Struct("<i4xi4xi4x9I255s5x")
+_QUORUM: Final = Struct("<i4xi4xi4xI4xQI4x")
+_EXPECTEDVOTES: Final = Struct("<i4xi4xi4xQI4x")
+_NODELIST: Final = Struct("<i4xi4xi4xQI4xQI4x")
+assert _SETVOTES.size == 24
+assert _TRACKSTART.size == 32
+assert _NAME.size == 272
+assert _UPDATE.size == 528
+assert _POLL.size == 296
+assert _MASTER_WINS.size == 280
+assert _GETINFO_REPLY.size == 320
+assert _QUORUM.size == 48
+assert _EXPECTEDVOTES.size == 40
+assert _NODELIST.size == 56
+
+
+@event
+class Info:
+    """A GETINFO reply: one node's votes, and the cluster's totals as seen by the queried daemon."""
+
+    node_id: NodeId
+    state: int
+    votes: int
+    expected_votes: int
+    highest_expected: int
+    total_votes: int
+    quorum: int
+    flags: int
+    device_votes: int
+    device_name: bytes
+
+
+@event
+class Poll:
+    """A quorum device's heartbeat, with its vote and the ring to which the vote applies."""
+
+    name: bytes
+    casts_vote: bool
+    ring: RingId
+
+
+@event
+class QuorumEvent:
+    """The quorum status and the state of each known node. Node 0 is the quorum device."""
+
+    context: int
+    quorate: bool
+    nodes: list[tuple[NodeId, int]]
+
+
+@event
+class NodelistEvent:
+    """The membership of a new ring, sent before the corresponding `QuorumEvent`."""
+
+    context: int
+    ring: RingId
+    nodes: list[NodeId]
+
+
+# -- Requests --------------------------------------------------------------------------------------
+
+
+def encode_getinfo(node_id: int) -> bytes:
+    """Encode a GETINFO request. Node ID 0 means the local node."""
+    return qb.encode_u32_request(Request.GETINFO, node_id)
+
+
+def decode_getinfo(message: memoryview) -> NodeId:
+    """Return the node ID in a GETINFO request."""
+    return NodeId(qb.decode_u32_request(message))
+
+
+def encode_setexpected(votes: int) -> bytes:
+    return qb.encode_u32_request(Request.SETEXPECTED, votes)
+
+
+def decode_setexpected(message: memoryview) -> int:
+    """Return the expected votes in a SETEXPECTED request."""
+    return qb.decode_u32_request(message)
+
+
+def encode_setvotes(votes: int, node_id: int) -> bytes:
+    """Encode a SETVOTES request. Node ID 0 means the quorum device."""
+    return _SETVOTES.pack(Request.SETVOTES, 24, votes, node_id)
+
+
+def decode_setvotes(message: memoryview) -> tuple[int, NodeId]:
+    """Return the votes and node ID in a SETVOTES request."""
+    qb.check_request(message, 24)
+    _, _, votes, node_id = _SETVOTES.unpack_from(message)
+    return votes, NodeId(node_id)
+
+
+def encode_trackstart(context: int, flags: int) -> bytes:
+    """Encode a TRACKSTART request. Each event echoes `context`."""
+    return _TRACKSTART.pack(Request.TRACKSTART, 32, context, flags)
+
+
+def decode_trackstart(message: memoryview) -> tuple[int, int]:
+    """Return the context and flags of a TRACKSTART request."""
+    qb.check_request(message, 32)
+    _, _, context, flags = _TRACKSTART.unpack_from(message)
+    return context, flags
+
+
+def encode_trackstop() -> bytes:
+    return qb.encode_request(Request.TRACKSTOP)
+
+
+def encode_device_name(request: Request, name: bytes) -> bytes:
+    """Encode a QDEVICE_REGISTER or QDEVICE_UNREGISTER request."""
+    return _NAME.pack(request, 272, name)
+
+
+def decode_device_name(message: memoryview) -> bytes:
+    """Return the device name in a QDEVICE_REGISTER or QDEVICE_UNREGISTER request."""
+    qb.check_request(message, 272)
+    return _decode_name(_NAME.unpack_from(message)[2])
+
+
+def encode_update(old_name: bytes, new_name: bytes) -> bytes:
+    """Encode a QDEVICE_UPDATE request, which renames the quorum device."""
+    return _UPDATE.pack(Request.QDEVICE_UPDATE, 528, old_name, new_name)
+
+
+def decode_update(message: memoryview) -> tuple[bytes, bytes]:
+    """Return the old and new device names in a QDEVICE_UPDATE request."""
+    qb.check_request(message, 528)
+    _, _, old, new = _UPDATE.unpack_from(message)
+    return _decode_name(old), _decode_name(new)
+
+
+def encode_poll(poll: Poll) -> bytes:
+    return _POLL.pack(Request.QDEVICE_POLL, 296, poll.name, int(poll.casts_vote), *poll.ring)
+
+
+def decode_poll(message: memoryview) -> Poll:
+    qb.check_request(message, 296)
+    _, _, name, casts, rep, seq = _POLL.unpack_from(message)
+    return Poll(_decode_name(name), casts != 0, RingId(NodeId(rep), RingSeq(seq)))
+
+
+def encode_master_wins(name: bytes, *, allow: bool) -> bytes:
+    return _MASTER_WINS.pack(Request.QDEVICE_MASTER_WINS, 280, name, int(allow))
+
+
+def decode_master_wins(message: memoryview) -> tuple[bytes, bool]:
+    """Return the device name and the allow flag in a QDEVICE_MASTER_WINS request."""
+    qb.check_request(message, 280)
+    _, _, name, allow = _MASTER_WINS.unpack_from(message)
+    return _decode_name(name), allow != 0
+
+
+def _decode_name(field: bytes) -> bytes:
+    name, end, _ = field.partition(b"\0")
+    if not end:
+        raise WireError("quorum device name is not NUL-terminated")
+    return name
+
+
+# -- Replies and events ----------------------------------------------------------------------------
+
+
+def encode_getinfo_reply(info: Info) -> bytes:
+    return _GETINFO_REPLY.pack(
+        Response.GETINFO,
+        320,
+        CsError.OK,
+        info.node_id,
+        info.state,
+        info.votes,
+        info.expected_votes,
+        info.highest_expected,
+        info.total_votes,
+        info.quorum,
+        info.flags,
+        info.device_votes,
+        info.device_name,
+    )
+
+
+def encode_getinfo_failure(error: int) -> bytes:
+    """Encode a GETINFO error reply, which has the full size and a zeroed body."""
+    return _GETINFO_REPLY.pack(Response.GETINFO, 320, error, *[0] * 9, b"")
+
+
+def decode_getinfo_reply(message: memoryview) -> tuple[int, Info | None]:
+    """Return the error code and contents of a GETINFO reply. The contents are None on error."""
+    error = qb.check_reply(message, 320)
+    if error != CsError.OK:
+        return error, None
+    _, _, _, *fields, name = _GETINFO_REPLY.unpack_from(message)
+    return error, Info(*fields, _decode_name(name))  # type: ignore[call-arg]  # nine fields
+
+
+def encode_quorum(context: int, quorate: bool, nodes: Sequence[tuple[int, int]]) -> bytes:
+    count = len(nodes)
+    head = _QUORUM.pack(Response.QUORUM, 48 + 8 * count, CsError.OK, int(quorate), context, count)
+    return head + Struct(f"<{2 * count}I").pack(*(word for node in nodes for word in node))
+
+
+def decode_quorum(message: memoryview) -> QuorumEvent:
+    qb.check_event(message, Response.QUORUM, 48)
+    _, _, _, quorate, context, count = _QUORUM.unpack_from(message)
+    words = _decode_words(message, 48, 2 * count)
+    nodes = [(NodeId(node), state) for node, state in zip(words[::2], words[1::2], strict=True)]
+    return QuorumEvent(context, quorate != 0, nodes)
+
+
+def encode_expectedvotes(context: int, votes: int) -> bytes:
+    return _EXPECTEDVOTES.pack(Response.EXPECTEDVOTES, 40, CsError.OK, context, votes)
+
+
+def decode_expectedvotes(message: memoryview) -> tuple[int, int]:
+    """Return the context and the expected votes in an EXPECTEDVOTES event."""
+    qb.check_event(message, Response.EXPECTEDVOTES, 40)
+    _, _, _, context, votes = _EXPECTEDVOTES.unpack_from(message)
+    return context, votes
+
+
+def encode_nodelist(context: int, ring: RingId, nodes: Sequence[int]) -> bytes:
+    count = len(nodes)
+    head = _NODELIST.pack(Response.NODELIST, 56 + 4 * count, CsError.OK, context, *ring, count)
+    return head + Struct(f"<{count}I").pack(*nodes)
+
+
+def decode_nodelist(message: memoryview) -> NodelistEvent:
+    qb.check_event(message, Response.NODELIST, 56)
+    _, _, _, context, rep, seq, count = _NODELIST.unpack_from(message)
+    nodes = [NodeId(node) for node in _decode_words(message, 56, count)]
+    return NodelistEvent(context, RingId(NodeId(rep), RingSeq(seq)), nodes)
+
+
+def _decode_words(message: memoryview, offset: int, count: int) -> tuple[int, ...]:
+    if count > 2 * (NODES_MAX + 1) or offset + 4 * count > len(message):
+        raise WireError(f"invalid list length {count} in votequorum event of {len(message)} bytes")
+    return Struct(f"<{count}I").unpack_from(message, offset)

@@ -1,0 +1,432 @@
+"""Sans-I/O state machine of one host daemon in cluster mode.
+
+Group events enter through the `on_` methods, and log entries through `start_view` and `apply`. Work
+for the local hypervisors is appended to `jobs`, and `find_returns` yields what must be announced.
+Responses to agents are sent by `unisono.fencing.daemon.cluster`, after one more commit.
+
+A power command is executed only if this host received the preceding status query recently and in
+the current view. A delayed command could otherwise hit a VM that has since been restarted. The
+arrival time of a query bounds the age of the command only because the command follows this daemon's
+reply. Queries from views without this daemon, which it replays to catch up, are therefore ignored.
+"""
+
+from collections import deque
+from collections.abc import Iterable, Iterator, Set
+from dataclasses import replace
+from itertools import count
+from typing import Final, NamedTuple, TypeAlias
+
+from unisono._base.errors import WireError
+from unisono._base.ids import MS, SECOND, Nanos, default_host_name
+from unisono.fencing.core.decision import PowerState, Presence
+from unisono.fencing.core.heartbeats import Heartbeats
+from unisono.fencing.core.inquiry import Inquiry, KnownHost
+from unisono.fencing.core.operations import (
+    CommandResult,
+    ConfirmationEnded,
+    Heartbeat,
+    HostFenced,
+    HostInventory,
+    HostResigned,
+    Operation,
+    PowerCommand,
+    Standing,
+    StatusQuery,
+    StatusReply,
+    StoredTable,
+    StoreReply,
+    StoreRequest,
+    decode_operation,
+)
+from unisono.fencing.core.records import HostRecord, Records
+from unisono.fencing.core.tenure import Tenure, is_majority
+from unisono.fencing.core.versions import HostVersion, Roster
+from unisono.fencing.limits import FENCING_PENDING_QUERIES_MAX
+from unisono.replication.takeover.evidence import NEVER, Evidence, Ledger
+
+COMMAND_AGE_NS_MAX: Final = 5 * SECOND
+"""Maximum time between a status query and the power command based on it."""
+_CHANGES: Final = (
+    HostInventory,
+    StoredTable,
+    HostResigned,
+    HostFenced,
+    ConfirmationEnded,
+    CommandResult,
+)
+
+
+class QueryJob(NamedTuple):
+    """A job to report the local state of a VM."""
+
+    node: int
+    """Node ID of the querying host."""
+    query_id: int
+    identity: str
+
+
+class PowerJob(NamedTuple):
+    """A job to change the power state of a local VM."""
+
+    node: int
+    """Node ID of the host that issued the command."""
+    query_id: int
+    action: int
+    target: str
+
+
+class RejectJob(NamedTuple):
+    """A job to report that a command came too late, so that its sender queries again at once."""
+
+    node: int
+    query_id: int
+
+
+Job: TypeAlias = QueryJob | PowerJob | RejectJob | StoreRequest
+
+
+class Cluster:
+    """One host daemon's view of the cluster, and its pending jobs.
+
+    In all methods, `now` is monotonic time.
+    """
+
+    def __init__(self, incarnation: int, now: Nanos) -> None:
+        """Initialise the state; `incarnation` must be unique to this run of the daemon."""
+        self.node = 0
+        """Node ID of this host, or 0 until it is known."""
+        self.incarnation = incarnation
+        self.records = Records()
+        self.heartbeats = Heartbeats(now)
+        self.ledgers: dict[int, dict[str, Ledger]] = {}
+        """What each source of host fencing has shown, by node ID and name of the source."""
+        self.jobs: deque[Job] = deque()
+        self.inquiries: dict[int, Inquiry] = {}
+        """Requests coordinated by this host, keyed by the ID of their latest query."""
+        self.malformed = 0
+        """Number of messages that could not be decoded."""
+        self.roster = Roster(HostVersion())
+        self.logged_levels: set[int] = set()
+        """The levels of the applied entries that the log may still hold."""
+        self.tenure = Tenure(doubted_at=now)
+        self.seen_in_view: set[str] = set()
+        """The local VMs that still existed after the others last could have met unobserved."""
+        self.stored_by: dict[int, set[int]] = {}
+        """The hosts that have acknowledged each pending `StoreRequest` of this daemon."""
+        self.is_strict = False
+        self.virtd_group: frozenset[int] = frozenset()
+        """The nodes in fence_virtd's process group."""
+        self.configured: frozenset[int] = frozenset()
+        """The nodes in the ring's node list."""
+        self.names: dict[int, str] = {}
+        """Their names there, or ""."""
+        self.may_have_quorum_device = False
+        self.ignored: frozenset[int] = frozenset()
+        """Nodes that run no VMs, according to the configuration."""
+        self.members: frozenset[int] = frozenset()
+        """Nodes whose daemon is currently in the group."""
+        self.ring = 0
+        self.ring_nodes: frozenset[int] = frozenset()
+        self._last_ring: dict[int, int] = {}
+        """The latest ring in which each node was seen."""
+        self._lacked_quorum = False
+        self._has_lapsed = False
+        """Whether others may have met unobserved since this daemon was last available."""
+        self._rivals: frozenset[int] | None = None
+        """The daemons that may have met since this one was in a read quorum; None for all."""
+        self._queries: dict[tuple[int, int], Nanos] = {}
+        """Arrival times of the queries that may still be followed by a command."""
+        self.is_participant = False
+        """Whether this daemon took part in the view whose entries are being applied."""
+        self._participants: frozenset[int] = frozenset()
+        self._view_members: frozenset[int] = frozenset()
+        self._failed: frozenset[int] = frozenset()
+        """The nodes whose daemons have left the group with their node since the last ring."""
+        self._expiry: dict[int, Nanos] = {}
+        """When each host's confirmation expires under the strict rule, if that is known."""
+        self.request_ids = count(incarnation)
+
+    # -- Group events ------------------------------------------------------------------------------
+
+    def on_view(self, members: Iterable[int], failed: Iterable[int]) -> None:
+        """Install a new view. `failed` lists the daemons that left because their node went down."""
+        previous, self.members = self.members, frozenset(members)
+        # If this daemon was hanging, such a host may already have met the others.
+        self._has_lapsed |= any(self._find_host(node).is_out for node in self.members - previous)
+        self._failed = self._failed.union(failed)
+        if self._rivals is not None:
+            self._rivals |= self.members
+        self._queries.clear()
+
+    def on_ring(self, ring: int, nodes: Iterable[int], now: Nanos) -> None:
+        """Record a new ring."""
+        previous, self.ring, self.ring_nodes = self.ring_nodes, ring, frozenset(nodes)
+        for node in self.ring_nodes:
+            self.heartbeats.record(node, now)
+            if node not in (previous & self.members) - self._failed:
+                self.heartbeats.on_return(node, now)
+            self._last_ring[node] = ring
+        # Quorum also lapses while a ring is slow to form. That hides nothing if the ring only
+        # shrinks, unless a quorum device was voting for a node that had left earlier.
+        had_rival = self.may_have_quorum_device and bool(self.configured - previous)
+        if self.ring_nodes - (previous - self._failed) or (self._lacked_quorum and had_rival):
+            self._has_lapsed = True
+        self._lacked_quorum, self._failed = False, frozenset()
+
+    def on_quorum_loss(self) -> None:
+        """Record that the current ring has no quorum, so another partition may have it."""
+        self._lacked_quorum = True
+
+    def on_available(self, now: Nanos) -> None:
+        """Record that this daemon is quorate, in sync and present."""
+        voters = self.voters
+        if self._lacked_quorum or self._has_lapsed:
+            self._lacked_quorum, self._has_lapsed, self._rivals = False, False, None
+            self.seen_in_view = set()
+            self.tenure.on_lapse({node: voters[node] for node in voters.keys() - {self.node}}, now)
+            for node, host in voters.items():
+                if self.is_strict and not host.is_guarded:  # it needs no write to start a VM
+                    self._expiry.pop(node, None)
+                    self.heartbeats.on_return(node, now)
+        if self.tenure.is_read_quorum(self.present, voters):
+            self.tenure.doubted_at, self._rivals = None, self.members
+
+    def on_gap(self) -> None:
+        """Record that the connection to the cluster was lost and events may have been missed."""
+        self.on_view((), ())
+        self._has_lapsed, self.is_participant = True, False
+
+    def on_snapshot(self) -> None:
+        """Record that log entries were skipped."""
+        self.is_participant = False
+        self._queries.clear()
+        self._expiry.clear()
+
+    # -- Log entries -------------------------------------------------------------------------------
+
+    def start_view(
+        self,
+        view: int,
+        participants: Set[int],
+        lagging: Iterable[int] = (),
+        *,
+        is_participant: bool,
+    ) -> None:
+        """Apply a view record, given the nodes of its participants and of the lagging daemons."""
+        self._participants = frozenset(participants)
+        self._view_members = self._participants.union(lagging)
+        self.records.start_view(view, participants)
+        self.is_participant, self.seen_in_view = is_participant, set()
+        if not is_participant:
+            self._queries.clear()
+
+    @property
+    def peers(self) -> frozenset[int]:
+        """The daemons that receive and understand what is being committed, including this one."""
+        return (self.members & self._participants).difference(self.roster.incompatible)
+
+    def apply(self, data: bytes, node: int, now: Nanos) -> bool:
+        """Apply a message from `node`; return True if it concerns host state or inventories.
+
+        Raises:
+            UnsupportedLevel: If this daemon cannot read what other daemons may have applied.
+        """
+        try:
+            level, operation = decode_operation(data, self.roster.own.levels)
+            self.records.apply(operation, node)
+        except WireError:
+            self.malformed += 1
+            return False
+        self.logged_levels.add(level)
+        if self.is_participant:
+            self._observe(operation, node, now)
+        match operation:
+            case ConfirmationEnded(other, is_up=True):
+                self.heartbeats.on_return(other, now)  # the same fencing must not confirm it again
+            case PowerCommand(query_id, other, action, target) if other == self.node:
+                received_at = self._queries.pop((node, query_id), None)
+                if received_at is not None and now - received_at <= COMMAND_AGE_NS_MAX:
+                    self.jobs.append(PowerJob(node, query_id, action, target))
+                elif self.is_participant:
+                    self.jobs.append(RejectJob(node, query_id))
+            case StatusReply(other, query_id) | CommandResult(other, query_id) if (
+                other == self.node
+            ):
+                host = self.records.hosts.get(node)
+                inquiry = self.inquiries.get(query_id)
+                if inquiry is not None and host is not None:
+                    inquiry.on_reply(node, host.incarnation, operation)
+        is_change = isinstance(operation, _CHANGES)
+        if is_change and self.is_recorded:
+            self._follow_records(now)
+        return is_change
+
+    def _follow_records(self, now: Nanos) -> None:
+        machines = self.records.machines
+        self.tenure.held &= machines.find_held(self.node)
+        if self.records.hosts[self.node].is_complete:  # otherwise it may predate a reboot
+            self.tenure.held |= machines.find_held(self.node, [PowerState.ON])
+        for node, host in self.records.hosts.items():
+            self.heartbeats.on_incarnation(node, host.incarnation, now)
+
+    def _observe(self, operation: Operation, node: int, now: Nanos) -> None:
+        """Draw the conclusions that hold only for an operation that is not being replayed."""
+        match operation:
+            case StatusQuery(query_id, key, identity):
+                self._on_query(query_id, key, identity, node, now)
+            case Heartbeat(view, out) if view == self.records.view and node != self.node:
+                self.tenure.reconfirmed |= self.records.hosts.keys() & out
+            case HostFenced(other, milliseconds=milliseconds) if other in self.records.hosts:
+                if self.records.hosts[other].confirmation is operation:
+                    self._expiry[other] = Nanos(now + milliseconds * MS)
+            case StoreRequest() if self.is_recorded:
+                self.jobs.append(operation)
+            case StoreReply(request_id) if request_id in self.stored_by:
+                self.stored_by[request_id].add(node)
+
+    def _on_query(self, query_id: int, key: str, identity: str, node: int, now: Nanos) -> None:
+        if not self.records.is_coordinator(key, node):
+            return  # another host coordinates this request
+        if len(self._queries) >= FENCING_PENDING_QUERIES_MAX:
+            del self._queries[next(iter(self._queries))]
+        self._queries[node, query_id] = now
+        self.jobs.append(QueryJob(node, query_id, identity))
+
+    # -- Hosts -------------------------------------------------------------------------------------
+
+    @property
+    def expected_nodes(self) -> frozenset[int]:
+        """The nodes that should run a daemon."""
+        return (self.configured | self.ring_nodes) - self.ignored
+
+    @property
+    def virtd_nodes(self) -> frozenset[int]:
+        """The nodes that run fence_virtd instead."""
+        return self.virtd_group - self.members
+
+    @property
+    def voters(self) -> dict[int, HostRecord]:
+        """The hosts that keep a table. One that has left the node list counts until it is out."""
+        hosts = self.records.hosts
+        nodes = self.expected_nodes.union(node for node in hosts if not hosts[node].is_out)
+        return {node: self._find_host(node) for node in nodes - self.ignored - self.virtd_nodes}
+
+    def _find_host(self, node: int) -> HostRecord:
+        name = self.name_of(node)
+        host = self.records.hosts.get(node) or HostRecord(node, name)
+        return host if host.name == name else replace(host, name=name)
+
+    def name_of(self, node: int) -> str:
+        """Return a host's name. One that is not in the node list keeps its last announced one."""
+        if node not in self.names and (host := self.records.hosts.get(node)):
+            return host.name
+        return self.names.get(node) or default_host_name(node)
+
+    @property
+    def present(self) -> frozenset[int]:
+        """The daemons whose tables the records include. It is empty while the view is changing."""
+        return self.records.present if self.members == self._view_members else frozenset()
+
+    @property
+    def is_recorded(self) -> bool:
+        """Whether the records list this incarnation of the daemon as present."""
+        host = self.records.hosts.get(self.node)
+        return host is not None and host.is_present and host.incarnation == self.incarnation
+
+    @property
+    def is_informed(self) -> bool:
+        """Whether the records include every write. The caller must check the ring's quorum.
+
+        That remains true without a read quorum, until a majority can have met without this daemon.
+        """
+        voters, tenure = self.voters, self.tenure
+        if tenure.is_read_quorum(self.present, voters):
+            return True
+        if self._rivals is None or tenure.standing is not Standing.CURRENT:
+            return False
+        if is_majority(self._rivals - {self.node}, voters):
+            return False
+        return not is_majority(voters.keys() - self.present - tenure.find_out(voters), voters)
+
+    def find_missing(self, nodes: Set[int], identity: str = "") -> list[HostRecord]:
+        """Return the hosts without which `nodes` cannot complete a write, or acquire a VM."""
+        voters, record = self.voters, self.records.machines.records.get(identity)
+        holders = map(self._find_host, record.holders if record else ())
+        missing = {self.node, *(host.node for host in holders if not host.confirmation)} - nodes
+        if not (missing or (self.is_informed and self.tenure.is_write_quorum(nodes, voters))):
+            missing = voters.keys() - (nodes & self.present) - self.tenure.find_out(voters)
+        return [self._find_host(node) for node in sorted(missing)]
+
+    def is_sole_holder(self, identity: str) -> bool:
+        """Return True if this host may start a VM without a write."""
+        record = self.records.machines.records.get(identity)
+        return identity in self.tenure.held and bool(record and [*record.holders] == [self.node])
+
+    def find_returns(self, now: Nanos) -> Iterator[ConfirmationEnded]:
+        """Yield the ends of confirmations that the records still lack."""
+        for node, host in self.records.hosts.items():
+            if host.confirmation is None:
+                continue
+            expires = self.is_strict and not (host.is_retired or host.is_guarded)
+            if node in self.ring_nodes or self._last_ring.get(node, 0) > host.confirmation.ring:
+                yield ConfirmationEnded(node, host.stamp)
+            elif expires and now >= self._expiry.get(node, 0):
+                yield ConfirmationEnded(node, host.stamp, is_up=False)
+
+    def find_presence(self, host: HostRecord) -> Presence:
+        """Return a host's relation to the group."""
+        if host.node in self.members.difference(self.roster.incompatible) | self.virtd_nodes:
+            return Presence.MEMBER
+        if host.node in self.members | self.ring_nodes:
+            return Presence.NO_DAEMON
+        is_off = host.confirmation and not self.tenure.doubts(host)
+        return Presence.CONFIRMED if is_off else Presence.LOST
+
+    def find_doubt(self, node: int) -> Nanos:
+        """Return the last time at which a host may have returned unobserved, or NEVER."""
+        doubted_at = self.tenure.doubted_at if self.tenure.doubts(self._find_host(node)) else None
+        return NEVER if doubted_at is None else doubted_at
+
+    def is_ended_by(self, host: HostRecord, evidence: Evidence) -> bool:
+        """Return True if the host has lost power, and cannot have returned since."""
+        life = self.heartbeats.get(host.node)
+        is_after_doubt = min(evidence.earliest, evidence.latest) > self.find_doubt(host.node)
+        return is_after_doubt and evidence.ends(life.born_at, life.alive_at)
+
+    def _find_reusable(self) -> set[str]:
+        """Return the vanished VMs whose names an absent majority may have given to new ones."""
+        voters, records = self.voters, self.records.machines.records
+        if not is_majority(voters.keys() - self.present, voters):
+            return set()
+        return {key for key, record in records.items() if not record.names} - self.seen_in_view
+
+    def known_hosts(self, target: str = "") -> dict[int, KnownHost]:
+        """Return every host on which a VM could be. `target` is that of the request, if any."""
+        virtd, is_informed = self.virtd_nodes, self.is_informed
+        present, foreign = self.present | virtd, virtd.union(self.roster.incompatible)
+        known = present | self.tenure.find_out(self.records.hosts)
+        nodes = (self.records.hosts.keys() - self.ignored) | self.members | self.expected_nodes
+        reusable = set() if is_informed else self._find_reusable() - {target, target.lower()}
+        return {
+            host.node: KnownHost(
+                self.find_presence(host),
+                replace(host, held=tuple({*host.held} - reusable)) if reusable else host,
+                is_present=host.node in present,
+                is_known=(is_informed or host.node in known) and host.node not in foreign,
+                is_strict=self.is_strict or host.node in foreign,
+            )
+            for host in map(self._find_host, sorted(nodes | virtd))
+        }
+
+    # -- Requests ----------------------------------------------------------------------------------
+
+    def start_query(self, inquiry: Inquiry) -> StatusQuery:
+        """Start the next round of a request that this host coordinates, and return its query."""
+        self.forget(inquiry)
+        query_id = next(self.request_ids)
+        self.inquiries[query_id] = inquiry
+        return inquiry.start_query(query_id, self.records.machines, self.members)
+
+    def forget(self, inquiry: Inquiry) -> None:
+        """Stop tracking a request that has been answered or abandoned."""
+        self.inquiries.pop(inquiry.query_id, None)

@@ -1,0 +1,108 @@
+"""The libvirt hook that keeps a host from running VMs unknown to the cluster.
+
+libvirt calls the `prepare` operation before every start, restore, snapshot revert and incoming
+migration, and aborts it if the hook fails. All other operations succeed at once, in particular
+`reconnect`, whose failure would make libvirtd kill a running VM. The hook uses only the standard
+library, so that it starts quickly, and it never waits for libvirt, which is waiting for it.
+
+Without a daemon the hook refuses all VMs, unless Unisono has been uninstalled or fence_virtd has
+replaced it. It then stands aside, after telling the other hosts if that is still possible.
+"""
+
+import json
+import shlex
+from pathlib import PurePath
+from typing import Final
+
+from unisono._base.control import make_header
+from unisono.fencing.limits import FENCING_CONTROL_SECONDS_MAX
+
+HOOK_PATH: Final = "/etc/libvirt/hooks/qemu.d/unisono-fenced"
+PROBE_UUID: Final = "756e6973-6f6e-4f2d-886f-6f6b2d74657a"
+"""UUID of the VM that the daemon tries to start, and then refuses, to see that the hook works."""
+PROBE_NAME: Final = "unisono-hook-test"
+REFUSAL: Final = "may not run on this host"
+"""The words by which a refusal is recognised in libvirt's error message."""
+_NO_DAEMON: Final = 3
+
+_PROGRAM: Final = f"""
+import json, os, socket, struct, sys
+path, name, options = sys.argv[1:]
+uuid = sys.stdin.buffer.read().partition(b"<uuid>")[2].partition(b"</uuid>")[0].decode()
+try:
+    with socket.socket(socket.AF_UNIX) as stream:
+        stream.settimeout({FENCING_CONTROL_SECONDS_MAX + 1})
+        stream.connect(path)
+        uid = struct.unpack("iII", stream.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[1]
+        if uid not in (0, os.geteuid()):
+            raise OSError("%s is served by uid %d: run the daemon as root" % (path, uid))
+        request = dict({json.dumps(make_header())}, command="admit", name=name, uuid=uuid)
+        stream.sendall(json.dumps(request).encode())
+        reply = json.load(stream.makefile())
+except (FileNotFoundError, ConnectionRefusedError):
+    sys.exit({_NO_DAEMON})
+except (OSError, ValueError) as error:
+    reply = dict(error="unisono-fenced is not responding (%s)" % error)
+if "error" in reply:
+    sys.exit("%s {REFUSAL}, because it could not be fenced: %s. "
+             "See `unisono fence hook status%s`." % (name, reply["error"], options))
+"""
+_SCRIPT: Final = r"""#!/bin/sh
+# Lets a VM run here only after unisono-fenced has told the other hosts about it.
+# Do not delete this file: run `unisono fence hook remove`, which tells them first.
+[ "$2" = prepare ] || exit 0
+python={python}
+[ -x "$python" ] || python=python3
+"$python" -I -S -c {program} {socket} "$1" {hint}
+case $? in
+    0) exit 0 ;;
+    {no_daemon} | 127) ;;
+    *) exit 1 ;;
+esac
+
+runs_fence_virtd() {{
+    for exe in $(find /proc/[0-9]*/exe -user 0 -lname '/usr/*bin/fence_virtd*' 2>/dev/null); do
+        [ "${{exe%exe}}ns/net" -ef /proc/self/ns/net ] && return # not in a container
+    done
+    false
+}}
+if [ ! -e {package} ] || runs_fence_virtd; then
+    [ -e {unused} ] && exit 0
+    text="Unisono is gone, so $1 starts. Hosts that still run it may report this VM as off."
+    [ -e {package} ] && text=$(cd / && "$python" -m unisono fence hook remove --yes {options} 2>&1)
+    echo "$text" >&2
+    logger -p daemon.warning -t unisono-hook -- "$text"
+    exit 0
+fi
+echo "$1 may not run on this host, because it could not be fenced: unisono-fenced is not running" \
+    'in cluster mode. See `unisono fence hook status'{hint}'`.' >&2
+exit 1
+"""
+
+
+def render_hook(
+    python: str,
+    control_socket: PurePath,
+    *,
+    unused: PurePath,
+    package: PurePath,
+    instance: PurePath | None = None,
+) -> str:
+    """Return the hook's text.
+
+    Args:
+        python: The interpreter for which Unisono is installed.
+        control_socket: The daemon's control socket.
+        unused: The file that exists only while no host relies on the hook.
+        package: A file that exists for as long as Unisono is installed.
+        instance: The daemon's instance directory, if it has one.
+    """
+    words = {
+        "python": python, "program": _PROGRAM, "socket": control_socket, "unused": unused,
+        "package": package, "no_daemon": _NO_DAEMON,
+        "hint": f" --instance {instance}" if instance else "",
+    }  # fmt: skip
+    quoted = {name: shlex.quote(str(word)) for name, word in words.items()}
+    return _SCRIPT.format(
+        options=shlex.quote(f"--instance={instance}") if instance else "", **quoted
+    )

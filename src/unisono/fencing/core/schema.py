@@ -1,0 +1,237 @@
+"""Schema of fence_virt.conf(5), based on fence-agents 4.12.1.
+
+`SECTIONS` defines every key with its default, bounds, unit and choices. The manual page and the
+configuration reference are generated from it.
+"""
+
+from typing import Final
+
+from unisono._base.config.directive import (
+    Directive,
+    SectionSchema,
+    Status,
+    keyword,
+    number,
+    section,
+    text,
+)
+from unisono._base.limits import NODES_MAX
+from unisono.fencing.core.settings import RING_KEY_FILE
+from unisono.fencing.limits import FENCING_REQUESTS_MAX
+
+PORT: Final = 1229
+DEFAULT_KEY_FILE: Final = "/etc/cluster/fence_xvm.key"
+GROUP_IPV4: Final = "225.0.0.12"
+GROUP_IPV6: Final = "ff05::3:1"
+LISTENERS: Final = ("multicast", "tcp", "vsock", "serial")
+BACKENDS: Final = ("libvirt", "cpg", "qmp", "null")
+_OBSOLETE: Final = Status.OBSOLETE
+_HASHES: Final = "none sha1 sha256 sha512"
+
+
+def _numbered(name: str, description: str) -> tuple[Directive, Directive]:
+    """Return the directives for `name` and for its numbered variants `name1`, `name2` and so on."""
+
+    def matches(key: str) -> bool:
+        return key.startswith(name) and key.removeprefix(name).isdecimal() and key.isascii()
+
+    return text(name, description), text(f"{name}N",
+        f"Additional values: {name}1, {name}2 and so on.",
+        matches=matches)  # fmt: skip
+
+
+def _port(description: str) -> Directive:
+    return number("port", PORT, description, low=1, high=65_535)
+
+
+_KEYS: Final = (
+    text("key_file", "Path of the key shared with the agents.",
+        derived_default=f"{DEFAULT_KEY_FILE}; none if per-VM keys are configured"),
+    text("second_key_file", "Path of a second key that is also accepted, for key rotation."),
+    keyword("hash", "sha256", _HASHES, "Weakest hash accepted for request signatures.",
+        ignore_case=True),
+    keyword("auth", "sha256", _HASHES, "Hash for mutual challenge-response authentication.",
+        ignore_case=True),
+)  # fmt: skip
+_FAMILY: Final = keyword("family", "ipv4", "ipv4 ipv6", "Address family.", ignore_case=True)
+
+# fmt: off
+SECTIONS: Final[dict[str, SectionSchema]] = {row.path: row for row in (
+    section(
+        "fence_virtd", "General daemon settings. `listener` and `backend` are required.",
+        text("listener", "Comma-separated names or labels of the sections in listeners to use."),
+        text("backend", "Comma-separated names or labels of the sections in backends to use."),
+        keyword("unknown", "fail", "fail off silent",
+            "Response for an unknown VM. fail: report failure. off: report the status as off "
+            "and fail other actions, as fence_virtd does, until a host without cluster mode learns "
+            "of another one. silent: do not respond, for hosts that share a multicast address; "
+            "without cluster mode, this also applies to VMs for which the host cannot vouch."),
+        keyword("single_host", "no", "yes no",
+            "Declare that no other host can run this host's VMs. Otherwise a host without cluster "
+            "mode reports a VM as off only if it saw the VM's last run end and no other host "
+            "objects."),
+        keyword("start_on_reboot", "no", "yes no", "Whether a reboot starts a VM that is off."),
+        keyword("insecure", "no", "yes no",
+            "Allow `none` for hash and auth, and cluster.fence_virtd_group."),
+        text("state_dir", "Directory in which the replay cache is stored.",
+            derived_default="/var/lib/unisono-fenced, plus -NAME for a further daemon"),
+        number("requests_max", 2048,
+            "Maximum number of concurrent requests. Further requests are dropped, and agents "
+            "retransmit them.", low=1, high=FENCING_REQUESTS_MAX),
+        number("source_requests_max", 64,
+            "Maximum number of concurrent requests per source address.", low=1,
+            high=FENCING_REQUESTS_MAX),
+        number("source_rate", 50,
+            "Maximum requests per second per source address, with bursts of four times as many. "
+            "Further requests are dropped.", low=1, high=100_000),
+        number("foreground", 0, "Set to 1 to stay in the foreground.", high=1),
+        number("debug", 0, "Any value other than 0 enables debug logging."),
+        number("wait_for_init", 0, "The daemon always waits for unavailable backends.", _OBSOLETE),
+        number("wait_for_backend", 0, "The daemon always waits for unavailable backends.",
+            _OBSOLETE),
+        text("module_path", "Plug-ins are not used.", _OBSOLETE),
+        text("name_mode", "Both names and UUIDs are always accepted.", _OBSOLETE),
+    ),
+    section("listeners",
+            "Transports on which requests are accepted, with one section per listener."),
+    section(
+        "listeners.multicast",
+            "Accepts multicast requests and connects back to the agent over TCP.",
+        *_KEYS, _FAMILY,
+        text("address", "Multicast address.", derived_default=f"{GROUP_IPV4}, {GROUP_IPV6}"),
+        _port("UDP port."),
+        text("interface",
+            "Network interface. Until it appears for the first time, all interfaces are used.",
+            derived_default="all"),
+        text("callback_networks",
+            "Comma-separated networks in which agents may be called back, such as 192.0.2.0/24.",
+            derived_default="the interface's networks; any but loopback if it has no address"),
+        text("callback_ports",
+            "Ports on which agents may be called back, such as 1229,32768-60999.",
+            default="1-65535"),
+        repeated=True,
+    ),
+    section(
+        "listeners.tcp", "Accepts requests over TCP.",
+        *_KEYS, _FAMILY,
+        text("address", "Address or host name to listen on.", derived_default="127.0.0.1, ::1"),
+        _port("TCP port."),
+        repeated=True,
+    ),
+    section(
+        "listeners.vsock", "Accepts requests from this host's VMs over vsock.",
+        *_KEYS, _port("Port."),
+        repeated=True,
+    ),
+    section(
+        "listeners.serial",
+            "Accepts requests on the serial ports or channels of libvirt VMs. No key is needed, "
+            "because the hypervisor identifies the VM.",
+        text("uri", "URI of the hypervisor whose VMs are served.", derived_default="libvirt's"),
+        text("path", "Directory that contains the device sockets.", derived_default="any"),
+        keyword("mode", "serial", "serial vmchannel", "Device type.", ignore_case=True),
+        text("key_file", "Serial listeners use no key.", _OBSOLETE),
+        repeated=True,
+    ),
+    section("backends", "Hypervisors that control the VMs, with one section per backend."),
+    section(
+        "backends.libvirt", "VMs managed by libvirt.",
+        *_numbered("uri", "Hypervisor URI, such as qemu:///system; required."),
+        repeated=True,
+    ),
+    section(
+        "backends.cpg",
+            "For compatibility with fence_virtd: equivalent to the libvirt backend with a "
+            "cluster section.",
+        *_numbered("uri", "Hypervisor URI; by default that of section libvirt."),
+        text("name_mode", "Both names and UUIDs are always accepted.", _OBSOLETE),
+        repeated=True,
+    ),
+    section(
+        "backends.qmp",
+            "QEMU VMs without libvirt, controlled through QMP sockets. They can be powered off "
+            "and rebooted, but not started.",
+        *_numbered("path", "Path of a QMP socket or of a directory of sockets; required."),
+        repeated=True,
+    ),
+    section(
+        "backends.null", "Simulated VMs, for testing.",
+        text("machines", "Comma-separated VM names."),
+        repeated=True,
+    ),
+    section(
+        "cluster",
+            "Enables cluster mode, in which the hosts respond jointly. A VM on a lost host is "
+            "reported as off once that host is confirmed as fenced. Requires unisonod or "
+            "Corosync with quorum on the hosts.",
+        text("host_name",
+            "A host has its name from the ring's node list, or else is called nodeID. Use that "
+            "name in confirm_command and /etc/cluster/fence-agents.", _OBSOLETE),
+        text("key_file",
+            "Path of the key with which the hosts authenticate each other. It must be the same on "
+            "all hosts, and no VM or unprivileged user may have it. During a rotation, the files "
+            "with .next or .previous appended are accepted too.", default=RING_KEY_FILE),
+        number("hosts", 0,
+            "Number of daemons that must have joined before a new cluster answers its first "
+            "request. Safety does not depend on it.", high=NODES_MAX),
+        keyword("pacemaker", "yes", "yes no",
+            "Whether to use Pacemaker's fencing history, if available, to confirm that a lost "
+            "host was fenced."),
+        text("confirm_command",
+            "Program that confirms fencing. It is called with a host's name and node ID, and "
+            "prints the Unix time at which the host was last fenced, or nothing. Do not use "
+            "`stonith_admin --last`, which also counts switching a host on."),
+        text("fence_agents_file",
+            "Fence agents are read from /etc/cluster/fence-agents, or with `instance` from "
+            "fence-agents in that directory. Move the file there.", _OBSOLETE),
+        keyword("strict", "off", "on off yes no",
+            "Whether a request needs evidence from every host that the libvirt hook does not "
+            "guard, rather than only from the VM's owner and the target of its migration."),
+        number("confirmation_seconds", 60,
+            "With strict, how long a fenced host counts as off, unless the libvirt hook guards it. "
+            "Keep this below the time that a host needs to boot and start a VM.",
+            low=1, high=86_400),
+        text("ignore_nodes",
+            "IDs of cluster nodes that never run VMs, such as a node that only votes. Any other "
+            "node without unisono-fenced counts as a host that is not responding."),
+        text("instance", "Instance directory of the unisonod to connect to.",
+            derived_default="the system-wide daemon"),
+        text("group", "Name of the hosts' process group.",
+            derived_default="unisono-fenced, plus -NAME for a further daemon"),
+        text("fence_virtd_group",
+            "Process group of hosts that still run fence_virtd with the cpg backend, such as "
+            "fence-agents. Their lists of VMs are trusted, although they omit saved images and "
+            "can miss a VM that migrates repeatedly. That group cannot be authenticated, so any "
+            "user of the cluster daemon can then fence VMs. Requires fence_virtd.insecure."),
+    ),
+    section("keys", "Per-VM keys."),
+    section(
+        "keys.key", 'A per-VM key, labelled with the name of the VM: `key = "web1" { ... }`.',
+        text("key_file", "Path of the key; required."),
+        text("second_key_file", "Path of a second key that is also accepted, for key rotation."),
+        repeated=True,
+    ),
+    section("groups",
+            "Access control. Without groups, any agent with a valid key may fence any VM."),
+    section(
+        "groups.group",
+            "A group whose members may fence each other. Every key except name can be repeated.",
+        text("name", "Name of the group, used in log messages."),
+        text("ip", "IP address or network of member agents, or a VM's context ID for vsock."),
+        text("key", "Label of a per-VM key whose requests belong to this group."),
+        text("uuid", "Name or UUID of a VM that members may fence. On serial listeners, it also "
+            "identifies a member."),
+        repeated=True,
+    ),
+)}
+"""All sections, by dotted path."""
+# fmt: on
+
+
+def find_row(path: str, name: str) -> Directive | None:
+    """Return the directive for a key as written in a file (`uri3` matches `uriN`), or None."""
+    keys = SECTIONS[path].keys
+    found = keys.get(name)
+    if found is not None and found.matches is None:
+        return found
+    return next((row for row in keys.values() if row.matches and row.matches(name)), None)

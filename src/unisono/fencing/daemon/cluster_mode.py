@@ -1,0 +1,174 @@
+"""Assembles and runs the components of cluster mode."""
+
+import asyncio
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Final
+
+from unisono._base.errors import UnisonoError
+from unisono._os.blocking_calls import TooManyCalls
+from unisono._os.linux.control_server import ControlServer
+from unisono._os.linux.listen_socket import ListenError
+from unisono.engine.client.instance import find_instance
+from unisono.fencing.core.decision import Presence
+from unisono.fencing.core.hook_script import HOOK_PATH
+from unisono.fencing.core.settings import ClusterSettings
+from unisono.fencing.daemon.acquisition import keep_current
+from unisono.fencing.daemon.autostart import Autostart
+from unisono.fencing.daemon.cluster import ClusterBackend
+from unisono.fencing.daemon.commands import serve_commands
+from unisono.fencing.daemon.confirmation import Confirmer
+from unisono.fencing.daemon.decommissioning import is_final_stop
+from unisono.fencing.daemon.hook_monitor import HookMonitor
+from unisono.fencing.daemon.hook_service import HookService
+from unisono.fencing.daemon.host_group import HostGroup
+from unisono.fencing.daemon.host_keys import HostKeys
+from unisono.fencing.daemon.link_probe import may_probe
+from unisono.fencing.daemon.local_backend import LocalBackend
+from unisono.fencing.daemon.node_list import read_addresses
+from unisono.fencing.daemon.owners_file import StateDirectory
+from unisono.fencing.daemon.reachability import is_reachable
+from unisono.fencing.daemon.ring_shutdown import follow_shutdowns
+from unisono.fencing.daemon.virtd_peer import VirtdPeer
+from unisono.fencing.paths import FENCED_RUN_DIR, fenced_suffix, unused_hook_path
+from unisono.replication.takeover.sources import make_sources
+
+CLOSE_SECONDS_MAX: Final = 5.0
+
+
+class ClusterMode:
+    """Owns the host group, the cluster backend, the hook, confirmations and the virtd peer."""
+
+    def __init__(
+        self,
+        local: LocalBackend,
+        settings: ClusterSettings,
+        keys: HostKeys,
+        control_socket: Path,
+        state_dir: Path,
+        log: Callable[[str], None],
+        warn: Callable[[str], None] | None = None,
+    ) -> None:
+        """Create the components. `log` takes log lines, and `warn` those not to rate-limit."""
+        self._instance = settings.instance or None
+        self._log_message = log
+        self._socket = control_socket
+        directory = None if control_socket.parent == FENCED_RUN_DIR else control_socket.parent
+        hook_path = Path(HOOK_PATH + fenced_suffix(directory))
+        self.hook = HookMonitor(log, unused_hook_path(control_socket), hook_path)
+        disk = StateDirectory(state_dir, control_socket.parent)
+        self._group = HostGroup(local, settings, keys, disk, log, hook=self.hook.active_version)
+        self.guest_keys = self._group.guest_keys
+        self.hook.on_change = self._group.local.is_stale.set
+        sources = make_sources(
+            find_instance(self._instance),
+            settings.confirm_command,
+            pacemaker=settings.uses_pacemaker,
+        )
+        self._confirmer = Confirmer(
+            self._group, sources, settings.confirmation_seconds, self._is_reachable, warn
+        )
+        self._tasks: list[asyncio.Task[None]] = []
+        self._server: ControlServer | None = None
+        name = settings.fence_virtd_group
+        self._virtd = VirtdPeer(self._group, name) if name else None
+        self.backend = ClusterBackend(self._group, self._confirmer, self._virtd)
+        self._autostart = Autostart(
+            self._group, self.backend, StateDirectory(control_socket.parent), warn or log
+        )
+        self._hook_service = HookService(self._group, self.hook, self._autostart)
+
+    async def _is_reachable(self, node: int) -> bool:
+        return await is_reachable(await read_addresses(node, self._instance))
+
+    def start(self) -> None:
+        """Start the background tasks, which keep trying until they can join the group."""
+        if not may_probe():
+            self._log_message(
+                "cannot send ARP requests, so a fenced host that boots again may go unnoticed: "
+                "allow CAP_NET_RAW and AF_PACKET, or run `unisono fence hook install` on all hosts"
+            )
+        coroutines = [self._group.run(self._instance), self._confirmer.run()]
+        coroutines += [self.hook.run(), keep_current(self._group)]
+        coroutines.append(follow_shutdowns(self._group, self._instance))
+        coroutines.append(self._autostart.run(self.hook.list_failed_autostarts))
+        if self._virtd is not None:
+            coroutines.append(self._virtd.run(self._instance, self.backend))
+        try:
+            self._socket.parent.mkdir(mode=0o755, exist_ok=True)
+            self._server = serve_commands(self._socket, self._confirmer, self._hook_service)
+        except (OSError, ListenError) as reason:
+            self._log_message(
+                "cannot open the control socket; `unisono fence confirm` and the libvirt hook will "
+                f"not work here: {reason}"
+            )
+        self._tasks = [asyncio.create_task(coroutine) for coroutine in coroutines]
+        for task in self._tasks:
+            task.add_done_callback(self._on_end)
+
+    async def close(self) -> None:
+        """Leave the group cleanly and stop all tasks."""
+        if self._tasks and self.hook.is_installed and await is_final_stop():
+            await self._withdraw_hook()
+        await self.backend.close()
+        if self._tasks:
+            await asyncio.wait(self._tasks[:1], timeout=CLOSE_SECONDS_MAX)
+        if self._server is not None:
+            self._server.close()
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        self.hook.close()
+
+    async def _withdraw_hook(self) -> None:
+        try:
+            async with asyncio.timeout(2 * CLOSE_SECONDS_MAX):
+                await self._hook_service.release()
+                await self.hook.mark_unused()
+        except (UnisonoError, OSError, TooManyCalls) as reason:
+            self._log_message(f"cannot withdraw the libvirt hook: {str(reason) or 'timed out'}")
+        else:
+            self._log_message("the other hosts no longer rely on this host's libvirt hook")
+
+    def status(self) -> dict[str, Any]:
+        """Return availability and host counts for the status report, without any VM's name."""
+        hosts = self._group.cluster.records.hosts.values()
+        known = self.backend.known_hosts().values()
+        blocking = {host.node for _, each in self.backend.find_blocked().values() for host in each}
+        absent = [host for host in known if host.presence in (Presence.NO_DAEMON, Presence.LOST)]
+        return {
+            "answers": self._group.is_available,
+            "reason": self._group.unavailable_reason,
+            "hosts": sum(host.is_present for host in hosts),
+            "hosts_lost": sum(host.record.node in blocking for host in absent),
+            "storage_error": self._group.file.error,
+            "unfenceable": len(self.backend.find_unfenceable()),
+            "hosts_guarded": sum(host.is_guarded for host in hosts),
+            "hosts_without_daemon": sum(host.presence is Presence.NO_DAEMON for host in known),
+            "hosts_unaccounted": sum(
+                host.is_strict and not (host.is_known and host.record.is_guarded) for host in absent
+            ),
+            **self._confirmer.status(),
+            "unauthenticated": self._group.authentication_warning,
+            "guest_keys": self._group.guest_keys_warning,
+            "trusts_fence_virtd": self._virtd is not None,
+            "hook": {"is_installed": self.hook.is_installed, "problem": self.hook.problem},
+            "versions": self._describe_versions(),
+        }
+
+    def _describe_versions(self) -> dict[str, Any]:
+        roster, name_of = self._group.cluster.roster, self._group.cluster.name_of
+        versions = {name_of(node): each for node, each in sorted(roster.versions.items())}
+        return {
+            "format_level": roster.level,
+            "supported_levels": [*roster.own.levels],
+            "nodes": {node: [*each.levels] for node, each in versions.items()},
+            "releases": {node: each.release for node, each in versions.items()},
+            "mismatches": self._group.mismatches,
+        }
+
+    def _on_end(self, task: "asyncio.Task[None]") -> None:
+        """Stop the daemon if a component has failed, so that the service manager restarts it."""
+        if not task.cancelled() and (error := task.exception()) is not None:
+            context = {"message": "cluster mode failed", "exception": error}
+            task.get_loop().call_exception_handler(context)

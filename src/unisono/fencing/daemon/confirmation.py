@@ -1,0 +1,281 @@
+"""Obtains and announces confirmations that a lost host has been fenced.
+
+Confirmations come from the configured history sources or from an administrator, and are never
+accepted for a host that is present. `unisono.replication.takeover.evidence` has the rule for which
+fencings count.
+
+A confirmation ends the host's recorded runs for good. The host also counts as off, until it is in
+the ring again or its address responds.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+from typing import Final
+
+from unisono._base.errors import CommitUnknown, UnisonoError, UsageError
+from unisono._base.ids import MS, SECOND, Nanos
+from unisono.fencing.core.decision import Presence
+from unisono.fencing.core.operations import ConfirmationEnded, HostFenced
+from unisono.fencing.core.records import HostRecord
+from unisono.fencing.daemon.host_group import HostGroup
+from unisono.replication.takeover.evidence import NEVER, Evidence, Ledger
+from unisono.replication.takeover.source_watch import SourceWatch, loop_time
+from unisono.replication.takeover.sources import Host, Source
+
+CHECK_SECONDS: Final = 2.0
+"""Interval between probes of the lost and the confirmed hosts."""
+CONFIRM_SECONDS_MAX: Final = 10.0
+
+
+class Confirmer:
+    """Polls the history sources for lost hosts and handles manual confirmations."""
+
+    def __init__(
+        self,
+        group: HostGroup,
+        sources: Sequence[Source],
+        seconds: int,
+        is_reachable: Callable[[int], Awaitable[bool]],
+        warn: Callable[[str], None] | None = None,
+    ) -> None:
+        """Create a confirmer. `seconds` is for the strict rule; `is_reachable` takes a node ID."""
+        self._seconds = seconds
+        self._probe = is_reachable
+        self._group = group
+        self._watch = SourceWatch(sources, group.cluster.ledgers, warn or group.log)
+        self._saved: dict[tuple[str, int], object] = {}
+        """For each (source, node), the readings that a restarted daemon would continue from."""
+        self._ignored: dict[tuple[str, int], str] = {}
+        """For each (source, node), the reason why its last fencing was logged as not counting."""
+        self._was_silent: dict[int, tuple[int, int]] = {}
+        """The stamp with which each host last failed to answer a probe."""
+        self._probe_errors: dict[int, str] = {}
+
+    async def run(self) -> None:
+        """Poll the sources and the confirmed hosts until cancelled. No poll delays another."""
+        probes: dict[int, asyncio.Task[None]] = {}
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._watch.run(self._list_hosts, self._on_reading))
+            while True:
+                while self._group.unavailable_reason:
+                    await self._group.next_change(CHECK_SECONDS)
+                probes = {node: task for node, task in probes.items() if not task.done()}
+                for node, host in self._group.cluster.records.hosts.items():
+                    if host.confirmation or (self._is_lost(host) and self._watch.sources):
+                        probes[node] = probes.get(node) or tasks.create_task(self._poll(host))
+                await asyncio.sleep(CHECK_SECONDS)
+
+    def status(self) -> dict[str, object]:
+        """Return whether each source passed its latest test for every host, and why not."""
+        watch, nodes = self._watch, {host.node for host in self._list_hosts()}
+        failed = [
+            (key[0], text) for key, text in watch.problems.items() if text and key[1] in nodes
+        ]
+        return {
+            "sources": {each.name: each.name not in dict(failed) for each in watch.sources},
+            "source_warnings": [text for name, text in failed if name not in watch.unused],
+        }
+
+    def explain(self, name: str, *, is_retiring: bool = False) -> str:
+        """Describe the consequences of confirming a host; raise UsageError if ineligible."""
+        machines = self._group.cluster.records.machines.list_on(self._find(name).node)
+        images = " or saved" if is_retiring else ""
+        return (
+            f"{name} is lost. If you confirm, requests will be answered as if no VM were running"
+            f"{images} there. VMs last seen running on it: {', '.join(machines) or 'none'}. If a "
+            "VM runs there nevertheless, it may be started a second time and corrupt its data."
+        )
+
+    async def confirm(self, name: str) -> str:
+        """Commit an administrator's confirmation that the host is off, and describe its effect.
+
+        Raises:
+            UsageError: If the host is not eligible, or its state changed in the meantime.
+            CommitUnknown: If the outcome of the commit is unknown.
+            TimeoutError: If the commit takes too long.
+        """
+        host = self._find(name)
+        expires = self._group.cluster.is_strict and not host.is_guarded
+        duration = (
+            f"for {self._seconds} s; if it will stay off, run `unisono fence retire {name}`"
+            if expires
+            else "until it returns"
+        )
+        warning = await self._vouch(host, is_retired=host.is_retired)
+        return f"{name} is confirmed as off {duration}{warning}"
+
+    async def retire(self, name: str) -> str:
+        """Commit an administrator's promise that the host will stay off. See `confirm`."""
+        warning = await self._vouch(self._find(name), is_retired=True)
+        return f"{name} is retired until it returns{warning}"
+
+    async def _vouch(self, host: HostRecord, *, is_retired: bool) -> str:
+        """Commit and store an administrator's word, and return a warning to append."""
+        group, node, version = self._group, host.node, host.version
+        ring, name = group.cluster.ring, group.cluster.name_of(node)
+        off_at = Nanos(max(loop_time(), group.cluster.heartbeats.get(node).alive_at) + 1)
+        is_up = await self._is_reachable(node)
+        async with asyncio.timeout(CONFIRM_SECONDS_MAX):
+            stamp = version, self._find(name).changes  # a source may have been faster
+            confirmation = HostFenced(node, stamp, ring, 0, is_up, is_retired)
+            await self._commit(confirmation, Evidence(off_at, off_at))
+            await group.file.save()
+        warnings = "its address still responds" if is_up else "", group.file.error
+        return "".join(f". Warning: {each}" for each in warnings if each)
+
+    async def _commit(self, confirmation: HostFenced, evidence: Evidence) -> None:
+        """Commit that a host was off; raise UsageError if it may be back."""
+        group, cluster = self._group, self._group.cluster
+
+        def check() -> HostRecord:
+            host = cluster.records.hosts.get(confirmation.node)
+            if host is None or not cluster.is_ended_by(host, evidence):
+                raise UsageError("the host may have returned meanwhile: check it and try again")
+            return host
+
+        check()
+        remaining = self._seconds * SECOND - max(0, loop_time() - evidence.earliest)
+        await group.commit(confirmation._replace(milliseconds=max(0, remaining // MS)))
+        await group.announce()  # the commit may have spanned a lapse of quorum
+        host = check()
+        if host.confirmation is None or (confirmation.is_retired and not host.is_retired):
+            raise UsageError("the state of the host changed meanwhile: check it and try again")
+        cluster.tenure.reconfirmed.add(host.node)
+        group.local.is_stale.set()  # a heartbeat tells the others
+
+    async def check_for_returns(self, nodes: Iterable[int]) -> None:
+        """End the confirmation of each of these hosts that has become reachable again.
+
+        Raises:
+            UsageError: If such a host cannot be probed, so that its confirmation is in doubt.
+        """
+        hosts = map(self._group.cluster.records.hosts.get, sorted(nodes))
+        await asyncio.gather(
+            *(self._check_return(each) for each in hosts if each and each.confirmation)
+        )
+
+    async def _check_return(self, host: HostRecord) -> None:
+        confirmation, stamp = host.confirmation, host.stamp
+        doubted_at = self._group.cluster.tenure.doubted_at
+        is_up = await self._is_reachable(host.node)
+        if not is_up:
+            self._was_silent[host.node] = stamp
+        if confirmation is None:
+            return
+        if is_up == confirmation.was_reachable:
+            if doubted_at == self._group.cluster.tenure.doubted_at:
+                self._renew_retirement(host.node, stamp)
+        elif is_up:
+            await self._group.commit(ConfirmationEnded(host.node, stamp))
+            self._group.log(f"node {host.node} responds again: its confirmation has ended")
+        else:  # from now on, a response does show that it has returned
+            update = confirmation._replace(stamp=stamp, was_reachable=False, is_repeated=True)
+            await self._group.commit(update)
+
+    def _renew_retirement(self, node: int, stamp: tuple[int, int]) -> None:
+        """Trust a retirement again, now that a probe has shown no sign of the host's return."""
+        cluster = self._group.cluster
+        host = cluster.records.hosts.get(node)
+        if host and host.is_retired and host.stamp == stamp and node not in cluster.ring_nodes:
+            cluster.tenure.reconfirmed.add(node)
+
+    async def _is_reachable(self, node: int) -> bool:
+        try:
+            is_up = await self._probe(node)
+        except (UnisonoError, OSError, RuntimeError) as reason:  # RuntimeError: no thread can start
+            text = f"cannot check whether node {node} is up: {reason}"
+            if self._probe_errors.get(node) != text:
+                self._probe_errors[node] = text
+                self._group.log(text)
+            raise UsageError(text) from reason
+        self._probe_errors.pop(node, None)
+        return is_up
+
+    def _find(self, name: str) -> HostRecord:
+        """Return the named host's record; raise UsageError unless it is lost."""
+        cluster = self._group.cluster
+        if self._group.unavailable_reason:
+            raise UsageError(
+                f"cannot confirm on this host at the moment: {self._group.unavailable_reason}"
+            )
+        hosts = [
+            host for node, host in cluster.records.hosts.items() if cluster.name_of(node) == name
+        ]
+        if len(hosts) != 1:
+            names = ", ".join(sorted(map(cluster.name_of, cluster.records.hosts)))
+            raise UsageError(
+                f"expected one host named {name}, found {len(hosts)}; known hosts: {names}"
+            )
+        host = hosts[0]
+        if host.node in cluster.members:
+            raise UsageError(f"cannot confirm {name}: it is an active member of the cluster")
+        if host.node in cluster.ring_nodes:
+            raise UsageError(
+                f"cannot confirm {name}: it is up without unisono-fenced; start the daemon there"
+            )
+        if host.is_present:
+            raise UsageError(f"the loss of {name} has not been recorded yet: try again")
+        return host
+
+    def _is_lost(self, host: HostRecord) -> bool:
+        return self._group.cluster.find_presence(host) is Presence.LOST and not host.is_retired
+
+    def _list_hosts(self) -> list[Host]:
+        """Return the other hosts, even before the table is merged, unless they are retired."""
+        cluster, is_available = self._group.cluster, self._group.is_available
+        hosts = cluster.records.hosts
+        retired = {node for node, host in hosts.items() if host.is_retired}
+        others = (cluster.configured | hosts.keys()) - cluster.ignored - retired - {cluster.node}
+        return [
+            Host(
+                node,
+                cluster.names.get(node, ""),
+                max(cluster.heartbeats.get(node).born_at, cluster.find_doubt(node)),
+                is_present=is_available and node in cluster.ring_nodes,
+                is_lost=node not in cluster.ring_nodes
+                and (node not in hosts or self._is_lost(hosts[node])),
+            )
+            for node in sorted(others)
+        ]
+
+    async def _poll(self, host: HostRecord) -> None:
+        with suppress(CommitUnknown, UsageError):
+            await self._check_return(host)
+
+    async def _on_reading(self, source: str, read: Host) -> None:
+        """Keep a reading for the next daemon, and confirm the host if it is lost and fenced."""
+        group, key = self._group, (source, read.node)
+        ledger = group.cluster.ledgers.get(read.node, {}).get(source, Ledger())
+        # The next daemon must also know that the host has outlived a fencing, or it would count.
+        is_outlived = group.cluster.heartbeats.get(read.node).alive_at >= ledger.unconfirmed.latest
+        fencings = {**ledger.counts}, ledger.unconfirmed, is_outlived
+        state = ledger.read_at > read.born_at, read.born_at, fencings
+        if self._saved.get(key) != state:
+            self._saved[key] = state
+            group.is_unsaved.set()
+        host = group.cluster.records.hosts.get(read.node)
+        if host and self._is_lost(host) and not group.unavailable_reason:
+            with suppress(CommitUnknown, UsageError):
+                reason = await self._confirm_from(source, host, ledger)
+                if reason and reason != self._ignored.get(key):
+                    group.log(f"ignoring the last fencing of {read.name} in {source}: {reason}")
+                self._ignored[key] = reason
+
+    async def _confirm_from(self, source: str, host: HostRecord, ledger: Ledger) -> str:
+        """Confirm a host if the source has ended its life; return why a fencing does not count."""
+        cluster, evidence = self._group.cluster, ledger.evidence
+        confirmation = HostFenced(host.node, host.stamp, cluster.ring)
+        if not cluster.is_ended_by(host, evidence):
+            if not ledger.counts or ledger.read_at == NEVER:  # the source's test has said why
+                return ""
+            return "the host has been up since then, or may have been"
+        if self._was_silent.get(host.node) != host.stamp and await self._is_reachable(host.node):
+            # It never went down, so perhaps only its storage was cut off.
+            cluster.heartbeats.record(host.node, evidence.latest)
+            return "its address still responds"
+        is_recent = loop_time() - evidence.earliest < self._seconds * SECOND
+        if is_recent or host.is_guarded or not cluster.is_strict:
+            await self._commit(confirmation, evidence)
+            self._group.log(f"{source} confirms that {cluster.name_of(host.node)} was fenced")
+        return ""

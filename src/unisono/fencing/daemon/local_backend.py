@@ -1,0 +1,434 @@
+"""Controls this host's VMs across all configured hypervisors, without regard to other hosts.
+
+An operation succeeds only after the new power state has been observed. Operations on the same VM
+are serialised. If the caller is cancelled, an operation that has started runs to completion and one
+that has not is abandoned.
+
+Corresponds to libvirt.c and virt.c in fence-agents' agents/virt/server.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, NamedTuple
+from weakref import WeakValueDictionary
+
+from unisono.fencing.core.backend import (
+    CLONED_TEXT,
+    DISCARD,
+    Inventory,
+    Machine,
+    Outcome,
+    Result,
+    find,
+)
+from unisono.fencing.daemon.hypervisors.hypervisor import (
+    Ending,
+    Hypervisor,
+    HypervisorError,
+    Stopped,
+)
+from unisono.fencing.limits import (
+    FENCING_INVENTORY_SECONDS_MAX,
+    FENCING_MACHINES_MAX,
+    FENCING_POWER_SECONDS_MAX,
+)
+from unisono.fencing.wire.protocol import DEVSTATUS, EXPLAIN, OFF, ON, REBOOT, STATUS
+
+MIGRATED: Final = "the VM has migrated to another host, which must answer for it"
+OFF_HERE: Final = "the VM is off here but may be running elsewhere"
+POLL_SECONDS_MIN: Final = 0.01
+POLL_SECONDS_MAX: Final = 0.5
+"""Bounds of the polling interval after a power operation. The interval doubles on each poll."""
+DISCARD_GRACE_SECONDS: Final = 5.0
+"""How long a migration may go on before its idle end is killed.
+
+A kill at the moment of the handover can lose both ends, so a short migration is left to finish.
+"""
+
+
+class _Scan(NamedTuple):
+    """The inventory of one hypervisor."""
+
+    hypervisor: Hypervisor
+    machines: Sequence[Machine]
+    errors: tuple[str, ...] = ()
+    saved: frozenset[str] = frozenset()
+    migrating: frozenset[str] = frozenset()
+    ended: frozenset[str] = frozenset()
+    migrated: frozenset[str] = frozenset()
+
+
+class LocatedVm(NamedTuple):
+    """A VM and the hypervisors that list it."""
+
+    machine: Machine
+    owners: tuple[Hypervisor, ...]
+    running: tuple[Hypervisor, ...]
+    """The hypervisors that run the VM; there can be two during a migration."""
+    errors: tuple[str, ...]
+    has_process: bool = False
+    """Whether the VM is on for another reason than a saved image."""
+
+
+class Reading:
+    """One scan of every hypervisor. Concurrent requests share it, and the lookups in it."""
+
+    def __init__(self, scans: Sequence[_Scan]) -> None:
+        self.scans = scans
+        self.inventory = _merge(scans)
+        self._located: dict[str, LocatedVm | Result] = {}
+
+    def locate(self, target: str) -> LocatedVm | Result:
+        """Return the VM with this name or UUID, or a `Result` that explains the failure."""
+        if target not in self._located:
+            self._located[target] = self._locate(target)
+        return self._located[target]
+
+    def locate_processes(self) -> dict[str, str]:
+        """Return the location of the hypervisor of each VM that has a process, by identity."""
+        return {
+            vm.identity: scan.hypervisor.location
+            for scan in self.scans
+            for vm in scan.machines
+            if vm.is_on and vm.uuid not in scan.saved
+        }
+
+    def _locate(self, target: str) -> LocatedVm | Result:
+        machine = find(self.inventory, target)
+        if isinstance(machine, Result):
+            return machine
+        copies = [
+            (scan, listed)
+            for scan in self.scans
+            for listed in scan.machines
+            if listed.identity == machine.identity
+        ]
+        running = [scan for scan, listed in copies if listed.is_on]
+        if len(running) > 1 and not machine.uuid:  # with a UUID, it is one migrating VM
+            text = f"{len(running)} running VMs have this name and no UUID: assign UUIDs to them"
+            return Result(Outcome.FAILED, text)
+        names = {listed.name for _, listed in copies if listed.is_on}
+        # One qmp directory can list both ends of a migration under the names of their sockets.
+        is_spread = len({scan.hypervisor for scan in running}) > 1
+        if len(names) > 1 and is_spread and machine.uuid not in self.inventory.migrating:
+            return Result(Outcome.FAILED, CLONED_TEXT)
+        return LocatedVm(
+            machine,
+            tuple(dict.fromkeys(scan.hypervisor for scan, _ in copies)),
+            tuple(dict.fromkeys(scan.hypervisor for scan in running)),
+            self.inventory.errors,
+            has_process=any(machine.uuid not in scan.saved for scan in running),
+        )
+
+
+class LocalBackend:
+    """Combines all local hypervisors."""
+
+    def __init__(self, hypervisors: Sequence[Hypervisor]) -> None:
+        self._hypervisors = tuple(hypervisors)
+        self._changed: Callable[[], None] = lambda: None
+        self._scan_task: asyncio.Task[Reading] | None = None
+        """The scheduled or running inventory scan, shared by all callers that arrive before it
+        starts.
+        """
+        self._scan_started = False
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        """One lock per VM, kept only while it is held or awaited."""
+        self._tasks: set[asyncio.Task[Result]] = set()
+        self._actions: dict[int, Callable[[LocatedVm], Awaitable[Result]]] = {
+            OFF: self._off, ON: self._on, REBOOT: self._reboot, DISCARD: self._discard,
+        }  # fmt: skip
+
+    # -- Backend interface -------------------------------------------------------------------------
+
+    async def inventory(self) -> Inventory:
+        """Return all VMs. A VM is on if any hypervisor that lists it is running it."""
+        return (await self._read()).inventory
+
+    async def execute(self, action: int, target: str, request: str = "", only: str = "") -> Result:
+        """Locate the VM, execute the action and verify the resulting state."""
+        target = only or target
+        if action == DEVSTATUS:
+            errors = (await self.inventory()).errors
+            return Result(Outcome.FAILED, "; ".join(errors)) if errors else Result(Outcome.DONE)
+        if action in (STATUS, EXPLAIN):
+            vm = await self._find(target)
+            return vm if isinstance(vm, Result) else await self._status(vm)
+        if action not in self._actions:
+            return Result(Outcome.FAILED, f"unsupported action {action}")
+        started = asyncio.Event()
+        task = asyncio.create_task(self._run_power_action(action, target, started))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        try:
+            return await asyncio.shield(task)
+        except asyncio.CancelledError:
+            if not started.is_set():
+                task.cancel()
+            raise
+
+    def watch(self, changed: Callable[[], None]) -> None:
+        """Register a callback for changes on any hypervisor."""
+        self._changed = changed
+        for hypervisor in self._hypervisors:
+            hypervisor.watch(changed)
+
+    async def find_failing(self) -> set[str]:
+        """Return the locations of the hypervisors that cannot list all their VMs right now."""
+        return {scan.hypervisor.location for scan in (await self._read()).scans if scan.errors}
+
+    def mark_running_elsewhere(self, uuid: str) -> None:
+        """Tell the hypervisors that another host runs a VM that is saved here."""
+        for hypervisor in self._hypervisors:
+            hypervisor.mark_running_elsewhere(uuid)
+
+    async def replace(self, hypervisors: Sequence[Hypervisor]) -> None:
+        """Switch to a new set of hypervisors, closing removed ones once they are idle."""
+        dropped = [hypervisor for hypervisor in self._hypervisors if hypervisor not in hypervisors]
+        for hypervisor in set(hypervisors) - set(self._hypervisors):
+            hypervisor.watch(self._changed)
+        self._hypervisors = tuple(hypervisors)
+        self._changed()
+        if dropped:
+            await self._finish()
+        for hypervisor in dropped:
+            await hypervisor.close()
+
+    async def close(self) -> None:
+        """Wait for pending operations, up to one power timeout, and close the hypervisors."""
+        await self._finish()
+        for task in [*self._tasks, *([self._scan_task] if self._scan_task else [])]:
+            task.cancel()
+        for hypervisor in self._hypervisors:
+            await hypervisor.close()
+
+    async def _finish(self) -> None:
+        if self._tasks:
+            await asyncio.wait(self._tasks, timeout=FENCING_POWER_SECONDS_MAX)
+
+    # -- Inventory ---------------------------------------------------------------------------------
+
+    async def _read(self) -> Reading:
+        """Return a scan that started after this call; concurrent callers share one."""
+        while self._scan_task is not None and self._scan_started:
+            await asyncio.wait([self._scan_task])
+        if self._scan_task is None:
+            self._scan_task = asyncio.create_task(self._scan_all())
+        return await asyncio.shield(self._scan_task)
+
+    async def _scan_all(self) -> Reading:
+        self._scan_started = True
+        try:
+            if len(self._hypervisors) == 1:
+                return Reading([await _scan_hypervisor(self._hypervisors[0])])
+            return Reading(await asyncio.gather(*map(_scan_hypervisor, self._hypervisors)))
+        finally:
+            self._scan_task, self._scan_started = None, False
+
+    async def _find(self, target: str) -> LocatedVm | Result:
+        return (await self._read()).locate(target)
+
+    async def _await_state(self, vm: LocatedVm, *, is_on: bool) -> Result | None:
+        """Poll until the VM reaches the power state; return None, or a failure on timeout."""
+        delay = POLL_SECONDS_MIN
+        error_message = (
+            f"the VM is still {'off' if is_on else 'on'} after {FENCING_POWER_SECONDS_MAX} s"
+        )
+        try:
+            async with asyncio.timeout(FENCING_POWER_SECONDS_MAX):
+                while True:
+                    scans = [await _scan_hypervisor(hypervisor) for hypervisor in vm.owners]
+                    states = [_state(scan, vm.machine) for scan in scans]
+                    # The VM is on if any hypervisor runs it, and off only if all of them confirm
+                    # it.
+                    if (True in states) == is_on and (is_on or None not in states):
+                        return None
+                    if None in states:
+                        errors = (error_text for scan in scans for error_text in scan.errors)
+                        error_message = f"the VM's state is unknown: {'; '.join(errors)}"
+                    await asyncio.sleep(delay)
+                    delay = min(2 * delay, POLL_SECONDS_MAX)
+        except TimeoutError:
+            return Result(Outcome.FAILED, error_message)
+
+    # -- Power operations --------------------------------------------------------------------------
+
+    async def _run_power_action(self, action: int, target: str, started: asyncio.Event) -> Result:
+        vm = await self._find(target)
+        if isinstance(vm, Result):
+            return vm
+        lock = self._locks.setdefault(vm.machine.identity, asyncio.Lock())
+        async with lock:
+            # The previous lock holder may have changed it.
+            vm = await self._find(vm.machine.identity)
+            if isinstance(vm, Result):
+                return vm
+            started.set()
+            try:
+                return await self._actions[action](vm)
+            except HypervisorError as error:
+                return Result(Outcome.FAILED, str(error))
+
+    async def _status(self, vm: LocatedVm) -> Result:
+        if vm.machine.is_on:
+            return Result(Outcome.DONE)
+        result = await self._unless_doubted(vm, Result(Outcome.IS_OFF))
+        # Avoid UNKNOWN, which `unknown = "off"` would turn into "off" for a VM that has migrated.
+        return result._replace(outcome=Outcome.FAILED) if result.reason == MIGRATED else result
+
+    async def _off(self, vm: LocatedVm) -> Result:
+        if not vm.machine.is_on:
+            return await self._stopped_result(vm, Stopped(was_stopped=False))
+        _, stopped = await self._stop(vm)
+        return await self._stopped_result(vm, stopped)
+
+    async def _discard(self, vm: LocatedVm) -> Result:
+        loop, delay = asyncio.get_running_loop(), POLL_SECONDS_MIN
+        deadline = loop.time() + DISCARD_GRACE_SECONDS
+        while vm.machine.uuid in (await self.inventory()).migrating:
+            if loop.time() >= deadline:
+                return await self._off(vm)
+            await asyncio.sleep(delay)
+            delay = min(2 * delay, POLL_SECONDS_MAX)
+        return Result(Outcome.DONE, "the migration has ended")
+
+    async def _on(self, vm: LocatedVm) -> Result:
+        if vm.has_process:
+            return Result(Outcome.DONE, "the VM was already on")
+        result = await self._unless_doubted(vm, Result(Outcome.DONE), is_start=True)
+        if result.outcome is not Outcome.DONE:
+            return result
+        await self._start(vm)
+        return await self._await_state(vm, is_on=True) or result
+
+    async def _start(self, vm: LocatedVm) -> None:
+        await [*vm.running, *vm.owners][0].start(vm.machine)
+
+    async def _reboot(self, vm: LocatedVm) -> Result:
+        if not vm.machine.is_on:
+            return await self._reboot_stopped_vm(vm, Stopped(was_stopped=False))
+        restarted = Result(Outcome.DONE, was_stopped=True)
+        if len(vm.running) == 1 and await vm.running[0].reset(vm.machine):
+            return await self._await_state(vm, is_on=True) or restarted
+        owner, stopped = await self._stop(vm)
+        if not stopped.was_stopped:
+            result = await self._stopped_result(vm, stopped)
+            if not stopped.had_image or result.outcome is not Outcome.DONE:
+                return await self._reboot_stopped_vm(vm, stopped)
+        try:
+            await owner.start(vm.machine, stopped)
+        except HypervisorError as error:
+            return Result(Outcome.FAILED, f"the VM was powered off but failed to restart: {error}")
+        return await self._await_state(vm, is_on=True) or restarted
+
+    async def _reboot_stopped_vm(self, vm: LocatedVm, stopped: Stopped) -> Result:
+        """Finish the reboot of a VM that was not running here; starting it could duplicate it."""
+        result = await self._stopped_result(vm, stopped)
+        if result.outcome is not Outcome.DONE:
+            return result
+        return result._replace(reason="the VM was off and stays off")
+
+    async def _stop(self, vm: LocatedVm) -> tuple[Hypervisor, Stopped]:
+        """Stop the VM on every hypervisor that runs it, and return the most conclusive result."""
+        results: list[tuple[Hypervisor, Stopped]] = []
+        errors: list[HypervisorError] = []
+        for owner in vm.running:  # a failure on one must not leave the VM running on another
+            try:
+                results.append((owner, await owner.stop(vm.machine)))
+            except HypervisorError as error:
+                errors.append(error)
+        if errors:
+            raise errors[0]
+        if failure := await self._await_state(vm, is_on=False):
+            raise HypervisorError(failure.reason)
+        return max(
+            reversed(results), key=lambda entry: (entry[1].was_stopped, entry[1].has_migrated)
+        )
+
+    # -- Evidence ----------------------------------------------------------------------------------
+
+    async def _stopped_result(self, vm: LocatedVm, stopped: Stopped) -> Result:
+        """Return the result for a VM that is now off on this host."""
+        if stopped.was_stopped:
+            return Result(Outcome.DONE, was_stopped=True)
+        if stopped.has_migrated:
+            return Result(Outcome.UNKNOWN, MIGRATED)
+        reason = "discarded its saved memory" if stopped.had_image else "the VM was already off"
+        return await self._unless_doubted(vm, Result(Outcome.DONE, reason))
+
+    async def _unless_doubted(
+        self, vm: LocatedVm, result: Result, *, is_start: bool = False
+    ) -> Result:
+        """Return `result`, unless the VM may be running on another hypervisor or host."""
+        doubt = await self._find_doubt(vm, is_start=is_start)
+        if doubt == MIGRATED:
+            return Result(Outcome.UNKNOWN, MIGRATED)
+        return Result(Outcome.FAILED, f"{OFF_HERE}: {doubt}") if doubt else result
+
+    async def _find_doubt(self, vm: LocatedVm, *, is_start: bool = False) -> str:
+        """Return the reason why a VM without a process here may be running elsewhere, or ""."""
+        if vm.errors or is_start:  # a cluster starts a VM only once it is off on all hosts
+            return "; ".join(vm.errors)
+        try:
+            endings = [await find_ending(hypervisor, vm.machine) for hypervisor in vm.owners]
+        except HypervisorError as error:
+            return str(error)
+        return MIGRATED if Ending.MIGRATED in endings else ""
+
+
+async def find_ending(hypervisor: Hypervisor, machine: Machine) -> Ending:
+    """Return how a VM's last run ended; raise HypervisorError if the hypervisor fails or hangs."""
+    try:
+        async with asyncio.timeout(FENCING_INVENTORY_SECONDS_MAX):
+            return await hypervisor.find_ending(machine)
+    except TimeoutError as error:
+        raise HypervisorError(f"{hypervisor.location} is not responding") from error
+
+
+def _state(scan: _Scan, machine: Machine) -> bool | None:
+    """Return whether a hypervisor runs the VM, or None if that is unknown."""
+    states = [listed.is_on for listed in scan.machines if listed.identity == machine.identity]
+    # A transient VM disappears from the inventory when it is powered off.
+    return None if scan.errors and not states else any(states)
+
+
+def _merge(scans: Sequence[_Scan]) -> Inventory:
+    """Combine the scans. A renamed VM is listed under each of its names, with the same state."""
+    listed = [machine for scan in scans for machine in scan.machines]
+    running = {machine.identity for machine in listed if machine.is_on}
+    machines = dict.fromkeys(
+        vm._replace(is_on=True) if not vm.is_on and vm.identity in running else vm for vm in listed
+    )
+    saved = frozenset(uuid for scan in scans for uuid in scan.saved).difference(
+        vm.uuid for scan in scans for vm in scan.machines if vm.is_on and vm.uuid not in scan.saved
+    )
+    errors = tuple(error_text for scan in scans for error_text in scan.errors)
+    migrating = frozenset(uuid for scan in scans for uuid in scan.migrating)
+    ended = frozenset(identity for scan in scans for identity in scan.ended).difference(
+        vm.identity for scan in scans for vm in scan.machines if vm.identity not in scan.ended
+    )
+    migrated = frozenset(identity for scan in scans for identity in scan.migrated).difference(
+        running,
+        *(scan.ended for scan in scans),  # it may have moved between these hypervisors
+    )
+    return Inventory(tuple(machines), errors, saved, migrating, ended, migrated)
+
+
+async def _scan_hypervisor(hypervisor: Hypervisor) -> _Scan:
+    try:
+        async with asyncio.timeout(FENCING_INVENTORY_SECONDS_MAX):
+            inventory = await hypervisor.inventory()
+    except HypervisorError as error:
+        return _Scan(hypervisor, (), (str(error),))
+    except TimeoutError:
+        error_message = (
+            f"{hypervisor.location} did not respond within {FENCING_INVENTORY_SECONDS_MAX} s"
+        )
+        return _Scan(hypervisor, (), (error_message,))
+    if len(inventory.machines) > FENCING_MACHINES_MAX:
+        error_message = (
+            f"{hypervisor.location} has too many VMs: {len(inventory.machines)} "
+            f"(maximum {FENCING_MACHINES_MAX})"
+        )
+        return _Scan(hypervisor, (), (error_message,))
+    return _Scan(hypervisor, *inventory)

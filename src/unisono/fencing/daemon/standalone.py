@@ -1,0 +1,294 @@
+"""The backend of a host without cluster mode.
+
+The host answers for every VM whose process it has. It vouches for any other VM only if that VM's
+last run ended here and no other host objects, or if it has been told that it is alone.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from unisono.fencing.core.admission import DropReason
+from unisono.fencing.core.backend import AMBIGUOUS_TEXT, Inventory, Machine, Outcome, Result, find
+from unisono.fencing.core.last_runs import LastRun, LastRuns, Run, StoredRuns
+from unisono.fencing.daemon.hypervisors.hypervisor import (
+    Ending,
+    Hypervisor,
+    HypervisorError,
+    Stopped,
+)
+from unisono.fencing.daemon.local_backend import (
+    MIGRATED,
+    LocalBackend,
+    LocatedVm,
+    Reading,
+    find_ending,
+)
+from unisono.fencing.daemon.report_channel import ReportChannel
+from unisono.fencing.wire.protocol import DEVSTATUS, EXPLAIN, HOSTLIST, ON
+
+if TYPE_CHECKING:
+    from unisono.fencing.daemon.report_exchange import ReportExchange
+
+POLL_SECONDS: Final = 2.0
+"""Interval between scans without an event. QEMU without libvirt starts without one."""
+PAUSE_SECONDS_MIN: Final = 0.02
+"""Minimum pause between two background scans, which any machine on the link can trigger."""
+PROBE_SECONDS: Final = 10.0
+ADVICE: Final = (
+    'if no other host can run this host\'s VMs, set single_host = "yes" in section fence_virtd'
+)
+_DOUBTS: Final = {
+    Run.UNSEEN: f"this host has not seen it run; {ADVICE}",
+    Run.STARTED: f"this host does not know how its last run ended; {ADVICE}",
+    Run.ENDED: "",
+    Run.MIGRATED: MIGRATED,
+    Run.ELSEWHERE: "its last known run was on another host, which must answer for it",
+}
+_UNHEARD: Final = (
+    "other hosts receive the same requests, but none has reported its VMs: run this release of "
+    f"unisono-fenced on them and admit UDP port 1229, or {ADVICE}"
+)
+
+
+class StandaloneBackend(LocalBackend):
+    """A `Backend` that keeps track of its VMs' runs. It is alone until `join` is called."""
+
+    def __init__(
+        self,
+        hypervisors: Sequence[Hypervisor],
+        stored: StoredRuns | None = None,
+        *,
+        start_on_reboot: bool = False,
+    ) -> None:
+        super().__init__(hypervisors)
+        self.start_on_reboot = start_on_reboot
+        self.shares_requests = False
+        """Whether other hosts receive the same multicast requests.
+
+        An agent takes the first response, so this host then stays silent instead of failing.
+        """
+        self._runs = LastRuns(stored or StoredRuns(), self.mark_running_elsewhere)
+        self._exchange: ReportExchange | None = None
+        self._stopped: dict[str, Stopped] = {}
+        """What is needed to recreate the transient VMs that this backend has powered off."""
+        self._is_stale = asyncio.Event()
+        self.watch(self._is_stale.set)
+
+    def join(
+        self,
+        channel: ReportChannel,
+        seed: bytes,
+        keys: Iterable[bytes],
+        drop: Callable[[DropReason], None],
+    ) -> None:
+        """Allow for other hosts from now on, or update the listeners' keys."""
+        from unisono.fencing.daemon.report_exchange import ReportExchange  # slow to import
+
+        if self._exchange is None:
+            self._exchange = ReportExchange(self._runs, channel, seed, self._is_stale.set, drop)
+        self._exchange.set_keys(keys)
+        channel.refresh()
+        self._is_stale.set()
+
+    def leave(self) -> None:
+        """Assume from now on that there are no other hosts."""
+        if self._exchange is not None:
+            self._exchange.close()
+            self._exchange = None
+
+    @property
+    def knows_other_hosts(self) -> bool:
+        """Whether there is evidence of another host with the same key or VMs."""
+        has_evidence = self.shares_requests or self._runs.stored.has_met_host
+        return has_evidence and self._exchange is not None
+
+    async def track_runs(self, save: Callable[[], None]) -> None:
+        """Scan the hypervisors, report to the other hosts and call `save`, until cancelled."""
+        while True:
+            self._is_stale.clear()
+            queries = self._exchange.take_queries() if self._exchange else []
+            save()  # another host's report must not wait for a hypervisor that hangs
+            await self._read()
+            if self._exchange is not None:
+                self._exchange.publish(queries)
+            for identity, record in list(self._runs.records.items()):
+                if record.run is Run.STARTED and identity not in self._runs.processes:
+                    with suppress(HypervisorError):
+                        is_saved = identity in self._runs.inventory.saved
+                        await self._settle(record, record.machine._replace(is_on=is_saved))
+            save()
+            await asyncio.sleep(PAUSE_SECONDS_MIN)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(POLL_SECONDS):
+                    await self._is_stale.wait()
+
+    async def watch_hosts(self) -> None:
+        """Look for hosts that are up without their daemon, until cancelled."""
+        while True:
+            await asyncio.sleep(PROBE_SECONDS)
+            if self._exchange is not None:
+                await self._exchange.probe_silent_hosts()
+
+    def find_unfenceable(self) -> dict[str, str]:
+        """Return the reason, by name, for each VM that is this host's to fence but cannot be."""
+        runs, found = self._runs, {}
+        listed = {vm.identity for vm in runs.inventory.machines}
+        for identity, record in runs.records.items():
+            is_ours = record.is_local or (record.run is Run.UNSEEN and not self.knows_other_hosts)
+            is_current = identity in listed or (runs.inventory.errors and record.run is Run.STARTED)
+            if is_ours and is_current and identity not in runs.processes:
+                objection = self._exchange.known_objection(record) if self._exchange else ""
+                if reason := "; ".join(runs.inventory.errors) or self._judge(record) or objection:
+                    found[record.name] = reason
+        for name in self.find_conflicts():
+            if isinstance(find(runs.inventory, name), Result):
+                found[name] = AMBIGUOUS_TEXT
+        return found
+
+    def find_conflicts(self) -> dict[str, str]:
+        """Return a warning for each name that several VMs of this host have."""
+        names = Counter(vm.name for vm in self._runs.inventory.machines)
+        text = "{} refers to different VMs on this host: undefine the obsolete one, or rename one"
+        return {name: text.format(name) for name, count in names.items() if count > 1}
+
+    def find_vanished(self, target: str) -> Machine | None:
+        """Return a VM that has run here and that no hypervisor lists, such as a transient one."""
+        records = [each for each in self._runs.records.values() if self._owner(each)]
+        found = find(Inventory(tuple(record.machine for record in records)), target)
+        return found if isinstance(found, Machine) else None
+
+    def may_be_on(self, machine: Machine) -> bool:
+        """Return the state for a list, which cannot express "may be running elsewhere"."""
+        record = self._runs.records.get(machine.identity)
+        return machine.is_on or self.knows_other_hosts or not record or bool(self._judge(record))
+
+    # -- Backend interface -------------------------------------------------------------------------
+
+    async def preview(self, action: int, target: str, request: str = "") -> Result:
+        """Look up the VM, and return SILENT if another host may have to answer for it."""
+        if not target or action in (DEVSTATUS, HOSTLIST, EXPLAIN):  # these claim no power state
+            return Result(Outcome.DONE)
+        vm = await self._find(target)
+        if isinstance(vm, Result):
+            return vm
+        if not vm.has_process:
+            if self.shares_requests:
+                if doubt := await self._find_doubt(vm, is_start=action == ON):
+                    return Result(Outcome.SILENT, doubt)
+            elif await self._find_local_doubt(vm) == MIGRATED:
+                return Result(Outcome.SILENT, MIGRATED)
+        return Result(Outcome.DONE)
+
+    async def release(self, request: str) -> None:
+        """Do nothing, because these hosts do not coordinate their responses."""
+
+    async def close(self) -> None:
+        """Wait for pending operations, and close the hypervisors and the channel."""
+        await super().close()
+        if self._exchange is not None:
+            self._exchange.close()
+
+    # -- Runs --------------------------------------------------------------------------------------
+
+    async def _scan_all(self) -> Reading:
+        self._runs.begin_scan()
+        reading = await super()._scan_all()
+        if reading.inventory != self._runs.inventory:
+            self._is_stale.set()
+        self._runs.finish_scan(reading.inventory, reading.locate_processes())
+        self._stopped = {
+            identity: stopped
+            for identity, stopped in self._stopped.items()
+            if (record := self._runs.records.get(identity)) and record.run is Run.ENDED
+        }
+        return reading
+
+    async def _find(self, target: str) -> LocatedVm | Result:
+        vm = await super()._find(target)
+        if not isinstance(vm, Result) or vm.outcome is not Outcome.UNKNOWN:
+            return vm
+        machine = self.find_vanished(target)
+        if machine and (owner := self._owner(self._runs.records[machine.identity])):
+            return LocatedVm(machine, (owner,), (), ())
+        # `unknown = "off"` turns UNKNOWN into "off".
+        return vm._replace(outcome=Outcome.FAILED) if self.knows_other_hosts else vm
+
+    async def _stop(self, vm: LocatedVm) -> tuple[Hypervisor, Stopped]:
+        if not vm.has_process and (doubt := await self._find_doubt(vm)):
+            raise HypervisorError(f"the VM is saved here but may be running elsewhere: {doubt}")
+        owner, stopped = await super()._stop(vm)
+        if stopped.was_stopped or stopped.has_migrated:
+            # Destroying one end of a migration erases the hypervisor's own record of it.
+            run = Run.ENDED if stopped.was_stopped else Run.MIGRATED
+            self._runs.set_run(vm.machine.identity, run, owner.location)
+            self._stopped[vm.machine.identity] = stopped
+            self._is_stale.set()
+        return owner, stopped
+
+    async def _start(self, vm: LocatedVm) -> None:
+        record = self._runs.records.get(vm.machine.identity)
+        last = self._owner(record) if record else None
+        if last is None or last not in vm.owners or vm.running:
+            await super()._start(vm)
+        elif vm.machine in self._runs.inventory.machines:
+            await last.start(vm.machine)
+        else:
+            await last.start(vm.machine, self._stopped.get(vm.machine.identity))
+
+    async def _reboot_stopped_vm(self, vm: LocatedVm, stopped: Stopped) -> Result:
+        result = await super()._reboot_stopped_vm(vm, stopped)
+        if result.outcome is not Outcome.DONE or not self.start_on_reboot:
+            return result
+        if doubt := await self._find_doubt(vm, is_start=True):
+            return result._replace(reason=f"{result.reason}: {doubt}")
+        return await self._on(vm._replace(has_process=False))
+
+    def _owner(self, record: LastRun) -> Hypervisor | None:
+        """Return the hypervisor that last ran the VM, if it is still configured."""
+        owners = (each for each in self._hypervisors if each.location == record.location)
+        return None if record.run is Run.UNSEEN else next(owners, None)
+
+    async def _settle(self, record: LastRun, machine: Machine) -> None:
+        """Ask the hypervisor how the VM's last run ended; raise HypervisorError on failure."""
+        identity, owner, before = machine.identity, self._owner(record), record.run
+        if owner is None:
+            self._runs.set_run(identity, Run.UNSEEN)
+            return
+        ending = await find_ending(owner, machine)
+        run = {Ending.HERE: Run.ENDED, Ending.MIGRATED: Run.MIGRATED}.get(ending, before)
+        if record.run is before is not run and record.location == owner.location:
+            self._runs.set_run(identity, run)
+            self._is_stale.set()
+
+    # -- Evidence ----------------------------------------------------------------------------------
+
+    async def _find_doubt(self, vm: LocatedVm, *, is_start: bool = False) -> str:
+        if (doubt := await self._find_local_doubt(vm)) or self._exchange is None:
+            return doubt
+        record = self._runs.records.get(vm.machine.identity) or LastRun("", "")
+        if objection := await self._exchange.find_objection(record, is_start=is_start):
+            return objection
+        now = await self._find(vm.machine.identity)  # it may have migrated here in the meantime
+        if isinstance(now, Result):
+            return now.reason
+        return "it has just been started" if now.has_process else await self._find_local_doubt(now)
+
+    async def _find_local_doubt(self, vm: LocatedVm) -> str:
+        record = self._runs.records.get(vm.machine.identity) or LastRun("", "")
+        if vm.errors or not record.is_local:
+            return await super()._find_doubt(vm) or self._judge(record)
+        try:
+            await self._settle(record, vm.machine)  # again, in case a run went unnoticed
+        except HypervisorError as error:
+            return str(error)
+        return self._judge(record)
+
+    def _judge(self, record: LastRun) -> str:
+        """Return why the record does not entitle this host to vouch for the VM, or ""."""
+        if self._exchange is None:
+            return MIGRATED if record.run is Run.MIGRATED else ""
+        is_unheard = self.shares_requests and not self._runs.stored.has_met_host
+        return _DOUBTS[record.run] or (_UNHEARD if is_unheard else "")

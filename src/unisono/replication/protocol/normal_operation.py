@@ -1,0 +1,501 @@
+"""Normal operation: the primary, the backups and the rule that commits their entries.
+
+This is section 4.1 of Viewstamped Replication. An entry is committed once a majority of the voters
+has stored it. A slow disk in the minority therefore delays nothing. In a cluster that keeps its
+data in memory, to receive is to store.
+
+The primary sends entries while it stores them (Ongaro, "Consensus: Bridging Theory and Practice",
+section 10.2.1), and tells the backups how far it has stored. With up to three voters, a voting
+backup and the primary are a majority, so that backup commits without another round trip.
+
+Each backup has its own cursor in the primary's log, as in Raft, so only the fastest majority sets
+the pace. Every participant keeps the entries that the slowest one lacks, up to a limit.
+
+A message costs far more than an entry in it. A backup without waiting clients is therefore told of
+commits only every `BATCH_SECONDS`, and gets its entries as rarely if its last acknowledgement came
+too late to count (the "thrifty" mode of Moraru et al., "There Is More Consensus in Egalitarian
+Parliaments", 2013). This only delays messages, so safety does not depend on it.
+
+Each participant announces the view record through the group. The view starts once those that had
+its log have done so. One that has to fetch the log first is sent entries after its announcement, so
+that none can arrive before its view.
+
+If partitions merge, any one replica can start a view. Commits and reads then need an answer from
+every participant, so that the quorums still intersect (Howard et al., "Flexible Paxos").
+"""
+
+from collections import deque
+from dataclasses import dataclass
+from typing import Final
+
+from unisono._base.limits import KIB
+from unisono.replication.protocol.client import OPERATION_BYTES_MAX
+from unisono.replication.protocol.configuration import Configuration, ProcessId, is_quorum
+from unisono.replication.protocol.local_state import LocalState
+from unisono.replication.protocol.log import ENTRY_OVERHEAD_BYTES, LogEntry, follows, make_entry
+from unisono.replication.protocol.messages import (
+    BATCH_BYTES,
+    Addressed,
+    CheckView,
+    Prepare,
+    PrepareOk,
+    Request,
+    StartView,
+    ViewStarted,
+    encode_message,
+)
+from unisono.replication.protocol.window import Window
+
+_PAIR: Final = 2
+_DEFERRED_BYTES_MAX: Final = 64 * KIB
+"""The size beyond which a batch saves no more time."""
+_IDLE_TICKS: Final = 2
+"""How long a backup must have had no waiting client. Between two calls, a busy one has none."""
+
+
+class ActiveView:
+    """A view in which this replica takes part, and the acknowledgements received in it."""
+
+    def __init__(
+        self, start: StartView, configurations: tuple[Configuration, ...], *, needs_all: bool
+    ) -> None:
+        configuration = start.record.configuration
+        self.id = start.view_id
+        self.record = start.record
+        self.primary = start.primary
+        self.warning = start.warning
+        self.first_index = start.position.index + 1
+        """The index of the view record."""
+        self.participants = {each.process: each for each in start.record.participants}
+        self.voters = start.record.voting_processes
+        self.quorum_size = configuration.quorum_size
+        self.needs_all = needs_all
+        """Whether every participant must receive each entry and confirm each read."""
+        self.confirmers = (*self.participants,) if needs_all else self.voters
+        """The participants whose confirmation of a read counts."""
+        self.confirmations_needed = len(self.confirmers) if needs_all else self.quorum_size
+        self.received = dict.fromkeys(self.participants, 0)
+        """With `needs_all`, the last index that each participant is known to have received."""
+        self.is_durable = configuration.is_durable
+        self.is_established = False
+        """Whether the view record has been executed here, after which requests may be sent."""
+        self.commit_index = 0
+        """The highest index that this view is known to have committed, or 0."""
+        may_trail = not (needs_all or start.record.is_forced)
+        self.trailing = {
+            process
+            for process, each in self.participants.items()
+            if may_trail and each.was_behind and process != self.primary
+        }
+        """The participants that are fetching the log. The view waits for them only for a quorum."""
+        self.awaited = self.participants.keys() - self.trailing
+        """The other participants that are not known to have the view record."""
+        self.stored = dict.fromkeys(self.voters, 0)
+        """The last index of this view that each voter has acknowledged. A spare's disk does not
+        count, because the next view need not ask it."""
+        self.surveyed: dict[ProcessId, int] = {}
+        """The same according to `ViewOk`, for operators. Reads rely on it committing nothing."""
+        self.announced: ViewStarted | None = None
+        self.idle_ticks = 0
+        """For how long no client of this replica has been waiting for the log."""
+        self._configurations = configurations
+        self._have_stored_record: set[bytes] = set()
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether this replica has no clients that depend on how soon it executes an entry."""
+        return self.idle_ticks >= _IDLE_TICKS
+
+    def on_started(self, process: ProcessId, *, is_stored: bool) -> None:
+        """Record that a participant has the view record.
+
+        Entries from earlier views commit only together with it. Until a majority has stored it, a
+        later view could still prefer a log without them.
+        """
+        self.awaited.discard(process)
+        self.trailing.discard(process)
+        if is_stored:
+            self._have_stored_record.add(self.participants[process].member)
+        if not self.awaited and is_quorum(self._configurations, self._have_stored_record):
+            self.on_committed(self.first_index)
+
+    def on_committed(self, index: int) -> None:
+        """Record that the view has committed up to `index`, which retires the earlier voters."""
+        self.commit_index = max(self.commit_index, index)
+        self._configurations = self._configurations[-1:]
+        self.awaited.clear()
+
+    def on_stored(self, process: ProcessId, index: int) -> None:
+        """Record that a participant has stored this view's log up to `index`."""
+        stored = self.stored
+        if process in stored and index > stored[process]:
+            stored[process] = index
+            # Until the view record commits, the outgoing voters could still start a rival view.
+            if index > self.commit_index > 0:
+                self._count()
+
+    def on_received(self, process: ProcessId, index: int) -> None:
+        """Record that a participant has this view's log up to `index`."""
+        if self.needs_all and self.commit_index and index > self.received[process]:
+            self.received[process] = index
+            self._count()
+
+    def _count(self) -> None:
+        """Commit what a quorum has stored, so that any later quorum has a voter that holds it."""
+        index = sorted(self.stored.values())[-self.quorum_size]
+        if self.needs_all:
+            index = min(index, *self.received.values())
+        self.commit_index = max(self.commit_index, index)
+
+    def has_stored(self, process: ProcessId, index: int) -> bool:
+        """Return True if a participant has reported that it has stored up to `index`."""
+        if (
+            index <= self.first_index
+            and self.participants[process].member in self._have_stored_record
+        ):
+            return True
+        return max(self.stored.get(process, 0), self.surveyed.get(process, 0)) >= index
+
+    def take_announcement(self, stored: int) -> ViewStarted | None:
+        """Return what the others have yet to hear about this replica's view record."""
+        announcement = ViewStarted(self.id, stored >= self.first_index)
+        if announcement == self.announced:
+            return None
+        self.announced = announcement
+        return announcement
+
+    def can_spare(self, late: set[ProcessId]) -> bool:
+        """Return True if a view could start without the given participants."""
+        others = {each.member for each in self.record.participants if each.process not in late}
+        return bool(others) if self.needs_all else is_quorum(self._configurations, others)
+
+    def check_invariants(self, me: ProcessId) -> None:
+        """Assert the rules for quorums. Each message names the failure."""
+        voters, commit = len(self.record.configuration.current_ids), self.commit_index
+        assert 2 * self.quorum_size > voters, "two disjoint quorums could commit different entries"
+        assert len(self.stored) <= voters, "a disk counts that the next view need not ask"
+        if self.needs_all:
+            needed = len(self.participants)
+            assert self.confirmations_needed == needed, "a read could miss a lone replica's view"
+        if commit:
+            assert commit >= self.first_index, "a later view could drop a committed entry"
+            assert not self.awaited, "a message could reach a participant before its view"
+        if commit > self.first_index and me == self.primary:  # a backup also takes its word
+            copies = sum(index >= commit for index in self.stored.values())
+            assert 2 * copies > voters, "the loss of a minority would lose a committed entry"
+            if self.needs_all:
+                received = min(self.received.values())
+                assert received >= commit, "a participant could continue without a committed entry"
+
+
+@dataclass(slots=True)
+class _Progress:
+    """What the primary knows about one backup."""
+
+    commits_by_itself: bool
+    told_stored: int
+    told_commit: int
+    cursor: int
+    """The last index that it has been sent."""
+    window: Window
+    sent_bytes: int = 0
+    needed: int = 0
+    """The highest index whose commit the backup is known to be waiting for."""
+    received_bytes: int = 0
+    has_answered: bool = False
+    """Whether it has acknowledged anything since the last tick, if only part of a message."""
+    defers_commits: bool = False
+    defers_entries: bool = False
+
+    def await_commit(self, index: int) -> None:
+        self.needed = max(self.needed, index)
+        self.defers_commits = self.defers_entries = False
+
+
+class Primary:
+    """Orders the requests of a view and keeps its backups informed."""
+
+    def __init__(self, view: ActiveView, state: LocalState, window_bytes: int) -> None:
+        self._view = view
+        self._state = state
+        self._window_bytes = window_bytes
+        first, is_pair = view.first_index, view.quorum_size == _PAIR and not view.needs_all
+        # These windows exceed those for requests, so that healthy backups share their messages.
+        sizes = window_bytes // 2, 2 * window_bytes
+        self._progress = {
+            process: _Progress(
+                is_pair and process in view.voters, first, first, first, Window(*sizes)
+            )
+            for process in view.participants
+            if process != view.primary
+        }
+        self.stranded: set[ProcessId] = set()
+        """The backups whose next entries were due, but had been trimmed. They need a transfer."""
+        self.batch_end = 0
+        """The total size of the entries at which deferring ends, or 0 if nothing is deferred."""
+        self._may_trail_backups = is_pair
+        self._queue: deque[tuple[ProcessId, int, bytes]] = deque()
+        self._queued_bytes = self._ordered_bytes = self._awaited_at_tick = 0
+        self._queued_bytes_max = len(view.participants) * (window_bytes + 2 * OPERATION_BYTES_MAX)
+
+    def on_request(self, request: Request, sender: ProcessId) -> bool:
+        """Queue operations. Return False if the participants have overrun their windows."""
+        if self._queued_bytes > self._queued_bytes_max:
+            return False
+        for number, data in enumerate(request.operations, request.number):
+            self._queue.append((sender, number, data))
+            self._queued_bytes += len(data) + ENTRY_OVERHEAD_BYTES
+        return True
+
+    def on_prepare_ok(self, message: PrepareOk, sender: ProcessId) -> None:
+        """Count a backup's acknowledgement."""
+        if progress := self._progress.get(sender):
+            if message.received_bytes > progress.received_bytes:
+                progress.window.on_completed(message.received_bytes - progress.received_bytes)
+                progress.received_bytes = message.received_bytes
+            progress.has_answered, view, head = True, self._view, self._state.log.head.index
+            # One that is held back by its window learns of commits only with its next entries.
+            if message.is_idle and (progress.defers_entries or progress.cursor == head):
+                # Those that have brought about the last commit are not late, and are a majority.
+                is_late = view.stored.get(sender, 0) < message.stored <= view.commit_index
+                self._defer(progress, defers_entries=is_late)
+            else:
+                progress.defers_commits = progress.defers_entries = False
+            # Counting what is only received would lose a committed entry in a power failure.
+            received = min(message.received, head)
+            self._view.on_received(sender, received)
+            self._view.on_stored(sender, min(message.stored, received))
+
+    def end_batch(self, outbox: list[Addressed]) -> None:
+        """Bring all backups up to date. If the fastest has stalled, another takes its place."""
+        deferred = [
+            (each, (each.cursor, each.told_commit), each.defers_entries)
+            for each in self._progress.values()
+            if each.defers_commits
+        ]
+        self._stop_deferring()
+        self.send(outbox)
+        # One that has missed nothing is served at once again, so that occasional writes reach all.
+        for each, told, defers_entries in deferred:
+            if each.cursor == self._state.log.head.index and told < (each.cursor, each.told_commit):
+                self._defer(each, defers_entries=defers_entries)
+
+    def _defer(self, progress: _Progress, *, defers_entries: bool) -> None:
+        progress.defers_commits, progress.defers_entries = True, defers_entries
+        self.batch_end = self.batch_end or self._ordered_bytes + _DEFERRED_BYTES_MAX
+
+    def _stop_deferring(self) -> None:
+        self.batch_end = 0
+        for each in self._progress.values():
+            each.await_commit(0)
+
+    def on_transfer(self, peer: ProcessId) -> None:
+        """Record that a large message to or from a participant is making progress."""
+        if progress := self._progress.get(peer):
+            progress.has_answered = True
+
+    def choose_read_index(self, reader: ProcessId) -> int:
+        """Return an index that covers everything that any participant has committed."""
+        view = self._view
+        index = view.commit_index
+        if self._may_trail_backups:  # one may have answered a write that is not committed here
+            index = max(index, view.stored[view.primary])
+        if progress := self._progress.get(reader):
+            progress.await_commit(index)
+        return index
+
+    def send(self, outbox: list[Addressed]) -> None:
+        """Order the queued operations that the window allows, and add the messages that are due."""
+        view = self._view
+        if self._queue:
+            self._order()
+        head = self._state.log.head.index
+        for each in self._progress.values():
+            while each.cursor < head and not each.defers_entries:
+                if not self._send_entries(each.cursor, outbox):
+                    break
+        stored, commit = view.stored[view.primary], view.commit_index
+        uninformed = []
+        for process, each in self._progress.items():
+            if each.defers_commits or each.cursor < head:
+                is_due = False  # later entries will tell it
+            elif not each.commits_by_itself:
+                is_due = commit > each.told_commit
+            elif max(stored, commit) > max(each.told_stored, each.told_commit):
+                is_due = True
+            elif not view.is_durable:
+                is_due = False
+            else:  # it will commit as soon as it has stored, which may take too long
+                acknowledged = view.stored[process]
+                known = max(acknowledged, each.told_commit)
+                is_due = commit > known and (each.needed > known or acknowledged < known)
+            if is_due:
+                uninformed.append(process)
+        if uninformed:
+            self._prepare(tuple(uninformed), [], outbox)
+
+    def _order(self) -> None:
+        """Append operations, up to one window beyond what the fastest quorum has received."""
+        view, state, queue = self._view, self._state, self._queue
+        start = self._ordered_bytes
+        received = {process: each.received_bytes for process, each in self._progress.items()}
+        counted = sorted([received.get(process, start) for process in view.confirmers])
+        end = counted[-view.confirmations_needed] + self._window_bytes
+        while queue and (self._ordered_bytes < end or view.confirmations_needed == 1):
+            sender, number, data = queue.popleft()
+            client = view.participants[sender].client
+            entry = make_entry(state.log.head, client, number, sender, data)
+            state.append(entry)
+            self._ordered_bytes += len(data) + ENTRY_OVERHEAD_BYTES
+            if progress := self._progress.get(sender):
+                progress.await_commit(entry.index)
+        self._queued_bytes -= self._ordered_bytes - start
+        if self._ordered_bytes > self.batch_end > 0:
+            self._stop_deferring()
+        if not view.trailing:
+            state.lag_bytes = self._ordered_bytes - min(received.values(), default=start)
+        view.on_received(view.primary, state.log.head.index)
+        if not view.is_durable:
+            view.on_stored(view.primary, state.log.head.index)
+
+    def _send_entries(self, cursor: int, outbox: list[Addressed]) -> bool:
+        """Send a batch to the backups at `cursor` that have room. Return False if none has."""
+        log = self._state.log
+        ready = {
+            process: each
+            for process, each in self._progress.items()
+            if each.cursor == cursor
+            and not each.defers_entries
+            and each.sent_bytes - each.received_bytes < each.window.size
+            and process not in self._view.trailing
+        }
+        if not ready or cursor < log.base.index:
+            # A view change needs the ring, which is slow while entries still fill a backup's line.
+            for process, each in ready.items():
+                if each.sent_bytes == each.received_bytes or process not in self._view.voters:
+                    self.stranded.add(process)
+            return False
+        entries, size, size_max = [], 0, min(BATCH_BYTES, self._window_bytes)
+        while cursor < log.head.index and size < size_max:
+            cursor += 1
+            entries.append(entry := log[cursor])
+            size += len(entry.data) + ENTRY_OVERHEAD_BYTES
+        for each in ready.values():
+            each.cursor, each.sent_bytes = cursor, each.sent_bytes + size
+        self._prepare((*ready,), entries, outbox)
+        return True
+
+    def _prepare(
+        self, backups: tuple[ProcessId, ...], entries: list[LogEntry], outbox: list[Addressed]
+    ) -> None:
+        view = self._view
+        stored = commit = 0  # executing would delay the disk write for which the primary is waiting
+        for process in backups:
+            if not (progress := self._progress[process]).defers_commits:
+                stored = progress.told_stored = view.stored[view.primary]
+                commit = progress.told_commit = view.commit_index
+        message = Prepare(view.id, entries, stored, commit, self._state.lag_bytes)
+        outbox.append((backups, encode_message(message), not entries))
+
+    @property
+    def needs_tick(self) -> bool:
+        """Whether entries are waiting or have been, or a backup may not know of a commit."""
+        view, head = self._view, self._state.log.head.index
+        backups = self._progress.values()
+        if self._queue or any(each.cursor < head or each.window.needs_tick for each in backups):
+            return True
+        return view.is_durable and any(
+            each.commits_by_itself
+            and view.commit_index > max(each.told_commit, view.stored[process])
+            for process, each in self._progress.items()
+        )
+
+    def tick(self, outbox: list[Addressed]) -> set[ProcessId]:
+        """Return the backups that are behind and silent, or need entries that have been trimmed.
+
+        If one is silent or nothing commits, ask for an answer, which reveals any lost report.
+        """
+        view, log, commit = self._view, self._state.log, self._view.commit_index
+        awaited = commit + 1 if self._queue or commit < log.head.index else 0
+        is_stalled, self._awaited_at_tick = 0 < awaited == self._awaited_at_tick, awaited
+        late, asked, lag_bytes_max = set(), [], 0 if view.needs_all else self._window_bytes // 4
+        for process, each in self._progress.items():
+            is_behind = each.sent_bytes - each.received_bytes > lag_bytes_max
+            is_silent = is_behind and not each.has_answered
+            if is_silent or each.cursor < log.base.index:
+                late.add(process)
+            if is_stalled or is_silent:
+                asked.append(process)
+            each.has_answered, each.needed = False, max(each.needed, commit)
+            each.window.tick()
+        if asked:
+            outbox.append(((*asked,), encode_message(CheckView(view.id, 0)), False))
+        return late
+
+
+class Backup:
+    """Keeps the local log a prefix of the primary's, and acknowledges what it has stored."""
+
+    needs_tick = False
+    batch_end = 0
+
+    def __init__(
+        self, view: ActiveView, state: LocalState, window_bytes: int, me: ProcessId
+    ) -> None:
+        self._view = view
+        self._state = state
+        self._unreported_bytes_max = 0 if view.needs_all else window_bytes // 8
+        self._me = me
+        self._received_bytes = self._reported_bytes = 0
+        self.reported_stored = view.first_index
+        """The last index that has been acknowledged, if that is beyond the view record."""
+        self.silent_ticks = 0
+        """How long this replica has waited without hearing from the primary."""
+        self.is_behind = False
+        """Whether the primary has committed entries that it has yet to send."""
+
+    def on_transfer(self, peer: ProcessId) -> None:
+        """Record that a large message to or from a participant is making progress."""
+        if peer == self._view.primary:
+            self.silent_ticks = 0
+
+    def on_prepare(self, message: Prepare) -> bool:
+        """Append the primary's entries. Return False if they do not continue the log."""
+        view, state, log = self._view, self._state, self._state.log
+        self.silent_ticks = 0
+        for entry in message.entries:
+            if entry.index > log.head.index:
+                # An entry that continues another log would make the states diverge unnoticed.
+                if not (entry.client and follows(entry, log.head)):
+                    return False
+                state.append(entry)
+                self._received_bytes += len(entry.data) + ENTRY_OVERHEAD_BYTES
+        head = log.head.index
+        self.is_behind, state.lag_bytes = message.commit > head, message.lag_bytes
+        # Entries may have been lost on the way, and the last ones here may not be committed yet.
+        if message.commit > view.commit_index:
+            view.on_committed(min(message.commit, head))
+        view.on_stored(view.primary, min(message.stored, head))
+        if not view.is_durable:
+            view.on_stored(self._me, head)
+        return True
+
+    def send(self, outbox: list[Addressed]) -> None:
+        """Add an acknowledgement if it can commit entries, or is needed to keep the window open."""
+        view = self._view
+        stored = view.stored.get(self._me, 0)  # a crash must not lose what has been acknowledged
+        unreported_bytes = self._received_bytes - self._reported_bytes
+        if stored > self.reported_stored or unreported_bytes > self._unreported_bytes_max:
+            self.reported_stored, self._reported_bytes = stored, self._received_bytes
+            head = self._state.log.head.index
+            message = PrepareOk(view.id, head, self._received_bytes, stored, view.is_idle)
+            outbox.append(((view.primary,), encode_message(message), True))
+
+    def tick(self, outbox: list[Addressed], *, is_waiting: bool) -> set[ProcessId]:
+        """Return the primary if it has been awaited and silent for a whole tick."""
+        self.silent_ticks = self.silent_ticks + 1 if is_waiting else 0
+        if self.silent_ticks <= 1:
+            return set()
+        # It may itself be waiting for others, so give it something that it can answer.
+        outbox.append(((self._view.primary,), encode_message(CheckView(self._view.id, 0)), False))
+        return {self._view.primary}

@@ -1,0 +1,377 @@
+"""The coordinator's decision at the end of a view change, as a pure function of the reports.
+
+A view starts in one of four ways:
+
+* Normally, a majority of the stored voters reports. One of them has every committed entry.
+* One of two voters has evidence that the other cannot continue, and takes over (`pair`).
+* If voters have lost their data and no majority is left, their places are refilled (`refill`).
+* If no replica has a history, a new cluster is created (`bootstrap`).
+
+If the members of several clusters report, the view is that of one of them (`rivals`).
+"""
+
+from collections.abc import Collection
+from dataclasses import dataclass, field
+from typing import Final
+
+from msgspec import structs
+
+from unisono.replication.protocol.bootstrap import plan_bootstrap
+from unisono.replication.protocol.configuration import Configuration, ProcessId, Voter, is_quorum
+from unisono.replication.protocol.log import Participant, ViewRecord
+from unisono.replication.protocol.messages import MEMBER_ID_BYTES, DoViewChange, StartView
+from unisono.replication.protocol.negotiation import choose_level, find_incompatible, raise_level
+from unisono.replication.protocol.planning import (
+    NO_INTACT_LOG,
+    Blocked,
+    Plan,
+    Proposal,
+    Reports,
+    find_donor,
+    find_rejected,
+    has_history,
+    is_provisional,
+    rank,
+    select_kin,
+)
+from unisono.replication.protocol.reconfiguration import (
+    can_vote,
+    choose_authority,
+    plan_configuration,
+)
+from unisono.replication.protocol.refill import plan_refill
+from unisono.replication.protocol.rivals import (
+    Rival,
+    choose_cluster,
+    describe_stranger,
+    find_bystanders,
+    find_offshoots,
+)
+
+MERGEABLE_CLUSTER: Final = bytes(MEMBER_ID_BYTES)
+"""The ID shared by all clusters that merge, since any two of them may meet."""
+OFFSHOOT: Final = (
+    "this member has continued from a copy of a data directory, but the original members still "
+    "have a majority. The data is unchanged. Stop them, or use an empty directory to join them"
+)
+
+
+@dataclass(slots=True)
+class ViewChange:
+    """A view change that this replica has joined. Every replica collects all reports."""
+
+    id: bytes
+    number: int
+    coordinator: ProcessId
+    members: frozenset[ProcessId]
+    """The processes in the group."""
+    reports: dict[ProcessId, DoViewChange] = field(default_factory=dict)
+    was_blocked: bool = False
+    """Whether the previous attempt with the same members ended without a quorum."""
+    has_reported: bool = False
+    has_claimed: bool = False
+    has_decided: bool = False
+
+    @property
+    def silent(self) -> frozenset[ProcessId]:
+        """The members that have not reported."""
+        return self.members.difference(self.reports)
+
+    def decide(
+        self, proposal: Proposal, join_entries_max: int, *, is_mergeable: bool
+    ) -> StartView | Blocked:
+        """Return the message that starts the view, or the reason why it cannot start."""
+        is_mergeable = _choose_mode(self.reports, default=is_mergeable)
+        rejected = {
+            process: "some replicas merge partitions and others do not: pass `merge` to all or none"
+            for process, report in self.reports.items()
+            if report.is_mergeable != is_mergeable
+        }
+        reports = {key: self.reports[key] for key in sorted({*self.reports} - {*rejected})}
+        is_complete = not self.silent
+        level = choose_level(reports)
+        if is_mergeable:
+            plan = _plan_merge(reports, level)
+        else:
+            if len({each.cluster for each in reports.values() if has_history(each)} - {b""}) > 1:
+                proposal = proposal._replace(request=None)  # it may be meant for another cluster
+            plan = _plan(reports, proposal, join_entries_max, level, is_complete=is_complete)
+        if isinstance(plan, Blocked):
+            reasons = plan.reason, *find_incompatible(reports, level).values()
+            return plan._replace(reason="; ".join(reasons))
+        kin = reports if is_mergeable else select_kin(reports, plan.configuration)
+        level = plan.configuration.level
+        rejected |= find_incompatible(kin, level) | dict.fromkeys(plan.offshoots, OFFSHOOT)
+        if not is_mergeable:
+            rejected |= find_rejected(reports, plan.configuration, plan.participants)
+        authority = choose_authority(plan.configuration, plan.participants.values())
+        configuration = structs.replace(plan.configuration, authority=authority)
+        if is_complete:
+            admitted = [report for process, report in reports.items() if process not in rejected]
+            configuration = raise_level(configuration, admitted, proposal.request)
+        bystanders = () if is_mergeable else find_bystanders(reports, configuration)
+        plan = plan._replace(configuration=configuration)
+        return self._announce(plan, proposal, rejected, bystanders)
+
+    def _announce(
+        self,
+        plan: Plan,
+        proposal: Proposal,
+        rejected: dict[ProcessId, str],
+        bystanders: tuple[ProcessId, ...],
+    ) -> StartView:
+        reports, configuration = self.reports, plan.configuration
+        position, commit = reports[plan.donor].head, reports[plan.donor].commit
+        participants = tuple(
+            Participant(
+                process,
+                report.client,
+                report.member,
+                report.name,
+                report.has_caught_up or report.is_damaged or report.head != position,
+            )
+            for process, report in plan.participants.items()
+        )
+        lagging = tuple(sorted(self.members - plan.participants.keys() - rejected.keys()))
+        record = ViewRecord(
+            self.number, configuration, participants, lagging, plan.is_forced, plan.outgoing
+        )
+        return StartView(
+            self.id,
+            record,
+            position,
+            plan.donor,
+            _choose_primary(record, reports, proposal.request.primary if proposal.request else ""),
+            tuple(each for each in rejected.items() if each[0] not in bystanders),
+            plan.warning,
+            commit,
+            bystanders,
+        )
+
+
+def _choose_mode(reports: Reports, *, default: bool) -> bool:
+    """Return True if most replicas merge partitions, counting those with a history first.
+
+    If the coordinator's own setting decided, one misconfigured newcomer could stop all the others.
+    """
+
+    def support(is_mergeable: bool) -> tuple[int, int]:  # a key function
+        alike = [each for each in reports.values() if each.is_mergeable == is_mergeable]
+        return sum(map(has_history, alike)), len(alike)
+
+    return max(default, not default, key=support)
+
+
+def _choose_primary(record: ViewRecord, reports: Reports, requested: str) -> ProcessId:
+    """Return the voter that an operator has named, or else keep the primary if it is healthy.
+
+    A healthy voter has a fast disk and the whole log, so one that returns does not resume the role.
+    """
+    behind = {each.process for each in record.participants if each.was_behind}
+
+    def drawbacks(process: ProcessId) -> tuple[bool, ...]:
+        report = reports[process]
+        is_other = report.name != requested
+        return is_other, report.has_slow_disk, process in behind, not report.was_primary
+
+    return min(sorted(record.voting_processes), key=drawbacks)
+
+
+def _plan(
+    reports: Reports, proposal: Proposal, join_entries_max: int, level: int, *, is_complete: bool
+) -> Plan | Blocked:
+    """Continue a cluster that is present, or bootstrap one at `level` if none has a history."""
+    blocked = None
+    plans: dict[bytes, Plan] = {}
+    for cluster in _list_clusters(reports):
+        plan = _plan_cluster(reports, cluster, proposal, join_entries_max, is_complete=is_complete)
+        plan = _prefer_originals(plan, reports, cluster, proposal, join_entries_max)
+        if isinstance(plan, Plan):
+            older = plan.warning and _plan_older_log(reports, cluster, proposal, join_entries_max)
+            plans[cluster] = older or plan
+        elif any(each.cluster == cluster and has_history(each) for each in reports.values()):
+            blocked = blocked or _name_strangers(plan, reports, cluster)
+    if plans:
+        return plans[choose_cluster([*plans], reports)]
+    return blocked or plan_bootstrap(
+        _select_compatible(reports, level), proposal, level, is_complete=is_complete
+    )
+
+
+def _name_strangers(blocked: Blocked, reports: Reports, cluster: bytes) -> Blocked:
+    kin = select_kin(reports, Rival(cluster, reports.values()).configuration)
+    strangers = [describe_stranger(each) for key, each in reports.items() if key not in kin]
+    if not strangers:
+        return blocked
+    # The strangers show this reason too, so it must say whose it is.
+    names = ", ".join(sorted(reports[key].name for key in kin))
+    reason = f"in the cluster of {names}, {blocked.reason}"
+    return blocked._replace(reason="; ".join((reason, *strangers)))
+
+
+def _prefer_originals(
+    plan: Plan | Blocked,
+    reports: Reports,
+    cluster: bytes,
+    proposal: Proposal,
+    join_entries_max: int,
+) -> Plan | Blocked:
+    """Leave out copies that have continued by themselves, if they would displace a majority."""
+    if not (offshoots := find_offshoots(reports, cluster)):
+        return plan
+    originals = {key: each for key, each in reports.items() if key not in offshoots}
+    now_us = max(each.clock_us for each in reports.values())
+    is_move = Rival(cluster, originals.values(), now_us).since_us > min(offshoots.values())
+    if is_move and isinstance(plan, Plan):
+        return plan
+    other = _plan_cluster(originals, cluster, proposal, join_entries_max, is_complete=False)
+    return other._replace(offshoots=(*offshoots,)) if isinstance(other, Plan) else plan
+
+
+def _select_compatible(reports: Reports, level: int) -> Reports:
+    incompatible = find_incompatible(reports, level)
+    return {process: report for process, report in reports.items() if process not in incompatible}
+
+
+def _list_clusters(reports: Reports) -> list[bytes]:
+    """Return the IDs of the clusters that are present, largest first."""
+    clusters = [report.cluster for report in reports.values() if report.cluster]
+    return sorted({*clusters}, key=lambda each: (-clusters.count(each), each))
+
+
+def _plan_cluster(
+    reports: Reports,
+    cluster: bytes,
+    proposal: Proposal,
+    join_entries_max: int,
+    *,
+    is_complete: bool,
+) -> Plan | Blocked:
+    """Continue one cluster from its most recent log, with a quorum or else with a refill."""
+    known = [each for each in reports.values() if each.cluster == cluster and each.configurations]
+    if not known:
+        return NO_INTACT_LOG
+    latest = max(known, key=rank).configurations[-1]
+    rejected = find_rejected(reports, latest) | find_incompatible(reports, latest.level)
+    members = {process: report for process, report in reports.items() if process not in rejected}
+    donor = find_donor({process: each for process, each in members.items() if each in known})
+    if donor is None:
+        return NO_INTACT_LOG
+    best = reports[donor]
+    if is_provisional(best):
+        # A replica that holds another bootstrap record may have helped to commit it.
+        members = {key: each for key, each in members.items() if each.cluster in (b"", cluster)}
+    # A damaged replica counts only if the donor has everything that it lost.
+    counted = {
+        report.member
+        for report in members.values()
+        if not report.is_damaged or rank(report) <= rank(best)
+    }
+    if is_quorum(best.configurations, counted):
+        participants = _select_participants(members, best, join_entries_max)
+        planned = plan_configuration(
+            best.configurations[-1], members.values(), [*participants.values()], proposal.request
+        )
+        return Plan(donor, participants, planned, is_forced=False)
+    if takeover := _plan_takeover(members):
+        return takeover
+    # A silent process may be a voter that still has its data, and the only copy of some commits.
+    refill = plan_refill(members, donor, counted, proposal.wall_time_us) if is_complete else None
+    return refill or _explain_missing_quorum(best.configurations, counted, members)
+
+
+def _plan_takeover(members: Reports) -> Plan | None:
+    """Return a view for a voter that may continue alone. Its log has every commit."""
+    for process, report in members.items():
+        latest = report.configurations[-1] if report.configurations else None
+        if report.evidence and latest and latest.authority and report.member in latest.current_ids:
+            configuration = structs.replace(latest, sole=report.member)
+            # Other replicas of the last view stay, since leaving would disturb their clients.
+            participants = {
+                key: each
+                for key, each in members.items()
+                if each.normal_view == report.normal_view and not each.is_damaged
+            }
+            return Plan(process, participants, configuration, is_forced=False)
+    return None
+
+
+def _plan_older_log(
+    reports: Reports, cluster: bytes, proposal: Proposal, join_entries_max: int
+) -> Plan | None:
+    """Return a view that has a quorum once the highest-ranked logs are left out, if there is one.
+
+    View numbers can repeat after most voters have lost their data. A replica that was absent at the
+    time may then outrank the new voters, and must not replace what they have committed since.
+    """
+    remaining = dict(reports)
+    while (donor := find_donor(remaining)) is not None:
+        del remaining[donor]
+        plan = _plan_cluster(remaining, cluster, proposal, join_entries_max, is_complete=False)
+        if isinstance(plan, Plan):
+            return plan
+    return None
+
+
+def _select_participants(members: Reports, best: DoViewChange, join_entries_max: int) -> Reports:
+    """Leave out replicas that need a long state transfer, unless the quorum depends on them."""
+    nearby = {
+        process: report
+        for process, report in members.items()
+        if not report.is_damaged
+        and (
+            report.has_caught_up
+            or (report.was_participant and report.normal_view == best.normal_view)
+            or best.head.index - report.head.index <= join_entries_max
+        )
+    }
+    # No replica can catch up until the view has committed, so that must not depend on a slow disk.
+    fast = {report.member for report in nearby.values() if not report.has_slow_disk}
+    if is_quorum(best.configurations, fast):
+        return nearby
+    return members
+
+
+def _explain_missing_quorum(
+    configurations: tuple[Configuration, ...], counted: Collection[bytes], members: Reports
+) -> Blocked:
+    lacking = next(
+        (each for each in configurations if not each.has_majority(counted)), configurations[-1]
+    )
+    absent = [voter.name for voter in lacking.voters if voter.id not in counted]
+    size, needed = len(lacking.voters), lacking.quorum_size + bool(lacking.sole)
+    present = size - len(absent)
+    problem = "the cluster's first start was interrupted" if lacking.is_unanimous else "no majority"
+    reason = (
+        f"{problem}: {present} of {size} voters are present with their data, and "
+        f"{needed} are needed (missing: {', '.join(absent)})"
+    )
+    if restarted := sorted({report.name for report in members.values()}.intersection(absent)):
+        reason += f"; running without their own intact data: {', '.join(restarted)}"
+        if len(restarted) < len(absent):
+            reason += "; start the other voters"
+        elif lacking.is_durable:
+            reason += "; if it is lost, restore a backup or use `unisono admin force-new-cluster`"
+    return Blocked(reason, max(needed - present, 0))
+
+
+def _plan_merge(reports: Reports, level: int) -> Plan | Blocked:
+    """Plan a view in which all replicas that responded and support `level` are the voters."""
+    reports = _select_compatible(reports, level)
+    donor = find_donor(reports)
+    if donor is None:
+        return NO_INTACT_LOG
+    size = min(report.size for report in reports.values())
+    missing = size - len({report.name for report in reports.values()})
+    if not reports[donor].head.index and missing > 0:
+        names = ", ".join(sorted({report.name for report in reports.values()}))
+        reason = f"a new cluster needs all {size} members, but has only {names}: start the others"
+        return Blocked(reason, missing)
+    is_durable = any(report.is_durable for report in reports.values())
+    voters = tuple(
+        Voter(report.member, report.name)
+        for report in reports.values()
+        if can_vote(report, is_durable=is_durable)
+    )
+    configuration = Configuration(MERGEABLE_CLUSTER, voters, size, size, is_durable, 0, level=level)
+    return Plan(donor, reports, configuration, is_forced=True)

@@ -1,0 +1,302 @@
+"""`replicate`: state machine replication for a state that handles its own serialisation."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Protocol, TypeAlias
+
+from unisono._base.errors import UsageError
+from unisono._base.ids import NodeId, Pid
+from unisono._base.limits import REPLICA_GROUP_PREFIX
+from unisono.engine.values import GroupMember
+from unisono.replication.driver import ReplicaDriver
+from unisono.replication.events import Waiting, Watch
+from unisono.replication.interfaces import GroupProvider, RingUser, Store
+from unisono.replication.protocol.executor import StateMachine
+from unisono.replication.protocol.log import LogEntry, ViewRecord
+from unisono.replication.protocol.settings import ReplicaSettings
+
+Merge: TypeAlias = Callable[[Iterator[bytes]], None]
+
+
+class State(Protocol):
+    """A deterministic state machine. All replicas start with the same state, usually empty."""
+
+    def apply(self, operation: bytes, /) -> None:
+        """Apply a committed operation. The effect must depend only on the state and `operation`."""
+
+    def snapshot(self) -> Iterable[bytes]:
+        """Return the whole state as records of any size."""
+
+    def restore(self, records: Iterator[bytes], /) -> None:
+        """Replace the state with a snapshot."""
+
+
+@asynccontextmanager
+async def replicate(
+    cluster: RingUser,
+    name: str | bytes,
+    state: State,
+    *,
+    data_dir: str | os.PathLike[str] | None = None,
+    merge: Merge | None = None,
+    voters: int | None = None,
+    watch: Watch | None = None,
+) -> AsyncGenerator[Replica, None]:
+    """Replicate a state machine among all processes that use the same name.
+
+    Use this with `async with`, on a connection with `reconnect=True`. Entering the block does not
+    wait for the other replicas, and `state` is out of date until `Replica.commit` has returned.
+    That includes the operations in `data_dir`, which are applied inside the block.
+
+    A new state starts only once there is a replica on every node. Afterwards, a majority of them is
+    enough.
+
+    Args:
+        cluster: An open connection to a daemon, or an embedded member.
+        name: The name of the process group.
+        state: The local state: a new object, which must start out equal in all replicas. It needs
+            three methods: `apply(operation)` changes it deterministically, `snapshot()` returns it
+            as an iterable of bytes, and `restore(records)` replaces it with a snapshot.
+        data_dir: The directory that holds this replica's log, snapshot and identity, and nothing
+            else. It is created if necessary. An operation then commits once it is on the disks of
+            a majority, and survives a stop of all replicas. By default, the state is in memory.
+        merge: If given, every partition to which the daemon grants quorum accepts operations, even
+            without a majority of the replicas. When partitions meet, this function is called with
+            the other's snapshot. It must be idempotent. Either all replicas pass it or none does,
+            for as long as their data directories exist.
+        voters: The number of nodes that hold a replica. Defaults to all configured nodes.
+        watch: Called with each `View`, `Ring`, `Gap`, `Synced` and `Waiting` event.
+
+    Yields:
+        The local `Replica`.
+
+    Raises:
+        ConnectionLost: If the connection to the daemon is lost and not restored.
+        StorageError: If `data_dir` is in use or unusable, or holds the data of another group or
+            cluster; or if the other replicas differ in their use of `data_dir` or `merge`.
+        UsageError: If an argument is invalid.
+    """
+    node, machine = cluster._node, _Adapter(state, merge)
+    log_name = name.encode() if isinstance(name, str) else name
+    if log_name.startswith(REPLICA_GROUP_PREFIX):
+        raise UsageError(f"cannot replicate {name!r}: that prefix is reserved for the store")
+    if voters is not None and voters < 1:
+        raise UsageError(f"voters must be at least 1, got {voters}")
+    is_mergeable = merge is not None
+    driver = await create_driver(
+        node,
+        machine,
+        voters=voters,
+        store=None if data_dir is None else _open_data_dir(data_dir, log_name),
+        watch=watch,
+        is_mergeable=is_mergeable,
+        needs_ring_quorum=is_mergeable,
+    )
+
+    def report_storage_error() -> None:
+        if watch is not None and driver.storage_error and not driver.stopped.is_set():
+            watch(Waiting(0, str(driver.storage_error)))
+
+    driver.on_status = report_storage_error
+    # `apply` may use the `Replica`, which the caller has only inside the block.
+    async with driver.run(node, name, defers_replay=True):
+        yield Replica(driver, machine)
+
+
+def _open_data_dir(data_dir: str | os.PathLike[str], log_name: bytes) -> Store:
+    from unisono.replication.store import open_store  # lazy: avoids loading SQLite
+
+    if not os.fspath(data_dir):
+        raise UsageError("data_dir must not be empty: pass a directory, or None for memory only")
+    return open_store(Path(data_dir), log_name)
+
+
+async def create_driver(
+    node: GroupProvider,
+    machine: StateMachine,
+    *,
+    voters: int | None = None,
+    store: Store | None = None,
+    watch: Watch | None = None,
+    is_mergeable: bool = False,
+    needs_ring_quorum: bool = False,
+) -> ReplicaDriver:
+    """Return a driver for the replica of `machine` on `node`. It is not running yet.
+
+    Args:
+        node: An open node.
+        machine: The state machine, in its initial state.
+        voters: The number of nodes that hold a replica. Defaults to all configured nodes.
+        store: The result of `open_store`, or None to keep the log in memory.
+        watch: Called with each event of the group and of the replica.
+        is_mergeable: Whether every partition accepts writes.
+        needs_ring_quorum: Whether to pause while the daemon reports that it has no quorum.
+    """
+    settings = ReplicaSettings(
+        await node._member_name(),
+        voters or await node._count_nodes(),
+        is_durable=store is not None,
+        is_mergeable=is_mergeable,
+    )
+    return ReplicaDriver(
+        settings, machine, store=store, watch=watch, needs_ring_quorum=needs_ring_quorum
+    )
+
+
+class _Adapter:
+    """Presents a `State` as the protocol's state machine."""
+
+    def __init__(self, state: State, merge: Merge | None) -> None:
+        self._state = state
+        self._merge = merge
+        self.entry: LogEntry | None = None
+        self.check_invariants = getattr(state, "check_invariants", None)
+
+    def apply(self, entry: LogEntry) -> None:
+        self.entry = entry
+        self._state.apply(entry.data)
+
+    def start_view(self, index: int, view: ViewRecord) -> None:
+        pass
+
+    def snapshot(self) -> Iterator[bytes]:
+        return iter(list(self._state.snapshot()))  # the state changes while the records are sent
+
+    def begin_restore(self) -> BufferedReceiver:
+        return BufferedReceiver(self._state.restore)
+
+    def merge(self, records: Iterator[bytes]) -> None:
+        assert self._merge is not None
+        self._merge(records)
+
+
+class BufferedReceiver:
+    """Collects the records of a snapshot and passes them to `restore` once it is complete."""
+
+    def __init__(self, restore: Callable[[Iterator[bytes]], None]) -> None:
+        self._restore = restore
+        self._records: list[bytes] = []
+
+    def add(self, record: bytes) -> None:
+        """Add the next record."""
+        self._records.append(record)
+
+    def finish(self) -> None:
+        """Replace the state with the snapshot."""
+        self._restore(iter(self._records))
+
+
+class Replica:
+    """The local replica of a state machine, created by `replicate`.
+
+    It is not thread-safe, but any number of tasks may use it concurrently. A forked child cannot.
+
+    Example:
+        >>> class Log(list):
+        ...     apply = list.append
+        ...
+        ...     def snapshot(self):
+        ...         return list(self)
+        ...
+        ...     def restore(self, records):
+        ...         self[:] = records
+        >>> log = Log()
+        >>> async with replication.replicate(cluster, "log", log) as replica:
+        ...     await replica.commit(b"first", b"second")
+        >>> log
+        [b'first', b'second']
+    """
+
+    def __init__(self, driver: ReplicaDriver, machine: _Adapter) -> None:
+        self._driver = driver
+        self._core = driver.core
+        self._machine = machine
+
+    @property
+    def is_synced(self) -> bool:
+        """Whether the replica takes part in a view that accepts operations."""
+        return self._driver.is_synced
+
+    @property
+    def index(self) -> int:
+        """The log index of the last entry that has been applied, or is being applied."""
+        return self._driver.position.index
+
+    @property
+    def digest(self) -> str:
+        """A hex digest of the log up to `index`, for comparing replicas."""
+        return self._driver.position.digest.hex()
+
+    @property
+    def writer(self) -> GroupMember | None:
+        """The authenticated sender of the operation being applied, for use within `apply`."""
+        entry = self._machine.entry
+        return None if entry is None else GroupMember(NodeId(entry.sender[0]), Pid(entry.sender[1]))
+
+    @property
+    def view_number(self) -> int:
+        """The number of the view in which the operation being applied was committed.
+
+        An operation submitted before a view change may be applied after it. If an operation depends
+        on the membership, include this value in it and compare the two in `apply`.
+        """
+        return self._core.state.executor.view
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the buffer of pending operations is full, so that `commit` would wait."""
+        return self._driver.is_full
+
+    def write(self, *operations: bytes) -> asyncio.Future[None]:
+        """Submit operations without waiting, even if `is_full` is True.
+
+        Args:
+            *operations: The operations to apply in all replicas, in order.
+
+        Returns:
+            A future that completes when the operations are committed, or fails with `CommitUnknown`
+            if the replica stops first.
+
+        Raises:
+            ClusterError: With code TOO_BIG, if an operation exceeds the message size limit.
+            UsageError: If the replica has stopped, or belongs to the parent of this process.
+        """
+        return self._driver.commit(*operations)
+
+    async def commit(self, *operations: bytes) -> None:
+        """Apply operations in all replicas and wait until they are committed.
+
+        On return, a majority has the operations, on disk if there is a `data_dir`. The local state
+        reflects them, along with everything committed before the call. Call it without arguments to
+        avoid a stale read.
+
+        The call waits while there is no majority. If it is cancelled, the operations may still be
+        applied.
+
+        Args:
+            *operations: The operations to apply, in order. Passing several is faster than separate
+                calls but is not atomic: other writers' operations may be interleaved.
+
+        Raises:
+            ClusterError: With code TOO_BIG, if an operation exceeds the message size limit.
+            CommitUnknown: If the replica stops before the outcome is known.
+            UsageError: If the replica has already stopped, or belongs to the parent process.
+        """
+        if self.is_full:
+            await self._driver.wait_for_space()
+        await self.write(*operations)
+
+    def discard_state(self) -> None:
+        """Replace the local state with another replica's, because it is known to be wrong.
+
+        The call does not wait. `is_synced` is False until the replacement has arrived.
+
+        Raises:
+            UsageError: If the replica belongs to the parent of this process.
+        """
+        self._driver.discard_state()

@@ -1,0 +1,306 @@
+"""Inspection, backup, restore and disaster recovery.
+
+These functions block, and raise StorageError for any problem with the files. Their `progress`
+callbacks receive the work done and the total, in units that may differ between the phases of a
+call. The total is 0 while it is unknown.
+"""
+
+from collections.abc import Iterable
+from contextlib import closing
+from pathlib import Path
+from typing import Final, TypeAlias
+
+from msgspec.structs import replace
+
+from unisono._base.errors import StorageError
+from unisono._base.version import VERSION
+from unisono._os.entropy import random_bytes
+from unisono._os.linux.atomic_file import sync_directory, write_atomically
+from unisono.replication.levels import DEFAULT_LEVEL, LEVELS, NO_LEVEL
+from unisono.replication.protocol.configuration import Configuration
+from unisono.replication.protocol.executor import Executor, StateMachine
+from unisono.replication.protocol.log import ORIGIN, ViewRecord, decode_view_record
+from unisono.replication.protocol.messages import MEMBER_ID_BYTES
+from unisono.replication.protocol.negotiation import check_level
+from unisono.replication.protocol.settings import Tuning
+from unisono.replication.protocol.snapshot import RecordAssembler, SnapshotHeader, cut_into_chunks
+from unisono.replication.protocol.storage import (
+    AppendEntries,
+    Change,
+    Contents,
+    InstallSnapshot,
+    Metadata,
+    StageChunk,
+    Transaction,
+)
+from unisono.replication.protocol.view_change import MERGEABLE_CLUSTER
+from unisono.replication.storage.backup_file import NamedLog, read_backup_file, write_backup_file
+from unisono.replication.storage.layout import RESTORE_MARKER, LogFiles
+from unisono.replication.storage.log_store import LogStore
+from unisono.replication.storage.ownership import check_is_empty, create_for, lock_for_maintenance
+from unisono.replication.storage.reader import read_directory, read_verified_prefix
+from unisono.replication.storage.records import Progress, cut_into_batches, storage_errors
+from unisono.replication.storage.verification import StoredLog
+
+CHANGES_PER_TRANSACTION: Final = 16
+
+Snapshot: TypeAlias = tuple[SnapshotHeader, Iterable[bytes]]
+"""A header and the state machine's records, as `Executor.snapshot` returns them."""
+
+
+def _ignore_progress(_done: int, _total: int) -> None:
+    pass
+
+
+# -- inspection ------------------------------------------------------------------------------------
+
+
+def read_log(path: Path, progress: Progress | None = None) -> NamedLog:
+    """Read and verify a data directory or a backup without modifying it.
+
+    The member may be running; the log is then read as of one transaction. Chunks and entries are
+    lists. A damaged log is reported in its `Contents`, under its file name if its own name is lost.
+    A damaged backup is an error.
+    """
+    progress = progress or _ignore_progress
+    with storage_errors("read", path):
+        if not path.is_dir():
+            return read_backup_file(path, progress)
+        stored = read_directory(path, progress)
+        return NamedLog(_name(stored), stored.to_contents())
+
+
+def _name(stored: StoredLog) -> bytes:
+    manifest = stored.best_manifest
+    return manifest.name if manifest else stored.files.database.name.encode()
+
+
+def find_problem(log: NamedLog) -> str:
+    """Return how a log is damaged or may have been rolled back, or else an empty string."""
+    label = f"log {log.name.decode(errors='replace')!r}"
+    if log.contents.damage:
+        return f"{label} is damaged ({log.contents.damage})"
+    return f"{label} may have lost recent writes" if log.contents.is_rolled_back else ""
+
+
+def replay(contents: Contents, machine: StateMachine, progress: Progress | None = None) -> Executor:
+    """Load a log's snapshot into `machine` and execute the entries known to be committed."""
+    if contents.damage:
+        raise StorageError(f"cannot replay a damaged log ({contents.damage})")
+    executor = Executor(machine)
+    if contents.snapshot is not None:
+        receiver, assembler = machine.begin_restore(), RecordAssembler()
+        for chunk in contents.chunks:
+            for record in assembler.feed(chunk):
+                receiver.add(record)
+        executor.restore(contents.snapshot, receiver)
+    commit = contents.metadata.commit if contents.metadata else 0
+    committed = [entry for entry in contents.entries if entry.index <= commit]
+    for done, entry in enumerate(committed, 1):
+        executor.execute(entry)
+        if progress is not None:
+            progress(done, len(committed))
+    return executor
+
+
+def find_last_view(contents: Contents) -> tuple[int, Configuration | None]:
+    """Return the number and the configuration of the last view in a log."""
+    for entry in reversed([*contents.entries]):
+        if not entry.client:
+            return entry.number, decode_view_record(entry.data).configuration
+    snapshot = contents.snapshot
+    return (snapshot.view, snapshot.configuration) if snapshot else (0, None)
+
+
+def _has_view(contents: Contents) -> bool:
+    return find_last_view(contents)[1] is not None
+
+
+def _is_mergeable(contents: Contents) -> bool:
+    _, configuration = find_last_view(contents)
+    return configuration is not None and configuration.cluster == MERGEABLE_CLUSTER
+
+
+def _check_level(contents: Contents, source: Path) -> None:
+    """Raise StorageError unless this release supports the log's format level, if it has one."""
+    if (metadata := contents.metadata) and metadata.level != DEFAULT_LEVEL:
+        check_level(metadata.level, LEVELS, source, metadata.release)
+
+
+# -- backups ---------------------------------------------------------------------------------------
+
+
+def backup(data_dir: Path, file: Path, progress: Progress | None = None) -> None:
+    """Write a backup of a data directory, whose member may be running.
+
+    The backup has the whole log, because the stored commit index may lag behind writes that have
+    been acknowledged. `file` is replaced if it is an earlier backup.
+    """
+    if file.parent.resolve() == data_dir.resolve():
+        raise StorageError(f"cannot write {file}: keep backups outside the data directory")
+    log = read_log(data_dir, progress)
+    if problem := find_problem(log):
+        raise StorageError(f"cannot back up {data_dir}: {problem}; use another member")
+    _write_log(file, _anonymize(log), progress)
+
+
+def write_backup(
+    file: Path, name: bytes, snapshot: Snapshot, progress: Progress | None = None
+) -> None:
+    """Write a backup from the snapshot of a running replica of the log `name`."""
+    _write_log(file, collect_snapshot(name, snapshot), progress)
+
+
+def collect_snapshot(name: bytes, snapshot: Snapshot) -> NamedLog:
+    """Return a snapshot as the log of a backup, without consuming its records."""
+    header, records = snapshot
+    chunks = cut_into_chunks(records, Tuning().chunk_bytes)
+    return _anonymize(NamedLog(name, Contents(None, header, chunks)))
+
+
+def _anonymize(log: NamedLog) -> NamedLog:
+    if not _has_view(log.contents):
+        raise StorageError("there is nothing to back up: this member has not joined a cluster yet")
+    return NamedLog(log.name, _as_new_member(log.contents, member=b""))
+
+
+def _write_log(file: Path, log: NamedLog, progress: Progress | None) -> None:
+    with storage_errors("write", file):
+        write_backup_file(file, log, progress or _ignore_progress)
+
+
+def restore(
+    file: Path, data_dir: Path, progress: Progress | None = None, *, owner: str | None = None
+) -> None:
+    """Create a data directory from a backup. It must be empty or not exist.
+
+    The member starts a new cluster, with members that are empty or restored from the same backup.
+    """
+    progress = progress or _ignore_progress
+    with storage_errors("read", file):
+        name, contents = read_backup_file(file, progress)
+    _check_level(contents, file)
+    if not _has_view(contents):
+        raise StorageError(f"{file} has no usable data: use another backup")
+    is_mergeable = _is_mergeable(contents)  # it has no cluster from which to detach
+    restored = _as_new_member(contents) if is_mergeable else _force(contents, is_restored=True)
+    with storage_errors("restore into", data_dir):
+        create_for(data_dir, owner)
+        with lock_for_maintenance(data_dir):
+            check_is_empty(data_dir)
+            marker = data_dir / RESTORE_MARKER
+            write_atomically(marker, b"", mode=0o600)
+            _restore_log(LogFiles(data_dir), name, restored, progress)
+            marker.unlink()
+            sync_directory(data_dir)
+
+
+# -- forcing a new cluster -------------------------------------------------------------------------
+
+
+def force_new_cluster(
+    data_dir: Path, progress: Progress | None = None, *, salvage: bool = False
+) -> None:
+    """Make a stopped member the origin of a new cluster, after its majority has been lost.
+
+    The member keeps its whole log, including entries that may not have been committed.
+
+    Args:
+        data_dir: The member's data directory.
+        progress: Called with the work done and the total.
+        salvage: Whether to continue from what is left of a damaged or rolled-back log, which may
+            lose acknowledged writes. Without it, such a log is an error.
+    """
+    progress = progress or _ignore_progress
+    with storage_errors("force a new cluster from", data_dir), lock_for_maintenance(data_dir):
+        stored = read_directory(data_dir, progress)
+        contents = stored.to_contents()
+        _check_level(contents, data_dir)
+        if not salvage and (problem := find_problem(NamedLog(_name(stored), contents))):
+            raise StorageError(
+                f"{data_dir}: {problem}. Use another member or a backup if you can; otherwise "
+                "salvage what is left (--salvage), which may lose acknowledged writes"
+            )
+        kept = _salvage(stored)
+        if not _has_view(kept):
+            raise StorageError(f"{data_dir} has no usable data: use another member or a backup")
+        if _is_mergeable(kept):
+            raise StorageError(f"{data_dir} needs no majority, since its log merges partitions")
+        forced = _force(kept, is_restored=False)
+        if contents.damage:
+            _rewrite(stored, forced, _list_changes(forced))
+        else:
+            _rewrite(stored, forced, [AppendEntries([*forced.entries][-1:])])
+
+
+def _salvage(stored: StoredLog) -> Contents:
+    """Return the verified prefix of a log."""
+    contents = stored.to_contents()
+    if not contents.damage:
+        return contents
+    prefix = read_verified_prefix(stored.files, stored.witness)
+    return Contents(contents.metadata, prefix.snapshot, prefix.chunks, prefix.entries)
+
+
+def _force(contents: Contents, *, is_restored: bool) -> Contents:
+    """Append the record that detaches a log from its cluster. It depends only on the log."""
+    number, old = find_last_view(contents)
+    assert old is not None
+    configuration = replace(
+        old,
+        cluster=b"",
+        voters=(),
+        is_durable=True,
+        predecessor=old.cluster or old.predecessor,
+        is_restored=is_restored,
+    )
+    record = ViewRecord(number + 1, configuration, (), (), is_forced=True)
+    entry = record.to_entry(_describe(contents, b"").head)
+    return _as_new_member(contents._replace(entries=[*contents.entries, entry]))
+
+
+def _as_new_member(contents: Contents, *, member: bytes | None = None) -> Contents:
+    """Return a log with metadata in which all entries are committed, by default under a new ID."""
+    member = random_bytes(MEMBER_ID_BYTES) if member is None else member
+    return contents._replace(metadata=_describe(contents, member))
+
+
+def _describe(contents: Contents, member: bytes) -> Metadata:
+    number, configuration = find_last_view(contents)
+    entries = [*contents.entries]
+    base = contents.snapshot.position if contents.snapshot else ORIGIN
+    head = entries[-1].position if entries else base
+    cluster = configuration.cluster if configuration else b""
+    level = configuration.level if configuration else NO_LEVEL
+    # The operations are only copied, so errors must still name the release that wrote them.
+    release = contents.metadata.release if contents.metadata else VERSION
+    return Metadata(member, b"", cluster, number, number, head, head.index, level, release)
+
+
+def _list_changes(contents: Contents) -> list[Change]:
+    """Return the changes that replace a log with `contents`."""
+    chunks = [StageChunk(number, chunk) for number, chunk in enumerate(contents.chunks)]
+    header = contents.snapshot or SnapshotHeader(ORIGIN, 0, None, {})
+    install = InstallSnapshot(header, len(chunks), discards_log=True)
+    return [*chunks, install, *map(AppendEntries, cut_into_batches(contents.entries))]
+
+
+def _restore_log(files: LogFiles, name: bytes, contents: Contents, progress: Progress) -> None:
+    """Fill a new log in small transactions. It is inconsistent until the last one."""
+    assert contents.metadata is not None
+    changes = _list_changes(contents)
+    with closing(LogStore(files, name, is_locked=True)) as store:
+        store.open()
+        for start in range(0, len(changes), CHANGES_PER_TRANSACTION):
+            end = min(start + CHANGES_PER_TRANSACTION, len(changes))
+            store.write(Transaction(contents.metadata, changes[start:end]))
+            store.checkpoint_if_due()
+            progress(end, len(changes))
+
+
+def _rewrite(stored: StoredLog, contents: Contents, changes: list[Change]) -> None:
+    """Change an existing log in one transaction, so that an interruption loses nothing."""
+    assert contents.metadata is not None
+    with closing(LogStore(stored.files, _name(stored), is_locked=True)) as store:
+        store.open()
+        store.write(Transaction(contents.metadata, changes))

@@ -1,0 +1,180 @@
+"""The versioned, checksummed record that describes a log, and the encoding of entries."""
+
+import sqlite3
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from struct import Struct as Layout
+from typing import Final, NamedTuple, TypeAlias
+from zlib import crc32
+
+from msgspec import DecodeError, Struct, msgpack
+
+from unisono._base.errors import StorageError
+from unisono._base.levels import Levels, describe_mismatch
+from unisono._base.limits import MIB
+from unisono._os.linux.unknown_files import unknown_format
+from unisono.replication.levels import LEVELS
+from unisono.replication.protocol.log import ENTRY_OVERHEAD_BYTES, LogEntry
+from unisono.replication.protocol.negotiation import check_level
+from unisono.replication.protocol.snapshot import SnapshotHeader
+from unisono.replication.protocol.storage import Metadata
+
+FORMAT_VERSION: Final = 4
+"""The version of the database, the witness and backups. `Metadata.level` covers what they hold."""
+BATCH_BYTES: Final = MIB
+"""The size at which a batch of entries is closed."""
+STORE_ID_BYTES: Final = 16
+_UINT32: Final = Layout("<I")
+_ENVELOPE: Final = Layout("<II")
+"""The version and the payload's length. Every future version must keep this layout."""
+
+Progress: TypeAlias = Callable[[int, int], object]
+"""A callback that receives the amount of work done and the total amount."""
+
+decode_entries: Final = msgpack.Decoder(list[LogEntry]).decode
+decode_header: Final = msgpack.Decoder(SnapshotHeader).decode
+
+
+class FileId(NamedTuple):
+    """What distinguishes a file from its copies, but survives renames, chown and remounts."""
+
+    inode: int
+    generation: int | None
+    """A number that changes when the inode is reused, or None if the file system has none."""
+
+    def matches(self, other: "FileId") -> bool:
+        """Return True if both IDs may refer to the same file."""
+        generations = {self.generation, other.generation} - {None}
+        return self.inode == other.inode and len(generations) <= 1
+
+
+class Extent(NamedTuple):
+    """Consecutive rows of the `chunks` table."""
+
+    first_key: int
+    rows: int = 0
+    size: int = 0
+    checksum: int = 0
+    """A running CRC-32 of the rows and their lengths, which also fixes their order."""
+
+    @property
+    def end_key(self) -> int:
+        """The key after the last row."""
+        return self.first_key + self.rows
+
+    def extend(self, data: bytes) -> "Extent":
+        """Return the extent with one more row."""
+        checksum = crc32(data, crc32(_UINT32.pack(len(data)), self.checksum))
+        return Extent(self.first_key, self.rows + 1, self.size + len(data), checksum)
+
+
+class Manifest(Struct, frozen=True, array_like=True):
+    """The description of a log's database, which every transaction rewrites."""
+
+    name: bytes
+    store_id: bytes
+    """A random ID that ties the database to its witness file."""
+    witness: FileId | None = None
+    sequence: int = 0
+    """A number that grows with every transaction."""
+    metadata: Metadata | None = None
+    snapshot: Extent = Extent(0)  # immutable
+    """The snapshot's chunks, followed by its header. It has no rows if there is no snapshot."""
+    key_offset: int = 0
+    """The key of a row of `entries`, minus the index of its last entry."""
+    obsolete_key: int = 0
+    """The key up to which rows of `entries` are garbage."""
+    damage: str = ""
+    """Why the previous database was set aside, until a snapshot has repaired the log."""
+    set_aside: int = 0
+    """The number of the directory that holds that database."""
+    is_rolled_back: bool = False
+
+
+def seal(manifest: Manifest) -> bytes:
+    """Encode a manifest with the format version and a checksum."""
+    payload = msgpack.encode(manifest)
+    body = _ENVELOPE.pack(FORMAT_VERSION, len(payload)) + payload
+    return _UINT32.pack(crc32(body)) + body
+
+
+def find_latest(copies: Iterable[object], path: Path) -> Manifest | None:
+    """Return the latest intact manifest among sealed copies, which may have trailing bytes.
+
+    Raises:
+        StorageError: If an intact copy has another format version, or the latest one has a format
+            level of a later release.
+    """
+    start = _UINT32.size + _ENVELOPE.size
+    manifests = []
+    for data in copies:
+        if isinstance(data, bytes) and len(data) >= start:
+            version, length = _ENVELOPE.unpack_from(data, _UINT32.size)
+            if _UINT32.unpack_from(data) == (crc32(data[_UINT32.size : start + length]),):
+                check_version(version, path)
+                with known_encoding(path):
+                    manifests.append(msgpack.decode(data[start : start + length], type=Manifest))
+    latest = max(manifests, key=lambda manifest: manifest.sequence, default=None)
+    if latest is not None and latest.metadata is not None:
+        refuse_later_level(latest.metadata, path)
+    return latest
+
+
+@contextmanager
+def known_encoding(path: Path) -> Iterator[None]:
+    """Refuse data that has passed its checksum, and so is not damaged, but cannot be decoded."""
+    try:
+        yield
+    except DecodeError as error:
+        raise unknown_format(path) from error
+
+
+def refuse_later_level(metadata: Metadata, path: Path) -> None:
+    """Raise StorageError if a log has a format level that only later releases support."""
+    if metadata.level > LEVELS.high:
+        check_level(metadata.level, LEVELS, path, metadata.release)
+
+
+def check_version(version: int, path: Path) -> None:
+    """Raise StorageError unless this release can read the given format version."""
+    if version != FORMAT_VERSION:
+        theirs, ours = Levels(version, version), Levels(FORMAT_VERSION, FORMAT_VERSION)
+        remedy = "It is unchanged. Use the release that wrote it, and see the upgrade guide"
+        raise StorageError(
+            describe_mismatch("storage format", str(path), theirs=theirs, ours=ours, remedy=remedy)
+        )
+
+
+def cut_into_batches(entries: Iterable[LogEntry]) -> Iterator[list[LogEntry]]:
+    """Group entries into non-empty lists of about `BATCH_BYTES`."""
+    batch, size = [], 0
+    for entry in entries:
+        batch.append(entry)
+        size += len(entry.data) + ENTRY_OVERHEAD_BYTES
+        if size >= BATCH_BYTES:
+            yield batch
+            batch, size = [], 0
+    if batch:
+        yield batch
+
+
+@contextmanager
+def storage_errors(action: str, path: Path) -> Iterator[None]:
+    """Convert errors of the operating system and of SQLite into StorageError."""
+    try:
+        yield
+    except (OSError, sqlite3.Error) as error:
+        raise storage_error(action, path, error) from error
+
+
+def storage_error(action: str, path: Path, error: OSError | sqlite3.Error) -> StorageError:
+    """Return the StorageError for an error of the operating system or of SQLite."""
+    code = getattr(error, "sqlite_errorname", "")
+    detail = f"{error} ({code})" if code else getattr(error, "strerror", None) or error
+    return StorageError(f"cannot {action} {path}: {detail}")
+
+
+def is_io_error(error: StorageError) -> bool:
+    """Return True if `error` was caused by an error of the operating system or of SQLite."""
+    return isinstance(error.__cause__, OSError | sqlite3.Error)

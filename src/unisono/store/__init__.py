@@ -1,0 +1,1 @@
+"""The replicated store: dicts, queues, locks and leases."""

@@ -1,0 +1,219 @@
+"""Leases as applications see them."""
+
+from __future__ import annotations
+
+from math import inf
+from types import TracebackType
+from typing import Final, Self
+
+from unisono._base.errors import LeaseLost, Unavailable, UsageError
+from unisono._base.holds import (
+    INHERITED,
+    LEASE_ENDED,
+    LEASE_EXPIRED,
+    RENEWALS_PER_LEASE,
+    Hold,
+    LeaseState,
+)
+from unisono.store.client.aio.session import Session
+from unisono.store.client.deadlines import is_duration, seconds_left
+from unisono.store.client.remote.requests import CLOSED
+from unisono.store.limits import TTL_SECONDS_MAX
+
+_REVOKED: Final = "its lease was revoked"
+
+
+class Lease:
+    """A time limit that its holder keeps extending. What is attached to it ends with it.
+
+    `Cluster.lease` is the lease of a connection, which covers its locks, reservations and ephemeral
+    keys, and is renewed automatically. If it ends, the connection continues with a new one.
+
+    A lease from `Cluster.grant_lease` outlives its process. Call `renew`, or use it with
+    `async with`, which renews it in the background and revokes it at the end of the block. The
+    block is not interrupted if the lease ends early, but then raises `LeaseLost` at its end.
+
+    A child that is forked inside that block can neither renew nor revoke the lease.
+
+    Example:
+        >>> workers = await cluster.open("workers", unisono.Dict[str, str])
+        >>> async with await cluster.grant_lease(10) as lease:
+        ...     revision = await workers.set("ann", "ready", lease=lease)
+        >>> await workers.count()
+        0
+    """
+
+    def __init__(self, session: Session, lease: int = 0) -> None:
+        self._session = session
+        self._granted = LeaseState(lease, 0.0, -inf) if lease else None
+        self._blocks: list[Hold] = []
+        self._keeper = session.core.keeper
+        self._has_left_parents_block = False
+
+    @property
+    def _is_inherited(self) -> bool:
+        """Whether this process was forked inside a block of a granted lease."""
+        is_in_parents_block = any(hold.is_inherited for hold in self._blocks)
+        return not self.is_session and (is_in_parents_block or self._has_left_parents_block)
+
+    @property
+    def is_session(self) -> bool:
+        """Whether this is the lease of the connection."""
+        return self._granted is None
+
+    @property
+    def id(self) -> int:
+        """The ID, which is unique in the cluster. It is 0 while a connection has no lease."""
+        state = self._granted or self._session.core.writer.session
+        return 0 if state is None else state.id
+
+    async def renew(self) -> None:
+        """Restart the countdown, and wait until the cluster has confirmed that.
+
+        Raises:
+            LeaseLost: If the lease has ended, or the parent process holds it. For a connection,
+                only the end of a lease that had ephemeral keys is reported, and only once.
+            Unavailable: If no majority confirms the renewal in time.
+        """
+        (await self._hold()).release()
+
+    async def revoke(self) -> bool:
+        """End the lease now, together with everything that is attached to it.
+
+        Returns:
+            False if it had already ended, or if the parent process holds it and so keeps it.
+
+        Raises:
+            Unavailable: If the request could not be sent in time.
+            CommitUnknown: If it was sent, but not answered in time.
+        """
+        session = self._session
+        if (state := self._granted or session.core.writer.session) is None or self._is_inherited:
+            return False
+        if self.is_session:  # its holders must not learn of this after their successors
+            session.step(session.core.keeper.lose_holds, state, _REVOKED)
+        was_live = await session.command("leases", "", "revoke", (state.id,), alone=True)
+        session.step(session.core.keeper.end, state, _REVOKED)
+        state.end_reason = _REVOKED if was_live else state.end_reason
+        return bool(was_live)
+
+    async def lost(self, *, confirmed: bool = False) -> str:
+        """Wait until this process can no longer be sure that the lease is running.
+
+        The lease may yet survive, because time without a majority does not count against it. Once
+        a connection's lease has ended, this returns immediately until the next ephemeral key is
+        written or `renew` is called.
+
+        Args:
+            confirmed: If True, wait until the cluster has ended the lease.
+
+        Returns:
+            A description of the cause. Closing the connection also ends the wait.
+
+        Raises:
+            Unavailable: If an enclosing `timeout` block expires.
+        """
+        if self._is_inherited and not confirmed:
+            return INHERITED
+        writer = self._session.core.writer
+        state = self._granted or writer.watched
+        if state is not None and (self._granted or state.is_pinned or state.end_reason):
+            return await self._wait_for_loss(state, confirmed=confirmed)
+        if (state := writer.session) is not None and state.holds:
+            hold = self._session.hold_lease(state)
+        else:
+            hold = await self._hold(waits=True)
+        try:
+            reason = await self._wait_for_loss(hold.state, confirmed=confirmed)
+            writer.watched = writer.watched or hold.state
+            return reason
+        finally:
+            hold.release()
+
+    async def _wait_for_loss(self, state: LeaseState, *, confirmed: bool) -> str:
+        session = self._session
+        while not state.end_reason:
+            end = state.confirmed_at + state.seconds * (1 - 1 / RENEWALS_PER_LEASE)
+            left = None if confirmed or end == -inf else end - session.now()
+            if left is not None and left <= 0:
+                return LEASE_EXPIRED
+            try:
+                await session.read("leases", "", "ended", (state.id,), waits=True, timeout=left)
+                session.step(session.core.keeper.end, state, LEASE_ENDED)
+            except Unavailable:
+                if seconds_left() == 0:
+                    raise
+            except UsageError:
+                if not session.is_closed:
+                    raise
+                return CLOSED
+        return state.end_reason
+
+    async def _hold(self, *, waits: bool = False) -> Hold:
+        """Return a confirmed hold. A session that has lapsed with nothing to lose is replaced."""
+        if self._is_inherited:
+            raise LeaseLost(f"cannot renew lease {self.id}: {INHERITED}")
+        session, writer = self._session, self._session.core.writer
+        while True:
+            state = await self._find_granted() or writer.watched
+            hold = session.hold_lease(state) if state else await session.hold(waits=waits)
+            try:
+                await session.confirm(hold, waits=waits)
+            except LeaseLost:
+                if waits and state is not None:
+                    return hold
+                hold.release()
+                if state is not None:
+                    writer.watched = None if writer.watched is state else writer.watched
+                    raise LeaseLost(f"lease {state.id} has expired or been revoked") from None
+            except BaseException:
+                hold.release()
+                raise
+            else:
+                return hold
+
+    async def _find_granted(self) -> LeaseState | None:
+        state, keeper = self._granted, self._session.core.keeper
+        if state is not None and self._keeper is not keeper:  # leave the holds to the parent
+            state = self._granted = LeaseState(state.id, state.seconds, state.confirmed_at)
+            self._keeper = keeper
+        if state is not None and not state.seconds:
+            state.seconds = await self._session.read("leases", "", "get", (state.id,)) or 0.0
+            state.end_reason = "" if state.seconds else LEASE_ENDED
+        return state
+
+    async def __aenter__(self) -> Self:
+        self._blocks.append(await self._hold())
+        return self
+
+    async def __aexit__(
+        self,
+        exc_type: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        hold, session = self._blocks.pop(), self._session
+        hold.release()
+        self._has_left_parents_block |= hold.is_inherited
+        if hold.is_inherited or hold.state.end_reason == _REVOKED:
+            return
+        loss = hold.loss
+        if not (loss or self.is_session or self._blocks):
+            done = session.clean_up("leases", "", "revoke", (hold.lease,), lease=0)
+            if error is None or isinstance(error, Exception):
+                await session.settle(done)
+            loss = LEASE_ENDED if done.result is False else ""
+        if loss and error is None:
+            raise LeaseLost(f"the block has outlasted lease {hold.lease}: {loss}")
+
+
+async def grant_lease(session: Session, ttl: float) -> Lease:
+    """Create a lease that ends `ttl` seconds after its last renewal. Raises UsageError."""
+    if not is_duration(ttl, 0, TTL_SECONDS_MAX):
+        raise UsageError(
+            f"invalid ttl {ttl!r}: expected positive seconds, at most {TTL_SECONDS_MAX}"
+        )
+    sent_at = session.now()
+    lease = Lease(session, await session.command("leases", "", "grant", (float(ttl),), alone=True))
+    lease._granted = LeaseState(lease.id, ttl, sent_at)
+    return lease

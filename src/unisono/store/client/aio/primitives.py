@@ -1,0 +1,187 @@
+"""What the facades need from asyncio. `sync.primitives` offers the same with threads.
+
+A command is submitted when it is called, whether or not its result is ever awaited. The result is
+nevertheless a coroutine, because `asyncio.create_task` and its relatives accept nothing else, and
+because type checkers report a coroutine that is not awaited.
+"""
+
+import asyncio
+import gc
+from asyncio import sleep
+from collections.abc import Callable, Coroutine, Generator
+from contextvars import Context
+from typing import Any, Final, TypeAlias, TypeVar
+
+from msgspec import Struct
+
+from unisono._os import native
+from unisono._os.loss_guard import LossGuard, call_on
+from unisono.store.client.deadlines import context_without_deadline
+
+__all__ = ["IS_BLOCKING", "Call", "Event", "LossGuard", "current_owner", "defer", "sleep", "spawn"]
+
+IS_BLOCKING: bool = False
+_tasks: Final[set[asyncio.Task[object]]] = set()
+
+
+class LoopWaiter(Struct, eq=False):
+    """A `Waiter` that any thread may complete, although its future belongs to one loop."""
+
+    future: asyncio.Future[Any]
+    done: Callable[[], bool]
+    poller: Any
+    """The driver's watch on that loop, if any. Asking asyncio for the loop takes a system call."""
+
+    def set_result(self, result: Any) -> None:
+        """Complete the call."""
+        if self.poller and self.poller.is_receiving:
+            self.future.set_result(result)
+        else:
+            self._pass_on(self.future.set_result, result)
+
+    def set_exception(self, error: Exception) -> None:
+        """Fail the call."""
+        self._pass_on(self.future.set_exception, error)
+
+    def exception(self) -> None:
+        """Keep asyncio from reporting the error if the call is never awaited."""
+        future = self.future
+        call_on(future.get_loop(), lambda: future.cancelled() or future.exception())
+
+    def _pass_on(self, settle: Callable[[Any], object], outcome: Any) -> None:
+        # A write that has been failed as unsent must not be sent before its loop has heard of that.
+        self.done, future = lambda: True, self.future
+        call_on(future.get_loop(), lambda: future.done() or settle(outcome))
+
+
+class Event:
+    """A flag for which the tasks of any loop can wait, and which any thread may set."""
+
+    def __init__(self) -> None:
+        self._is_set = False
+        self._waiters: dict[asyncio.Event, asyncio.AbstractEventLoop] = {}
+
+    def is_set(self) -> bool:
+        """Return the flag."""
+        return self._is_set
+
+    def set(self) -> None:
+        """Set the flag, and wake the waiters."""
+        self._is_set = True
+        for waiter, loop in self._waiters.copy().items():
+            call_on(loop, waiter.set)
+
+    def clear(self) -> None:
+        """Reset the flag."""
+        self._is_set = False
+
+    async def wait(self, seconds: float | None = None) -> bool:
+        """Wait until the flag is set. Return False if `seconds` pass first."""
+        self._waiters[waiter := asyncio.Event()] = asyncio.get_running_loop()
+        try:
+            async with asyncio.timeout(seconds):
+                return self._is_set or await waiter.wait()
+        except TimeoutError:
+            return self._is_set
+        finally:
+            del self._waiters[waiter]
+
+
+def current_owner() -> object:
+    """Return the calling task, if there is one."""
+    return asyncio._get_running_loop() and asyncio.current_task()
+
+
+def spawn(work: Callable[[], Coroutine[Any, Any, object]], name: str) -> None:
+    """Run `work` in the background, outside of any `timeout` block, until it returns."""
+    if asyncio._get_running_loop() is None:
+        native.start_thread(lambda: asyncio.run(work()), name)
+        return
+    task = asyncio.create_task(work(), name=name, context=context_without_deadline())
+    _tasks.add(task)
+    task.add_done_callback(_tasks.discard)
+
+
+def track_leftovers(is_inside: Callable[[Context], bool]) -> Callable[[], bool]:
+    """Return a test of whether its caller may be work that an aborted block has left running.
+
+    Any other thread may be. On this loop, nothing is once the tasks of the block have finished.
+    """
+    if (loop := asyncio._get_running_loop()) is None:
+        return lambda: True
+    others = asyncio.all_tasks() - {current_owner()}
+    tasks = [each for each in others if any(map(is_inside, _list_contexts(each)))]
+    return lambda: asyncio._get_running_loop() is not loop or not all(x.done() for x in tasks)
+
+
+def _list_contexts(task: asyncio.Task[Any]) -> list[Context]:
+    if hasattr(task, "get_context"):  # Python 3.12
+        return [task.get_context()]
+    candidates = getattr(task, "_context", None), *gc.get_referents(task)
+    return [each for each in candidates if isinstance(each, Context)]
+
+
+R = TypeVar("R")
+
+Call: TypeAlias = Coroutine[Any, Any, R]
+"""The return type of a method that submits a command."""
+
+
+class Deferred(Coroutine[Any, Any, R]):
+    """A coroutine that is created only when it is awaited, and so can be dropped silently."""
+
+    __slots__ = ("_arguments", "_function", "_running")
+
+    def __init__(self, function: Callable[..., Call[R]], *arguments: Any) -> None:
+        self._function = function
+        self._arguments = arguments
+        self._running: Call[R] | None = None
+
+    def __await__(self) -> Generator[Any, None, R]:
+        return self._function(*self._arguments).__await__()
+
+    def _start(self) -> Call[R]:
+        if self._running is None:
+            self._running = self._function(*self._arguments)
+        return self._running
+
+    def send(self, value: Any, /) -> Any:
+        """Resume the coroutine."""
+        return self._start().send(value)
+
+    def throw(self, *error: Any) -> Any:
+        """Raise an exception in the coroutine."""
+        return self._start().throw(*error)
+
+    def close(self) -> None:
+        """Stop waiting for the result."""
+        self._start().close()
+
+
+defer: Final = Deferred
+"""Calls a function with the given arguments once the result is awaited."""
+
+
+class CommandFuture(asyncio.Future[Any]):
+    """A future that also implements the coroutine protocol, so that a task can run it.
+
+    `await` and `gather` treat it as a future, and never call the methods below.
+    """
+
+    __slots__ = ()
+
+    def send(self, _value: None, /) -> "CommandFuture":
+        """Take one step of `Future.__await__`."""
+        if self.done():
+            raise StopIteration(self.result())
+        self._asyncio_future_blocking = True
+        return self
+
+    def throw(self, error: Any, /, *_legacy: Any) -> Any:
+        """Stop waiting for the result, and raise `error`."""
+        self.cancel()
+        raise error
+
+    def close(self) -> None:
+        """Stop waiting for the result."""
+        self.cancel()

@@ -1,0 +1,427 @@
+"""The state of a client, which the asyncio and blocking drivers share. No I/O.
+
+A driver works in steps. It passes in a call or an event, calls `advance`, writes what has been
+queued on its transports, and runs `keeper.callbacks`.
+
+A signal handler may abort a step of the blocking driver anywhere. So a request is always added to
+its next place before it is removed from the last, and `repair` discards the connections.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from itertools import chain, count
+from math import inf
+from typing import Any, Final
+
+from unisono._base.errors import Unavailable, UsageError
+from unisono.store.client.keeper import Keeper
+from unisono.store.client.remote.breaker import Breaker
+from unisono.store.client.remote.channel import NO_STATUS, Channel, Roster
+from unisono.store.client.remote.requests import (
+    CLOSED,
+    ClientQuery,
+    Command,
+    Condition,
+    PendingCall,
+)
+from unisono.store.client.remote.scout import Scout
+from unisono.store.client.remote.writer import CommandWriter, describe_doubt
+from unisono.store.wire import messages
+from unisono.store.wire.payloads import decode_error, decode_value
+
+STALL_WARNING_SECONDS: Final = 5.0
+SWEEP_SECONDS_MAX: Final = 1.0
+"""How long a call may stay queued after its caller has given up."""
+SWEEP_SECONDS_PER_CALL: Final = 5e-6
+"""The pause between two searches for expired calls, which keeps their total cost linear."""
+DEFERRAL_SECONDS: Final = 0.05
+"""How long a deferred command waits for others with which it can share a commit."""
+_ADMIN: Final = "admin"
+"""The kind of the queries that a member may answer without a majority, and may take long over."""
+
+
+class ClientTimer:
+    """A callback that runs once, unless it is cancelled."""
+
+    def __init__(self, due: float, callback: Callable[[], object]) -> None:
+        self.due = due
+        self.callback: Callable[[], object] | None = callback
+
+    def cancel(self) -> None:
+        """Prevent the callback from running."""
+        self.callback = None
+
+    def fire(self) -> None:
+        """Run the callback."""
+        callback, self.callback = self.callback, None
+        if callback is not None:
+            callback()
+
+
+class ClientCore:
+    """Orders the calls of one process, and enforces their deadlines."""
+
+    def __init__(
+        self, owner: object, roster: Roster, step: Callable[..., Any], lease: float, timeout: float
+    ) -> None:
+        self.roster, self.now = roster, roster.host.clock
+        self._ids = count(1)
+        self.channel = Channel(roster, self)
+        self.keeper = Keeper(roster, self.channel, self._ids, step)
+        self.writer = CommandWriter(owner, self.channel, self.keeper, self._ids, lease)
+        roster.on_replaced, self.writer.on_refused = self._on_replaced, self.on_refused
+        self.scout = Scout(roster, self.channel)
+        self._breaker = Breaker(self.channel)
+        self.index = 0
+        self.due = inf
+        """When `advance` has to be called again at the latest."""
+        self.has_background_work = False
+        """Whether it has to be called even if no caller is waiting."""
+        self.is_closed = False
+        self.warnings: deque[str] = deque()
+        """For the driver to log."""
+        self.timers: list[ClientTimer] = []
+        self._unsent: deque[ClientQuery] = deque()
+        self._clean_ups: deque[Command] = deque()
+        self._deferred: list[Command] = []
+        self._defers_until = -inf
+        self._asked: dict[int, ClientQuery] = {}
+        self._conditions: list[Condition] = []
+        self._has_news = self._needs_session = False
+        self._has_chores = False
+        """Whether `advance` has more to do than to send calls, even though nothing is `due`."""
+        self._sweep_due = self._warning_due = self._keeper_due = inf
+        self._last_warning = ""
+        self._timeout, self._gives_up_at = timeout, inf
+
+    @property
+    def channels(self) -> tuple[Channel, ...]:
+        """All connections to members."""
+        return self.channel, self.keeper.channel, self.scout.channel
+
+    def count_backlog(self) -> int:
+        """Return the number of queued commands and unanswered reads."""
+        return len(self.writer.queue) + len(self._unsent) + len(self._asked)
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the client has had no calls lately, and holds nothing."""
+        return self._sweep_due == self.keeper.due == inf
+
+    @property
+    def needs_attention(self) -> bool:
+        """Whether something can be sent only after the member's next message."""
+        is_waiting = self.writer.queue or self.writer.handshake or self.keeper.detours
+        return bool(is_waiting or self.scout.answers_left <= 0 or not self.channel.is_ready)
+
+    @property
+    def is_owed(self) -> bool:
+        """Whether a request is outstanding that a healthy member answers promptly."""
+        if self.writer.handshake or (self.writer.sent and self.writer.is_attached):
+            return True
+        return any(not each.waits and each.kind != _ADMIN for each in self._asked.values())
+
+    # -- calls -------------------------------------------------------------------------------------
+
+    def submit(self, request: Command | ClientQuery | Condition) -> None:
+        """Accept a call."""
+        if self._deferred and not (isinstance(request, ClientQuery) and request.waits):
+            self._submit_deferred()
+        if self.is_closed:
+            request.fail(UsageError(CLOSED))
+            return
+        if request.deadline <= self._sweep_due:
+            self._sweep_by(request.deadline)
+        if self._breaker.outage_seconds and getattr(request, "kind", None) != _ADMIN:
+            self._breaker.on_call(request, self.now())
+        if type(request) is Command:
+            request.order = next(self._ids)
+            self.writer.queue.append(request)
+            if request.is_clean_up:
+                self._clean_ups.append(request)
+                self._has_chores |= not self.has_background_work
+        elif type(request) is ClientQuery:
+            request.order = next(self._ids)
+            self._unsent.append(request)
+        elif request.is_met():
+            request.finish(None)
+        else:
+            self._conditions.append(request)
+            self._has_chores |= request.needs_session
+            self._needs_session |= request.needs_session
+
+    def defer(self, command: Command) -> None:
+        """Accept a clean-up command. One that closely follows another waits for the next call."""
+        if (now := self.now()) < self._defers_until and not self.is_closed:
+            self._deferred.append(command)
+            self._sweep_by(self._defers_until)
+        else:
+            self._defers_until = now + DEFERRAL_SECONDS
+            self.submit(command)
+
+    def _submit_deferred(self) -> None:
+        commands, self._deferred = self._deferred, []
+        self._defers_until = self.now() + DEFERRAL_SECONDS
+        for command in commands:
+            self.submit(command)
+
+    def submit_gate(self, query: ClientQuery) -> None:
+        """Accept a read that must not see the effects of later commands."""
+        self.submit(query)
+        self.writer.gates.append(query)
+        self._has_chores = True
+
+    def withdraw(self, query: ClientQuery) -> None:
+        """Tell the member that a read is no longer wanted."""
+        if self._asked.pop(query.order, None) is not None:
+            self.channel.send(messages.Cancel(query.order))
+
+    def add_timer(self, timer: ClientTimer) -> None:
+        """Schedule a callback."""
+        self.timers.append(timer)
+        self._sweep_by(min(timer.due, self.now() + 1))  # a sweep also drops cancelled timers
+
+    def on_event(self, channel: Channel) -> None:
+        """Note that the driver has passed something to a channel."""
+        self._has_news = True
+        if channel is not self.channel:
+            self.keeper.due = -inf
+
+    def advance(self, now: float) -> None:
+        """Handle the passage of time, and send what can be sent."""
+        if self.is_closed:
+            return
+        if self._has_chores or now >= self.due or now >= self.keeper.due:
+            self._prepare(now)
+        if self.writer.queue:
+            self.writer.flush(self._needs_session)
+        if self._unsent:
+            self._send_queries()
+        if self._conditions and self._has_news:
+            self._check_conditions()
+        if self._has_chores or self.channel.due < self.due or self.keeper.due != self._keeper_due:
+            self._plan(now)
+        self._has_news = False
+
+    def _prepare(self, now: float) -> None:
+        """Fail the calls that must no longer be sent, and get a connection and a session."""
+        if now >= self.due or now >= self.keeper.due or now >= self._sweep_due:
+            self._on_timer(now)
+        if self._breaker.outage_seconds:
+            self._breaker.advance(now)
+        if not self.channel.is_started and self._sweep_due < inf:
+            self.channel.start()
+        if not self.writer.queue and self._is_writer_unsettled():
+            self.writer.flush(self._needs_session)
+
+    def _is_writer_unsettled(self) -> bool:
+        writer = self.writer
+        if writer.session is None:
+            return bool(writer.gates or self._needs_session)
+        return bool(writer.gates or writer.session.end_reason or not writer.is_attached)
+
+    def _plan(self, now: float) -> None:
+        """Do the chores, and work out when there will be more."""
+        channel, keeper, scout = self.channel, self.keeper, self.scout
+        while self._clean_ups and self._clean_ups[0].waiter.done():
+            self._clean_ups.popleft()
+        needs_scout = channel.needs_scout or keeper.channel.needs_scout
+        if needs_scout or scout.channel.is_started or scout.answers_left <= 0:
+            scout.advance(now, is_stuck=needs_scout)
+        is_busy = scout.channel.is_started or self._breaker.outage_seconds
+        self._has_chores = bool(is_busy or self._clean_ups or self._is_writer_unsettled())
+        self.has_background_work = bool(
+            is_busy or keeper.due < inf or self._clean_ups or self._deferred or self.timers
+        )
+        self._keeper_due, ticks = keeper.due, (channel.due, keeper.channel.due, scout.channel.due)
+        self.due = min(self._sweep_due, self._breaker.due, keeper.due, *ticks)
+
+    def _send_queries(self) -> None:
+        """Send each read after the writes that precede it, including the abandoned ones."""
+        writer, unsent = self.writer, self._unsent
+        if not self.channel.is_ready:
+            is_open = self.channel.is_greeted and not self.channel.status.is_stopping
+            if is_open and (self._has_news or unsent[-1].kind == _ADMIN):
+                for query in [each for each in unsent if each.kind == _ADMIN]:
+                    self._ask(query)
+                    unsent.remove(query)
+        elif not writer.sent or writer.has_session:
+            while unsent and not (writer.queue and writer.queue[0].order < unsent[0].order):
+                self._ask(unsent[0])
+                unsent.popleft()
+
+    def _ask(self, query: ClientQuery) -> None:
+        if not query.waiter.done():
+            self._asked[query.order] = query
+            self.channel.send(
+                messages.Read(query.order, query.kind, query.name, query.method, query.arguments)
+            )
+
+    def _check_conditions(self) -> None:
+        waiting, needs_session = [], False
+        for each in self._conditions:
+            if each.is_met():
+                each.finish(None)
+            elif not each.waiter.done():
+                waiting.append(each)
+                needs_session |= each.needs_session
+        self._conditions, self._needs_session = waiting, needs_session
+
+    # -- time --------------------------------------------------------------------------------------
+
+    def _sweep_by(self, due: float) -> None:
+        self._sweep_due = min(self._sweep_due, due, self.now() + SWEEP_SECONDS_MAX)
+        self._has_chores = True
+
+    def _on_timer(self, now: float) -> None:
+        self._has_news = self._has_chores = True
+        if now >= self.keeper.due:
+            self.keeper.advance(now)
+        if now >= self._sweep_due:
+            self._sweep(now)
+            self._warn_of_outage(now)
+        for channel in self.channels:
+            if now >= channel.due:
+                channel.on_timer()
+
+    def _list_calls(self) -> Iterator[tuple[PendingCall, bool]]:
+        """Yield each call that is waiting, and whether it may have taken effect."""
+        for batch in self.writer.sent.values():
+            yield from [(x, batch.is_in_doubt) for x in batch.commands if not x.waiter.done()]
+        others = chain(self.writer.queue, self._unsent, self._asked.values(), self._conditions)
+        yield from [(each, False) for each in others if not each.waiter.done()]
+
+    def _sweep(self, now: float) -> None:
+        """Fail the calls that have run out of time, drop the finished ones, and fire timers."""
+        if self._deferred:
+            self._submit_deferred()
+        self._check_conditions()
+        problem, deadlines = "", []
+        has_given_up = self._has_given_up(now)
+        for call, is_in_doubt in self._list_calls():
+            if has_given_up and call.deadline == inf:
+                call.fail(Unavailable(f"no member answered in time ({self._explain_delay()})"))
+            elif now < call.deadline:
+                deadlines.append(call.deadline)
+            else:
+                self._breaker.on_timeout(call, now)
+                problem = problem or f"the call timed out ({self._explain_delay()})"
+                call.fail(describe_doubt(problem) if is_in_doubt else Unavailable(problem))
+        self.writer.queue = deque([each for each in self.writer.queue if not each.waiter.done()])
+        self._unsent = deque([each for each in self._unsent if not each.waiter.done()])
+        self._clean_ups = deque([each for each in self._clean_ups if not each.waiter.done()])
+        # An ordinary read stays, so that a member that answers none is noticed despite timeouts.
+        for query in [*self._asked.values()]:
+            if query.waiter.done() and (query.waits or query.kind == _ADMIN):
+                self.withdraw(query)
+        self.keeper.callbacks.extend([each.fire for each in self.timers if now >= each.due])
+        self.timers = [each for each in self.timers if now < each.due and each.callback]
+        deadlines += [each.due for each in self.timers]
+        self._sweep_due = inf
+        if deadlines:
+            self._sweep_by(max(min(deadlines), now + len(deadlines) * SWEEP_SECONDS_PER_CALL))
+        if has_given_up or not deadlines:
+            self._gives_up_at = inf
+
+    def _explain_delay(self) -> str:
+        return self.channel.explain() or f"no answer from {self.channel.target.address}"
+
+    def _has_given_up(self, now: float) -> bool:
+        """Return True if calls have waited for a whole timeout, and no member has ever answered.
+
+        A call without a deadline is meant to outlast an outage. Without this limit, it would also
+        wait forever for a member that was never started, or at a mistyped URL.
+        """
+        if self.channel.status is not NO_STATUS:
+            return False
+        self._gives_up_at = min(self._gives_up_at, now + self._timeout)
+        return now >= self._gives_up_at
+
+    def _warn_of_outage(self, now: float) -> None:
+        if self.channel.is_ready or self._sweep_due == inf:
+            self._warning_due, self._last_warning = inf, ""
+            return
+        if now >= self._warning_due and (reason := self.channel.explain()) != self._last_warning:
+            self._warning_due, self._last_warning = inf, reason
+            self.warnings.append(f"Waiting for a member: {reason}")
+        self._warning_due = min(self._warning_due, now + STALL_WARNING_SECONDS - SWEEP_SECONDS_MAX)
+
+    # -- events of the channel ---------------------------------------------------------------------
+
+    def on_answer(self, answer: messages.Reply | messages.Failed) -> None:
+        """Handle the outcome of a request. Raises WireError."""
+        if not self.channel.status.is_primary:
+            self.scout.answers_left -= 1
+            self._has_chores |= self.scout.answers_left <= 0
+        if type(answer) is messages.Reply and answer.index > self.index:
+            self.index = answer.index
+        if (query := self._asked.get(answer.id)) is None:
+            (self.keeper if answer.id in self.keeper.detours else self.writer).on_answer(answer)
+            return
+        if (self.writer.sent or self.writer.queue) and self._is_premature(query):
+            self._repeat([query])
+        elif type(answer) is messages.Reply:
+            query.finish(decode_value(answer.value))
+        else:
+            query.throw(decode_error(answer.error))
+        del self._asked[answer.id]
+
+    def _is_premature(self, query: ClientQuery) -> bool:
+        """Return True if a read has overtaken a write that is moving to a new session."""
+        writer = self.writer
+        if writer.has_session or query.kind == _ADMIN:
+            return False
+        return bool(writer.sent or (writer.queue and writer.queue[0].order < query.order))
+
+    def _repeat(self, queries: list[ClientQuery]) -> None:
+        self._unsent = deque(sorted({*queries, *self._unsent}, key=lambda each: each.order))
+
+    def on_disconnected(self) -> None:
+        """Prepare to send the outstanding requests again."""
+        self.writer.is_attached, self.writer.handshake, self._has_chores = False, None, True
+        self._repeat([*self._asked.values()])
+        self._asked.clear()
+        self.keeper.detours.clear()
+        if self.index:
+            self.scout.postpone()
+
+    def on_refused(self, error: Exception) -> None:
+        """Fail the calls that are waiting. Later ones try again, and clean-up keeps trying."""
+        self.keeper.on_refused(error)
+        for call, is_in_doubt in self._list_calls():
+            if self.is_closed or not (isinstance(call, Command) and call.is_clean_up):
+                call.fail(describe_doubt(error) if is_in_doubt else error)
+
+    def _on_replaced(self, witness: Channel) -> None:
+        """End all leases, and leave the old cluster on the other channels too."""
+        keeper, address = self.keeper, witness.target.address
+        self.warnings.append(
+            f"The cluster at {address} has been created again, and data may be lost"
+        )
+        for state in filter(None, [*keeper.leases, self.writer.session]):
+            keeper.end(state, "the cluster has been created again")
+        for other in self.channels:
+            if other is not witness:
+                other.stop()
+                other.target = witness.target
+        self.index, self._sweep_due, self._has_chores = 0, -inf, True
+
+    # -- lifecycle ---------------------------------------------------------------------------------
+
+    def repair(self) -> None:
+        """Continue on new connections, after a step was aborted or the event loop has changed."""
+        for channel in self.channels:
+            channel.stop()
+        self.writer.repair()
+        self._sweep_due = self.keeper.due = -inf
+
+    def close(self) -> None:
+        """Fail all calls and holds, and disconnect."""
+        self.is_closed, self.has_background_work, self.due = True, False, inf
+        self.on_refused(UsageError(CLOSED))
+        for state in filter(None, [*self.keeper.leases, self.writer.session]):
+            self.keeper.end(state, CLOSED)
+        self.repair()
+        self._sweep_due = self.keeper.due = inf

@@ -1,0 +1,100 @@
+# Generated from ../aio/collection_types.py by tools/generate_blocking.py.
+"""`Set` and `Counter`. They hold no data: their methods send requests to a member."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Generic
+
+from unisono.store.client.remote.requests import Destination, encode_name
+from unisono.store.client.sync.key_watch import Scan
+from unisono.store.wire.values import K, create_codecs
+
+if TYPE_CHECKING:
+    from unisono.store.client.sync.session import Session
+
+
+class Set(Generic[K]):
+    """A replicated set.
+
+    Get one from `Cluster.open`. Elements may be of any type that is valid as a `Dict` key.
+    `Set[UUID]` also validates them. All calls are linearizable, and raise the errors of a `Dict`.
+
+    Example:
+        >>> seen = cluster.open("seen", blocking.Set[str])
+        >>> seen.add("job-1"), seen.add("job-1")
+        (True, False)
+        >>> [each for each in seen.members()]
+        ['job-1']
+    """
+
+    def __init__(self, session: Session, name: str, type_arguments: tuple[Any, ...] = ()) -> None:
+        self._session = session
+        self._name = name
+        self._destination = Destination("Set", encode_name(name))
+        (codec,) = create_codecs(type_arguments, 1)
+        self._encode, self._decode = codec.encode_key, codec.decode_key
+
+    def __repr__(self) -> str:
+        return f"<Set {self._name!r}>"
+
+    def add(self, member: K) -> bool:
+        """Add `member`, and return True if it was absent.
+
+        If several clients add the same element concurrently, only one gets True.
+        """
+        return self._session.write(self._destination, "add", (self._encode(member),))
+
+    def discard(self, member: K) -> bool:
+        """Remove `member`, and return True if it was present."""
+        call: bool = self._session.write(self._destination, "discard", (self._encode(member),))
+        return call
+
+    def clear(self) -> None:
+        """Atomically remove all elements."""
+        return self._session.write(self._destination, "clear", ())
+
+    def contains(self, member: K) -> bool:
+        """Return True if `member` is in the set."""
+        call: bool = self._session.read("Set", self._name, "contains", (self._encode(member),))
+        return call
+
+    def count(self) -> int:
+        """Return the number of elements."""
+        return self._session.read("Set", self._name, "count")
+
+    def members(self) -> Scan[K]:
+        """Return an iterator over the elements. Strings come first, in sorted order."""
+        return Scan(self._session, "Set", self._name, "", self._decode)
+
+
+class Counter:
+    """A replicated integer that starts at 0.
+
+    Get one from `Cluster.open`. All calls are linearizable, and raise the errors of a `Dict`.
+
+    Example:
+        >>> visits = cluster.open("visits", blocking.Counter)
+        >>> visits.add(5), visits.get()
+        (5, 5)
+    """
+
+    def __init__(self, session: Session, name: str, type_arguments: tuple[Any, ...] = ()) -> None:
+        create_codecs(type_arguments, 0)
+        self._session = session
+        self._name = name
+        self._destination = Destination("Counter", encode_name(name))
+
+    def __repr__(self) -> str:
+        return f"<Counter {self._name!r}>"
+
+    def add(self, amount: int = 1) -> int:
+        """Add `amount`, which may be negative, and return the new value.
+
+        Raises:
+            UsageError: If `amount` is not an int, or its magnitude exceeds 2**256.
+        """
+        return self._session.write(self._destination, "add", (amount,))
+
+    def get(self) -> int:
+        """Return the current value."""
+        return self._session.read("Counter", self._name, "get")

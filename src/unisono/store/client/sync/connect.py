@@ -1,0 +1,80 @@
+# Generated from ../aio/connect.py by tools/generate_blocking.py.
+"""`connect`, which creates a client of the members or of a daemon."""
+
+from __future__ import annotations
+
+import os
+from datetime import timedelta
+from typing import TYPE_CHECKING, Unpack
+
+from unisono._base.durations import to_seconds
+from unisono.store.client.destination import TIMEOUT_SECONDS, Destination
+from unisono.store.client.sync.cluster import Cluster
+from unisono.store.client.sync.route import Route
+from unisono.store.client.url import CREDENTIALS_VARIABLE, Options, resolve_url
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
+
+
+def connect(
+    url: str | os.PathLike[str] | None = None,
+    *,
+    credentials: str | os.PathLike[str] | SSLContext | None = None,
+    timeout: float | timedelta | None = TIMEOUT_SECONDS,
+    lease: float | timedelta | None = None,
+    **options: Unpack[Options],
+) -> Cluster:
+    """Create a client of a cluster. It holds no data and has no vote.
+
+    The URL has one of three forms:
+
+    * `tls://HOST:PORT,HOST:PORT[/NAMESPACE]` names some or all of the members.
+    * `unix:PATH[,unix:PATH]` names members on this host. Without a path, it is the socket of the
+      current user's `unisono member`.
+    * `daemon:[INSTANCE]` names a local daemon for process groups, and the member beside it for
+      objects and locks. The instance defaults to `UNISONO_INSTANCE`. Without one, this is the
+      system-wide daemon and the member at `/run/unisono-member/member.sock`, and the host needs
+      only the one that the program uses.
+
+    The `unisono` commands follow the same rules. A client never starts a member, and never looks
+    for another one if the URL's member is absent.
+
+    Args:
+        url: The cluster's URL, or the path of a daemon's instance directory. The default is the
+            environment variable `UNISONO_URL`, or else `daemon:`.
+        credentials: For TLS, the file from `unisono auth credentials`, or an `ssl.SSLContext` for
+            your own PKI. The default is the file that `UNISONO_CREDENTIALS` names.
+        timeout: The deadline of each call, in seconds, except for calls whose purpose is to wait.
+            Those have it only until a member has answered for the first time. None lets all calls
+            on objects wait indefinitely.
+        lease: The time within which the locks, ephemeral keys and jobs of this client move on if it
+            fails, in seconds. The default is 10, or more on a ring that fails over slowly.
+        **options: Settings that may also be given as the URL's query. `namespace` is the one that
+            the members must serve, and `member_uid` the user that must own a Unix socket. The rest
+            apply to a daemon. `protocol` is "stream", "qb" or "auto". With `reconnect=True`, groups
+            rejoin after the daemon restarts and deliver a `Gap`.
+
+    Returns:
+        The connection. This function performs no I/O.
+
+    Raises:
+        UsageError: If an argument is invalid, or the URL needs credentials and there are none.
+
+    Example:
+        >>> with blocking.connect() as local:
+        ...     print(local.admin.node_id, local.admin.protocol)
+        1 stream
+    """
+    timeout, lease = to_seconds(timeout), to_seconds(lease)
+    target = resolve_url(url, options)
+    if not target.has_daemon:
+        credentials = credentials or os.environ.get(CREDENTIALS_VARIABLE) or None
+        return Cluster(Route(Destination(timeout, lease, target, credentials)))
+    from unisono.engine.client.sync.node import Node
+
+    seconds = timeout or TIMEOUT_SECONDS
+    node = Node(
+        target.instance, protocol=target.protocol, reconnect=target.reconnect, timeout=seconds
+    )
+    return Cluster(Route(Destination(timeout, lease, target), node))

@@ -1,0 +1,473 @@
+# Generated from ../aio/dictionary.py by tools/generate_blocking.py.
+"""`Dict`. It holds no data: its methods encode their arguments and send them to a member."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from datetime import timedelta
+from math import ceil, inf
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
+
+from unisono._base.durations import to_seconds
+from unisono._base.errors import CommitUnknown, Unavailable, UsageError
+from unisono.store.client.entries import AnyLease, Entry, KeyEvent, Put
+from unisono.store.client.remote.requests import Destination, encode_name
+from unisono.store.client.sync.key_mirror import DictMirror
+from unisono.store.client.sync.key_watch import KeyWatch, Scan
+from unisono.store.client.sync.primitives import IS_BLOCKING, defer
+from unisono.store.limits import (
+    KEY_PAGE_BYTES,
+    KEYS_PER_COMMAND_MAX,
+    TTL_SECONDS_MAX,
+    VALUES_IN_FLIGHT_MAX,
+    VALUES_PER_BATCH_MAX,
+)
+from unisono.store.wire.keys import (
+    HEADER,
+    HEADER_BYTES,
+    NO_EXPIRY,
+    SESSION_LEASE,
+    check_key_count,
+    check_prefix,
+    measure_key,
+    validate_number,
+)
+from unisono.store.wire.values import K, V, create_codecs
+
+if TYPE_CHECKING:
+    from unisono.store.client.sync.session import Session
+
+T = TypeVar("T")
+
+
+class Dict(Generic[K, V]):
+    """A replicated dictionary with expiry, revisions, transactions and watches.
+
+    Get one from `Cluster.open`. It is empty until the first write creates it. A member answers
+    every read, and reads and writes are linearizable. Values are returned as copies.
+
+    Keys may be None, bool, int, float, str, bytes, UUIDs, dates or tuples of these. A whole float
+    is stored as an int and an aware datetime in UTC, but `True` and `1` are different keys. Values
+    may be any plain value, or of a type that the process declares, as in `Dict[str, Session]`.
+
+    Every change has a revision, which is higher than all earlier ones. Revisions are large numbers,
+    and may jump.
+
+    Any call raises `Unavailable` if it runs out of time without an effect, and `UsageError` if an
+    argument or a stored value does not fit. A write also raises `CommitUnknown` if it may have been
+    applied, `LeaseLost` if an enclosing lock has moved, and `QuotaExceeded` if it would exceed
+    `set_limits` or the cluster's memory quota.
+
+    Example:
+        >>> stock = cluster.open("stock", blocking.Dict[str, int])
+        >>> first = stock.set("apples", 3, ttl=3600)
+        >>> second = stock.set("apples", 2, if_revision=first)
+        >>> stock.get("apples"), second > first
+        (2, True)
+    """
+
+    def __init__(self, session: Session, name: str, type_arguments: tuple[Any, ...] = ()) -> None:
+        self._session = session
+        self._name = name
+        self._destination = Destination("Dict", encode_name(name))
+        self._keys, self._values = create_codecs(type_arguments, 2)
+
+    def __repr__(self) -> str:
+        return f"<Dict {self._name!r}>"
+
+    # -- reading -----------------------------------------------------------------------------------
+
+    @overload
+    def get(self, key: K) -> V | None: ...
+    @overload
+    def get(self, key: K, default: T) -> V | T: ...
+    def get(self, key: K, default: Any = None) -> Any:
+        """Return the value of `key`, or `default` if it is missing."""
+        arguments, convert = (self._keys.encode_key(key),), self._decode_or(default)
+        return self._session.read("Dict", self._destination.name, "get", arguments, convert)
+
+    def entry(self, key: K) -> Entry[K, V] | None:
+        """Return the value, revisions and expiry of `key`, or None if it is missing."""
+        stored = self._keys.encode_key(key)
+        return self._read("entry", stored, convert=lambda row: row and self._make_entry(row))
+
+    def contains(self, key: K) -> bool:
+        """Return True if `key` exists."""
+        return self._read("contains", self._keys.encode_key(key), convert=bool)
+
+    def get_many(self, keys: Iterable[K]) -> dict[K, V]:
+        """Return those of `keys` that exist, with their values.
+
+        Up to 10,000 keys are read at one revision, if neither they nor their values exceed 256 KiB
+        in total. A larger call takes several reads.
+        """
+        wanted = [*_check_collection("keys", keys)]
+        stored = [*map(self._keys.encode_key, wanted)]
+        values: list[bytes | None] = []
+        while len(values) < len(stored):
+            values += self._read("get_many", _take_page(stored, len(values)), convert=list)
+        pairs = zip(wanted, values, strict=True)
+        return {key: self._values.decode(data) for key, data in pairs if data is not None}
+
+    def count(self, prefix: str = "") -> int:
+        """Return the number of keys that start with `prefix`."""
+        return self._read("count", check_prefix(prefix), convert=int)
+
+    def revision(self) -> int:
+        """Return the revision of the last change, or 1 if there has been none."""
+        return self._read("revision", convert=int)
+
+    def items(self, prefix: str = "") -> Scan[tuple[K, V]]:
+        """Return an iterator over the keys that start with `prefix` and their values, in order.
+
+        The empty prefix also matches keys that are not strings, which come last. See `Scan` for
+        the effect of concurrent writes.
+        """
+        return Scan(self._session, "Dict", self._name, check_prefix(prefix), self._make_item)
+
+    def entries(self, prefix: str = "") -> Scan[Entry[K, V]]:
+        """Return an iterator with an `Entry` for each key that `items` selects for `prefix`."""
+        return Scan(self._session, "Dict", self._name, check_prefix(prefix), self._make_entry)
+
+    def watch(self, prefix: str = "", *, after: int | None = None) -> KeyWatch[KeyEvent[K, V]]:
+        """Return an iterator over the changes of the keys that start with `prefix`.
+
+        It yields every change once and in order, also across reconnections and failovers, or else
+        raises `Compacted`. It waits without a deadline.
+
+        Args:
+            prefix: Selects the same keys as in `items`.
+            after: The last revision that the caller has seen, in any process. By default, the watch
+                starts between the earlier and the later writes of this connection. The blocking
+                call waits for that; with asyncio, awaiting the watch does.
+        """
+        if after is not None:
+            validate_number("after", after, 0)
+        watch = KeyWatch(self._session, self._name, check_prefix(prefix), after, self._make_event)
+        if IS_BLOCKING:
+            _ = watch._start()
+        return watch
+
+    def mirror(self, *, max_staleness: float | timedelta = 5.0) -> DictMirror[K, V]:
+        """Download the dictionary, and return a local copy that follows it until it is closed.
+
+        Args:
+            max_staleness: The seconds by which the copy may lag before its reads raise
+                `Unavailable`. With `math.inf`, they never do.
+        """
+        mirror: DictMirror[K, V]
+        mirror = DictMirror(
+            self._session, self._name, self._keys, self._values, to_seconds(max_staleness)
+        )
+        mirror._start()
+        return mirror
+
+    # -- writing -----------------------------------------------------------------------------------
+
+    def set(  # the options are keywords
+        self,
+        key: K,
+        value: V,
+        *,
+        ttl: float | timedelta | None = None,
+        lease: AnyLease | int | None = None,
+        ephemeral: bool = False,
+        if_revision: int | None = None,
+    ) -> int | None:
+        """Set `key` to `value`. An existing key keeps its expiry, unless the call gives a new one.
+
+        Args:
+            key: The key.
+            value: The value.
+            ttl: The seconds after which the key expires, or `math.inf` for never.
+            lease: A `Lease` or its ID. The key expires with it. A lease can have 2,000 keys in
+                each dictionary.
+            ephemeral: Whether the key expires with the lease of this connection, which is renewed
+                from now on.
+            if_revision: The `Entry.revision` that the key must have, or 0 if it must be missing.
+
+        Returns:
+            The key's new revision, which is never 0, or None if `if_revision` did not match.
+
+        Raises:
+            LeaseLost: If `lease` has ended.
+        """
+        pair = self._keys.encode_key(key), self._values.encode(value)
+        if ttl is None and lease is None and if_revision is None and not ephemeral:
+            return self._session.write(self._destination, "put", pair)
+        ttl_ms, number = self._encode_expiry(ttl, lease, ephemeral=ephemeral)
+        arguments = *pair, ttl_ms, number, _check_revision(if_revision)
+        return self._write("put", *arguments, keeps_lease=number == SESSION_LEASE)
+
+    def update(self, items: Mapping[K, V]) -> None:
+        """Atomically set all the keys and values in `items`, of which there may be 10,000."""
+        check_key_count(len(items := dict(items)))
+        encode_key, encode = self._keys.encode_key, self._values.encode
+        puts = {encode_key(key): encode(value) for key, value in items.items()}
+        call: None = self._write("update", puts)
+        return call
+
+    def transaction(
+        self,
+        *,
+        require: Mapping[K, int] | None = None,
+        put: Mapping[K, V | Put[V]] | None = None,
+        delete: Iterable[K] = (),
+        expire: Mapping[K, float] | None = None,
+    ) -> int | None:
+        """Atomically check revisions, and write and delete keys. It may name 10,000 keys.
+
+        Args:
+            require: The `Entry.revision` that each of these keys must have, or 0 if it must be
+                missing.
+            put: The keys to set, with their values. Wrap a value in `Put` to change its expiry,
+                for up to 2,000 keys.
+            delete: The keys to remove if they exist. They must not be in `put`.
+            expire: New TTLs for keys that exist, as in `expire`. They count towards the 2,000.
+
+        Returns:
+            The revision of the dictionary after the transaction, or None if a requirement was not
+            met. A revision is never 0, so the result is true exactly if the transaction succeeded.
+
+        Raises:
+            LeaseLost: If one of the leases has ended.
+        """
+        encode_key = self._keys.encode_key
+        required = {encode_key(key): each for key, each in (require or {}).items()}
+        for revision in required.values():
+            validate_number("revision", revision, 0)
+        puts = {}
+        expiries = {encode_key(x): [_encode_ttl(ttl), None] for x, ttl in (expire or {}).items()}
+        for key, each in (put or {}).items():
+            value, ttl, lease, ephemeral = each if isinstance(each, Put) else Put(each)
+            puts[stored := encode_key(key)] = self._values.encode(value)
+            if ttl is not None or lease is not None or ephemeral:
+                expiries[stored] = self._encode_expiry(ttl, lease, ephemeral=ephemeral)
+        deletes = dict.fromkeys(map(encode_key, _check_collection("delete", delete)))
+        check_key_count(len(required) + len(puts) + len(deletes), len(expiries))
+        keeps = any(number == SESSION_LEASE for _, number in expiries.values())
+        return self._write("transaction", required, puts, expiries, deletes, keeps_lease=keeps)
+
+    def increment(
+        self, key: K, amount: int = 1, *, ttl: float | timedelta | None = None, create: bool = True
+    ) -> int:
+        """Atomically add to the value of `key`, and return the sum.
+
+        Args:
+            key: The key.
+            amount: A signed 64-bit integer.
+            ttl: The seconds after which the key expires if this call creates it. An existing key
+                keeps its expiry.
+            create: Whether a missing key is created, as if its value had been 0.
+
+        Raises:
+            KeyError: If the key is missing and `create` is False.
+            UsageError: If its value is not an int.
+        """
+
+        def convert(total: int | None) -> int:
+            if total is None:
+                raise KeyError(key)
+            return total
+
+        stored, ttl_ms = self._keys.encode_key(key), None if ttl is None else _encode_ttl(ttl)
+        return self._write("increment", stored, amount, ttl_ms, bool(create), convert=convert)
+
+    def expire(self, key: K, ttl: float | timedelta) -> bool:
+        """Make `key` expire `ttl` seconds from now, or never if that is `math.inf`.
+
+        This replaces the key's TTL or lease, and does not change its revision.
+
+        Returns:
+            False if the key is missing.
+        """
+        return self._write("expire", self._keys.encode_key(key), _encode_ttl(ttl))
+
+    # -- deleting ----------------------------------------------------------------------------------
+
+    def delete(self, key: K, *, if_revision: int | None = None) -> bool:
+        """Remove `key`, and return True if that has happened.
+
+        Args:
+            key: The key.
+            if_revision: If given, the key is removed only if this is its `Entry.revision`.
+        """
+        return self._write("delete", self._keys.encode_key(key), _check_revision(if_revision))
+
+    @overload
+    def pop(self, key: K) -> V | None: ...
+    @overload
+    def pop(self, key: K, default: T) -> V | T: ...
+    def pop(self, key: K, default: Any = None) -> Any:
+        """Remove `key` and return its value, or `default` if it is missing.
+
+        If several clients pop the same key concurrently, only one gets the value.
+
+        With a declared value type, the call reads the value first, so that one that does not fit
+        raises `UsageError` and stays. Later calls may overtake it until it has returned.
+        """
+        return (self._pop_checked if self._values.is_typed else self._pop)(key, default)
+
+    def _pop_checked(self, key: K, default: Any) -> Any:
+        # Deleting by revision instead would starve on a key that others keep incrementing.
+        self.get(key)
+        return self._pop(key, default)
+
+    def _pop(self, key: K, default: Any) -> Any:
+        stored, convert = self._keys.encode_key(key), self._decode_or(default)
+        return self._write(
+            "pop",
+            stored,
+            convert=convert,
+            batch_max=VALUES_PER_BATCH_MAX,
+            window=VALUES_IN_FLIGHT_MAX,
+        )
+
+    def clear(self) -> int:
+        """Atomically remove all keys, and return their number.
+
+        If there are more than 10,000, watches raise `Compacted`.
+        """
+        return self._write("clear")
+
+    def delete_prefix(self, prefix: str) -> int:
+        """Remove the keys that start with `prefix`, and return their number.
+
+        Up to 2,000 keys are removed atomically. More take several revisions, and keys that are
+        written in the meantime remain. So do the remaining keys if the call fails or is cancelled.
+        The empty prefix is the same as `clear`.
+        """
+        if not check_prefix(prefix):
+            return self.clear()
+        first: list[Any] = self._write("delete_prefix", prefix, alone=True)
+        return defer(self._finish_deletion, first, prefix)
+
+    def _finish_deletion(self, first: list[Any], prefix: str) -> int:
+        total, rest = first
+        while rest is not None:
+            count, rest = self._continue("delete_prefix", prefix, *rest)
+            total += count
+        return int(total)
+
+    def set_limits(
+        self, keys_max: int | None = None, bytes_max: int | None = None, evict: bool = False
+    ) -> None:
+        """Limit the size of the dictionary, for all processes. This replaces any earlier limits.
+
+        Args:
+            keys_max: The maximum number of keys, or None for no limit.
+            bytes_max: The maximum total size of the keys and their encoded values, plus 104 bytes
+                for each, or None for no limit.
+            evict: Whether to make room by deleting keys, starting now with those that were least
+                recently written or given a TTL. Otherwise, a write that would exceed a limit raises
+                `QuotaExceeded`.
+        """
+        first: bool = self._write("set_limits", keys_max, bytes_max, evict)
+        return defer(self._finish_eviction, first)
+
+    def _finish_eviction(self, first: bool) -> None:
+        is_done = first
+        while not is_done:
+            is_done = self._continue("evict")
+
+    def _continue(self, command: str, *arguments: Any) -> Any:
+        try:
+            return self._write(command, *arguments, alone=True)
+        except Unavailable as error:
+            raise CommitUnknown(f"only some of the keys have been removed: {error}") from error
+
+    # -- for caches --------------------------------------------------------------------------------
+
+    def _get_aging(self, keys: list[K]) -> tuple[dict[K, V], list[K]]:
+        """Return the result of `get_many`, and the keys that need `_use` to avoid eviction."""
+        stored, found, aging, count = [*map(self._keys.encode_key, keys)], {}, [], 0
+        while count < len(stored):
+            page = (_take_page(stored, count),)
+            for data, is_aging in self._session.read("Dict", self._name, "get_aging", page):
+                if data:
+                    found[keys[count]] = self._values.decode(data)
+                    if is_aging:
+                        aging.append(keys[count])
+                count += 1
+        return found, aging
+
+    def _use(self, keys: Iterable[K]) -> None:
+        """Make `keys` the last to be evicted."""
+        self._write("use", dict.fromkeys(map(self._keys.encode_key, keys)))
+
+    def _list_strings(self, prefix: str) -> list[str]:
+        """Return the keys that are strings and start with `prefix`, without reading any value."""
+        keys, start = list[str](), ""
+        while type(start) is str:
+            page: list[Any] = self._read("scan_keys", prefix, start, convert=list)
+            keys += [key for key in page[0] if type(key) is str]
+            start = page[1]
+        return keys
+
+    # -- arguments and results ---------------------------------------------------------------------
+
+    def _read(self, method: str, *arguments: Any, convert: Callable[[Any], T]) -> T:
+        return self._session.read("Dict", self._name, method, arguments, convert)
+
+    def _write(
+        self,
+        command: str,
+        *arguments: Any,
+        convert: Callable[[Any], T] | None = None,
+        **options: Any,
+    ) -> T:
+        return self._session.command("Dict", self._name, command, arguments, convert, **options)
+
+    def _encode_expiry(self, ttl: object, lease: Any, *, ephemeral: bool) -> list[int | None]:
+        if (ttl is not None) + (lease is not None) + bool(ephemeral) > 1:
+            raise UsageError("a key can have only one of ttl, lease and ephemeral")
+        is_own = getattr(lease, "is_session", False) and lease._session is self._session
+        if ephemeral or is_own:
+            return [None, SESSION_LEASE]
+        if lease is not None:
+            validate_number("the ID of the lease", lease := getattr(lease, "id", lease), 1)
+        return [None if ttl is None else _encode_ttl(ttl), lease]
+
+    def _decode_or(self, default: Any) -> Callable[[bytes | None], Any]:
+        return lambda data: default if data is None else self._values.decode(data)
+
+    def _make_item(self, row: list[Any]) -> tuple[K, V]:
+        return self._keys.decode_key(row[0]), self._values.decode(row[1][HEADER_BYTES:])
+
+    def _make_entry(self, row: list[Any]) -> Entry[K, V]:
+        revision, created, lease = HEADER.unpack_from(row[1])
+        return Entry(*self._make_item(row), revision, created, lease or None, row[2])
+
+    def _make_event(self, row: list[Any]) -> KeyEvent[K, V]:
+        kind, key, data, revision = row
+        value = None if data is None else self._values.decode(data)
+        return KeyEvent(kind, self._keys.decode_key(key), value, revision)
+
+
+def _take_page(keys: list[Any], start: int) -> list[Any]:
+    page, size = keys[start : start + KEYS_PER_COMMAND_MAX], 0
+    for count, key in enumerate(page[:-1], 1):
+        if (size := size + measure_key(key)) > KEY_PAGE_BYTES:
+            return page[:count]
+    return page
+
+
+def _check_collection(name: str, keys: Iterable[T]) -> Iterable[T]:
+    if isinstance(keys, str | bytes):
+        raise UsageError(f"{name} must be a collection of keys: write {name}=[{keys!r}]")
+    return keys
+
+
+def _check_revision(revision: int | None) -> int | None:
+    if revision is not None:
+        validate_number("if_revision", revision, 0)
+    return revision
+
+
+def _encode_ttl(ttl: object) -> int:
+    if (ttl := to_seconds(ttl)) == inf:
+        return NO_EXPIRY
+    if not isinstance(ttl, int | float) or not 0 <= ttl <= TTL_SECONDS_MAX:
+        expected = f"from 0 to {TTL_SECONDS_MAX} seconds, or math.inf"
+        raise UsageError(f"ttl must be {expected}, got {ttl!r}")
+    return ceil(ttl * 1000)

@@ -1,0 +1,421 @@
+"""Runs the core of a client in the threads or greenlets that call it.
+
+One waiting caller, the leader, polls the connection for all of them. While the client holds
+something, a thread of the operating system polls the connection for renewals. Any of them may run
+a step, under a mutex that is never held while waiting, so a leader that is kept from running only
+delays the others.
+"""
+
+from __future__ import annotations
+
+import atexit
+import select
+import socket
+import sys
+import threading
+import weakref
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from math import inf
+from operator import call
+from typing import Any, Final, NoReturn
+
+from msgspec import Struct
+
+from unisono._base.errors import UsageError
+from unisono._base.limits import KIB
+from unisono._os import forks, native
+from unisono.store.client.deadlines import timeout
+from unisono.store.client.remote.channel import TICK_SECONDS, Channel
+from unisono.store.client.remote.dial import Wait
+from unisono.store.client.remote.driver import BaseDriver, T, Ts
+from unisono.store.client.remote.requests import ClientQuery, Command, Condition
+from unisono.store.client.remote.transport import READ_BYTES, PolledTransport
+
+WAIT_SECONDS_MAX: Final = 1.0
+"""How soon a waiter notices that its wake-up was lost to a signal handler's exception."""
+UNREAD_SECONDS_MAX: Final = 0.005
+"""The pause after which a caller checks whether the member has left before it sends anything."""
+EXIT_SECONDS_MAX: Final = 3.0
+"""How long an exiting process waits for each client that it has not closed."""
+_READ: Final = getattr(select, "POLLIN", 1)
+_READ_WRITE: Final = _READ | getattr(select, "POLLOUT", 4)
+_NATIVE_POLL: Final = hasattr(select, "poll") and native.original("select", "poll")
+
+
+def _list_waits(channel: Channel) -> list[Wait]:
+    connection: Any = channel.transport
+    return [] if connection is None else [connection.wait]
+
+
+class _Alarm:
+    """Lets other threads end a thread's wait for sockets."""
+
+    def __init__(self, opened: list[socket.socket]) -> None:
+        self.until = -inf
+        """When the wait will end at the latest, or minus infinity if it has."""
+        for end in socket.socketpair():
+            opened.append(native.original("socket", "socket")(fileno=end.detach()))
+            opened[-1].setblocking(False)
+        self.reader, self._writer = opened[-2:]
+
+    def ring(self) -> None:
+        if self.until > -inf:
+            with suppress(OSError):
+                self._writer.send(b"\0")
+            self.until = -inf
+
+
+class _Poller:
+    """A fixed set of sockets, for which one thread at a time can wait."""
+
+    def __init__(self, alarm: _Alarm, waits: list[Wait], find: Callable[[str], Any]) -> None:
+        """`find` returns a function of the `select` module."""
+        self.alarm, self.waits = alarm, waits
+        self._alarm_descriptor = alarm.reader.fileno()
+        self._is_timed = any(each.stream is None for each in waits)
+        self._poll = find("poll")() if hasattr(select, "poll") else _SelectPoll(find("select"))
+        for stream, is_writing, _ in (Wait(alarm.reader), *waits):
+            if stream is not None:
+                self._poll.register(stream.fileno(), _READ_WRITE if is_writing else _READ)
+
+    def wait(self, seconds: float) -> None:
+        if self._is_timed:
+            seconds = min(seconds, *[each.seconds for each in self.waits])
+        try:
+            for descriptor, _ in self._poll.poll(seconds * 1000.0 if seconds > 0.0 else 0):
+                if descriptor == self._alarm_descriptor:
+                    self.alarm.reader.recv(KIB)
+        except BlockingIOError:
+            pass
+        except (OSError, ValueError):
+            streams = [self.alarm.reader, *[each.stream for each in self.waits if each.stream]]
+            if all(each.fileno() >= 0 for each in streams):  # otherwise, closed in the meantime
+                raise
+
+
+class _SelectPoll:
+    """As much of `select.poll` as a `_Poller` needs, for the platforms that lack it."""
+
+    def __init__(self, wait: Callable[..., Any]) -> None:
+        self._wait = wait
+        self._events: dict[int, int] = {}
+        self.register = self._events.__setitem__
+
+    def poll(self, milliseconds: float) -> list[tuple[int, int]]:
+        writing = [each for each, events in self._events.items() if events == _READ_WRITE]
+        readable, *_ = self._wait([*self._events], writing, writing, milliseconds / 1000)
+        return [(each, _READ) for each in readable]
+
+
+class _Caller(Struct, eq=False):
+    """The `Waiter` of a thread or greenlet."""
+
+    owner: int = 0
+    is_done: bool = False
+    result: Any = None
+    error: Exception | None = None
+    wakeup: native.Wakeup | None = None
+
+    def done(self) -> bool:
+        return self.is_done
+
+    def set_result(self, result: Any) -> None:
+        self.result, self.is_done = result, True
+        if self.wakeup is not None:
+            self.wake()
+
+    def set_exception(self, error: Exception) -> None:
+        self.error = error
+        self.set_result(None)
+
+    def exception(self) -> Exception | None:
+        return self.error
+
+    def wake(self) -> None:
+        wakeup, self.wakeup = self.wakeup, None
+        if wakeup is not None:
+            wakeup.send()
+
+
+class Driver(BaseDriver):
+    """A thread-safe driver that needs no thread of its own for plain reads and writes."""
+
+    before_call: Callable[[], None] | None = None
+    """May raise to refuse a call that could never be answered."""
+
+    _create_waiter = _Caller
+
+    def _reset(self) -> None:
+        super()._reset()
+        self._buffer = memoryview(bytearray(READ_BYTES))
+        self._connections: tuple[PolledTransport, ...] = ()
+        self._sockets: dict[int, list[socket.socket]] = {0: []}
+        """Those of the pollers, and those of each connection by its `id`."""
+        self._leader: _Caller | None = None
+        self._followers: dict[_Caller, None] = {}
+        self._polled: dict[object, _Poller] = {}
+        """What the thread and each leader are polling, even one that has been replaced. Those
+        sockets must stay open, or gevent aborts the process."""
+        self._front: _Poller | None = None
+        self._back: _Alarm | None = None
+        self._keeper: object = None
+        """Identifies the background thread, if there is one."""
+        self._read_at = self._led_at = -inf
+        self._is_stepping = self._needs_repair = False
+        self._exiting_thread = 0
+        weakref.finalize(self, _close_all, self._sockets).atexit = False
+        _drivers.add(self)
+
+    def disown(self) -> None:
+        """Close a forked child's copies of the sockets, and start over."""
+        _close_all(self._sockets)
+        super().disown()
+
+    @property
+    def _is_dormant(self) -> bool:
+        """Whether no thread has been following the connection, so that its state is out of date."""
+        is_unattended = self._leader is None and self._keeper is None
+        return is_unattended and self.core.now() - self._read_at > TICK_SECONDS
+
+    def _connect(self, channel: Channel) -> PolledTransport:
+        opened: list[socket.socket] = []
+        steps = self._dial.connect(*channel.target, opened, renews=channel.renews)
+        connection = PolledTransport(channel, steps, opened)
+        self._sockets[id(connection)] = connection.opened
+        self._connections += (connection,)
+        return connection
+
+    # -- steps -------------------------------------------------------------------------------------
+
+    def step(self, action: Callable[[*Ts], T], *arguments: *Ts) -> T:
+        """Run something that changes the core, and do the I/O that follows. This never waits."""
+        if not forks.IS_CHECKED[0]:
+            forks.check()
+        with self._mutex:
+            if self._is_stepping:  # a finalizer or a signal handler is releasing something
+                self._core.keeper.callbacks.append(partial(self.step, action, *arguments))
+                return None  # type: ignore[return-value]  # such actions have no result
+            result: T = self._step(call, partial(action, *arguments))
+            return result
+
+    def _step(self, action: Callable[[Any], Any] | None, argument: object) -> Any:
+        """Take a step under the mutex. Without an action, handle what has arrived."""
+        core = self._core
+        try:
+            self._is_stepping = True
+            if self._needs_repair:
+                for each in self._connections:
+                    each.close()
+                core.repair()
+            self._needs_repair, now = True, core.now()
+            if action is None or now - self._read_at > UNREAD_SECONDS_MAX:
+                if action is not None and self._is_dormant:
+                    core.channel.refresh()
+                for each in self._connections:
+                    if not each.is_closed and each.receive(self._buffer):
+                        core.on_event(each.channel)
+                now = self._read_at = core.now()
+            result = None if action is None else action(argument)
+            core.advance(now)
+            for each in self._connections:
+                if each.is_closed:
+                    self._discard(each)
+                elif each.channel.output or each.is_blocked:
+                    each.flush()
+            self._needs_repair = False
+        finally:
+            self._is_stepping = False
+        if core.keeper.callbacks:
+            self._run_callbacks()
+        if self._polled or core.has_background_work:
+            self._alert_pollers()
+        return result
+
+    def _discard(self, connection: PolledTransport) -> None:
+        polled = [wait.stream for each in self._polled.values() for wait in each.waits]
+        if not any(each in polled for each in connection.opened):
+            for stream in connection.opened:
+                stream.close()
+            self._sockets.pop(id(connection), None)
+            self._connections = tuple([x for x in self._connections if x is not connection])
+
+    def _alert_pollers(self) -> None:
+        """Wake the pollers whose plans are out of date, and start the thread if it is needed."""
+        core, leader = self._core, self._leader
+        if leader and (front := self._polled.get(leader)):
+            is_over = leader.is_done or core.due < front.alarm.until
+            if is_over or front.waits != _list_waits(core.channel):
+                front.alarm.ring()
+        if self._keeper is None:
+            if core.has_background_work and not sys.is_finalizing():
+                token = object()
+                with suppress(RuntimeError):  # no thread is available; the next step tries again
+                    native.start_thread(partial(self._keep, token), "unisono-keeper")
+                    self._keeper = token
+        elif (back := self._polled.get(self._keeper)) and (
+            core.due < back.alarm.until or back.waits != self._plan_keeper()
+        ):
+            back.alarm.ring()
+
+    # -- callers -----------------------------------------------------------------------------------
+
+    def _submit(self, request: Command) -> None:
+        """Accept a request without waiting for it."""
+        self.step(self.core.submit, request)
+
+    def _call(self, request: Command | ClientQuery | Condition) -> Any:
+        if self.before_call is not None:
+            self.before_call()
+        caller: Any = request.waiter
+        core = self._core
+        convert, request.convert = request.convert, None  # it must not run under the mutex
+        if self._mutex._is_owned():  # type: ignore[attr-defined]  # missing from the stubs
+            raise UsageError(
+                "cannot wait for the cluster in a signal handler or callback that has interrupted "
+                "the same connection: set a flag or raise an exception instead"
+            )
+        action: Callable[[Any], None] | None = core.submit
+        try:
+            while True:
+                with self._mutex:
+                    self._polled.pop(caller, None)
+                    if not caller.is_done:
+                        self._step(action, request)
+                    if caller.is_done:
+                        self._leave(caller, request)
+                        break
+                    waiter, seconds = self._plan_wait(caller, request.deadline)
+                waiter.wait(seconds)
+                if core.warnings:
+                    self._log_warnings()
+                if not forks.IS_CHECKED[0]:  # a signal handler may have forked
+                    forks.check()
+                if self._core is not core:
+                    raise UsageError("the call belongs to the parent process")
+                action = None
+        except BaseException:
+            caller.is_done = True
+            with self.mutex:
+                self._polled.pop(caller, None)
+                self._leave(caller, request)
+            raise
+        if core.warnings:
+            self._log_warnings()
+        if caller.error is not None:
+            self._raise(caller.error)
+        return caller.result if convert is None else convert(caller.result)
+
+    def _raise(self, error: Exception) -> NoReturn:
+        if self._exiting_thread not in {0, native.thread_id()}:
+            raise SystemExit  # ends a daemon thread without a traceback
+        raise error
+
+    def _plan_wait(self, caller: _Caller, deadline: float) -> tuple[_Poller | native.Wakeup, float]:
+        """Make the caller the leader or a follower. Return what it waits for, and for how long."""
+        core, leader, front = self._core, self._leader, self._front
+        now, caller.owner = core.now(), threading.get_ident()
+        # With the same owner, this is a signal handler that has interrupted the leader.
+        is_led = leader is not None and not leader.is_done and leader.owner != caller.owner
+        if is_led and now - self._led_at <= 2 * WAIT_SECONDS_MAX:
+            caller.wakeup, self._followers[caller] = native.Wakeup(), None
+            return caller.wakeup, min(max(deadline - now, UNREAD_SECONDS_MAX), WAIT_SECONDS_MAX)
+        waits = _list_waits(core.channel)
+        is_shareable = getattr(select, "poll", None) is _NATIVE_POLL  # gevent's is tied to a thread
+        is_in_use = self._polled and front in self._polled.values()
+        if front is None or front.waits != waits or is_in_use or not is_shareable:
+            alarm = front.alarm if front else _Alarm(self._sockets[0])
+            front = self._front = _Poller(alarm, waits, _find_cooperative)
+        self._leader, self._led_at, self._polled[caller] = caller, now, front
+        seconds = core.due - now if core.due < now + WAIT_SECONDS_MAX else WAIT_SECONDS_MAX
+        front.alarm.until = core.due
+        return front, seconds
+
+    def _leave(self, caller: _Caller, request: Command | ClientQuery | Condition) -> None:
+        if self._leader is caller:
+            self._leader = None
+        if self._followers:
+            self._followers.pop(caller, None)
+            waiting = (each for each in self._followers if not each.is_done)
+            if self._leader is None and (successor := next(waiting, None)):
+                successor.wake()
+        if type(request) is ClientQuery and request.waits:
+            self._step(self._core.withdraw, request)
+        if self._core.is_closed:
+            self._release_sockets()
+
+    # -- the background thread ---------------------------------------------------------------------
+
+    def _plan_keeper(self) -> list[Wait]:
+        """Return what the thread polls. It leaves the callers' connection to them if it can."""
+        core = self._core
+        waits = _list_waits(core.keeper.channel) + _list_waits(core.scout.channel)
+        if self._leader is None and core.needs_attention:
+            return waits + _list_waits(core.channel)
+        return waits
+
+    def _keep(self, token: object) -> None:
+        try:
+            while plan := self._step_keeper(token):
+                if self._core.warnings:
+                    self._log_warnings()
+                plan()
+        finally:
+            with self.mutex:
+                self._polled.pop(token, None)
+                if self._keeper is token:
+                    self._keeper = None
+
+    def _step_keeper(self, token: object) -> Callable[[], None] | None:
+        with self.mutex:
+            if self._keeper is not token:
+                return None
+            core = self._core
+            self._back = alarm = self._back or _Alarm(self._sockets[0])
+            self._polled.pop(token, None)
+            self._step(None, None)
+            if not core.has_background_work:
+                self._keeper = None
+                if core.is_closed:
+                    self._release_sockets()
+                return None
+            back = self._polled[token] = _Poller(alarm, self._plan_keeper(), _find_blocking)
+            alarm.until = min(core.due, core.now() + TICK_SECONDS)
+            return partial(back.wait, alarm.until - core.now())
+
+    # -- closing -----------------------------------------------------------------------------------
+
+    def _shut_down(self) -> None:
+        self.step(self._close_core)
+
+    def _close_core(self) -> None:
+        self.core.close()
+        if self._back is not None:
+            self._back.ring()
+        self._release_sockets()
+
+    def _release_sockets(self) -> None:
+        """Close all sockets, if the caller is the last to use a closed client."""
+        if self._leader is None and self._keeper is None and not self._polled:
+            _close_all(self._sockets)
+
+
+def _close_all(sockets: dict[int, list[socket.socket]]) -> None:
+    for group in [*sockets.values()]:
+        for stream in group:
+            stream.close()
+
+
+_find_cooperative: Final = partial(getattr, select)
+_find_blocking: Final = partial(native.original, "select")
+_drivers: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
+
+
+@atexit.register
+def _say_goodbye() -> None:
+    """End the sessions as the interpreter exits, so that no other client waits for their leases."""
+    for driver in [*_drivers]:
+        driver._exiting_thread = native.thread_id()
+        with timeout(EXIT_SECONDS_MAX):
+            driver.close()

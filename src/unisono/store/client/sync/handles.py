@@ -1,0 +1,60 @@
+# Generated from ../aio/handles.py by tools/generate_blocking.py.
+"""Creates the handles on objects, for a connection or for one acquisition of a lock."""
+
+from typing import Any, Final, TypeVar, get_args, get_origin
+
+from msgspec.structs import replace
+
+from unisono._base.errors import UsageError
+from unisono.store.client.fences import Fence
+from unisono.store.client.remote.requests import Destination
+from unisono.store.client.sync.collection_types import Counter, Set
+from unisono.store.client.sync.dictionary import Dict
+from unisono.store.client.sync.job_queue import Queue
+from unisono.store.client.sync.session import Session
+
+T = TypeVar("T")
+
+_BUILTINS: Final[dict[str, Any]] = {"Dict": Dict, "Set": Set, "Counter": Counter, "Queue": Queue}
+
+
+class FencedSession:
+    """A view of a `Session` whose writes carry a fence."""
+
+    command = Session.command
+
+    def __init__(self, session: Session, fence: Fence) -> None:
+        self._session, self._fences = session, (fence,)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._session, name)
+
+    def write(
+        self, to: Destination, *arguments: Any, is_fenced: bool = True, **options: Any
+    ) -> Any:
+        """Execute a command like `Session.write`."""
+        to = replace(to, fences=self._fences) if is_fenced else to
+        return self._session.write(to, *arguments, is_fenced=is_fenced, **options)
+
+
+def create_handle(session: Session | FencedSession, name: str, kind: type[T]) -> T:
+    """Return a handle on an object. Raises UsageError."""
+    if (builtin := _find_builtin(kind)) is None:
+        raise UsageError(f"cannot open a {kind!r}: expected Dict, Set, Counter or Queue")
+    handle: T = builtin(session, name, _find_type_arguments(kind))
+    return handle
+
+
+def _find_type_arguments(kind: object) -> tuple[Any, ...]:
+    """Return the arguments of `Queue[Job]`, or of a class that derives from it."""
+    bases = [each for each in getattr(kind, "__orig_bases__", ()) if _find_builtin(each)]
+    return get_args(kind) or (_find_type_arguments(bases[0]) if bases else ())
+
+
+def _find_builtin(kind: object) -> Any:
+    """Return this API's class for a built-in type of either API, or None."""
+    cls = get_origin(kind) or kind
+    if isinstance(cls, type) and issubclass(cls, (*_BUILTINS.values(),)):
+        return cls
+    is_ours = isinstance(cls, type) and cls.__module__.startswith("unisono.store.client.")
+    return _BUILTINS.get(getattr(cls, "__name__", "")) if is_ours else None

@@ -1,0 +1,84 @@
+"""What a blocking `Cluster` is connected to. `aio.route` is the counterpart for asyncio."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager, ExitStack
+from typing import TYPE_CHECKING, Any
+
+from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
+from unisono.store.client.remote.dial import Dialer
+from unisono.store.client.sync.session import Session
+
+if TYPE_CHECKING:
+    from unisono.engine.client.sync.node import Node
+    from unisono.store.client.destination import Destination
+    from unisono.store.server.clients import ServeOptions
+    from unisono.store.server.member import Member
+
+
+class Route:
+    """A session with the members, and a connection to the ring if there is one."""
+
+    def __init__(self, destination: Destination, node: Node | None = None) -> None:
+        self.destination = destination
+        self.node = node
+        self.member: Member | None = None
+        """The member in this process, while there is one. It belongs to a background loop."""
+        self.session = self._create_session()
+
+    def _create_session(self) -> Session:
+        to = self.destination
+        return Session(to.addresses, self._create_dial(), **to.session_options)
+
+    def _create_dial(self) -> Dialer:
+        to = self.destination
+        assert to.url is not None
+        dialer = Dialer(to.credentials, to.url.member_uid)
+        for address in to.addresses:
+            dialer.check(address)
+        return dialer
+
+    def open(self) -> None:
+        """Connect to the daemon, or else to a member."""
+        if self.session.is_closed:
+            self.session = self._create_session()
+        self._connect()
+
+    def _connect(self) -> None:
+        if self.node is None:
+            self.session.start()
+        else:  # a program that only uses groups needs no member
+            self.reach_daemon()
+
+    def reach_daemon(self) -> bool:
+        """Connect to the daemon. Return False if this client has only a member."""
+        if self.node is None:
+            return False
+        try:
+            self.node.ensure_open()
+        except ClusterError as error:
+            url = self.destination.url
+            is_absent = isinstance(error, ConnectionLost) or error.code is CsError.ACCESS
+            if not (is_absent and url and url.may_lack_daemon):
+                raise
+            if reason := self.session.try_members():
+                error.args = (f"No member answered ({reason}), and no daemon either: {error}",)
+                raise
+            return False
+        return True
+
+    def close(self) -> None:
+        """Close the session and then the connection to the ring."""
+        with ExitStack() as stack:
+            if self.node is not None:
+                stack.callback(self.node.close)
+            self.session.close()
+
+    def call_member(self, work: Callable[[Member], Any]) -> Any:
+        """Await `work` on the event loop of the member in this process."""
+        raise UsageError(self.destination.explain_missing_member())
+
+    def serve(self, options: ServeOptions) -> AbstractContextManager[Any]:
+        """Let the member in this process accept other clients during a block."""
+        raise UsageError(self.destination.explain_missing_member())

@@ -1,0 +1,385 @@
+# Generated from ../aio/session.py by tools/generate_blocking.py.
+"""A client's connection to the store, as the facades see it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from math import inf
+from typing import Any, Final
+from weakref import ref
+
+from msgspec.structs import replace
+
+from unisono._base.errors import LeaseLost, Unavailable, UnisonoError, UsageError
+from unisono._base.holds import Hold, LeaseState
+from unisono._os import forks
+from unisono.store.client import fences
+from unisono.store.client.deadlines import current_deadline, current_scope, is_duration
+from unisono.store.client.remote.core import ClientTimer
+from unisono.store.client.remote.requests import (
+    CLOSED,
+    ClientQuery,
+    Command,
+    Condition,
+    Convert,
+    Destination,
+    describe_backlog,
+    describe_excess,
+    encode_name,
+)
+from unisono.store.client.sync.driver import Driver
+from unisono.store.client.sync.primitives import Event
+from unisono.store.limits import COMMANDS_PER_BATCH_MAX, COMMANDS_WAITING_MAX
+from unisono.store.wire import messages
+from unisono.store.wire.payloads import capture
+from unisono.store.wire.plain_values import encode_plain
+
+GOODBYE_SECONDS_MAX: Final = 2.0
+"""How long closing waits for the end of the session, which otherwise expires."""
+CLEAN_UPS_PER_BATCH_MAX: Final = 32
+STOP_POLL_SECONDS: Final = 0.1
+
+
+class Completion(Event):
+    """The outcome of a call that runs in the background. It is the call's `Waiter`."""
+
+    result: Any = None
+    error: Exception | None = None
+
+    def done(self) -> bool:
+        """Return True if the command has been executed, or its lease has ended."""
+        return self._is_set
+
+    def set_result(self, result: Any) -> None:
+        """Record the result."""
+        self.result = result
+        self.set()
+
+    def set_exception(self, error: Exception) -> None:
+        """Record a failure."""
+        self.error = error
+        self.set()
+
+    def exception(self) -> Exception | None:
+        """Return the failure, if any."""
+        return self.error
+
+
+class Session(Driver):
+    """Reads, commands and holds. It connects at the first call.
+
+    A call ends at the earlier of its own `timeout` and the deadline of the enclosing `timeout`
+    blocks. With neither, the connection's timeout applies, unless the call `waits` and a member
+    has answered at least once.
+    """
+
+    def _reset(self) -> None:
+        super()._reset()
+        self.now = self.core.now
+        self.stranded: set[ref[fences.FencedBlock]] = set()
+
+    @property
+    def status(self) -> messages.Status:
+        """The latest status of any member."""
+        return self.core.channel.status
+
+    @property
+    def address(self) -> str:
+        """The address that is being used or tried."""
+        return self.core.channel.target.address
+
+    @property
+    def cluster_id(self) -> bytes:
+        """The ID of the cluster, or empty until a member has had a majority."""
+        return self.core.roster.cluster_id
+
+    @property
+    def index(self) -> int:
+        """The highest log index that a reply has reflected."""
+        return self.core.index
+
+    @property
+    def lease_seconds(self) -> float:
+        """The length of the session's lease."""
+        return self.core.writer.lease_seconds
+
+    @property
+    def is_synced(self) -> bool:
+        """Whether the client was connected to a member with a majority when it last looked."""
+        return self.core.channel.is_ready
+
+    @property
+    def lacks_majority(self) -> bool:
+        """Whether all members have just been tried in vain, or the only one has no majority."""
+        return self.core.channel.lacks_majority and not self._is_dormant
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether `close` has been called."""
+        return self.core.is_closed or self._core.keeper.is_closing
+
+    def explain_unavailability(self) -> str:
+        """Return what is wrong with each member, or an empty string if the client is in sync."""
+        return self.core.channel.explain()
+
+    # -- calls -------------------------------------------------------------------------------------
+
+    def read(
+        self,
+        kind: str,
+        name: str | bytes,
+        method: str,
+        arguments: Sequence[Any] = (),
+        convert: Convert = None,
+        *,
+        waits: bool = False,
+        timeout: float | None = None,
+        hold: Hold | None = None,
+        is_stopped: Callable[[], bool] | None = None,
+    ) -> Any:
+        """Ask a member, and return `convert(answer)`. Raises LeaseLost once `hold` is lost.
+
+        The answer is None once `is_stopped` returns True.
+        """
+        if not forks.IS_CHECKED[0]:
+            forks.check()
+        if self._core.count_backlog() >= COMMANDS_WAITING_MAX:
+            raise describe_backlog(COMMANDS_WAITING_MAX)
+        name, data = encode_name(name), encode_plain([*arguments])
+        if len(data) > messages.OPERATION_BYTES_MAX:
+            raise describe_excess(data)
+        waiter, (deadline, patience) = self._create_waiter(), self._find_limits(timeout, waits)
+        query = ClientQuery(waiter, deadline, patience, convert, kind, name, method, data, waits)
+        if hold is not None:
+            with self.mutex:
+                if loss := hold.poll():
+                    raise LeaseLost(f"cannot keep waiting: {loss}")
+                hold.queries = [query, *[each for each in hold.queries if not each.waiter.done()]]
+        if is_stopped is not None:
+            self._poll_stop(query, is_stopped)
+        return self._call(query)
+
+    def _poll_stop(self, query: ClientQuery, is_stopped: Callable[[], bool]) -> None:
+        """Watch a flag. Polling works with every kind of event, and with signal handlers."""
+        if is_stopped():
+            query.finish(None)
+        elif not query.waiter.done():
+            self.call_later(STOP_POLL_SECONDS, lambda: self._poll_stop(query, is_stopped))
+
+    # -- commands ----------------------------------------------------------------------------------
+
+    def command(
+        self,
+        kind: str,
+        name: str | bytes,
+        command: str,
+        arguments: tuple[Any, ...] = (),
+        convert: Convert = None,
+        *,
+        alone: bool = False,
+        lease: int = 0,
+        is_fenced: bool = True,
+        keeps_lease: bool = False,
+        batch_max: int = COMMANDS_PER_BATCH_MAX,
+        window: int = 0,
+        waits: bool = False,
+        timeout: float | None = None,
+    ) -> Any:
+        """Execute a command at most once, after all earlier ones, and return `convert(result)`.
+
+        With `lease`, it runs in that session or raises LeaseLost. With `keeps_lease`, the session
+        in which it runs is renewed from then on.
+        """
+        name, batch_max = encode_name(name), 1 if alone else batch_max
+        to = Destination(kind, name, lease, (), batch_max, keeps_lease, window)
+        return self.write(
+            to, command, arguments, convert, is_fenced=is_fenced, waits=waits, timeout=timeout
+        )
+
+    def write(
+        self,
+        to: Destination,
+        command: str,
+        arguments: tuple[Any, ...],
+        convert: Convert = None,
+        *,
+        is_fenced: bool = True,
+        waits: bool = False,
+        timeout: float | None = None,
+    ) -> Any:
+        """Execute a command like `command`, for a caller that keeps its destination."""
+        if not forks.IS_CHECKED[0]:
+            forks.check()
+        if len(self._core.writer.queue) >= COMMANDS_WAITING_MAX:
+            raise describe_backlog(COMMANDS_WAITING_MAX)
+        if is_fenced and (self.stranded or fences.attached()):
+            own = to.fences or (fences.adopt(self.stranded) if self.stranded else ())
+            to = replace(to, fences=tuple(dict.fromkeys(own + fences.current())))
+            if len(to.fences) > messages.FENCES_MAX:
+                problem = (
+                    f"cannot write under {len(to.fences)} locks (maximum {messages.FENCES_MAX})"
+                )
+                raise UsageError(f"{problem}: use unfenced()")
+        arguments, size = capture(arguments)
+        waiter, (deadline, patience) = self._create_waiter(), self._find_limits(timeout, waits)
+        return self._call(
+            Command(waiter, deadline, patience, convert, to, command, arguments, size)
+        )
+
+    def clean_up(
+        self,
+        kind: str,
+        name: str | bytes,
+        command: str,
+        arguments: tuple[Any, ...] = (),
+        *,
+        lease: int,
+        is_urgent: bool = True,
+    ) -> Completion:
+        """Drive an unfenced command in the background until it commits or the session ends."""
+        done, to = (
+            Completion(),
+            Destination(kind, encode_name(name), lease, (), CLEAN_UPS_PER_BATCH_MAX),
+        )
+        request = Command(done, inf, inf, None, to, command, *capture(arguments), is_clean_up=True)
+        if is_urgent:
+            self._submit(request)
+        else:
+            self.step(self.core.defer, request)
+        return done
+
+    def settle(self, done: Event, timeout: float | None = None) -> None:
+        """Wait for a clean-up command, but not beyond the deadline or without a majority."""
+        with suppress(UnisonoError):
+            self.until(lambda: done.is_set() or self.lacks_majority, timeout=timeout)
+
+    def until(
+        self,
+        is_met: Callable[[], object],
+        *,
+        waits: bool = False,
+        timeout: float | None = None,
+        needs_session: bool = False,
+    ) -> Any:
+        """Keep the connection going until it is in some state. Raises Unavailable."""
+        forks.check()
+        limits = self._find_limits(timeout, waits)
+        return self._call(Condition(self._create_waiter(), *limits, None, is_met, needs_session))
+
+    def call_later(self, seconds: float, callback: Callable[[], object]) -> ClientTimer:
+        """Run a callback under the mutex, after a time on the lease clock."""
+        timer = ClientTimer(self.now() + seconds, callback)
+        self.step(self.core.add_timer, timer)
+        return timer
+
+    def _find_limits(self, timeout: float | None, waits: bool) -> tuple[float, float]:
+        """Return the deadline and the patience of a call."""
+        now = self.now()
+        if current_scope() is not None and (deadline := current_deadline()) is not None:
+            deadline = deadline if timeout is None else min(deadline, now + timeout)
+        else:
+            timeout = self.timeout if timeout is None and not waits else timeout
+            deadline = inf if timeout is None else now + timeout
+        return deadline, inf if waits else deadline - now
+
+    # -- leases ------------------------------------------------------------------------------------
+
+    def hold(
+        self,
+        on_loss: Callable[[str], object] | None = None,
+        *,
+        key: object = None,
+        waits: bool = False,
+        timeout: float | None = None,
+    ) -> Hold:
+        """Open the session if necessary, and keep it renewed until the hold is released."""
+        writer = self.core.writer
+        while not (writer.has_session and (state := writer.session)):
+            self.until(lambda: writer.has_session, waits=waits, timeout=timeout, needs_session=True)
+        return self.hold_lease(state, on_loss, key)
+
+    def hold_lease(
+        self, state: LeaseState, on_loss: Callable[[str], object] | None = None, key: object = None
+    ) -> Hold:
+        """Keep any lease renewed until the hold is released."""
+        with self.mutex:
+            if self.is_closed:
+                self._raise(UsageError(CLOSED))
+            hold = Hold(self._core.keeper, state, on_loss, key)
+            try:
+                self.step(hold.keeper.add, hold)
+            except BaseException:
+                hold.release()
+                raise
+            return hold
+
+    def confirm(self, hold: Hold, *, waits: bool = False, timeout: float | None = None) -> None:
+        """Wait for a renewal that is sent after this call. Raises LeaseLost if the hold is lost."""
+        keeper, state = self.core.keeper, hold.state
+
+        def is_answered() -> bool:
+            return state.answered > mark or bool(hold.loss) or hold not in state.holds
+
+        if not hold.poll():
+            mark = self.step(keeper.renew_now, state)
+            self.until(is_answered, waits=waits, timeout=timeout)
+        if hold.poll() or hold not in state.holds:
+            raise LeaseLost(
+                f"lost the hold on lease {state.id}: {hold.poll() or 'it was released'}"
+            )
+
+    # -- lifecycle ---------------------------------------------------------------------------------
+
+    def start(self) -> None:
+        """Wait until a member answers. It need not have a majority."""
+        try:
+            self.until(lambda: self.core.channel.is_greeted)
+        except Unavailable:
+            reason = self.explain_unavailability()
+            raise Unavailable(f"no member answered in time ({reason})") from None
+
+    def try_members(self) -> str:
+        """Try each member once. Return why none has answered, or else an empty string."""
+        channel = self.core.channel
+        if not channel.is_greeted:
+            self.step(channel.refresh)
+            self.until(
+                lambda: channel.is_greeted or channel.lacks_majority,
+                waits=True,
+                timeout=self.timeout,
+            )
+        return "" if channel.is_greeted else channel.explain()
+
+    def ready(self, timeout: float | None = None) -> None:
+        """Wait until a majority confirms a read."""
+        if timeout is not None and not is_duration(timeout, -inf):
+            raise UsageError(f"invalid timeout {timeout!r}: expected a number of seconds, or None")
+        self.read("leases", "", "sync", waits=True, timeout=timeout)
+
+    def close(self) -> None:
+        """Let holders stop, finish the writes, end the session and disconnect, if still open."""
+        if self.core.is_closed:
+            return
+        try:
+            with suppress(UnisonoError):
+                self._say_goodbye()
+        finally:
+            self._shut_down()
+
+    def _say_goodbye(self) -> None:
+        writer = self.core.writer
+        if holds := self.step(self.core.keeper.begin_closing):
+            grace, began_at = max(each.grace for each in holds), self.now()
+            try:
+                self.until(
+                    lambda: not any(x in x.state.armed for x in holds), waits=True, timeout=grace
+                )
+            except Unavailable:
+                if self.now() < began_at + grace:  # the holders still have time: let the lease run
+                    raise
+        if writer.has_callers:
+            self.until(lambda: not writer.has_callers or self.lacks_majority)
+        if (state := writer.session) is not None:
+            done = self.clean_up("leases", "", "close", lease=state.id)
+            self.settle(done, GOODBYE_SECONDS_MAX)

@@ -1,0 +1,1 @@
+"""The commands `unisono member`, `data`, `lock` and `auth credentials`."""

@@ -1,0 +1,183 @@
+"""`unisono auth credentials`: issue or revoke the credentials of a remote client."""
+
+import argparse
+import json
+import os
+from collections.abc import Sequence
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from unisono._base.errors import ConfigError, UnisonoError
+from unisono._os.cli_arguments import EXIT_FAILED, EXIT_USAGE, CommandParser, report_error
+from unisono._os.command import between
+from unisono._os.linux.atomic_file import write_atomically
+from unisono._os.linux.cluster_key import choose_key, read_cluster_key
+from unisono.store.server.certificates import (
+    Authority,
+    check_client_name,
+    read_identity,
+    read_permissions,
+)
+from unisono.store.server.gateway.access import name_serial, read_revoked, revoked_path
+from unisono.store.wire.permissions import LEVELS, READ_WRITE, Permissions
+
+DAYS_DEFAULT: Final = 365
+DAYS_MAX: Final = 36_500
+
+
+def parser() -> CommandParser:
+    """Build the argument parser."""
+    parser = CommandParser(
+        "auth credentials",
+        "Write the file with which a client connects to members over TCP. Without --read, "
+        "--write or --admin, it lets the client read and write all objects and locks, but not "
+        "administer anything. With them, it grants only what they name. They may be repeated, and "
+        "the empty prefix '' stands for all names.",
+        {
+            0: "the file was written",
+            EXIT_FAILED: "the key cannot be read, or the file cannot be written",
+            EXIT_USAGE: "invalid arguments",
+        },
+    )
+    parser.add_argument("name", metavar="NAME", help="the client's name, by which it is revoked")
+    _add_permissions(parser.add_argument_group("permissions"))
+    parser.add_argument(
+        "-k",
+        "--key-file",
+        type=Path,
+        metavar="FILE",
+        help="the cluster's key (default: $UNISONO_KEY)",
+    )
+    parser.add_argument(
+        "-o",
+        "--output",
+        type=Path,
+        metavar="FILE",
+        help="file to write (default NAME.pem, or the key file with .revoked appended)",
+    )
+    parser.add_argument(
+        "--days",
+        type=between(1, DAYS_MAX, int),
+        default=DAYS_DEFAULT,
+        help=f"days until the credentials expire (default {DAYS_DEFAULT})",
+    )
+    parser.add_argument("--force", action="store_true", help="overwrite existing credentials")
+    parser.add_argument(
+        "--revoke", action="store_true", help="add NAME to the list of revoked clients instead"
+    )
+    parser.add_argument(
+        "--only",
+        type=Path,
+        metavar="FILE",
+        help="with --revoke: revoke only these credentials, so that NAME's others stay valid",
+    )
+    parser.add_argument("--json", action="store_true", help="print the result as JSON")
+    return parser
+
+
+def _add_permissions(group: argparse._ArgumentGroup) -> None:
+    add = partial(group.add_argument, action="append", metavar="PREFIX")
+    add("--read", help="let the client read the objects and locks whose names start with PREFIX")
+    add("--write", help="let it also change and delete such objects, and take such locks")
+    add(
+        "--admin",
+        nargs="?",
+        const="",
+        help="let it also break such locks or, without PREFIX, administer the whole cluster",
+    )
+
+
+def _list_grants(options: argparse.Namespace) -> list[tuple[str, bytes]]:
+    return [(level, os.fsencode(each)) for level in LEVELS for each in vars(options)[level] or ()]
+
+
+def _choose_permissions(options: argparse.Namespace, path: Path) -> Permissions:
+    """Renewing a file without repeating its options must not lift its restrictions."""
+    if grants := _list_grants(options):
+        return Permissions.from_grants(grants)
+    former = READ_WRITE
+    if options.force and path.is_file():
+        with suppress(OSError, ValueError):
+            former = read_permissions(path.read_bytes())
+    if former != READ_WRITE:
+        raise ConfigError(
+            f"the holder of {path} may {former.describe()}: repeat --read, --write or --admin, or "
+            "pass --write '' for the default"
+        )
+    return READ_WRITE
+
+
+def run(arguments: Sequence[str]) -> int:
+    """Run the command and return its exit status."""
+    command = parser()
+    options = command.parse_args(arguments)
+    try:
+        check_client_name(options.name)
+    except UnisonoError as error:
+        command.error(str(error))
+    if options.revoke and _list_grants(options):
+        command.error("--revoke withdraws all permissions: omit --read, --write and --admin")
+    if options.only and not options.revoke:
+        command.error("--only requires --revoke")
+    if options.key_file is None and options.revoke and options.output is None:
+        command.error("--revoke requires --key-file, or --output for the list of revoked clients")
+    try:
+        result, text = _revoke(options) if options.revoke else _issue(options)
+    except UnisonoError as error:
+        return report_error("auth credentials", error, as_json=options.json)
+    print(json.dumps({"name": options.name, **result}, indent=2) if options.json else text)
+    return 0
+
+
+def _issue(options: argparse.Namespace) -> tuple[dict[str, object], str]:
+    key = read_cluster_key(options.key_file) if options.key_file else _read_key_variable()
+    if options.key_file and options.name in read_revoked(revoked_path(options.key_file)):
+        raise ConfigError(f"{options.name!r} has been revoked: choose another name")
+    path = options.output or Path(f"{options.name}.pem")
+    expires = datetime.now(UTC).replace(microsecond=0) + timedelta(days=options.days)
+    permissions = _choose_permissions(options, path)
+    data = Authority(key).issue_client(options.name, expires, permissions)
+    _write(path, data, 0o600, replace=options.force)
+    text = f"wrote {path}, valid until {expires:%Y-%m-%d}; keep it secret\n"
+    text += f"{options.name} may {permissions.describe()}"
+    text += "" if permissions.admin else ", and administer nothing"
+    granted = {level: [*map(os.fsdecode, each)] for level, each in permissions._asdict().items()}
+    return {"file": str(path), "expires": expires.isoformat(), "permissions": granted}, text
+
+
+def _read_key_variable() -> bytes:
+    if not (key := choose_key(None, None)):
+        raise ConfigError("no valid cluster key: pass --key-file, or set UNISONO_KEY")
+    return key
+
+
+def _revoke(options: argparse.Namespace) -> tuple[dict[str, object], str]:
+    path = options.output or revoked_path(options.key_file)
+    line = _name_file(options.only, options.name) if options.only else options.name
+    names = sorted(read_revoked(path) | {line})
+    _write(path, "".join(f"{name}\n" for name in names).encode(), 0o644, replace=True)
+    return {"file": str(path)}, f"added {line} to {path}; copy that file to every member"
+
+
+def _name_file(path: Path, expected: str) -> str:
+    try:
+        name, serial = read_identity(path.read_bytes())
+    except OSError as error:
+        raise ConfigError(f"cannot read {path}: {error.strerror}") from error
+    except ValueError:
+        raise ConfigError(f"{path} is not a credentials file") from None
+    if name != expected:
+        raise ConfigError(f"{path} holds the credentials of {name!r}, not of {expected!r}")
+    return name_serial(name, serial)
+
+
+def _write(path: Path, data: bytes, mode: int, *, replace: bool) -> None:
+    try:
+        write_atomically(path, data, mode=mode, replace=replace)
+    except FileExistsError:
+        raise ConfigError(f"{path} exists: use --force to replace it") from None
+    except OSError as error:
+        raise ConfigError(f"cannot write {path}: {error.strerror}") from error

@@ -1,0 +1,59 @@
+"""The arguments and the output format that the commands for keys share."""
+
+import argparse
+import json
+import sys
+from collections.abc import Mapping
+from typing import Any, Final
+
+from unisono._os.cli_arguments import CommandParser
+from unisono._os.command import between
+from unisono._os.printable import printable
+from unisono.store.commands.client_command import EXIT_UNKNOWN, STATUSES, add_connection
+from unisono.store.server.admin.json_values import to_json
+
+EXIT_NO: Final = 1
+WRITE_STATUSES: Final = {EXIT_UNKNOWN: "timed out after sending the change, which may take effect"}
+parse_revision: Final = between(0, 2**63 - 1, int)
+
+
+def create_parser(name: str, description: str, statuses: Mapping[int, str]) -> CommandParser:
+    """Return a parser with the operand DICT and the options for connecting."""
+    parser = CommandParser(name, description, {**STATUSES, **statuses})
+    parser.add_argument(
+        "dict",
+        type=parse_text,
+        metavar="DICT",
+        help="name of the Dict, as in cluster.open(DICT, Dict)",
+    )
+    add_connection(parser)
+    return parser
+
+
+def parse_text(argument: str) -> str:
+    """Return an argument that is valid Unicode."""
+    try:
+        argument.encode()
+    except UnicodeEncodeError:
+        raise argparse.ArgumentTypeError(f"expected UTF-8 text, got {argument!r}") from None
+    return argument
+
+
+def format_value(value: Any) -> str:
+    """Return a value as one line: a printable string as it is, and anything else as JSON."""
+    return value if isinstance(value, str) and value.isprintable() else printable(to_json(value))
+
+
+def print_record(**fields: Any) -> None:
+    """Print one line of JSON."""
+    print(
+        json.dumps({name: json.loads(to_json(each)) for name, each in fields.items()}), flush=True
+    )
+
+
+def decline(name: str, options: argparse.Namespace, reason: str) -> int:
+    """Report that a key is missing or a condition does not hold, and return the exit status."""
+    if options.json:
+        print_record(error=reason)
+    print(f"unisono {name}: {printable(reason)}", file=sys.stderr)
+    return EXIT_NO

@@ -1,0 +1,238 @@
+"""The life of a `unisono lock` process: connect, acquire, run the command and release."""
+
+import argparse
+import asyncio
+import json
+import logging
+import sys
+from contextlib import suppress
+from typing import Final
+
+from unisono._base.errors import Unavailable, UnisonoError, UsageError
+from unisono._base.holds import GRACE_SHARE_MAX
+from unisono._base.ids import SECOND
+from unisono._os.cli_arguments import EXIT_USAGE
+from unisono._os.lease_host import lease_host
+from unisono.sam import guardian
+from unisono.sam.driver import Driver
+from unisono.sam.limits import SAM_FIRST_REPORT_SECONDS
+from unisono.sam.machine import Outcome, Policy, Reason, Restart, RestartBackoff
+from unisono.sam.process import Program
+from unisono.store.client.aio.cluster import Cluster
+from unisono.store.client.aio.locks import Lock
+from unisono.store.client.remote.writer import LEASE_SHARE
+from unisono.store.commands.client_command import CONNECT_SECONDS, connect
+from unisono.store.commands.lock import statuses
+from unisono.store.commands.lock.locked_command import (
+    KILL_MARGIN_SECONDS,
+    AnonymousHost,
+    run_locked,
+)
+from unisono.store.commands.lock.signals import FORWARDED, die_from, watch_signals
+
+_RUNNING_SHARE: Final = 0.6
+"""The default `--lease`, as a share of a session. With time to stop, the lock moves within 10 s."""
+_CONNECT_SECONDS_MIN: Final = 1.0
+_HINT_SECONDS: Final = 3.0
+_ROUNDING_SECONDS: Final = 0.001
+_MAJORITY_HINT: Final = "locks are stored by members, not by the daemons, so each node needs one"
+
+
+def hold(options: argparse.Namespace) -> int:
+    """Run the command while holding the lock, and return the exit status of `unisono lock`."""
+    lease_host.set(AnonymousHost())
+    holder = _Holder(options)
+    status = asyncio.run(holder.run())
+    if status - statuses.SIGNAL_BASE in holder.signals:
+        die_from(status - statuses.SIGNAL_BASE)
+    return status
+
+
+class _Reporter(logging.Handler):
+    """Writes events and the library's warnings to stderr. Stdout belongs to the command."""
+
+    def __init__(self, options: argparse.Namespace) -> None:
+        super().__init__(logging.WARNING)
+        self._options = options
+
+    def emit(self, record: logging.LogRecord) -> None:
+        self.report("warning", record.getMessage())
+
+    def report(self, event: str, text: str, *, is_routine: bool = False, **fields: int) -> None:
+        options = self._options
+        if options.json:
+            line = json.dumps({"event": event, "lock": options.name, "message": text, **fields})
+        elif options.verbose or not is_routine:
+            line = f"unisono lock: {text}"
+        else:
+            return
+        with suppress(OSError):  # the terminal may have hung up
+            print(line, file=sys.stderr, flush=True)
+
+
+class _Holder:
+    def __init__(self, options: argparse.Namespace) -> None:
+        self.signals: set[int] = set()
+        """The signals that this process has received."""
+        self._options = options
+        self._grace: float = options.grace + KILL_MARGIN_SECONDS
+        self._reporter = _Reporter(options)
+        self._report = self._reporter.report
+        self._driver: Driver | None = None
+        self._interruptible: asyncio.Task[None] | None = None
+        """The task to cancel if a signal arrives while no command is running."""
+        self._status: int | None = None
+        self._is_stopping = False
+        self._was_interrupted = False
+        """Whether the command has received Ctrl-C, which it may handle without exiting."""
+
+    async def run(self) -> int:
+        watch_signals(self._on_signal)
+        logging.getLogger("unisono").addHandler(self._reporter)
+        self._interruptible = task = asyncio.create_task(self._connect_and_work())
+        try:
+            await task
+        except asyncio.CancelledError:
+            if not self._is_stopping:
+                raise
+        except (UnisonoError, OSError) as error:
+            self._report("error", str(error))
+            return EXIT_USAGE if isinstance(error, UsageError) else statuses.UNAVAILABLE
+        assert self._status is not None
+        return self._status
+
+    def _on_signal(self, number: int, is_key: bool) -> None:
+        self.signals.add(number)
+        if number in FORWARDED:
+            if self._driver is not None:
+                self._driver.forward(number)
+        elif self._driver is None:
+            self._is_stopping = True
+            if self._status is None:
+                self._status = statuses.SIGNAL_BASE + number
+            if self._interruptible is not None:
+                self._interruptible.cancel()
+        elif is_key:  # the terminal has sent it to the command too
+            self._was_interrupted = True
+            self._status = statuses.SIGNAL_BASE + number
+            self._driver.interrupt(number)
+        else:
+            self._is_stopping = True
+            self._status = statuses.SIGNAL_BASE + number
+            self._driver.stop(number)
+
+    async def _connect_and_work(self) -> None:
+        cluster = connect(self._options, lease=await self._choose_lease())
+        guardian.become_subreaper()
+        try:
+            await self._work(cluster)
+        finally:
+            await cluster.close()
+
+    async def _choose_lease(self) -> float:
+        """Reach a member, and return a lease that leaves time for stopping the command."""
+        options = self._options
+        cluster = connect(
+            options, timeout=max(options.timeout or CONNECT_SECONDS, _CONNECT_SECONDS_MIN)
+        )
+        try:
+            await cluster._session.start()
+            default = cluster._session.lease_seconds * _RUNNING_SHARE
+        except Unavailable as error:
+            raise Unavailable(f"cannot acquire lock {options.name!r}: {error}") from None
+        finally:
+            await cluster.close()
+        seconds_min = self._grace / GRACE_SHARE_MAX + _ROUNDING_SECONDS
+        return max(float(options.lease or default) + self._grace, seconds_min) / LEASE_SHARE
+
+    async def _work(self, cluster: Cluster) -> None:
+        options, backoff, loop = self._options, RestartBackoff(), asyncio.get_running_loop()
+        while True:
+            lock = cluster.lock(options.name, grace=self._grace)
+            if not await self._acquire(cluster, lock):
+                return
+            started = loop.time()
+            try:
+                outcome = await self._run_command(lock)
+            finally:
+                lock.release()
+            if not self._conclude(outcome):
+                return
+            self._status = None
+            await asyncio.sleep(backoff.next_delay(int((loop.time() - started) * SECOND)) / SECOND)
+
+    async def _acquire(self, cluster: Cluster, lock: Lock) -> bool:
+        """Acquire the lock, or report why that failed and set the exit status."""
+        options = self._options
+        self._report("waiting", f"waiting for lock {options.name!r}", is_routine=True)
+        loop = asyncio.get_running_loop()
+        hint = loop.call_later(_HINT_SECONDS, self._hint_at_missing_members, cluster)
+        try:
+            if await lock.acquire(wait=not options.no_wait, timeout=options.timeout or None):
+                return True
+            reason = ""
+        except Unavailable as error:
+            reason = _explain(cluster) or ("" if lock._was_queued else str(error))
+        finally:
+            hint.cancel()
+        if reason:
+            self._report("unavailable", f"cannot acquire lock {options.name!r}: {reason}")
+            self._status = statuses.UNAVAILABLE
+        else:
+            self._report("conflict", f"lock {options.name!r} is held by another process")
+            self._status = options.conflict_exit_code
+        return False
+
+    def _hint_at_missing_members(self, cluster: Cluster) -> None:
+        if reason := _explain(cluster):
+            self._report("warning", f"still waiting: {reason}")
+
+    async def _run_command(self, lock: Lock) -> Outcome:
+        options, token = self._options, lock.token
+        text = f"acquired lock {options.name!r} with token {token}"
+        self._report("acquired", text, is_routine=True, token=token)
+        environment = {"UNISONO_LOCK_NAME": options.name, "UNISONO_LOCK_TOKEN": str(token)}
+        interval = options.heartbeat or 0
+        policy = Policy(
+            Restart.NEVER,
+            needs_quorum=True,
+            interval_ns=int(interval * SECOND),
+            first_report_ns=int(max(interval, SAM_FIRST_REPORT_SECONDS) * SECOND),
+            grace_ns=int(options.grace * SECOND),
+        )
+        self._driver = Driver(Program(options.command, environment, shares_terminal=True), policy)
+        try:
+            return await run_locked(self._driver, lock)
+        finally:
+            self._driver = None
+
+    def _conclude(self, outcome: Outcome) -> bool:
+        """Report how a run ended, set the exit status, and return True to queue again."""
+        options = self._options
+        if outcome.reason is Reason.NO_QUORUM:
+            self._report("lost", f"lost lock {options.name!r}; the command has been stopped")
+            self._status, policies = statuses.LOST, {"on-loss", "on-failure", "always"}
+        elif outcome.reason is Reason.SILENT:
+            self._report("silent", "the command missed its heartbeat and has been stopped")
+            self._status, policies = statuses.SILENT, {"on-failure", "always"}
+        elif (status := outcome.status) is not None:
+            self._status = status if status >= 0 else statuses.SIGNAL_BASE - status
+            text = f"the command has exited with status {self._status}"
+            self._report("exited", text, is_routine=True, status=self._status)
+            policies = {"on-failure", "always"} if status else {"always"}
+        else:
+            return False
+        is_final = self._is_stopping or self._was_interrupted or outcome.reason is Reason.GAVE_UP
+        return options.restart in policies and not is_final
+
+
+def _explain(cluster: Cluster) -> str:
+    """Return why no lock can be granted at the moment, or an empty string."""
+    reason = cluster._session.explain_unavailability()
+    is_member_up = cluster._session.core.channel.is_greeted
+    # Healthy daemons may seem to contradict a lack of members.
+    return (
+        f"{reason} ({_MAJORITY_HINT})"
+        if reason and is_member_up and cluster._route.node
+        else reason
+    )

@@ -1,0 +1,271 @@
+"""The life of a `unisono member` process."""
+
+import argparse
+import asyncio
+import os
+from collections.abc import AsyncGenerator
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+from functools import partial
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Final
+from urllib.parse import quote
+
+from unisono._base.errors import StorageError, UnisonoError, UsageError
+from unisono._daemon.daemon import Daemon, RunningDaemon
+from unisono._daemon.http_server import Server as HttpServer
+from unisono._os.cli_arguments import EXIT_FAILED, EXIT_REFUSED, EXIT_USAGE
+from unisono._os.linux.atomic_file import create_directory
+from unisono._os.linux.endpoint import check_instance_directory, make_instance_directory
+from unisono._os.linux.listen_socket import UNIX, Listener
+from unisono.blackbox.file_blackbox import FileBlackbox
+from unisono.engine.client.instance import find_instance
+from unisono.replication.driver import LOG
+from unisono.replication.storage.records import is_io_error
+from unisono.store.client.member_options import DEFAULT_NAMESPACE
+from unisono.store.client.url import (
+    DAEMON,
+    SYSTEM_MEMBER_SOCKET,
+    format_url,
+    member_socket,
+    private_socket,
+)
+from unisono.store.commands.member.health import Health, preload_metrics
+from unisono.store.commands.member.output import announce, start_logging
+from unisono.store.embedded.server import Server
+from unisono.store.server.clients import ServeOptions
+from unisono.store.server.member import Member
+
+POLL_SECONDS: Final = 0.25
+NODE_LIST_POLL_SECONDS: Final = 2.0
+
+
+def serve(options: argparse.Namespace) -> int:
+    """Run the member until it is stopped, and return the exit status."""
+
+    def start(daemon: Daemon) -> int:
+        log = start_logging(as_json=options.json)
+        with closing(FileBlackbox()) as blackbox:
+            log.listener = blackbox.listener
+            return daemon.serve_with_log(partial(_run, options, blackbox), log)
+
+    return Daemon("unisono member", foreground=True).run(start)
+
+
+async def _run(options: argparse.Namespace, blackbox: FileBlackbox, running: RunningDaemon) -> int:
+    service = None
+    try:
+        service = _Service(options, blackbox, running)
+        await service.run()
+    except (UnisonoError, OSError) as error:
+        LOG.error("%s", error)
+        # Every restart costs the other members a view change, and can cure only an I/O error.
+        if isinstance(error, StorageError) and not is_io_error(error):
+            return EXIT_REFUSED
+        # Later errors, such as a name that does not resolve, may be gone after a restart.
+        return EXIT_USAGE if isinstance(error, UsageError) and service is None else EXIT_FAILED
+    except Exception:  # noqa: BLE001  # the blackbox must have it
+        LOG.exception("Stopping because of an unexpected error")
+        return EXIT_FAILED
+    return 0
+
+
+class _Service:
+    def __init__(
+        self,
+        options: argparse.Namespace,
+        blackbox: FileBlackbox,
+        running: RunningDaemon,
+    ) -> None:
+        self._options = options
+        self._blackbox = blackbox
+        self._running = running
+        self._addresses, self._python_call = _choose_addresses(options)
+        self._data_dir = choose_data_dir(options)
+        self._server = self._create_server()
+        self._is_stopping = False
+
+    async def run(self) -> None:
+        task = asyncio.create_task(self._serve())
+
+        def stop(*_reason: object, **_options: object) -> None:
+            if not self._is_stopping:  # a second signal must not interrupt the final checkpoint
+                self._is_stopping = True
+                task.cancel()
+
+        with self._running.handle_signals(stop, self._running.log.reopen):
+            # A stray exception must not cost the cluster a vote.
+            asyncio.get_running_loop().set_exception_handler(None)
+            await asyncio.wait([task])
+        if not task.cancelled():
+            task.result()
+
+    def _create_server(self) -> Server:
+        options = self._options
+        create = partial(
+            Server,
+            key_file=options.key_file,
+            data_dir=self._data_dir,
+            namespace=options.namespace,
+            timeout=options.timeout,
+            read_blackbox=self._blackbox.read,
+        )
+        if options.daemon:
+            return create(find_instance(options.instance) or DAEMON, voters=options.size)
+        return create(
+            options.name,
+            listen=options.listen,
+            advertise=options.advertise,
+            peers=options.peers,
+            size=options.size,
+            failover_timeout=options.failover_timeout,
+        )
+
+    async def _serve(self) -> None:
+        options = self._options
+        async with AsyncExitStack() as stack:
+            probe = None
+            if options.probe:
+                preload_metrics()
+                probe = stack.enter_context(closing(Listener(options.probe, is_public=True)))
+            server = await stack.enter_async_context(self._server)
+            admission = ServeOptions(
+                tuple(self._addresses),
+                users=options.allow_user or (),
+                groups=options.allow_group or (),
+                key_file=options.key_file,
+                revoked_file=options.revoked_file,
+            )
+            member = (await stack.enter_async_context(server.serve(admission))).member
+            await stack.enter_async_context(self._keep_blackbox())
+            url = probe.display_address if probe else ""
+            announce(self._addresses, self._python_call, self._data_dir, url, as_json=options.json)
+            try:
+                await self._work(member, probe)
+            except* UnisonoError as errors:
+                # The tasks wrap the replica's error, whose type decides the exit status.
+                cause = member.error
+                failure = cause if isinstance(cause, StorageError) else errors.exceptions[0]
+            else:
+                return
+            finally:
+                self._is_stopping = True
+                self._running.readiness.stopping("")
+            raise failure
+
+    @asynccontextmanager
+    async def _keep_blackbox(self) -> AsyncGenerator[None, None]:
+        """Move the blackbox into the data directory, and leave it there only after a failure."""
+        try:
+            await asyncio.to_thread(self._blackbox.persist, self._data_dir)
+        except OSError as error:
+            LOG.warning("The blackbox will not survive a crash: %s", error)
+        try:
+            yield
+        except asyncio.CancelledError:
+            await asyncio.to_thread(self._blackbox.discard)
+            raise
+        await asyncio.to_thread(self._blackbox.discard)
+
+    async def _work(self, member: Member, probe: Listener | None) -> None:
+        options = self._options
+        names_queues = options.probe_queue_names
+        if probe is not None and not ip_address(probe.socket.getsockname()[0]).is_loopback:
+            names_queues = bool(names_queues)
+        health = Health(member, has_own_ring=not options.daemon, names_queues=names_queues)
+        async with asyncio.TaskGroup() as tasks, AsyncExitStack() as stack:
+            stack.callback(tasks.create_task(health.run()).cancel)
+            if probe is not None:
+                stack.callback(HttpServer(probe.socket, health.respond, tasks).close)
+            stack.callback(tasks.create_task(self._supervise(member, health)).cancel)
+            if member.settings.follows_node_list and member.settings.voters == 1:
+                stack.callback(tasks.create_task(_stop_when_no_longer_alone(member)).cancel)
+            await asyncio.Event().wait()
+
+    async def _supervise(self, member: Member, health: Health) -> None:
+        """Keep the service manager informed, and raise if the replica fails."""
+        readiness = self._running.readiness
+        status = "starting"
+        # Waiting for a majority would block `systemctl start` on the first node.
+        started: asyncio.Future[str] = asyncio.Future()
+        started.set_result(status)
+        readiness.watch(started)
+        await asyncio.sleep(0)  # let that report precede the updates
+        while not member.has_ended:
+            if (current := health.explain() or "ready") != status:
+                readiness.update(status := current)
+            await asyncio.sleep(POLL_SECONDS)
+        raise UnisonoError(f"the replica has failed: {member.error}")
+
+
+async def _stop_when_no_longer_alone(member: Member) -> None:
+    """Raise once the daemon lists other nodes, whose own stores could grant the same locks."""
+    count = 1
+    while count <= 1:
+        await asyncio.sleep(NODE_LIST_POLL_SECONDS)
+        with suppress(UnisonoError, OSError, RuntimeError):  # no daemon, or no thread to ask it
+            count = await member.host._count_nodes()
+    raise UnisonoError(f"the cluster has grown from one node to {count}: restart the member")
+
+
+def _is_local(address: str) -> bool:
+    return address.startswith(UNIX)
+
+
+def _choose_addresses(options: argparse.Namespace) -> tuple[list[str], str]:
+    """Return where to serve clients, and the Python expression that connects to the member."""
+    addresses: list[str] = options.serve or []
+    if options.daemon:
+        instance = find_instance(options.instance)
+        path = member_socket(instance, options.namespace)
+        if instance is None:
+            make_instance_directory(path.parent)
+        url = DAEMON + quote(str(instance.absolute()) if instance else "")
+        if options.namespace != DEFAULT_NAMESPACE:
+            url += f"?namespace={quote(options.namespace)}"
+        call = "unisono.connect()" if url == DAEMON else f"unisono.connect({url!r})"
+        return [*dict.fromkeys([f"{UNIX}{path}", *addresses])], call
+    if f"{UNIX}{SYSTEM_MEMBER_SOCKET}" in addresses:
+        # A client that names the namespace but no URL looks there, whatever the member's ring.
+        path = member_socket(None, options.namespace)
+        addresses = [*dict.fromkeys([*addresses, f"{UNIX}{path}"])]
+    if addresses:
+        credentials = "" if _is_local(addresses[0]) else ", credentials=FILE"
+        return addresses, f"unisono.connect({format_url(addresses[:1])!r}{credentials})"
+    path = private_socket(create=True)
+    path.parent.mkdir(mode=0o700, exist_ok=True)
+    check_instance_directory(path.parent)
+    return [f"{UNIX}{path}"], f"unisono.connect({UNIX!r})"
+
+
+def choose_data_dir(options: argparse.Namespace) -> Path:
+    """Return the directory from the options, or else create the current user's default one.
+
+    Raises:
+        UsageError: If the user has nowhere to store data.
+    """
+    if options.data_dir is not None:
+        return Path(options.data_dir).absolute()
+    root = Path(os.environ.get("XDG_STATE_HOME", ""))
+    if not root.is_absolute():  # the XDG specification tells programs to ignore a relative path
+        with suppress(RuntimeError):
+            root = Path.home() / ".local" / "state"
+    if not root.is_absolute():
+        raise UsageError("this user has no home directory for the data: pass --data-dir")
+    # Each cluster has its own directory, because a log belongs to one ring and one namespace.
+    if not options.daemon:
+        name = f"member-{quote(options.name, safe='')}"
+    elif instance := find_instance(options.instance):
+        name = f"daemon-{quote(str(instance.resolve()), safe='')}"
+    else:
+        name = "daemon"
+    if options.namespace != DEFAULT_NAMESPACE:
+        name += f"+{quote(options.namespace, safe='')}"
+    directory = root / "unisono" / name
+    try:
+        create_directory(directory)
+    except OSError as error:
+        raise UsageError(
+            f"cannot create the data directory {directory}: {error.strerror}; pass --data-dir"
+        ) from None
+    return directory

@@ -1,0 +1,285 @@
+"""An embedded member: ring, services, clients and transport on the application's event loop.
+
+A failure here never terminates the application. Instead, the member stops and closes its
+connections. The counterpart in Corosync is exec/main.c.
+"""
+
+import asyncio
+import os
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
+
+from unisono._base.control import Credentials, DumpRequested
+from unisono._base.errors import ConfigError, ConnectionLost
+from unisono._base.ids import SECOND, NodeId
+from unisono._base.log_events import Log, LogEvent
+from unisono._base.version import VERSION
+from unisono._daemon.logs.daemon_log import failure_text
+from unisono._os import forks
+from unisono.engine.config.reload_interface import SettingsChanged
+from unisono.engine.config.settings import Settings
+from unisono.engine.driver.builder import build_node
+from unisono.engine.driver.observer_driver import ObserverDriver
+from unisono.engine.ipc.clients import Clients
+from unisono.engine.ipc_interface import (
+    DirectEvent,
+    ReopenLogs,
+    Service,
+    ShutDown,
+    StoreExpectedVotes,
+)
+from unisono.engine.limits import LEAVE_SECONDS_MAX
+from unisono.engine.net.sockets.linked import LinkedTransport
+from unisono.engine.ring_interface import Leave, Left, NodeDown
+from unisono.engine.totem import Start
+from unisono.engine.wire.stream_protocol import Verb
+from unisono.store.embedded.background_log import BACKGROUND_LOG
+from unisono.store.embedded.direct import DirectChannels
+from unisono.store.embedded.local_server import LocalServer
+from unisono.store.embedded.loop_monitor import unwatch_loop, watch_loop
+from unisono.store.embedded.member_log import MemberLog
+
+if TYPE_CHECKING:
+    from unisono.engine.driver.keyring_driver import KeyStore
+    from unisono.engine.status import DaemonStatus
+
+_MILLISECOND_NS: Final = 1_000_000
+
+
+def first_ring_seq() -> int:
+    """Return an initial ring sequence that exceeds those of earlier incarnations.
+
+    The wall clock in milliseconds replaces a state file. This works because the ring sequence
+    grows by less than one per millisecond.
+    """
+    return time.time_ns() // _MILLISECOND_NS
+
+
+class Member:
+    """A ring member in the running loop. Call `start`, await `formed`, then use its `server`."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        *,
+        log: MemberLog,
+        key_store: "KeyStore | None" = None,
+        clock: Callable[[], int] = time.monotonic_ns,
+    ) -> None:
+        self._settings = settings
+        self._log = log
+        log.peers = {node.node_id: node.name for node in settings.nodes}
+        self._loop = loop = asyncio.get_running_loop()
+        self._created_at = time.monotonic()
+        self._observer = ObserverDriver(settings.node_id, clock, self.fail)
+        self._on_log = self._observer.tap(self._write_log)
+        self.clients = Clients()
+        self._server = LocalServer(self, self.clients, log_events=self._on_log)
+        self.formed: asyncio.Future[None] = loop.create_future()
+        """Resolves when the first configuration is agreed."""
+        self.stopped: asyncio.Future[str] = loop.create_future()
+        """Resolves to the reason why the member stopped."""
+        self._is_watched = False
+        """Whether this member holds a reference to the loop monitor and the background log."""
+        self._leave_timer: asyncio.TimerHandle | None = None
+        components = build_node(
+            lambda: self._settings,
+            self,
+            observer=self._observer,
+            ring_seq=first_ring_seq(),
+            get_status=self._status_report,
+            on_log=self._on_log,
+            on_failure=self.fail,
+            clock=clock,
+            has_external_clients=False,
+        )
+        self.direct: DirectChannels | None = None
+        """The channels that bypass the ring, which are available after `start`."""
+        self._totem = components.totem
+        self._services = components.services
+        self._driver = components.driver
+        self._network = components.network
+        self._network.key_store = key_store
+        self._reloader = components.reloader
+        # Implement `Handler` with the driver's bound methods, which saves a call per message.
+        self.submit = self._driver.submit_client_event
+        self.submit_run = self._driver.submit_client_run
+        self.end_batch = self._driver.end_batch
+        self._driver.register_handler(self._server.deliver, DirectEvent)
+        self._driver.register_handler(self._on_end, Left, ShutDown)
+        self._driver.register_handler(
+            self._ignore_effect,
+            StoreExpectedVotes,
+            DumpRequested,
+            ReopenLogs,
+            SettingsChanged,
+        )
+
+    # -- lifecycle ---------------------------------------------------------------------------------
+
+    def start(self) -> None:
+        """Open the sockets and start the ring. Raises ConfigError on failure."""
+        self.pause()  # the core resumes the server when it is ready
+        try:
+            self._network.open(self._settings)
+        except ConfigError:
+            self.close("start-up failed")
+            raise
+        self.direct = DirectChannels(self._driver.transport.send_to)
+        self._driver.on_direct = self.direct.on_datagram
+        self._driver.on_direct_end = self.direct.on_batch_end
+        self._observer.start()
+        forks.watch(self)
+        watch_loop(self.hang_seconds_max, self._has_peers)
+        BACKGROUND_LOG.acquire()
+        self._is_watched = True
+        self._driver.submit(Start())
+
+    async def stop(self) -> None:
+        """Leave the ring cleanly and release all resources."""
+        if not self.stopped.done() and self._leave_timer is None:
+            self._leave_timer = self._loop.call_later(LEAVE_SECONDS_MAX, self._finish_leaving)
+            self._driver.submit(Leave())
+        try:
+            await asyncio.shield(self.stopped)
+        except asyncio.CancelledError:  # the loop is shutting down, so a clean leave is impossible
+            self.close("closed by the application")
+            raise
+
+    def close(self, reason: str) -> None:
+        """Release all resources without notifying the peers. This is idempotent."""
+        if self._leave_timer is not None:
+            self._leave_timer.cancel()
+        if self._is_watched:
+            self._is_watched = False
+            unwatch_loop(self._has_peers)
+            BACKGROUND_LOG.release()
+        self._driver.stop()
+        self._observer.close()
+        self._reloader.close()
+        self._server.close()
+        self._network.close()
+        if not self.stopped.done():
+            self.stopped.set_result(reason)
+
+    def fail(self, error: Exception) -> None:
+        """Log an unexpected exception and stop this member."""
+        self._log.failure(error)
+        self.close(failure_text(error))
+
+    def disown(self) -> None:
+        """Stop the member in a forked child, without affecting the parent."""
+        self._driver.stop()
+        self._observer.close()
+        self._network.disown()
+        if not self.stopped.done():
+            self.stopped.set_result("the member belongs to the parent of this forked process")
+
+    @property
+    def server(self) -> LocalServer:
+        """The source of connections. Raises ConnectionLost if the member has stopped."""
+        forks.check()
+        if self.stopped.done():
+            raise ConnectionLost(f"the embedded member has stopped: {self.stopped.result()}")
+        return self._server
+
+    def reconfigure(self, settings: Settings) -> None:
+        """Apply a changed list of peers and addresses."""
+        self._settings = settings
+        self._log.peers = {node.node_id: node.name for node in settings.nodes}
+        self._network.reconfigure(settings)
+
+    async def rotate(
+        self, verb: Verb, argument: bytes, *, force: bool, seconds: float
+    ) -> dict[str, Any]:
+        """Run a step of the key rotation, and return the response with names for node IDs."""
+        body = await self._network.keyring.call(verb, argument, force=force, seconds=seconds)
+        for field, nodes in body.items():
+            if isinstance(nodes, list):
+                body[field] = sorted(self._log.peers.get(node, str(node)) for node in nodes)
+        return body
+
+    @property
+    def hang_seconds_max(self) -> float:
+        """The time after which the other members remove this one if it is unresponsive."""
+        ring, failover_ns = self._settings.ring, self._settings.failover.timeout_ns
+        return (failover_ns or ring.token_timeout_ns + ring.consensus_ns) / SECOND
+
+    @property
+    def ring_size(self) -> int:
+        """The number of members in the current ring."""
+        return len(self._totem.members)
+
+    @property
+    def awaited(self) -> list[NodeId]:
+        """The nodes that the forming ring is still waiting for."""
+        return self._totem.awaited
+
+    def stop_waiting_for(self, node: NodeId) -> None:
+        """Stop waiting for `node` and form the ring without it."""
+        self._driver.submit(NodeDown(node))
+
+    @property
+    def transport(self) -> LinkedTransport:
+        """The secure transport, which is available after `start`."""
+        transport = self._network.transport
+        assert isinstance(transport, LinkedTransport)
+        return transport
+
+    def _has_peers(self) -> bool:
+        return len(self._settings.nodes) > 1
+
+    def _status_report(self) -> "DaemonStatus":
+        """Return the member's section of the status report, with the same keys as a daemon's."""
+        return {
+            "version": VERSION,
+            "pid": os.getpid(),
+            "node_id": self._settings.node_id,
+            "nodelist": {str(node.node_id): [node.name] for node in self._settings.nodes},
+            "uptime_seconds": round(time.monotonic() - self._created_at, 3),
+            "state": self._totem.state.value,
+            "disk_writes": self._network.disk_writes(),
+            "ring_counters": dict(self._totem.counters),
+            "transport": {"kind": self._settings.transport.kind, **self._network.status()},
+        }
+
+    # -- client interface for the driver -----------------------------------------------------------
+
+    def pause(self) -> None:
+        """Stop serving requests until `resume` is called."""
+        self._server.pause()
+
+    def answer(self) -> None:
+        """Do nothing: in-process clients use none of the services that stay available."""
+
+    def resume(self) -> None:
+        """Resume serving requests."""
+        self._server.resume()
+
+    def admit(self, service: Service, credentials: Credentials) -> int:
+        """Admit every client, since all of them are part of the application."""
+        del service, credentials
+        return 0
+
+    # -- effects -----------------------------------------------------------------------------------
+
+    def _on_end(self, effect: Left | ShutDown) -> None:
+        if isinstance(effect, Left):
+            self._finish_leaving()
+        else:
+            self._loop.call_soon(self.close, effect.reason)
+
+    def _finish_leaving(self) -> None:
+        """Notify the peers' transports and close, after leaving the ring or timing out."""
+        self._network.announce_shutdown()
+        self._loop.call_soon(self.close, "closed by the application")  # more effects may follow
+
+    def _ignore_effect(self, _effect: object) -> None:
+        """Ignore an effect that applies only to a daemon."""
+
+    def _write_log(self, entry: Log) -> None:
+        if entry.event is LogEvent.MEMBERS_AGREED and not self.formed.done():
+            self.formed.set_result(None)
+        if entry.event is not LogEvent.PAUSE_DETECTED or self._has_peers():
+            self._log.on_log(entry)

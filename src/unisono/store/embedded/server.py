@@ -1,0 +1,173 @@
+"""A server: a node on a ring, the member of the store that runs on it, and its listening sockets.
+
+`unisono member` runs one of these, and `embedded` wraps one together with a client.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncGenerator, Callable, Iterable
+from contextlib import AsyncExitStack, asynccontextmanager, closing
+from pathlib import Path
+from typing import TYPE_CHECKING, Self
+
+from unisono._base.errors import ClusterError, CsError, UsageError
+from unisono._os.linux.cluster_key import choose_key
+from unisono.engine.client.aio.node import Node
+from unisono.store.client.destination import TIMEOUT_SECONDS
+from unisono.store.client.member_options import DEFAULT_NAMESPACE, parse_member_options
+from unisono.store.client.url import DAEMON, Url, resolve_url
+from unisono.store.embedded.daemon_vote import DaemonVote
+from unisono.store.embedded.node import EmbeddedNode
+from unisono.store.embedded.peer_table import PeerTable
+from unisono.store.embedded.preload import GATEWAY_MODULES, MEMBER_MODULES, RING_MODULES, preload
+from unisono.store.embedded.running_member import MemberSpec
+from unisono.store.embedded.settings import parse_failover
+from unisono.store.server.clients import ServeOptions
+from unisono.store.server.keyring import Keyring
+
+if TYPE_CHECKING:
+    from unisono.replication.interfaces import MemberHost
+    from unisono.store.server.gateway.server import Gateway
+    from unisono.store.server.member import Member
+
+
+class Server:
+    """Runs during an `async with` block. Without a data directory, it is only a node."""
+
+    def __init__(
+        self,
+        name: str | os.PathLike[str],
+        *,
+        listen: str | None = None,
+        advertise: str | None = None,
+        peers: Iterable[str] = (),
+        size: int | None = None,
+        key_file: str | os.PathLike[str] | None = None,
+        key: bytes | str | None = None,
+        data_dir: str | os.PathLike[str] | None = None,
+        voters: int | None = None,
+        namespace: str = DEFAULT_NAMESPACE,
+        failover_timeout: float | None = None,
+        reconnect: bool = True,
+        timeout: float | None = TIMEOUT_SECONDS,
+        read_blackbox: Callable[[bool], bytes] | None = None,
+    ) -> None:
+        """Validate the arguments, which `embedded` and `Member` describe. Raises UsageError."""
+        options = parse_member_options(data_dir, namespace, voters)
+        secret, seconds = choose_key(key, key_file), timeout or TIMEOUT_SECONDS
+        keyring = Keyring(secret if key_file is None else Path(key_file).absolute())
+        if isinstance(name, str) and not name.startswith((DAEMON, "/")):
+            members = PeerTable.parse(peers, listen, advertise, size)
+            if key_file is None and not secret and members.count > 1:
+                raise UsageError(
+                    f"a cluster with several members requires a key: pass key_file='{name}.key' "
+                    "(the file is created if it does not exist)"
+                )
+            failover = parse_failover(failover_timeout, members.count)
+            node: Node = EmbeddedNode(
+                MemberSpec(name, members, keyring, options.data_dir, failover), timeout=seconds
+            )
+        elif listen or advertise or peers or size or failover_timeout is not None:
+            raise UsageError(
+                "listen, advertise, peers, size and failover_timeout do not apply to a "
+                "daemon's ring"
+            )
+        else:
+            node = _connect_to_daemon(resolve_url(name, {}), seconds, reconnect=reconnect)
+        self.node = node
+        self.options = options
+        self.member: Member | None = None
+        """The member, while it runs."""
+        self._keyring = keyring
+        self._read_blackbox = read_blackbox
+        self._stack = AsyncExitStack()
+        self._is_serving = False
+
+    async def __aenter__(self) -> Self:
+        """Wait for a ring, and start the member without waiting for a majority."""
+        data_dir = self.options.data_dir
+        await preload(*RING_MODULES, *(MEMBER_MODULES if data_dir else ()))
+        async with AsyncExitStack() as stack:
+            await stack.enter_async_context(self.node)
+            if data_dir is not None:
+                self.member = await self._start_member(stack, data_dir)
+                stack.push_async_callback(self.member.close)
+            self._stack = stack.pop_all()
+        return self
+
+    async def __aexit__(self, *_exception: object) -> None:
+        self.member = None
+        await self._stack.aclose()
+
+    async def _open_host(self, stack: AsyncExitStack) -> MemberHost:
+        """Seal the log on a daemon's ring, which other users can join, if there is a key."""
+        keyring = self._keyring
+        if isinstance(self.node, EmbeddedNode) or not keyring.source:
+            return self.node
+        from unisono.store.embedded.sealed import SealedHost
+
+        if self.node.protocol != "qb":  # fingerprints should match the daemon's
+            keyring.cluster = (await self.node.status()).get("daemon", {}).get("cluster_name") or ""
+        await stack.enter_async_context(keyring.follow_source())
+        return SealedHost(self.node, keyring)
+
+    async def _start_member(self, stack: AsyncExitStack, data_dir: Path) -> Member:
+        from unisono.store.server.member import Member, MemberSettings, choose_lease
+
+        host = await self._open_host(stack)
+        namespace = self.options.namespace
+        settings = MemberSettings(
+            data_dir,
+            namespace,
+            name=await host._member_name(),
+            voters=self.options.voters or await host._count_nodes(),
+            cluster_name=await self.node._cluster_name(),
+            failure_detection_seconds=await self.node._failure_detection_seconds(),
+            lease_seconds=await choose_lease(host),
+            follows_node_list=not (self.options.voters or isinstance(self.node, EmbeddedNode)),
+        )
+        member = Member(host, settings, self._keyring, self._read_blackbox)
+        if isinstance(self.node, EmbeddedNode):
+            member.driver.on_vote = self.node.report_vote
+        elif self.node.protocol != "qb":
+            vote = DaemonVote(self.node)
+            member.driver.on_vote = vote.report
+            stack.callback(asyncio.create_task(vote.run()).cancel)
+        try:
+            await member.start()
+        except ClusterError as error:
+            if error.code is not CsError.EXIST:
+                raise
+            raise UsageError(
+                f"this process already runs a member of the namespace {namespace!r} on this "
+                "daemon: share that connection, or let it serve a socket for connect()"
+            ) from error
+        return member
+
+    @asynccontextmanager
+    async def serve(self, options: ServeOptions) -> AsyncGenerator[Gateway, None]:
+        """Let the running member accept clients during a block, and then finish their requests."""
+        member = self.member
+        assert member is not None
+        await preload(*GATEWAY_MODULES)
+        from unisono.store.server.gateway.listeners import listen
+        from unisono.store.server.gateway.server import Gateway
+
+        if self._is_serving:
+            raise UsageError("this member already serves clients: pass all addresses in one call")
+        self._is_serving = True
+        try:
+            with closing(Gateway(member, is_public=True)) as gateway:
+                async with listen(gateway, options), AsyncExitStack() as stack:
+                    stack.push_async_callback(gateway.drain)
+                    yield gateway
+        finally:
+            self._is_serving = False
+
+
+def _connect_to_daemon(url: Url, seconds: float, *, reconnect: bool) -> Node:
+    if url.namespace or url.member_uid is not None or url.reconnect:
+        raise UsageError("the URL of a member may only set `protocol`: pass the rest as arguments")
+    return Node(url.instance, protocol=url.protocol, reconnect=reconnect, timeout=seconds)

@@ -1,0 +1,212 @@
+"""Operations on the files of a data directory or a backup. They need no node and no majority."""
+
+import os
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Literal, TypeAlias, cast
+
+from unisono._base.errors import StorageError, UsageError, WireError
+from unisono._base.limits import REPLICA_GROUP_PREFIX
+from unisono.replication.admin.control_socket import AIS_LOG_NAME, NO_OBJECTS
+from unisono.replication.levels import LEVELS
+from unisono.replication.protocol.executor import StateMachine
+from unisono.replication.protocol.negotiation import check_level
+from unisono.replication.status import StoreMember, StoreStatus
+from unisono.replication.storage import maintenance
+from unisono.replication.storage.backup_file import NamedLog
+from unisono.store.state.catalog import Catalog, ObjectInfo
+
+StrPath: TypeAlias = str | os.PathLike[str]
+Progress: TypeAlias = Callable[[int, int], None]
+Service: TypeAlias = Literal["store", "ais", "application"]
+
+
+@dataclass(frozen=True, slots=True)
+class StoreReport:
+    """What a data directory or a backup contains.
+
+    Example:
+        >>> carts = await cluster.open("carts", unisono.Dict)
+        >>> revision = await carts.set("42", ["apple"])
+        >>> await cluster.admin.backup("shop.backup")
+        >>> report = unisono.admin.inspect_store("shop.backup")
+        >>> report.problems, report.status.voters, [each.name for each in report.objects]
+        ((), ('node1',), ['carts'])
+    """
+
+    status: StoreStatus
+    """The cluster as the files describe it. The state of each member is "unknown"."""
+    objects: tuple[ObjectInfo, ...]
+    """The objects, sorted by name. There are none if the log is damaged."""
+    problems: tuple[str, ...]
+    """The damage that was found, if any."""
+    service: Service = "store"
+    """Whether the data belongs to the store, to `unisono-aisd`, or to an application that uses
+    `replicate`. Only the store's objects are listed."""
+
+
+def inspect_store(path: StrPath, *, progress: Progress | None = None) -> StoreReport:
+    """Verify a data directory or a backup, and describe it. No file is modified.
+
+    This checks every checksum and replays the log in memory. The member may be running.
+
+    Args:
+        path: The data directory or backup file.
+        progress: Called with the work done and the total, which is 0 while it is unknown. The
+            count starts again for each phase of the work.
+
+    Returns:
+        A report, which lists any damage to a data directory under `problems`.
+
+    Raises:
+        StorageError: If `path` is unreadable, is neither a data directory nor a backup, or is a
+            backup that is incomplete or damaged.
+    """
+    log = maintenance.read_log(Path(path), progress)
+    problems = [*filter(None, [maintenance.find_problem(log)])]
+    objects: list[ObjectInfo] = []
+    service = _identify(log)
+    if service == "store" and not log.contents.damage:
+        try:
+            objects = _replay(log, progress).describe()
+        except StorageError as error:
+            problems.append(str(error))
+    return StoreReport(_describe(log), tuple(objects), tuple(problems), service)
+
+
+def read_status(path: StrPath, *, progress: Progress | None = None) -> StoreStatus:
+    """Return the `status` of `inspect_store`, without replaying the log."""
+    return _describe(maintenance.read_log(Path(path), progress))
+
+
+def read_object(path: StrPath, name: str, *, progress: Progress | None = None) -> Any:
+    """Return the contents of an object in a data directory or a backup. No file is modified.
+
+    This is a stale read: it includes only the writes that the files mark as committed.
+
+    Args:
+        path: The data directory or backup file.
+        name: The name of the object.
+        progress: As in `inspect_store`.
+
+    Returns:
+        A dict for a `Dict`, a list for a `Set`, and an int for a `Counter`. For a `Queue`, a list
+        of dicts with the keys `id`, `state`, `attempt`, `error` and `value`.
+
+    Raises:
+        StorageError: If the files are unreadable or damaged.
+        UsageError: If there is no such object.
+    """
+    return _replay(maintenance.read_log(Path(path), progress), progress).export(name)
+
+
+def backup_store(data_dir: StrPath, file: StrPath, *, progress: Progress | None = None) -> None:
+    """Back up a data directory as it is, whether or not its member is running.
+
+    The backup lacks any writes that this member has missed. Prefer `Admin.backup` while the
+    cluster has a majority.
+
+    Args:
+        data_dir: The data directory.
+        file: The backup file. It appears only when it is complete, and replaces an earlier backup.
+        progress: As in `inspect_store`.
+
+    Raises:
+        StorageError: If the data is damaged, or `file` cannot be written or is not a backup.
+    """
+    maintenance.backup(Path(data_dir), Path(file), progress)
+
+
+def restore_backup(
+    file: StrPath, data_dir: StrPath, *, owner: str | None = None, progress: Progress | None = None
+) -> None:
+    """Create a data directory from a backup, as the origin of a new cluster.
+
+    Stop all members of the old cluster first. The other members of the new one must start with
+    empty data directories, or with the same backup restored. Later writes are lost.
+
+    Args:
+        file: The backup file.
+        data_dir: The directory to create. If it exists, it must be empty.
+        owner: The name or ID of the user that the member runs as. By default, root leaves the files
+            to the owner of `data_dir` or, if that is new, to the owner of its parent.
+        progress: As in `inspect_store`.
+
+    Raises:
+        StorageError: If the backup is damaged or has a format that this release does not support,
+            or `data_dir` is not empty or not writable.
+        UsageError: If `owner` is unknown, or the directory cannot be given to that user.
+    """
+    maintenance.restore(Path(file), Path(data_dir), progress, owner=owner)
+
+
+def force_new_cluster(
+    data_dir: StrPath, *, salvage: bool = False, progress: Progress | None = None
+) -> None:
+    """Make a stopped member the origin of a new cluster, after the majority is lost for good.
+
+    Committed writes that this member missed are lost, and pending writes that it has are kept.
+    Stop all other members first, and start them again only with empty data directories.
+
+    Args:
+        data_dir: The member's data directory.
+        salvage: Whether to continue from the intact part of damaged data, losing the rest.
+        progress: As in `inspect_store`.
+
+    Raises:
+        StorageError: If the member is running, its data has a format that this release does not
+            support, or its data is damaged and `salvage` is False.
+    """
+    maintenance.force_new_cluster(Path(data_dir), progress, salvage=salvage)
+
+
+def _identify(log: NamedLog) -> Service:
+    if log.name == AIS_LOG_NAME:
+        return "ais"
+    is_name_lost = log.contents.damage and log.contents.metadata is None
+    return "store" if is_name_lost or log.name.startswith(REPLICA_GROUP_PREFIX) else "application"
+
+
+def _replay(log: NamedLog, progress: Progress | None) -> Catalog:
+    name, contents = log
+    if (service := _identify(log)) != "store":
+        raise UsageError(NO_OBJECTS[service])
+    if metadata := contents.metadata:
+        label = f"log {name.decode(errors='replace')!r}"
+        check_level(metadata.level, LEVELS, label, metadata.release)
+    catalog = Catalog()
+    try:
+        # A replay never merges, and has no use for the effects that a catalog returns.
+        maintenance.replay(contents, cast("StateMachine", catalog), progress)
+    except WireError as error:
+        raise StorageError(
+            f"cannot replay log {name.decode(errors='replace')!r}: {error}"
+        ) from error
+    return catalog
+
+
+def _describe(log: NamedLog) -> StoreStatus:
+    metadata = log.contents.metadata
+    _, configuration = maintenance.find_last_view(log.contents)
+    reason = "the status was read from files"
+    if problem := maintenance.find_problem(log):
+        reason += f", in which {problem}"
+    return StoreStatus(
+        cluster=metadata.cluster.hex() if metadata else "",
+        member=metadata.member.hex() if metadata else "",
+        view=metadata.normal_view if metadata else 0,
+        commit_index=metadata.commit if metadata else 0,
+        last_index=metadata.head.index if metadata else 0,
+        size=configuration.size if configuration else 0,
+        is_available=False,
+        reason=reason,
+        members=tuple(
+            StoreMember(each.id.hex(), each.name, "voter", "unknown", configuration.is_durable)
+            for each in sorted(configuration.voters, key=lambda each: each.name)
+        )
+        if configuration
+        else (),
+        removed=configuration.removed if configuration else (),
+        level=metadata.level if metadata else 0,
+    )

@@ -1,0 +1,455 @@
+"""One client's connection to a member: its socket, its requests, and their share of the time."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Callable
+from math import inf
+from typing import Final
+
+from msgspec.structs import replace
+
+from unisono._base.errors import CsError, WireError
+from unisono._base.framing import FrameDecoder
+from unisono._base.levels import Levels, clean_release, describe_mismatch
+from unisono._base.version import VERSION
+from unisono._os import forks
+from unisono._os.watched_socket import Socket
+from unisono.store.server.changes import release_all
+from unisono.store.server.clients import Principal
+from unisono.store.server.gateway import limits
+from unisono.store.server.gateway.budget import Budget, Identity
+from unisono.store.server.gateway.host import Host
+from unisono.store.server.gateway.reads import Reads
+from unisono.store.server.gateway.writes import Writes
+from unisono.store.server.queries import Query
+from unisono.store.wire import messages
+from unisono.store.wire.messages import FRAME_BYTES_MAX, LENGTH_BYTES
+from unisono.store.wire.payloads import encode_value
+
+SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0)
+
+
+class Stream:
+    """A non-blocking socket and its buffers. Only the event loop calls the owner back."""
+
+    def __init__(
+        self, stream: Socket, on_readable: Callable[[], object], on_writable: Callable[[], object]
+    ) -> None:
+        self.decoder = FrameDecoder(LENGTH_BYTES, FRAME_BYTES_MAX, includes_header=False)
+        self.is_open = self.is_reading = True
+        self.is_write_blocked = False
+        self.is_broken = False
+        """Whether a write has failed. The client's last requests can still be read."""
+        self.progress = 0
+        """Increases whenever the client sends something, or makes room for a blocked write."""
+        self.unsent_bytes = 0
+        self._socket = stream
+        self._on_readable, self._on_writable = on_readable, on_writable
+        self._queued: list[bytes] = []
+        self._sending: bytes | memoryview = b""
+        """TLS requires an interrupted write to be repeated with the same data."""
+        stream.watch_readable(on_readable)
+        forks.watch(self)
+
+    def receive(self, buffer: memoryview) -> bool:
+        """Pass one read through `buffer` to the decoder. Return False at the end of the stream."""
+        try:
+            count = self._socket.recv_into(buffer)
+        except BlockingIOError:
+            return True
+        except OSError:
+            return False
+        self.decoder.feed(buffer[:count].tobytes())
+        self.progress += 1
+        return count > 0
+
+    def set_reading(self, *, is_reading: bool) -> None:
+        """Resume or pause reading, which makes the client wait."""
+        self.is_reading = is_reading
+        self._socket.watch_readable(self._on_readable if is_reading else None)
+
+    def queue(self, frame: bytes, *, is_urgent: bool = False) -> None:
+        """Add a frame to the output. If it `is_urgent`, it overtakes the others."""
+        if not self.is_broken:
+            self._queued.insert(0 if is_urgent else len(self._queued), frame)
+            self.unsent_bytes += len(frame)
+
+    def flush(self) -> None:
+        """Send what the socket will take. If it is full, `on_writable` has to call this again."""
+        try:
+            while self.unsent_bytes:
+                if not self._sending:
+                    self._sending, self._queued = b"".join(self._queued), []
+                data = self._sending
+                count = self._socket.sendmsg((data,), (), SEND_FLAGS)
+                self.unsent_bytes -= count
+                self._sending = memoryview(data)[count:] if count < len(data) else b""
+        except BlockingIOError:
+            pass
+        except OSError:
+            self._discard_output()
+        if self.is_write_blocked is not (self.unsent_bytes > 0):
+            self.is_write_blocked = not self.is_write_blocked
+            self._socket.watch_writable(self._on_room if self.is_write_blocked else None)
+
+    def _on_room(self) -> None:
+        self.progress += 1
+        self._on_writable()
+
+    def _discard_output(self) -> None:
+        self._queued, self._sending, self.unsent_bytes, self.is_broken = [], b"", 0, True
+
+    def close(self) -> None:
+        """Close the socket."""
+        self.is_open = self.is_write_blocked = False
+        self._discard_output()
+        self._socket.close()
+        self._on_readable = self._on_writable = bool  # they would form a cycle with the owner
+
+    def disown(self) -> None:
+        """Release the socket in a forked child."""
+        self.is_open = False
+        self._socket.disown()
+
+
+class Connection:
+    """Reads a client's requests as fast as its budgets allow, and sends the replies."""
+
+    def __init__(
+        self,
+        host: Host[Connection],
+        stream: Socket,
+        identity: Identity[Connection],
+        client: Principal,
+    ) -> None:
+        """Start serving an authenticated client."""
+        self.host = host
+        self.identity = identity
+        self.hello: messages.Hello | None = None
+        """The client's first message. It has a scope only if the kernel confirms its `pid`."""
+        self.client = client
+        self.stream = Stream(stream, self._on_readable, self.serve)
+        self.writes = Writes(self)
+        self.reads = Reads(self, self.writes)
+        self._driver = host.member.driver
+        self._loop = asyncio.get_running_loop()
+        self._now = self._loop.time
+        self._pid = client.pid
+        self._budget = Budget(limits.CONNECTION_SHARE, host.connection_demand)
+        self._shared = identity.renewal_budget
+        """The identity's budget that applies. It changes with the first request for data."""
+        self._unbilled, self._bill_at = 0.0, -inf
+        self._deferred: messages.FromClient | None = None
+        """The next request, if it has been decoded and has to wait."""
+        self._awaited: Budget | None = None
+        """The budget from which the connection is expecting a turn."""
+        self._has_input = False
+        """Whether a request may have been received and not handled."""
+        self._is_serving = self._is_status_due = self._has_written = False
+        self._heard = -1, 0.0
+        """The stream's progress at the last check, and the seconds since it changed."""
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the client is still connected."""
+        return self.stream.is_open
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a request other than a long poll is unanswered."""
+        requests = self.reads.count + self.writes.count + self.writes.renewals
+        return bool(requests or self.buffered_bytes)
+
+    def create_query(self, kind: str, name: bytes) -> Query:
+        """Return the context for a request."""
+        release = self.reads.release if self.stream.is_open else release_all
+        member, is_privileged = self.host.member, self.identity.is_privileged
+        return Query(member, member.catalog, kind, name, self.client, is_privileged, release)
+
+    def charge(self, seconds: float) -> None:
+        """Record CPU time that this client has caused, possibly on every member."""
+        if not self.identity.is_privileged:
+            self._budget.charge(seconds)
+            self._shared.charge(seconds)
+
+    def spend(self, seconds: float) -> None:
+        """Record CPU time that is free if no other client is waiting."""
+        self._unbilled += seconds
+        if (now := self._now()) < self._bill_at and self._unbilled < limits.UNBILLED_SECONDS_MAX:
+            return
+        seconds, self._unbilled, self._bill_at = self._unbilled, 0.0, now + limits.BILLING_SECONDS
+        if self.identity.is_privileged:
+            self.host.member.note_demand()
+        else:
+            self._budget.spend(seconds, now)
+            self._shared.spend(seconds, now)
+
+    # -- turns -------------------------------------------------------------------------------------
+
+    def _on_readable(self) -> None:
+        if self._has_input:
+            self.stream.set_reading(is_reading=False)
+        else:
+            self.serve(is_readable=True)
+
+    def wake(self) -> None:
+        """Serve the client now, or soon if more of its replies may follow.
+
+        This is called while the log is being executed, so further requests are left for later.
+        """
+        if self._is_serving or not self.stream.is_open:
+            return
+        if self.writes.count or self.writes.renewals or self._has_input:
+            self.host.expedite(self)
+        else:
+            self.serve()
+
+    def serve(self, *, is_readable: bool = False, has_turn: bool = False) -> None:
+        """Do a bounded part of the client's work, and write what the socket will take."""
+        if not self.stream.is_open:
+            return
+        stream, reads, stopwatch = self.stream, self.reads, self.host.stopwatch
+        started_at, self._is_serving = stopwatch.start(), True
+        try:
+            if is_readable:
+                self._has_input, reads.batch = stream.receive(self.host.read_buffer), None
+                if not self._has_input:
+                    self._on_disconnected()
+            if reads.behind_writes:
+                reads.follow_writes()
+            if not self._budget.is_contended and (has_turn or not self._shared.is_contended):
+                if self._has_input:
+                    self._handle_frames()
+                if reads.ready:
+                    reads.answer_ready(started_at + limits.TURN_SECONDS)
+            if stream.unsent_bytes or self._is_status_due:
+                self._write()
+        finally:
+            seconds, self._is_serving = stopwatch.stop(started_at), False
+        self.spend(seconds)
+        if seconds > limits.STEP_SECONDS_MAX:
+            self.charge(seconds * limits.LONG_TURN_PART)
+        if self._has_input or reads.ready or reads.woken or not stream.is_reading:
+            self._schedule_rest()
+
+    def _schedule_rest(self) -> None:
+        stream = self.stream
+        if not stream.is_open:
+            return
+        if not (self._has_input or stream.is_reading):
+            stream.set_reading(is_reading=True)
+        self.reads.schedule_wakeups()
+        has_answers = self.reads.ready and stream.unsent_bytes <= limits.WRITE_BYTES
+        if self._awaited is None and (has_answers or (self._has_input and self._has_room)):
+            self._awaited = self._budget if self._budget.is_contended else self._shared
+            if self._awaited.is_exhausted:
+                self.host.counters["throttled_requests"] += 1
+            self._awaited.wait(self._on_turn)
+
+    def _on_turn(self) -> None:
+        has_turn, self._awaited = self._awaited is self._shared, None
+        self.serve(has_turn=has_turn)
+
+    # -- input -------------------------------------------------------------------------------------
+
+    @property
+    def _has_room(self) -> bool:
+        reads, writes = self.reads, self.writes
+        return (
+            self.stream.is_open
+            and self.stream.unsent_bytes <= limits.WRITE_BYTES
+            and writes.count < limits.REQUESTS_IN_FLIGHT_MAX
+            and reads.count + writes.renewals < limits.READS_IN_FLIGHT_MAX
+            and reads.size + writes.size < limits.REQUEST_BYTES_IN_FLIGHT_MAX
+        )
+
+    def _on_disconnected(self) -> None:
+        member = self.host.member
+        session = member.catalog.leases.find(self.writes.lease)
+        if session and session.holdings and not self.host.is_stopping:  # else it was told to move
+            event = "has disconnected without closing its session"
+            member.audit.report_loss(session, event, member.catalog.describe_holdings(session))
+        self.close("the client has disconnected")
+
+    def _handle_frames(self) -> None:
+        try:
+            for _ in range(limits.FRAMES_PER_TURN_MAX):
+                if (message := self._deferred) is None:
+                    if (frame := self.stream.decoder.next()) is None:
+                        self._has_input = False
+                        return
+                    message = self._deferred = messages.decode_from_client(frame)
+                if self._shared is not self.identity.budget and self._changes_budget(message):
+                    return
+                if self._shared.is_held or not self._has_room:
+                    return
+                self._deferred = None
+                self._handle(message)
+        except WireError as error:
+            self.host.counters["malformed_messages"] += 1
+            self.refuse(CsError.MESSAGE_ERROR, str(error))
+
+    def _changes_budget(self, message: messages.FromClient) -> bool:
+        """Return True if this is the first request for data, and it has to wait for a turn."""
+        if isinstance(message, messages.Hello | messages.Ping | messages.Renew):
+            return False
+        self._shared = self.identity.budget
+        return self._shared.is_contended
+
+    def _handle(self, message: messages.FromClient) -> None:
+        if (self.hello is None) is not (type(message) is messages.Hello):
+            raise WireError(f"unexpected message {type(message).__name__}")
+        match message:
+            case messages.Read():
+                self.reads.start(message)
+            case messages.Write():
+                self.writes.write(message)
+            case messages.Renew():
+                self.writes.renew(message)
+            case messages.Ping():
+                self.reply(message.id, encode_value(None))
+            case messages.Cancel():
+                self.reads.cancel(message.id)
+            case messages.OpenSession():
+                self.writes.open_session(message)
+            case messages.Resume():
+                self.writes.resume(message)
+            case messages.Hello():
+                self._on_hello(message)
+
+    def _on_hello(self, hello: messages.Hello) -> None:
+        scope = hello.scope if hello.pid == self._pid else ""
+        release = clean_release(hello.release)
+        self.hello = replace(hello, pid=self._pid or hello.pid, scope=scope, release=release)
+        if hello.version != messages.VERSION:
+            supported = Levels(hello.version, hello.version)
+            self._refuse_version("client protocol", messages.VERSION, supported, release)
+        else:
+            self.on_status()
+
+    def _refuse_version(self, what: str, level: int, supported: Levels, release: str) -> None:
+        """Close the connection with a reason that is worded for the client's process."""
+        self.host.counters["incompatible_clients"] += 1
+        reason = describe_mismatch(
+            what,
+            "the member",
+            theirs=Levels(level, level),
+            ours=supported,
+            their_release=VERSION,
+            our_release=release or "unknown",
+        )
+        self.refuse(CsError.VERSION, reason)
+
+    # -- output ------------------------------------------------------------------------------------
+
+    def reply(self, request: int, value: bytes) -> None:
+        """Send a `Reply`."""
+        self.send(messages.Reply(request, self._driver.position.index, value))
+
+    def send(self, message: messages.FromMember, *, may_serve: bool = True) -> None:
+        """Send a message. If it `may_serve`, reads may be answered before it returns."""
+        if self.stream.unsent_bytes <= limits.BACKLOG_BYTES_MAX:
+            self.stream.queue(messages.encode_frame(message))
+        if may_serve:
+            self.wake()
+        else:
+            self.host.expedite(self)
+
+    def on_status(self) -> None:
+        """Send the member's status, or refuse a client that lacks the cluster's format level."""
+        if (hello := self.hello) is None:
+            return
+        level = self.host.member.catalog.level
+        if level and not hello.levels.supports(level):
+            self._refuse_version("format", level, hello.levels, hello.release)
+        else:
+            self._is_status_due = True
+            self.host.expedite(self)
+
+    def _write(self) -> None:
+        stream = self.stream
+        if stream.unsent_bytes > limits.BACKLOG_BYTES_MAX:
+            self.host.counters["slow_clients"] += 1
+            self.close("the client has fallen too far behind")
+            return
+        if stream.is_write_blocked:
+            stream.flush()
+        if stream.is_open and not stream.is_write_blocked:
+            if self._is_status_due:
+                stream.queue(self.host.status_frame, is_urgent=True)
+            self._is_status_due, self._has_written = False, True
+            stream.flush()
+
+    # -- supervision -------------------------------------------------------------------------------
+
+    @property
+    def buffered_bytes(self) -> int:
+        """The approximate memory that the member holds for this client's input and output."""
+        held = self.reads.size + self._deferred_bytes
+        return self.stream.decoder.buffered_bytes + self.stream.unsent_bytes + held
+
+    @property
+    def _deferred_bytes(self) -> int:
+        match self._deferred:
+            case messages.Write(runs=data) | messages.Read(arguments=data):
+                return len(data)
+            case _:
+                return 0
+
+    @property
+    def _silence_seconds_max(self) -> float:
+        if self.identity.is_privileged:
+            return inf
+        if self.hello is None:
+            return limits.HELLO_SECONDS_MAX
+        if self.buffered_bytes:
+            return limits.SILENCE_SECONDS_MAX
+        return limits.IDLE_SECONDS_MAX if self._pid is None else inf
+
+    def check_liveness(self, seconds: float) -> None:
+        """Close the connection if the client has been silent too long. Call it every `seconds`."""
+        stream, (version, silence) = self.stream, self._heard
+        if stream.is_broken:
+            self._on_disconnected()
+            return
+        is_kept_waiting = self._has_input and not stream.unsent_bytes
+        if is_kept_waiting and not self._has_written:
+            self.on_status()  # its pings are not being read
+            self.serve()
+        self._has_written = False
+        current = stream.progress if self.hello else -1
+        silence = silence + seconds if current == version and not is_kept_waiting else 0.0
+        self._heard = current, silence
+        if silence and silence > self._silence_seconds_max:
+            self.host.counters["silent_clients"] += 1
+            self.close("the client is silent")
+
+    def refuse(self, code: CsError, reason: str) -> None:
+        """Tell the client why, if the socket has room for that, and close the connection."""
+        if self.stream.is_open:
+            self.stream.queue(messages.encode_frame(messages.Refusal(code, reason)))
+            self.stream.flush()
+            self.close(reason)
+
+    def close(self, _reason: str) -> None:
+        """Close the connection. The client's session outlives it for a while."""
+        if self.stream.is_open:
+            self.stream.close()
+            self._on_closed()
+
+    def _on_closed(self) -> None:
+        if self._awaited is not None:
+            self._awaited.cancel(self._on_turn)
+        self.reads.close()
+        self.writes.leave_session()
+        self.host.on_closed(self)
+        self._loop.call_soon(self._dismantle)
+
+    def _dismantle(self) -> None:
+        """Break the reference cycles, once the turn that has closed the connection is over.
+
+        The garbage collector does not know the size of a TLS session, and would leave thousands.
+        """
+        del self.reads, self.writes

@@ -1,0 +1,80 @@
+"""The gateway as its connections see it, and a connection as its requests see it."""
+
+from collections import Counter
+from typing import Any, Protocol, TypeVar
+
+from unisono._base.errors import CsError
+from unisono._os.lease_host import ProcessIdentity
+from unisono.store.server.clients import Principal
+from unisono.store.server.gateway.budget import Budget, Demand, Identity, Stopwatch
+from unisono.store.server.member import Member
+from unisono.store.server.queries import Query
+from unisono.store.wire import messages
+
+C_contra = TypeVar("C_contra", contravariant=True)
+
+
+class Host(Protocol[C_contra]):
+    """See `Gateway` for the meaning of each attribute."""
+
+    member: Member
+    counters: Counter[str]
+    stopwatch: Stopwatch
+    fan_out: Budget
+    connection_demand: Demand
+    read_buffer: memoryview
+    origin: ProcessIdentity
+    status_frame: bytes
+    is_stopping: bool
+
+    def expedite(self, connection: C_contra) -> None:
+        """Arrange for `connection.serve` to be called."""
+
+    def on_closed(self, connection: C_contra) -> None:
+        """Discard a connection."""
+
+
+class Output(Protocol):
+    """The state of a connection's `Stream`."""
+
+    @property
+    def is_open(self) -> bool:
+        """Whether replies can still be sent."""
+
+    @property
+    def unsent_bytes(self) -> int:
+        """The size of the replies that the socket has yet to take."""
+
+
+class Peer(Protocol):
+    """See `Connection` for the meaning of each attribute."""
+
+    host: Host[Any]
+    identity: Identity[Any]
+    client: Principal
+    hello: messages.Hello | None
+
+    @property
+    def stream(self) -> Output:
+        """The connection's socket."""
+
+    def create_query(self, kind: str, name: bytes) -> Query:
+        """Return the context for a request."""
+
+    def charge(self, seconds: float) -> None:
+        """Record CPU time that this client has caused."""
+
+    def spend(self, seconds: float) -> None:
+        """Record CPU time that is free if no other client is waiting."""
+
+    def wake(self) -> None:
+        """Serve the client now, or soon if more of its replies may follow."""
+
+    def reply(self, request: int, value: bytes) -> None:
+        """Send a `Reply`."""
+
+    def send(self, message: messages.FromMember, *, may_serve: bool = True) -> None:
+        """Send a message."""
+
+    def refuse(self, code: CsError, reason: str) -> None:
+        """Close the connection, and tell the client why."""

@@ -1,0 +1,152 @@
+"""The cluster keys that a member accepts, which its TLS authorities and its sealed log follow.
+
+A member with a ring of its own gets them from that ring's key rotation. A member on a daemon
+follows its key files, which may be the daemon's.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from typing import Any, Final, NamedTuple, Protocol, TypeAlias, TypeVar
+
+from msgspec import Struct, msgpack
+
+from unisono._base.crypto.keys import derive
+from unisono._base.errors import ConfigError
+from unisono._os.linux.cluster_key import read_cluster_key, read_cluster_keys
+from unisono.engine.wire.stream_protocol import Verb
+
+LOG: Final = logging.getLogger("unisono")
+POLL_SECONDS: Final = 1.0
+"""The interval at which key files are read."""
+T = TypeVar("T")
+Keys: TypeAlias = dict[str, bytes]
+"""Keys by role: "active" first, and during a rotation "next" or "previous"."""
+
+
+class KeyUser(NamedTuple):
+    """A client that has shown valid credentials since the member started."""
+
+    name: str
+    key: str
+    """The fingerprint of the key that has signed them."""
+    host: str
+    """The address from which it is connected, or "" if it has disconnected."""
+
+
+class KeyReport(Struct, frozen=True):
+    """What one member reports about its keys, which it names by their fingerprints."""
+
+    name: str
+    keys: dict[str, str]
+    configured: str
+    """The key in the member's key file or environment, or "" if there is none."""
+    file: str
+    """The file in which the member keeps the active key, or "" if there is none."""
+    clients: list[KeyUser]
+
+
+class Rotate(Protocol):
+    """Runs one step of a ring's key rotation."""
+
+    def __call__(
+        self, verb: Verb, argument: bytes, *, force: bool, seconds: float
+    ) -> Awaitable[dict[str, Any]]:
+        """Return the response, in which `text` explains a failure."""
+
+
+class Keyring:
+    """The current keys of one member. It is empty if the member has no key."""
+
+    def __init__(self, source: Path | bytes = b"") -> None:
+        self.source = source
+        """The configured key, or its file."""
+        self.cluster = ""
+        """The name of the cluster, on which fingerprints depend."""
+        self.keys: Keys = {}
+        self.file = source if isinstance(source, Path) else None
+        """See `KeyReport.file`."""
+        self.rotate: Rotate | None = None
+        self.on_change: list[Callable[[], object]] = []
+        self.list_users: Callable[[], list[KeyUser]] = list
+
+    @property
+    def fingerprints(self) -> dict[str, str]:
+        """The fingerprint of each key, by role."""
+        return {role: self.identify(key) for role, key in self.keys.items()}
+
+    def identify(self, key: bytes) -> str:
+        """Return the fingerprint of a key."""
+        return derive(key, self.cluster).fingerprint
+
+    def outdated_clients(self) -> list[str]:
+        """Return the names of the clients that are connected with the previous key."""
+        previous = self.fingerprints.get("previous")
+        users = self.list_users() if previous else ()
+        return sorted({each.name for each in users if each.host and each.key == previous})
+
+    def update(self, keys: Keys) -> None:
+        """Replace the keys."""
+        if keys != self.keys:
+            old, self.keys = self.keys.get("active"), keys
+            if old and old not in keys.values():
+                LOG.warning(
+                    "Key %s was replaced without a rotation, so its credentials are now refused",
+                    self.identify(old),
+                )
+            for callback in self.on_change:
+                callback()
+
+    @asynccontextmanager
+    async def follow_source(self) -> AsyncGenerator[Keyring, None]:
+        """Load the configured keys, and follow their files in a block. Raises ConfigError."""
+        if isinstance(self.source, Path):
+            async with follow_file(self.source, read_cluster_keys, self.update, POLL_SECONDS):
+                yield self
+        else:
+            self.update({"active": self.source})
+            yield self
+
+    async def report(self, name: str) -> bytes:
+        """Return the encoded `KeyReport` of the member `name`."""
+        key = self.source
+        if isinstance(key, Path):  # a mounted secret changes while the member runs
+            path, key = key, b""
+            with suppress(ConfigError, OSError, RuntimeError):
+                key = await asyncio.to_thread(read_cluster_key, path)
+        configured = self.identify(key) if key else ""
+        file = str(self.file or "").encode(errors="replace").decode()
+        users = self.list_users()
+        return msgpack.encode(KeyReport(name, self.fingerprints, configured, file, users))
+
+
+@asynccontextmanager
+async def follow_file(
+    path: Path, read: Callable[[Path], T], apply: Callable[[T], object], seconds: float
+) -> AsyncGenerator[None, None]:
+    """Apply a file's contents now, and every `seconds` in a block. Only the first read raises."""
+
+    async def poll() -> None:
+        problem = ""
+        while True:
+            await asyncio.sleep(seconds)
+            try:
+                contents = await asyncio.to_thread(read, path)
+            except (ConfigError, OSError, RuntimeError) as error:  # RuntimeError: no thread
+                if problem != (problem := str(error)):
+                    LOG.warning("Keeping the previous contents of %s: %s", path, error)
+            else:
+                problem = ""
+                apply(contents)
+
+    apply(await asyncio.to_thread(read, path))
+    task = asyncio.create_task(poll())
+    try:
+        yield
+    finally:
+        task.cancel()
+        await asyncio.wait([task])

@@ -1,0 +1,404 @@
+"""The members' side of a lease: deciding when a silent holder can no longer be using it.
+
+Mutual exclusion rests on four rules (Gray and Cheriton, 1989), none of which compares two clocks:
+
+1. A holder counts from the time at which it *sent* its last confirmed renewal.
+2. It uses a grant only while that count leaves it a grace period in which to stop.
+3. Members count from the time at which they *saw* the renewal, which is later, and stretch the
+   lease by the bound on clock rates.
+4. Their expiry takes effect only if the log has no later renewal.
+
+Expiring later is always safe, so members do not count time in which the holder could not renew.
+Nor does it matter how far a member lags behind the log: it sees a renewal later (rule 3), and an
+expiry that it submits in the meantime is void (rule 4).
+
+Members log the progress of long countdowns, as etcd does with its lease checkpoints. Otherwise a
+lease of a day would never end under daily restarts. A member that continues from a checkpoint has
+seen it after it was measured, so rule 3 still holds.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Hashable, Sequence
+from functools import partial
+from heapq import heapify, heappop, heappush
+from itertools import islice
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from unisono._base.errors import CommitUnknown
+from unisono._base.lease_timing import CLOCK_RATE_RATIO_MAX
+from unisono._os.lease_host import ProcessIdentity, lease_host
+from unisono._os.linux.process_table import process_table
+from unisono.replication.driver import LOG, ReplicaDriver
+from unisono.replication.protocol.client import CommitCallback
+from unisono.replication.status import StoreWait
+from unisono.store.limits import (
+    CLOCK_CHECKPOINT_SECONDS,
+    FIRST_CHECKPOINT_SECONDS,
+    LEASES_PER_ENTRY_MAX,
+)
+from unisono.store.state.catalog import Catalog
+from unisono.store.state.lease_records import LeaseRecord
+from unisono.store.state.operations import (
+    EndDelay,
+    Evict,
+    Expire,
+    LeaseCheckpoint,
+    encode_operation,
+)
+
+TICK_SECONDS: Final = 0.25
+STEP_SECONDS_MAX: Final = 0.4
+"""The most that counts of the time between two ticks. For the rest, this member was stalled."""
+OUTAGE_SECONDS: Final = 1.0
+"""The time without a majority after which all countdowns return to their last checkpoint."""
+REPRIEVE_SECONDS: Final = 2.0
+"""The time left after a view change, before which the ring may have been stuck unnoticed."""
+REPRIEVES_MAX: Final = 3
+"""How often one countdown is extended like that, so that a flapping member cannot stop it."""
+CHECKPOINT_PROGRESS_SECONDS: Final = 4.0
+"""The least progress that is logged. It keeps members from repeating each other's checkpoints."""
+TIMER_SECONDS_MIN: Final = 0.001
+EXIT_POLL_SECONDS: Final = 0.1
+"""The interval between checks whether an absent member on this host has exited."""
+CLIENT_EXIT_POLLS_SECONDS: Final = (0.01, 0.05, 0.25, 1.0, 4.0)
+"""The pauses between such checks of a client. Its socket closes just before it has exited."""
+STALE_COUNTDOWNS_MAX: Final = 1_024
+LOCK_DELAY: Final = (
+    "no lock is granted until the holders from before a restore, an upgrade or a loss of data "
+    "must have stopped. If they all have, run `unisono admin end-lock-delay`"
+)
+
+
+class _Countdown(Struct, frozen=True, gc=False):
+    renewed_at: int
+    due: float
+    reprieves: int = 0
+
+
+class LeaseExpiry:
+    """Ends silent leases and lock delays. Every member runs one.
+
+    A renewal leaves the heap alone: an entry that comes up too early is pushed again.
+    """
+
+    def __init__(self, driver: ReplicaDriver, catalog: Catalog, default_seconds: float) -> None:
+        """Prepare the countdowns. `default_seconds` is the length of a default session."""
+        self.connected: dict[int, int] = {}
+        """The attempt of each session whose client is connected to this member."""
+        self._driver = driver
+        self._default_seconds = default_seconds
+        self._catalog = catalog
+        self._table = catalog.leases
+        self._loop = asyncio.get_running_loop()
+        self._now = lease_host.get().now
+        self._scope = lease_host.get().identify().scope
+        self._processes = process_table.get()
+        self._clock, self._read_at = 0.0, self._now()
+        self._paused_at: float | None = self._now()
+        self._countdowns: dict[int, _Countdown] = {}
+        self._heap: list[tuple[float, int]] = []
+        self._overdue: dict[int, _Countdown] = {}
+        self._is_proposing = self._is_tick_due = False
+        self._checkpoint_at = self._checkpoint_seconds = FIRST_CHECKPOINT_SECONDS
+        self._unvisited: list[int] = []
+        """The leases that the current checkpoint has yet to look at."""
+        self._neighbours: dict[int, bool] = {}
+        """The sessions in members' processes on this host, and whether each was seen running."""
+        self._timers: dict[Hashable, asyncio.TimerHandle] = {}
+        self._delay = 0, 0.0
+        """The log index of the last lock delay, and when this member first saw it."""
+        self._has_logged_delay = False
+        self._is_closed = False
+
+    def close(self) -> None:
+        """Stop all countdowns."""
+        self._is_closed = True
+        for timer in self._timers.values():
+            timer.cancel()
+
+    def _set_timer(self, key: Hashable, seconds: float, callback: Callable[[], object]) -> None:
+        if timer := self._timers.pop(key, None):
+            timer.cancel()
+        if not (self._is_closed or self._driver.stopped.is_set()):
+            self._timers[key] = self._loop.call_later(max(seconds, TIMER_SECONDS_MIN), callback)
+
+    def _submit(self, operation: object, callback: CommitCallback = bool) -> None:
+        if not self._driver.stopped.is_set():
+            self._driver.submit((encode_operation(operation),), callback)
+
+    # -- the clock ---------------------------------------------------------------------------------
+
+    def _read_clock(self) -> float:
+        """Return the time in which holders could renew. It never runs faster than the host's."""
+        now = self._now()
+        if self._paused_at is None:
+            self._clock += min(now - self._read_at, STEP_SECONDS_MAX)
+        self._read_at = now
+        return self._clock
+
+    def on_synced(self, default_seconds: float) -> None:
+        """Handle the start of a view, which may need longer sessions or have lost a neighbour."""
+        self._default_seconds = default_seconds
+        self._poll_neighbours()
+
+    def on_status(self) -> None:
+        """Stop the clock while there is no majority."""
+        self._read_clock()
+        if not self._driver.is_synced:
+            self._paused_at = self._read_at if self._paused_at is None else self._paused_at
+        elif self._paused_at is not None:
+            if self._read_at - self._paused_at > OUTAGE_SECONDS:
+                for lease in self._table.live.values():
+                    self._restart(lease)
+                self._rebuild_heap()  # another member's checkpoint can bring a deadline forward
+            self._paused_at = None
+            self._tick_soon()
+
+    async def advance(self, seconds: float) -> None:
+        """Skip time for the leases that outlive their processes. This is for tests."""
+        for number, countdown in self._countdowns.items():
+            if not self._table.live[number].client:
+                self._countdowns[number] = replace(countdown, due=countdown.due - seconds)
+        self._rebuild_heap()
+        self._tick()
+        while self._overdue or self._table.ending:
+            await asyncio.sleep(TIMER_SECONDS_MIN)
+            self._tick()
+
+    # -- countdowns --------------------------------------------------------------------------------
+
+    def on_renewal(self, lease: LeaseRecord) -> None:
+        """Restart a lease's countdown. For a session that holds nothing, that can wait."""
+        is_plain_session = lease.client and not (lease.holdings or lease.origin)
+        if is_plain_session and lease.id in self._countdowns:
+            return
+        self._restart(lease)
+        if lease.origin is not None and lease.id not in self._neighbours:
+            self._note_neighbour(lease.id, ProcessIdentity(*lease.origin))
+
+    def on_attached(self, lease: LeaseRecord) -> None:
+        """Start counting for a session that has been left alone because it held nothing."""
+        countdown = self._countdowns.get(lease.id) or self._overdue.get(lease.id)
+        if countdown is None or countdown.renewed_at != lease.renewed_at:
+            self._restart(lease)
+
+    def on_ended(self, lease: LeaseRecord) -> None:
+        """Discard a countdown, and see to any holdings that this entry leaves."""
+        for index in (self._countdowns, self._overdue, self._neighbours):
+            index.pop(lease.id, None)
+        if len(self._heap) > 2 * len(self._countdowns) + STALE_COUNTDOWNS_MAX:
+            self._rebuild_heap()
+        if self._table.ending:
+            self._tick_soon()
+
+    def on_reset(self) -> None:
+        """Bring the countdowns up to date with the table."""
+        previous, now = self._countdowns | self._overdue, self._read_clock()
+        self._countdowns, self._overdue = {}, {}
+        for lease in self._table.live.values():
+            old = previous.get(lease.id)
+            earliest = now + min(REPRIEVE_SECONDS, lease.seconds)
+            if old is None or old.renewed_at != lease.renewed_at:
+                self.on_renewal(lease)
+            elif old.due < earliest and old.reprieves < REPRIEVES_MAX:
+                self._countdowns[lease.id] = _Countdown(old.renewed_at, earliest, old.reprieves + 1)
+            else:
+                due = min(old.due, now + self._find_remaining(lease))
+                self._countdowns[lease.id] = replace(old, due=due)
+        self._checkpoint_seconds = FIRST_CHECKPOINT_SECONDS  # more restarts are likely to follow
+        self._checkpoint_at = min(self._checkpoint_at, now + FIRST_CHECKPOINT_SECONDS)
+        self._rebuild_heap()
+        self._tick_soon()
+        began_at = self._catalog.locks.counters.delayed_at
+        if began_at and began_at != self._delay[0]:
+            self._delay = began_at, self._now()
+            self._check_delay_soon(None)
+
+    def _find_remaining(self, lease: LeaseRecord) -> float:
+        """Return the seconds that the log leaves a lease, but enough for a holder to reconnect."""
+        seconds = lease.seconds * CLOCK_RATE_RATIO_MAX
+        return max(seconds - lease.silent_seconds, min(REPRIEVE_SECONDS, seconds))
+
+    def _restart(self, lease: LeaseRecord) -> None:
+        due = self._read_clock() + self._find_remaining(lease)
+        if lease.id not in self._countdowns:
+            self._overdue.pop(lease.id, None)
+            heappush(self._heap, (due, lease.id))
+            if self._heap[0][1] == lease.id:
+                self._tick_soon()
+        self._countdowns[lease.id] = _Countdown(lease.renewed_at, due)
+
+    def _rebuild_heap(self) -> None:
+        self._heap = [(each.due, number) for number, each in self._countdowns.items()]
+        heapify(self._heap)
+
+    def _tick_soon(self) -> None:
+        """Bring the next tick forward. A stream of new sessions must not keep postponing it."""
+        if not self._is_tick_due:
+            self._is_tick_due = True
+            self._set_timer("tick", 0, self._tick)
+
+    def _tick(self) -> None:
+        self._is_tick_due = False
+        if self._paused_at is not None:
+            return
+        heap, now = self._heap, self._read_clock()
+        for _ in range(LEASES_PER_ENTRY_MAX):
+            if not heap or heap[0][0] > now:
+                break
+            self._check(heappop(heap)[1], now)
+        self._expire()
+        self._checkpoint(now)
+        if heap:
+            self._set_timer("tick", min(heap[0][0] - now, TICK_SECONDS), self._tick)
+
+    def _check(self, number: int, now: float) -> None:
+        if (countdown := self._countdowns.get(number)) is None:
+            return
+        if countdown.due > now:
+            heappush(self._heap, (countdown.due, number))
+            return
+        del self._countdowns[number]
+        if (lease := self._table.live[number]).renewed_at != countdown.renewed_at:
+            self._restart(lease)
+        elif not self._is_left_alone(lease):
+            self._overdue[number] = countdown
+
+    def _is_left_alone(self, lease: LeaseRecord) -> bool:
+        """Return True for a session that holds nothing, if its client may still be connected."""
+        if lease.holdings:
+            return False
+        if lease.gateway == self._driver.core.client.id:
+            return lease.id in self.connected
+        return lease.gateway in self._catalog.participants
+
+    def _expire(self) -> None:
+        """Keep only one step's work in flight, since many clients may fall silent at once."""
+        has_work = self._overdue or self._table.ending
+        if has_work and not self._is_proposing:
+            first = islice(self._overdue.items(), LEASES_PER_ENTRY_MAX)
+            leases = tuple((number, each.renewed_at) for number, each in first)
+            self._propose(Expire(self._catalog.view_index, leases))
+
+    def _checkpoint(self, now: float) -> None:
+        """Log the progress of the next few countdowns, if a checkpoint is due or under way."""
+        if now >= self._checkpoint_at and not self._unvisited:
+            self._unvisited = [*self._countdowns]
+            self._checkpoint_seconds = min(2 * self._checkpoint_seconds, CLOCK_CHECKPOINT_SECONDS)
+            self._checkpoint_at = now + self._checkpoint_seconds
+        if self._is_proposing:
+            return
+        rows = []
+        for _ in range(min(len(self._unvisited), LEASES_PER_ENTRY_MAX)):
+            number = self._unvisited.pop()
+            lease, countdown = self._table.find(number), self._countdowns.get(number)
+            if lease and countdown and self._needs_checkpoints(lease):
+                seconds = lease.seconds * CLOCK_RATE_RATIO_MAX - (countdown.due - now)
+                if seconds >= lease.silent_seconds + CHECKPOINT_PROGRESS_SECONDS:
+                    rows.append((number, countdown.renewed_at, seconds))
+        if rows:
+            self._propose(LeaseCheckpoint(self._catalog.view_index, tuple(rows)))
+
+    def _needs_checkpoints(self, lease: LeaseRecord) -> bool:
+        """Return False for a default session, whose holder needs all of it after an outage."""
+        is_long = lease.seconds > self._default_seconds
+        return not lease.client or (is_long and bool(lease.holdings))
+
+    def _propose(self, operation: Expire | LeaseCheckpoint) -> None:
+        self._is_proposing = True
+        # A primary that is partitioned unawares would append this, and commit it after the
+        # outage. A read only finishes in the next view then, where the operation is void.
+        if not self._driver.stopped.is_set():
+            self._driver.read(lambda _: self._submit(operation, self._on_proposed))
+
+    def _on_proposed(self, _unknown: CommitUnknown | None) -> None:
+        self._is_proposing = False
+        self._tick_soon()
+
+    # -- the lock delay ----------------------------------------------------------------------------
+
+    def _check_delay_soon(self, _unknown: CommitUnknown | None) -> None:
+        self._set_timer("delay", 0, self._check_delay)
+
+    def describe_delay(self) -> StoreWait | None:
+        """Return the lock delay, if one is in force."""
+        counters, (_, seen_at) = self._catalog.locks.counters, self._delay
+        if not counters.delayed_at:
+            return None
+        seconds = max(counters.seconds_max, self._default_seconds) * CLOCK_RATE_RATIO_MAX
+        remaining = seen_at + seconds - self._now()
+        return StoreWait("lock-delay", LOCK_DELAY, max(remaining, 0.0))
+
+    def _check_delay(self) -> None:
+        """End the lock delay once it outlasts the leases that lost entries may have granted."""
+        delay = self.describe_delay()
+        if delay is None:
+            if self._has_logged_delay:
+                LOG.info("The lock delay has ended")
+            self._has_logged_delay = False
+        elif not self._driver.is_synced:
+            self._set_timer("delay", TICK_SECONDS, self._check_delay)
+        elif delay.seconds_left:
+            if not self._has_logged_delay:
+                LOG.warning("Lock delay of %.0f s: %s", delay.seconds_left, delay.text)
+            self._has_logged_delay = True
+            self._set_timer("delay", min(delay.seconds_left, TICK_SECONDS), self._check_delay)
+        else:
+            counters = self._catalog.locks.counters
+            end = EndDelay(counters.delayed_at, counters.seconds_max)
+            self._submit(end, self._check_delay_soon)
+
+    # -- processes on this host --------------------------------------------------------------------
+
+    def _note_neighbour(self, session: int, origin: ProcessIdentity) -> None:
+        if self._scope and origin.scope == self._scope:
+            self._neighbours[session] = self._processes.is_running(origin)
+
+    def _poll_neighbours(self) -> None:
+        """Evict the sessions of members that have left the view and exited.
+
+        The scope alone is not proof that a process ID refers to this host's processes, because VMs
+        cloned from a running one share its boot ID.
+        """
+        for number, was_seen_running in [*self._neighbours.items()]:
+            lease = self._table.find(number)
+            if lease is not None and lease.gateway in self._catalog.participants:
+                continue
+            if lease is None or lease.origin is None:
+                del self._neighbours[number]
+            elif not (was_seen_running or lease.process[0] == self._driver.me[0]):
+                continue
+            elif self._processes.has_exited(lease.origin[1]):
+                del self._neighbours[number]
+                self._submit(Evict(number))
+            else:
+                self._set_timer("neighbours", EXIT_POLL_SECONDS, self._poll_neighbours)
+
+    def on_client_lost(self, session: int, attempt: int, scope: str, pid: int) -> None:
+        """Start counting for a disconnected client, and evict it if its process exits soon.
+
+        The client must have named the same `pid` as the kernel, or that may be the ID of a proxy.
+        """
+        if self.connected.get(session) != attempt:
+            return
+        del self.connected[session]
+        if (lease := self._table.find(session)) and not lease.holdings:
+            self._restart(lease)
+        if scope and scope == self._scope:
+            self._poll_client(session, pid, CLIENT_EXIT_POLLS_SECONDS)
+
+    def _poll_client(self, session: int, pid: int, pauses: Sequence[float]) -> None:
+        if timer := self._timers.pop(session, None):
+            timer.cancel()
+        if session not in self._table.live:
+            return
+        if self._processes.has_exited(pid):
+            self._submit(Evict(session))
+        elif pauses:
+            poll = partial(self._poll_client, session, pid, pauses[1:])
+            self._set_timer(session, pauses[0], poll)

@@ -1,0 +1,505 @@
+"""A member of the store: one replica of the log, and the catalog that executes it.
+
+A gateway passes each client's write to `Member.write`, which submits it to the driver. Once a
+majority has stored the entry, every member executes it, and the one that has submitted it gives the
+outcome back to its gateway. The member also runs what depends on time, which the catalog must not
+read: `LeaseExpiry` and `KeyExpiry` turn deadlines into entries of the log.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import AsyncExitStack, suppress
+from dataclasses import replace
+from functools import partial
+from hashlib import blake2b
+from math import ceil, inf
+from pathlib import Path
+from typing import Final, NamedTuple, Protocol
+
+from msgspec import Struct
+
+from unisono._base.errors import CommitUnknown, UnisonoError, UsageError
+from unisono._base.inline_calls import run_inline
+from unisono._base.lease_timing import (
+    FAILURE_DETECTION_SECONDS,
+    PAIR_DECISION_SECONDS,
+    default_lease,
+)
+from unisono._base.limits import GROUP_NAME_BYTES_MAX, REPLICA_GROUP_PREFIX
+from unisono._os import forks
+from unisono.replication.admin.control_socket import serve_admin
+from unisono.replication.driver import LOG, ReplicaDriver
+from unisono.replication.events import Synced
+from unisono.replication.interfaces import MemberHost, Store
+from unisono.replication.latency import LatencyMeter
+from unisono.replication.levels import LEVELS
+from unisono.replication.protocol.client import CommitCallback
+from unisono.replication.protocol.log import LogEntry, ViewRecord
+from unisono.replication.protocol.settings import ReplicaSettings
+from unisono.replication.status import StoreStatus, StoreWait, list_waits
+from unisono.replication.store import open_store
+from unisono.store.limits import REMOTE_LEASE_SECONDS_MAX
+from unisono.store.server.admin.live import StoreAdmin
+from unisono.store.server.audit import Audit
+from unisono.store.server.capacity import CapacityMonitor
+from unisono.store.server.changes import Changes
+from unisono.store.server.clients import ClientInfo
+from unisono.store.server.gateway.budget import Demand, Stopwatch
+from unisono.store.server.idle_consumers import IdleConsumers
+from unisono.store.server.key_expiry import KeyExpiry
+from unisono.store.server.key_watches import Watches
+from unisono.store.server.keyring import Keyring
+from unisono.store.server.lease_expiry import LeaseExpiry
+from unisono.store.server.renewals import Renewals
+from unisono.store.state import effects, heap
+from unisono.store.state.catalog import Catalog, CatalogReceiver
+from unisono.store.state.lease_records import Outcome
+from unisono.store.state.operations import ClientWrite, encode_operation
+
+STALL_WARNING_SECONDS: Final = 5.0
+"""How long a member waits for a view before it logs the reason."""
+LEASE_SECONDS: Final = 10.0
+_SESSION_SHARE: Final = 0.8
+"""The part of its `lease` for which a client asks, so that its work moves within the whole."""
+_HOLDER_SHARE: Final = 0.7
+"""The part for which it keeps its locks without a renewal."""
+_HASH_BYTES: Final = 16
+
+
+def log_name(namespace: str) -> bytes:
+    """Return the name of a namespace's group and log."""
+    name = REPLICA_GROUP_PREFIX + namespace.encode()
+    if len(name) <= GROUP_NAME_BYTES_MAX:
+        return name
+    digest = blake2b(name, digest_size=_HASH_BYTES).hexdigest().encode()
+    return name[: GROUP_NAME_BYTES_MAX - len(digest)] + digest
+
+
+async def choose_lease(host: MemberHost) -> float:
+    """Return a lease with which holders keep their locks while the ring replaces a node."""
+    seconds = FAILURE_DETECTION_SECONDS
+    # Over libqb, the query needs a new connection and may need a new thread (RuntimeError).
+    with suppress(UnisonoError, OSError, RuntimeError):
+        async with asyncio.timeout(FAILURE_DETECTION_SECONDS):
+            seconds = await host._exclusion_seconds() or seconds
+    needed = ceil(default_lease(seconds) / _HOLDER_SHARE)
+    return min(max(LEASE_SECONDS, float(needed)), REMOTE_LEASE_SECONDS_MAX)
+
+
+class MemberSettings(NamedTuple):
+    """A member's configuration, including what it takes from its ring."""
+
+    data_dir: Path
+    namespace: str
+    name: str
+    """The name by which operators know this member."""
+    voters: int
+    cluster_name: str
+    failure_detection_seconds: float
+    lease_seconds: float
+    """The result of `choose_lease`."""
+    follows_node_list: bool = False
+    """Whether `voters` is the number of a daemon's nodes, rather than an operator's choice."""
+
+
+class Execution(Struct, gc=False):
+    """What this member has seen of a request."""
+
+    was_seen: bool = False
+    """Whether its entry was applied here, rather than skipped by a state transfer."""
+    outcome: Outcome | None = None
+    """None if the entry was void."""
+    cpu_seconds: float = 0.0
+
+
+class Frontend(Protocol):
+    """A gateway, as its member sees it."""
+
+    is_public: bool
+
+    def on_status(self) -> None:
+        """Handle a possible change of the member's status."""
+
+    def count_clients(self) -> dict[str, int]:
+        """Return the number of connections, and counters of what has happened to clients."""
+
+    def list_clients(self) -> list[ClientInfo]:
+        """Return the connected clients, sorted by name and host."""
+
+
+class Member:
+    """Runs the replica of one namespace in a background task, between `start` and `close`."""
+
+    def __init__(
+        self,
+        host: MemberHost,
+        settings: MemberSettings,
+        keyring: Keyring,
+        read_blackbox: Callable[[bool], bytes] | None = None,
+    ) -> None:
+        """Create the member on the running event loop, without any I/O.
+
+        Args:
+            host: The ring, which must be open.
+            settings: The member's configuration.
+            keyring: The cluster keys that the member accepts.
+            read_blackbox: Returns the process's dump for `unisono blackbox`, if it keeps one.
+        """
+        self.host = host
+        self.settings = settings
+        self.keyring = keyring
+        self.log_name = log_name(settings.namespace)
+        self.lease_seconds = settings.lease_seconds
+        """The default for a client's `lease`."""
+        self.catalog = Catalog()
+        store = open_store(settings.data_dir, self.log_name)
+        self.driver = self._create_driver(store)
+        self.capacity = CapacityMonitor(self.driver, self.catalog, store)
+        self.client = self.driver.core.client.id
+        """The ID under which this process appears in the log."""
+        self.changes = Changes()
+        self.driver.core.is_watched = self.changes.has_waiters
+        self.key_watches: dict[bytes, Watches] = {}
+        self.idle_consumers: dict[bytes, IdleConsumers] = {}
+        self.stopwatch = Stopwatch()
+        self.read_latency, self.write_latency = LatencyMeter(), LatencyMeter()
+        self.connection_demand, self.identity_demand = Demand(), Demand()
+        self._loop = asyncio.get_running_loop()
+        self._gateways: dict[Frontend, None] = {}
+        self._executions: dict[tuple[int, int, int], Execution] = {}
+        """The requests in flight, by lease, attempt and number."""
+        self._task: asyncio.Task[None] | None = None
+        self._closing = asyncio.Event()
+        self._end_reason: Exception | None = None
+        self._searches_until = inf
+        """Until this time, a member that has never had a view may still find the others."""
+        self._warning_timer: asyncio.TimerHandle | None = None
+        self._last_warning = ""
+        self._is_freeing = False
+        self.audit = Audit(self.driver)
+        self.expiry = LeaseExpiry(self.driver, self.catalog, self.lease_seconds * _SESSION_SHARE)
+        self.renewals = Renewals(self.driver, self.catalog.leases)
+        self.key_expiry = KeyExpiry(self.driver, self.catalog)
+        self.admin = StoreAdmin(
+            self.driver,
+            self.log_name,
+            self.catalog,
+            keyring,
+            complete_status=self.complete_status,
+            read_blackbox=read_blackbox,
+        )
+
+    def _create_driver(self, store: Store) -> ReplicaDriver:
+        name, voters = self.settings.name, self.settings.voters
+        driver = ReplicaDriver(
+            ReplicaSettings(name, voters, is_durable=True, levels=LEVELS),
+            self,
+            store=store,
+            watch=self._on_event,
+        )
+        driver.on_status = self._on_status
+        driver.survey.report = partial(self.keyring.report, name)
+        return driver
+
+    # -- starting and stopping ---------------------------------------------------------------------
+
+    async def start(self) -> None:
+        """Load the data and join the group, without waiting for the other members."""
+        started = self._loop.create_future()
+        self._task = asyncio.create_task(self._run(started))
+        forks.watch(self)
+        try:
+            await asyncio.wait([started, self._task], return_when=asyncio.FIRST_COMPLETED)
+        except asyncio.CancelledError:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+            raise
+        if self._end_reason is not None:
+            raise self._end_reason
+        self._searches_until = min(self._searches_until, self._loop.time() + self.lease_seconds)
+        self._schedule_warning()
+
+    async def _run(self, started: asyncio.Future[None]) -> None:
+        try:
+            async with self.driver.run(self.host, self.log_name), AsyncExitStack() as stack:
+                stack.enter_context(self.capacity.running())
+                # Only the holder of the directory's lock may replace the socket in it.
+                if not run_inline.get():  # simulations have no real sockets
+                    control = serve_admin(self.settings.data_dir, self.admin, self.audit.record)
+                    await stack.enter_async_context(control)
+                started.set_result(None)
+                await self._closing.wait()
+        except Exception as error:  # noqa: BLE001  # `error` reports it
+            if started.done() and self._task is not None:  # not in a forked child
+                LOG.error("The replica of %s has stopped: %s", self._label, error)
+            self._end(error)
+        finally:
+            self._end(UsageError("the member was closed"))
+
+    def _end(self, reason: Exception) -> None:
+        if self._end_reason is None:
+            self._end_reason = reason
+            self.expiry.close()
+            self.audit.close()
+            self._on_status()
+
+    async def close(self) -> None:
+        """Leave the group and close the data directory. This is idempotent."""
+        self.key_expiry.close()
+        if self._task is not None:
+            self._closing.set()
+            await asyncio.wait([self._task])
+
+    def disown(self) -> None:
+        """Leave the replica to the parent in a forked child."""
+        self._task = None
+
+    # -- writes and reads --------------------------------------------------------------------------
+
+    def submit(self, operation: object, callback: CommitCallback) -> None:
+        """Log an operation, and call back right after it has been executed here.
+
+        If the member has stopped, the callback gets CommitUnknown.
+        """
+        try:
+            self.driver.submit((encode_operation(operation),), callback)
+        except UsageError:
+            self._loop.call_soon(callback, CommitUnknown("the member has stopped"))
+
+    def write(self, request: ClientWrite, callback: Callable[[Execution], object]) -> None:
+        """Log a request, and call back once that is over, whatever the outcome."""
+        key = request.lease, request.attempt, request.number
+        execution = self._executions[key] = Execution()
+        started_at = self._loop.time()
+
+        def finish(_unknown: CommitUnknown | None) -> None:
+            self._executions.pop(key, None)
+            callback(execution)
+            self.write_latency.record(started_at, self._loop.time())
+
+        self.submit(request, finish)
+
+    def note_demand(self) -> None:
+        """Record that a client without a budget here is waiting, such as one of another member."""
+        self.connection_demand.party = self.identity_demand.party = None
+        self.connection_demand.seen_at = self.identity_demand.seen_at = self._loop.time()
+
+    def read(self, callback: CommitCallback) -> None:
+        """Call back once all committed writes have run here. Pending ones are not waited for."""
+        try:
+            self.driver.read(callback)
+        except UsageError:
+            self._loop.call_soon(callback, CommitUnknown("the member has stopped"))
+
+    # -- the state machine that the log drives -----------------------------------------------------
+
+    def apply(self, entry: LogEntry) -> bool:
+        """Execute a committed operation. Return True if other work should run before the next."""
+        started_at = self.stopwatch.start()
+        applied = self.catalog.apply(entry)
+        self._perform(applied.effects)
+        self.capacity.credit_bytes -= len(entry.data)
+        if self.capacity.credit_bytes < 0:
+            self.capacity.wake()
+        if (request := applied.request) is not None:
+            execution = self._executions.get((request.lease, request.attempt, request.number))
+            if execution is None:
+                self.note_demand()
+            else:
+                execution.was_seen, execution.outcome = True, applied.outcome
+                execution.cpu_seconds = self.stopwatch.stop(started_at)
+        return applied.is_expensive
+
+    def _perform(self, pending: list[effects.Effect]) -> None:
+        for effect in pending:
+            if type(effect) is effects.Wake:  # `match` takes several times as long
+                self.changes.wake(effect.topic)
+            elif type(effect) is effects.LeaseRenewed:
+                self.expiry.on_renewal(effect.lease)
+            elif type(effect) is effects.TimersChanged:
+                self.key_expiry.on_changed(effect.name)
+            elif type(effect) is effects.LeaseAttached:
+                self.expiry.on_attached(effect.lease)
+            elif type(effect) is effects.LeaseEnded:
+                self.expiry.on_ended(effect.lease)
+            elif type(effect) is effects.SessionAbandoned:
+                self.audit.on_abandoned(effect)
+            elif type(effect) is effects.CommandDenied:
+                self.audit.on_denied(effect)
+            else:
+                if type(effect) is effects.StateReplaced:
+                    self.key_expiry.on_restored()
+                self.expiry.on_reset()
+                self.changes.wake(None)
+        if heap.discarded and not self._is_freeing:
+            self._free_memory()
+
+    def _free_memory(self) -> None:
+        """Free what large collections have left behind, a little in each iteration of the loop."""
+        heap.free_blocks()
+        self._is_freeing = bool(heap.discarded)
+        if self._is_freeing:
+            self._loop.call_soon(self._free_memory)
+
+    def start_view(self, index: int, view: ViewRecord) -> None:
+        """Execute a committed view record."""
+        self._perform(self.catalog.start_view(index, view))
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Return the records of the catalog as of this call."""
+        return self.catalog.snapshot()
+
+    def begin_restore(self) -> _Restore:
+        """Return a receiver for a snapshot from the disk or from another member."""
+        return _Restore(self.catalog.begin_restore(), self._perform)
+
+    def merge(self, records: Iterator[bytes]) -> None:
+        """Never called, because a member's log needs a majority."""
+        raise NotImplementedError
+
+    def check_invariants(self) -> None:
+        """Assert the catalog's invariants. Only simulations call this."""
+        self.catalog.check_invariants()
+
+    # -- status ------------------------------------------------------------------------------------
+
+    @property
+    def is_synced(self) -> bool:
+        """Whether operations can be committed."""
+        return self.driver.is_synced and self.error is None and not self._is_lone_voter
+
+    @property
+    def lacks_majority(self) -> bool:
+        """Whether no view can start. A new member first gets some time to find the others."""
+        if self._loop.time() < self._searches_until:
+            return False
+        return self.driver.core.blocked is not None or self._is_lone_voter
+
+    @property
+    def _is_lone_voter(self) -> bool:
+        """Whether the store dates from a time when this node was a cluster by itself.
+
+        Other nodes may have such a store too, and each would grant the same locks. So it serves no
+        clients until a second member has joined it, which only one with an empty directory can.
+        """
+        if not self.settings.follows_node_list or self.settings.voters == 1:
+            return False
+        configuration = self.driver.core.state.executor.configuration
+        return configuration is not None and len(configuration.voters) == 1
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether the replica accepts no more operations. The reason follows with `has_ended`."""
+        return self.driver.stopped.is_set()
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the member has stopped for good."""
+        return self._end_reason is not None
+
+    @property
+    def error(self) -> Exception | None:
+        """The reason why the replica has stopped, or is suspended until its disk recovers."""
+        return self._end_reason or self.driver.storage_error
+
+    @property
+    def node_id(self) -> int:
+        """The ID of this member's node."""
+        return self.driver.me[0]
+
+    @property
+    def _label(self) -> str:
+        return self.log_name.decode(errors="backslashreplace")
+
+    def explain_unavailability(self) -> str:
+        """Return why the member cannot commit operations, or an empty string if it can."""
+        reason = self.driver.explain_unavailability() or str(self.error or "")
+        if not reason and self._is_lone_voter:
+            return (
+                f"the store has one voter, but the cluster has {self.settings.voters} nodes: keep "
+                "the data directory of one node and start the other members with empty ones, or "
+                "pass --size 1 if no other node has a store"
+            )
+        return reason
+
+    def complete_status(self, status: StoreStatus) -> StoreStatus:
+        """Add this member's clients, and everything that their requests wait for, to a status."""
+        waits = list_waits(self.driver)
+        if not waits and self._is_lone_voter:
+            waits = (StoreWait("majority", self.explain_unavailability()),)
+        waits += tuple(filter(None, [self.expiry.describe_delay()]))
+        status = self.capacity.complete_status(status)
+        return replace(status, clients=self.count_clients(), waits=waits)
+
+    def _on_event(self, event: object) -> None:
+        self._update_gateways()
+        if isinstance(event, Synced):
+            self._searches_until = -inf
+            configuration = self.driver.core.state.executor.configuration
+            if configuration and configuration.authority:  # holders must outlast its decision
+                needed = float(ceil(PAIR_DECISION_SECONDS / _HOLDER_SHARE))
+                self.lease_seconds = max(self.lease_seconds, needed)
+            self.expiry.on_synced(self.lease_seconds * _SESSION_SHARE)
+            self.key_expiry.on_synced()
+            self.capacity.wake()
+        self._schedule_warning()
+
+    def _on_status(self) -> None:
+        """Handle a change of `is_synced`, `error` or `has_ended`."""
+        if self.is_stopping:
+            self._closing.set()
+        self.expiry.on_status()
+        self.renewals.on_status()
+        self._update_gateways()
+        self._schedule_warning()
+
+    def _schedule_warning(self) -> None:
+        if self.is_synced or self.is_stopping or self.error is not None:
+            if self._warning_timer is not None:
+                self._warning_timer.cancel()
+            self._warning_timer, self._last_warning = None, ""
+        elif self._warning_timer is None:
+            self._warning_timer = self._loop.call_later(STALL_WARNING_SECONDS, self._warn)
+
+    def _warn(self) -> None:
+        self._warning_timer = None
+        if (reason := self.explain_unavailability()) != self._last_warning:
+            self._last_warning = reason
+            LOG.warning("Waiting for the replicas of %s: %s", self._label, reason)
+
+    # -- gateways ----------------------------------------------------------------------------------
+
+    def attach(self, gateway: Frontend) -> None:
+        """Keep a gateway informed of the member's status, and count its clients."""
+        self._gateways[gateway] = None
+
+    def detach(self, gateway: Frontend) -> None:
+        """Undo `attach`. This is idempotent."""
+        self._gateways.pop(gateway, None)
+
+    def _update_gateways(self) -> None:
+        for gateway in [*self._gateways]:
+            gateway.on_status()
+
+    def count_clients(self) -> dict[str, int]:
+        """Return the counters of the clients in other processes, if the member serves any."""
+        return next((each.count_clients() for each in self._gateways if each.is_public), {})
+
+    def list_clients(self) -> list[ClientInfo]:
+        """Return the connected clients in other processes, sorted by name and host."""
+        return next((each.list_clients() for each in self._gateways if each.is_public), [])
+
+
+class _Restore:
+    """A snapshot that is arriving. The member acts on its effects once it is complete."""
+
+    def __init__(
+        self, receiver: CatalogReceiver, perform: Callable[[list[effects.Effect]], None]
+    ) -> None:
+        self.add = receiver.add
+        self._receiver, self._perform = receiver, perform
+
+    def finish(self) -> None:
+        self._perform(self._receiver.finish())

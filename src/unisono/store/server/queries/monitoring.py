@@ -1,0 +1,139 @@
+"""The query behind `status`, `doctor`, `view` and the metrics.
+
+It needs no majority, and its cost does not depend on the number of objects or locks.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import fields, replace
+from itertools import islice
+from math import inf
+from typing import Final
+
+from msgspec import msgpack
+
+from unisono._base.errors import UsageError
+from unisono._os.wall_clock import wall_time
+from unisono.replication.admin.waiting import observe, wait_until
+from unisono.replication.driver import ReplicaDriver
+from unisono.replication.status import StoreStatus, describe_cluster
+from unisono.store.server.admin.overview import (
+    STALL_SECONDS,
+    ClientSummary,
+    HolderSummary,
+    LockSummary,
+    Overview,
+    QueueSummary,
+)
+from unisono.store.server.member import Member
+from unisono.store.server.queries import Need, Query, answers
+from unisono.store.server.queries.locks import describe_holders, list_readable
+from unisono.store.state.job_queue import JobCounts
+from unisono.store.wire.lock_info import LockHolder
+
+ROWS_MAX: Final = 100
+HOLDERS_MAX: Final = 8
+PROBE_INTERVAL_SECONDS: Final = 5.0
+"""How long a member must have been idle before a query makes it commit an empty operation."""
+VIEW_CHANGE_SECONDS_MAX: Final = 0.5
+"""Less than the time after which a client leaves a member that has no majority."""
+
+
+@answers("admin", "overview", needs=Need.ANYONE, needs_majority=False)
+async def _answer(query: Query) -> bytes:
+    await query.member.capacity.refresh()
+    status = await measure_replica(query.member.driver)
+    await query.take_turn()
+    overview = summarize_member(query.member, status, query.client.permissions.read)
+    return msgpack.encode(replace(overview, locks=tuple(_list_locks(query))))
+
+
+async def measure_replica(driver: ReplicaDriver) -> StoreStatus:
+    """Return the status after a recent commit, without which a hung disk would go unnoticed."""
+    await _wait(driver, lambda: driver.is_synced or driver.is_blocked, VIEW_CHANGE_SECONDS_MAX)
+    if driver.is_synced:
+        meter, now = driver.commit_latency, asyncio.get_running_loop().time()
+        if meter.is_idle_since(now - PROBE_INTERVAL_SECONDS) and not driver.is_full:
+            driver.submit((b"",), lambda _unknown: None)
+        if (started_at := meter.started_at) is not None:
+            seconds = started_at + STALL_SECONDS - now
+            await _wait(driver, lambda: meter.started_at != started_at, seconds)
+    if driver.is_synced:
+        return await observe(driver)
+    return describe_cluster(driver, driver.core.state.commit)
+
+
+async def _wait(driver: ReplicaDriver, condition: Callable[[], object], seconds: float) -> None:
+    with suppress(TimeoutError, UsageError):
+        async with asyncio.timeout(seconds):
+            await wait_until(driver, condition)
+
+
+def summarize_member(
+    member: Member, status: StoreStatus, prefixes: tuple[bytes, ...] = ()
+) -> Overview:
+    """Add the member's measurements to `status`, and the queues with one of `prefixes`."""
+    driver, catalog = member.driver, member.catalog
+    now = asyncio.get_running_loop().time()
+    status = member.complete_status(status)
+    inherited = {each.name: getattr(status, each.name) for each in fields(status)}
+    assert driver.disk_latency is not None
+    return Overview(
+        **inherited,
+        name=driver.names.show(driver.core.settings.name),
+        namespace=member.settings.namespace,
+        read_latency=member.read_latency.summarize(now),
+        write_latency=member.write_latency.summarize(now),
+        commit_latency=driver.commit_latency.summarize(now),
+        disk_latency=driver.disk_latency.summarize(now),
+        used_bytes=catalog.used_bytes,
+        quota_bytes=catalog.quota_bytes,
+        object_count=len(catalog.objects),
+        queue_count=catalog.objects.queues.count,
+        jobs=_summarize_jobs(catalog.objects.queues.totals),
+        queues={
+            _text(name): _summarize_jobs(catalog.objects.peek(name).jobs or JobCounts())
+            for name in catalog.objects.queues.select(prefixes, ROWS_MAX)
+        },
+        lock_count=len(catalog.locks.queues),
+        lock_requests=len(catalog.locks.tickets),
+        locks=(),
+        connected_clients=_list_clients(member),
+        keys=dict(member.keyring.fingerprints),
+        events=dict(driver.core.counters),
+    )
+
+
+def _summarize_jobs(jobs: JobCounts) -> QueueSummary:
+    age = 0 if jobs.due_at is None else max(0, wall_time() // 10**9 - jobs.due_at)
+    return QueueSummary(jobs.ready, jobs.delayed, jobs.reserved, jobs.dead, age)
+
+
+def _text(name: bytes) -> str:
+    return name.decode(errors="backslashreplace")
+
+
+def _list_locks(query: Query) -> Iterator[LockSummary]:
+    catalog = query.catalog
+    for name in islice(list_readable(query, b""), ROWS_MAX):
+        queue = catalog.locks.queues[name]
+        oldest = map(LockHolder._make, describe_holders(catalog, queue, HOLDERS_MAX)[0])
+        holders = (HolderSummary(each.client, each.host, each.pid, each.token) for each in oldest)
+        yield LockSummary(_text(name), tuple(holders), len(queue.holders), len(queue.waiters))
+
+
+def _list_clients(member: Member) -> tuple[ClientSummary, ...]:
+    """Return the clients whose credentials expire first."""
+    now_ns, outdated = wall_time(), set(member.keyring.outdated_clients())
+    clients = sorted(member.list_clients(), key=lambda each: (each.expiry_ns or inf, each.name))
+    return tuple(
+        ClientSummary(
+            each.name,
+            each.host,
+            each.connections,
+            None if each.expiry_ns is None else (each.expiry_ns - now_ns) / 1e9,
+            each.name in outdated,
+        )
+        for each in clients[:ROWS_MAX]
+    )

@@ -1,0 +1,107 @@
+"""The reads of the built-in types: each `@query` of their states, and those that wait."""
+
+import asyncio
+from contextlib import ExitStack
+from functools import partial
+from typing import Any
+
+from unisono._base.errors import UsageError
+from unisono.store.limits import QUEUES_PER_WAIT_MAX
+from unisono.store.server.idle_consumers import IdleConsumers
+from unisono.store.server.key_watches import Watches, read_changes
+from unisono.store.server.queries import Need, Query, answers
+from unisono.store.state.commands import QuerySpec
+from unisono.store.state.job_queue import READY
+from unisono.store.state.object_table import BUILTIN_TYPES
+from unisono.store.state.watch_history import FIRST_REVISION, WatchHistory
+from unisono.store.wire.keys import check_prefix, validate_number
+
+
+def _run_query(spec: QuerySpec, query: Query, *arguments: Any) -> Any:
+    if spec.reads_clock:
+        arguments = query.member.key_expiry.estimate_ms(query.name), *arguments
+    return spec.function(query.find(), *arguments)
+
+
+def _register_queries() -> None:
+    for kind, cls in BUILTIN_TYPES.items():
+        for name, spec in cls.queries.items():
+            answers(kind, name, needs=Need.READ)(partial(_run_query, spec))
+
+
+_register_queries()
+
+
+def _find_history(query: Query) -> WatchHistory:
+    history: WatchHistory = query.find().history
+    return history
+
+
+@answers("Dict", "changes", needs=Need.READ)
+def _changes(query: Query, prefix: str, after: int, skip: int, wait_ms: int | None) -> Any:
+    """Return a page as `read_changes` does. Wait up to `wait_ms` if there is nothing to report."""
+    for name, number in ("after", after), ("skip", skip), ("wait_ms", wait_ms or 0):
+        validate_number(name, number, 0)
+    page = read_changes(
+        _find_history(query), check_prefix(prefix), max(after, FIRST_REVISION), skip
+    )
+    if page.events or not page.is_current or wait_ms == 0:
+        return [*page]
+    return _wait_for_changes(query, prefix, page.after, wait_ms / 1000 if wait_ms else None)
+
+
+async def _wait_for_changes(
+    query: Query, prefix: str, after: int, seconds: float | None
+) -> list[Any]:
+    """Return the next page once there are events or progress to report, or after `seconds`."""
+    if _find_history(query).revision == after:
+        tables = query.member.key_watches
+        if query.name not in tables:
+            changed = partial(query.member.changes.wait, query.name)
+            tables[query.name] = Watches(
+                partial(_find_history, query), changed, partial(tables.pop, query.name)
+            )
+        after = max(after, await tables[query.name].wait(prefix, seconds))
+        await query.take_turn()
+    return [*read_changes(_find_history(query), prefix, after, 0)]
+
+
+def _list_queues(query: Query, others: tuple[bytes, ...]) -> list[bytes]:
+    """Return the names in a consumer's request. The gateway has authorized only the first."""
+    if len(others) >= QUEUES_PER_WAIT_MAX or any(type(name) is not bytes for name in others):
+        raise UsageError(f"expected the names of up to {QUEUES_PER_WAIT_MAX} queues")
+    for name in others:
+        query.require(Need.WRITE, "call Queue.wait", name)
+    return [query.name, *others]
+
+
+@answers("Queue", "find_ready", needs=Need.WRITE)
+def _find_ready(query: Query, *others: bytes) -> int | None:
+    """Return the position of the first of the queues that has a ready job, if any."""
+    for position, name in enumerate(_list_queues(query, others)):
+        if query.catalog.read_builtin(query.kind, name).indexes.counts[READY]:
+            return position
+    return None
+
+
+@answers("Queue", "wait", needs=Need.WRITE)
+def _wait(query: Query, *others: bytes) -> Any:
+    """Wait until it is the caller's turn to reserve a job, and return the position of its queue."""
+    query.topics += len(others)
+    return _wait_for_job(query, _list_queues(query, others))
+
+
+async def _wait_for_job(query: Query, names: list[bytes]) -> int:
+    lines = query.member.idle_consumers
+    waiter: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+    with ExitStack() as stack:
+        for position, name in enumerate(names):
+            if name not in lines:
+                find = partial(query.catalog.read_builtin, query.kind, name)
+                changed = partial(query.member.changes.wait, name)
+                lines[name] = IdleConsumers(find, changed, partial(lines.pop, name))
+            lines[name].add(waiter, position)
+            stack.callback(lines[name].remove, waiter)
+        await waiter
+    await query.take_turn()
+    return waiter.result()

@@ -1,0 +1,732 @@
+"""The catalog: the state machine that holds a cluster's objects, leases and locks.
+
+Every member executes the same committed entries here, so nothing may depend on a clock or on the
+member. A client's write arrives as a `ClientWrite`, and takes these steps:
+
+1. Its session accepts it only once, in order, and from the client's latest connection.
+2. Its fencing tokens must be those of current grants.
+3. Its commands run on an object, on the lock table or on the lease table.
+4. The quota and the leases' holdings are brought up to date.
+5. The session keeps the outcome until the client has acknowledged it.
+
+The other operations come from the members, which watch the time: they renew and expire leases, and
+advance the clocks of objects.
+
+The catalog performs no I/O and calls nothing outside itself. It returns `effects` instead.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from itertools import chain, islice
+from typing import Any, Final, NamedTuple
+
+from msgspec import DecodeError, Struct, msgpack
+
+from unisono._base.errors import (
+    LeaseLost,
+    QuotaExceeded,
+    StorageError,
+    UnisonoError,
+    UsageError,
+    WireError,
+)
+from unisono._base.levels import Levels, describe_mismatch
+from unisono.replication.levels import NO_LEVEL
+from unisono.replication.protocol.log import LogEntry, ViewRecord
+from unisono.store import limits
+from unisono.store.state.capacities import Capacities
+from unisono.store.state.commands import BATCH_GROWTH_BYTES_MAX, CommandContext
+from unisono.store.state.dictionary import DictState
+from unisono.store.state.effects import (
+    Applied,
+    Effect,
+    SessionAbandoned,
+    StateReplaced,
+    TimersChanged,
+    ViewApplied,
+    Wake,
+)
+from unisono.store.state.job_queue import QueueState
+from unisono.store.state.lease_records import LeaseRecord, Outcome, decode_lease
+from unisono.store.state.leases import LOCK_TABLE, LeaseTable, check_seconds
+from unisono.store.state.lock_table import LockTable, Row, decode_rows
+from unisono.store.state.object_table import (
+    BUILTIN_TYPES,
+    CatalogObject,
+    ObjectLoader,
+    ObjectRow,
+    ObjectTable,
+)
+from unisono.store.state.operations import (
+    Capacity,
+    ClientWrite,
+    Connect,
+    Delete,
+    EndDelay,
+    Evict,
+    Expire,
+    LeaseCheckpoint,
+    Renewal,
+    SetQuota,
+    Tick,
+    decode_entry,
+)
+from unisono.store.wire.payloads import (
+    Failure,
+    Run,
+    decode_runs,
+    encode_error,
+    encode_results,
+    split_run,
+)
+from unisono.store.wire.permissions import WRITES_NOTHING, show_name
+from unisono.store.wire.plain_values import copy_plain
+
+FORMAT: Final = 2
+
+# The first byte of the snapshot records that are not an object's.
+_HEADER_TAG: Final = b"H"
+_LOCKS_TAG: Final = b"L"
+_LEASE_TAG: Final = b"E"
+
+_HISTORY_SHARE: Final = 8
+"""The watch histories get this fraction of the budget, in addition to it."""
+_HISTORIES_DROPPED_MAX: Final = 8
+"""The number of idle watch histories that one change may discard."""
+_OBJECT_COST: Final = 16
+"""The number of holdings that take as long to remove as an object takes to unpack and visit."""
+_HOLDINGS_SEARCHED_MAX: Final = 32
+"""The number of a session's latest holdings among which a write looks for a reserved job."""
+_PRODUCER_NOTE: Final = (
+    f" (new jobs are refused from {limits.PRODUCER_PERCENT_MAX}%, so that consumers can catch up)"
+)
+_ROWS_CHECKED_MAX: Final = 64
+"""The number of objects, leases and tickets beyond which invariants are checked only at times."""
+
+
+class ObjectInfo(NamedTuple):
+    """A summary of a stored object.
+
+    Example:
+        >>> carts = await cluster.open("carts", unisono.Dict)
+        >>> _ = await carts.set("ann", [])
+        >>> [(each.name, each.type_name) for each in await cluster.admin.objects()]
+        [('carts', 'Dict')]
+    """
+
+    name: str
+    """The name under which the object is opened."""
+    type_name: str
+    """The name of its type, such as `Dict`."""
+    size: int
+    """What it counts against the memory quota, in bytes."""
+
+
+class ObjectPage(NamedTuple):
+    """Some objects, and the name with which the next page starts if there is one."""
+
+    rows: list[ObjectInfo]
+    following: bytes | None
+
+
+class Catalog:
+    """All objects, leases and locks of one log."""
+
+    def __init__(self) -> None:
+        self._effects: list[Effect] = []
+        """Those of the current entry. The tables add theirs to the same list."""
+        self.leases = LeaseTable(self._effects)
+        self.locks = LockTable(self.leases, self._effects)
+        self.objects = ObjectTable(self.leases)
+        self.participants: tuple[bytes, ...] = ()
+        """The client IDs of the members that take part in the current view."""
+        self.level = NO_LEVEL
+        """The format level of the current view."""
+        self.view_index = 0
+        self.used_bytes = 0
+        """The approximate memory of all objects, which is the same on every member."""
+        self.quota_bytes = limits.QUOTA_BYTES
+        """The operator's limit for `used_bytes`."""
+        self.capacities = Capacities()
+        self._limit_tables()
+        self.floor = 0
+        """A number above every revision and ID that a deleted object has used.
+
+        New objects start from it, so nothing has to be kept about the names of deleted ones.
+        """
+        self.last_job = 0
+        """Queues share one sequence of IDs, or idempotency keys would collide between them."""
+        self.malformed_operations = 0
+        self._keys_touched = 0
+        """The number of keys that the current entry has named or evicted."""
+        self._empty: dict[str, CatalogObject] = {}
+        """An empty object of each type, for reads of names that do not exist."""
+
+    def measure_snapshot(self) -> int:
+        """Return the most that a snapshot would take, including what is outside the budget."""
+        tables = self.leases.measure() + self.locks.measure()
+        return self.used_bytes + self.objects.history_bytes + tables
+
+    def _limit_tables(self) -> None:
+        """Keep results, lock requests and histories from taking the room of a checkpoint."""
+        self.budget_bytes = min(self.quota_bytes, self.capacities.bytes_max)
+        """The effective limit for `used_bytes`: the quota, lowered by volumes and memory."""
+        size = max(self.capacities.bytes_max // 2, limits.TABLE_BYTES_MIN)
+        self.leases.room_bytes = self.locks.room_bytes = size
+        self._history_bytes_min = min(size, limits.WATCH_HISTORIES_BYTES_MIN)
+
+    @property
+    def token_base(self) -> int:
+        """The offset from log indexes to fencing tokens, revisions and lease IDs."""
+        return self.leases.token_base
+
+    # -- entries of the log ------------------------------------------------------------------------
+
+    def apply(self, entry: LogEntry) -> Applied:
+        """Execute an operation. One that is malformed is counted and ignored."""
+        used_bytes, self.leases.index = self.used_bytes, entry.index
+        request = outcome = None
+        self._keys_touched = 0
+        may_sweep = False  # a tiny operation can remove thousands of holdings or timers
+        try:
+            operation = decode_entry(entry.data)
+            if type(operation) is ClientWrite:
+                request, outcome = operation, self._run_request(entry, operation)
+                may_sweep = operation.kind == "leases"
+            else:
+                self._maintain(entry, operation)
+                may_sweep = isinstance(operation, Tick | Expire | Evict)
+        except (DecodeError, UnicodeDecodeError, WireError):
+            self.malformed_operations += 1
+        growth = self.used_bytes - used_bytes
+        is_small = -limits.FREED_BYTES_PER_TURN <= growth <= limits.ADDED_BYTES_PER_TURN
+        is_small &= self._keys_touched <= limits.NAMED_KEYS_PER_TURN
+        return Applied(self._take_effects(), request, outcome, may_sweep or not is_small)
+
+    def _maintain(self, entry: LogEntry, operation: object) -> None:
+        """Execute an operation that a member has composed."""
+        match operation:
+            case Connect():
+                self._connect(entry, operation)
+            case Renewal(numbers):
+                for lease in filter(None, map(self.leases.find, numbers)):
+                    self.leases.renew(lease)
+            case Expire():
+                self._expire(operation)
+            case LeaseCheckpoint():
+                self._checkpoint_leases(operation)
+            case Evict(number):
+                if session := self.leases.find(number):
+                    self._abandon(session, has_exited=True)
+                self._sweep()
+            case EndDelay(began_at, seconds):
+                self.locks.end_delay(began_at, seconds)
+            case Tick():
+                self._tick(entry, operation)
+            case SetQuota(bytes_max):
+                self.quota_bytes = bytes_max
+                self._limit_tables()
+            case Capacity():
+                self.capacities.add(operation)
+                self._limit_tables()
+            case Delete(name):
+                self._delete_object(name)
+
+    def start_view(self, index: int, view: ViewRecord) -> list[Effect]:
+        """Execute a view record."""
+        self.view_index = self.leases.index = index
+        token_base, self.leases.token_base = self.token_base, view.configuration.token_base
+        self.level = view.configuration.level
+        self.participants = tuple(each.client for each in view.participants)
+        self.locks.start_view(index, view)
+        self.capacities.start_view(view)
+        self._limit_tables()
+        for name in self.objects.running if token_base != self.token_base else ():
+            self.objects.follow_token_base(self.objects[name])
+        if view.is_forced:
+            self._end_sessions()
+        return [*self._take_effects(), ViewApplied()]
+
+    def _take_effects(self) -> list[Effect]:
+        effects = self._effects.copy()
+        self._effects.clear()
+        return effects
+
+    # -- clients' requests -------------------------------------------------------------------------
+
+    def _run_request(self, entry: LogEntry, request: ClientWrite) -> Outcome | None:
+        """Execute a request if it is the next one of its session's latest connection."""
+        # A request that the client has sent again would otherwise take effect twice, and one that
+        # an earlier connection delivers late would take effect after the client had given it up.
+        session = self.leases.live.get(request.lease)
+        expected = session and session.client and (session.attempt, session.number + 1)
+        if session is None or (request.attempt, request.number) != expected:
+            return None
+        session.number = request.number
+        self.leases.renew(session)
+        outcome = self._decide(entry, session, request)
+        if not session.has_ended:
+            self.leases.remember(session, request.received, outcome)
+        return outcome
+
+    def _decide(self, entry: LogEntry, session: LeaseRecord, request: ClientWrite) -> Outcome:
+        if request.refusal:
+            return False, request.refusal
+        try:
+            if request.fences:
+                self._check_fences(request.fences)
+            return True, encode_results(self._run(entry, session, request) if request.runs else [])
+        except WireError:  # its text may depend on the version of a library
+            self.malformed_operations += 1
+            return False, encode_error(UsageError("the commands are malformed"))
+        except UnisonoError as error:
+            return False, encode_error(error)
+
+    def _check_fences(self, tokens: Sequence[int]) -> None:
+        """Keep a holder that has lost its lock from overwriting the work of the next one."""
+        for token in tokens:
+            if not self.locks.is_current(token):
+                text = f"the lock with fencing token {token} is no longer held"
+                raise LeaseLost(f"the write was rejected: {text}")
+
+    def _run(self, entry: LogEntry, session: LeaseRecord, request: ClientWrite) -> list[Any]:
+        if not (runs := decode_runs(request.runs)):
+            raise WireError("malformed batch")
+        if request.kind == "locks":
+            return _run_each(partial(self.locks.execute, session, request.name), runs)
+        if request.kind == "leases":
+            results = _run_each(partial(self._run_lease_command, session), runs)
+            self._sweep()
+            return results
+        if request.kind == "objects":
+            return _run_each(partial(self._run_object_command, request.name), runs)
+        return self._run_on_object(entry, session, request, runs)
+
+    def _run_object_command(self, name: bytes, command: str, arguments: Sequence[Any]) -> bool:
+        if command != "delete" or arguments:
+            raise UsageError(f"malformed object command {command[:40]!a}")
+        return self._delete_object(name)
+
+    def _run_lease_command(
+        self, session: LeaseRecord, command: str, arguments: Sequence[Any]
+    ) -> float | None:
+        table = self.leases
+        match [command, *arguments]:
+            case ["grant", seconds]:
+                return self._grant(session, seconds)
+            case ["renew", int(number)]:
+                if lease := self._find_own(session, number):
+                    table.renew(lease)
+                return lease.seconds if lease else 0
+            case ["revoke", int(number)]:
+                if lease := self._find_own(session, number):
+                    table.end(lease)
+                return lease is not None
+            case ["close"]:
+                table.end_session(session.id)
+                return None
+            case _:
+                raise UsageError(f"malformed lease command {command[:40]!a}")
+
+    def _grant(self, session: LeaseRecord, seconds: object) -> int:
+        table = self.leases
+        if session.scope == WRITES_NOTHING:
+            raise table.deny(session, "may not create a lease: it has no write permission")
+        if len(table.live) - len(table.sessions) >= limits.GRANTED_LEASES_MAX:
+            raise QuotaExceeded(f"too many leases (maximum {limits.GRANTED_LEASES_MAX})")
+        lease = table.grant(check_seconds(seconds, is_session=False))
+        lease.identity, lease.scope = session.identity, session.scope
+        return lease.id
+
+    def _find_own(self, session: LeaseRecord, number: int) -> LeaseRecord | None:
+        lease = self.leases.find(number)
+        if lease is not None and lease.client and lease is not session:
+            problem = f"may not use lease {number}, which is the session of another client"
+            raise self.leases.deny(session, problem)
+        self.leases.check_use(session.id, number)
+        return lease
+
+    # -- objects -----------------------------------------------------------------------------------
+
+    def _run_on_object(
+        self, entry: LogEntry, session: LeaseRecord, request: ClientWrite, runs: list[Run]
+    ) -> list[Any]:
+        """Run commands on an object, which comes to exist only if they change it."""
+        target = self._find_object(request.kind, request.name)
+        is_new, is_queue = target is None, request.kind == QueueState.kind
+        target = target or self._create_object(request.kind, request.name)
+        context = CommandContext(entry.index, self.leases.token_base, session.id, request.time)
+        room = self._find_room(session, target.row)
+        if self.budget_bytes < self.quota_bytes:
+            context.refusal = self.capacities.refusal
+        if is_queue:
+            context.last_job = self.last_job
+            context.refusal += _PRODUCER_NOTE
+            if all(name == "follow_up" for name, _, _ in runs):
+                room = max(room, self.budget_bytes - self.used_bytes)
+        if is_new:
+            context.creation_bytes = target.measure()
+        empty = [*target.state.snapshot()] if is_new else []
+        results = target.state.run_commands(context, runs, self.level, room)
+        self._keys_touched = context.keys_named + context.keys_evicted
+        if type(target.state) is QueueState:
+            self.last_job = max(self.last_job, target.state.last_id)
+        if is_new:
+            if [*target.state.snapshot()] == empty:
+                return results
+            if room <= 0:
+                raise QuotaExceeded(context.refusal)
+            self.objects[request.name] = target
+        self._settle(target)
+        return results
+
+    def _find_room(self, session: LeaseRecord, row: ObjectRow) -> int:
+        """Return by how much a client may grow an object.
+
+        Producers are refused first and consumers last. A backlog could otherwise take the room that
+        its own jobs need for their results, and would never drain.
+        """
+        room, percent = self.budget_bytes - self.used_bytes, self.budget_bytes // 100
+        is_queue = row.kind == QueueState.kind
+        withheld = (100 - limits.PRODUCER_PERCENT_MAX) * percent if is_queue else 0
+        if room - withheld >= BATCH_GROWTH_BYTES_MAX or not self._has_reservation(session):
+            return room - withheld
+        room += limits.CONSUMER_EXTRA_PERCENT * percent
+        # A short queue takes a consumer's jobs regardless, or a pipeline would stop at that stage.
+        return max(room - withheld, min(room - percent, percent - row.charged_bytes))
+
+    def _has_reservation(self, session: LeaseRecord) -> bool:
+        names = islice(reversed(session.holdings), _HOLDINGS_SEARCHED_MAX)
+        rows = (self.objects.peek(name) for name in names if name != LOCK_TABLE)
+        return any(row.kind == QueueState.kind for row in rows)
+
+    def _find_object(self, kind: str, name: bytes) -> CatalogObject | None:
+        """Return an object, if it exists. Raises UsageError if it has another type."""
+        target = self.objects.get(name)
+        if target is not None and target.row.kind != kind:
+            problem = f"this name is used for a {target.row.kind}, not a {kind}"
+            raise UsageError(f"{problem}: choose another name")
+        return target
+
+    def _create_object(self, kind: str, name: bytes) -> CatalogObject:
+        """Return an empty object that is not in the catalog yet. Raises UsageError."""
+        if kind not in BUILTIN_TYPES or not BUILTIN_TYPES[kind].list_commands(self.level):
+            raise UsageError(f"there is no built-in type {kind!a} at format level {self.level}")
+        if name == LOCK_TABLE:
+            raise UsageError("the name of an object must not be empty")
+        return CatalogObject(ObjectRow(name, kind), self.leases, self.floor)
+
+    def _tick(self, entry: LogEntry, tick: Tick) -> None:
+        """Advance the clock of an object, if it has one."""
+        target = self.objects.get(tick.name)
+        if target is not None and target.state.timers is not None:
+            target.state.tick(tick, entry.client, entry.index, self.token_base)
+            self._settle(target)
+
+    def _settle(self, target: CatalogObject) -> None:
+        """Update the quota, the leases and the waiting queries after an object has changed."""
+        size, name, state = target.measure(), target.row.name, target.state
+        self.used_bytes += size - target.row.charged_bytes
+        target.row.charged_bytes = size
+        if marked := state.leases.marked:
+            for lease in marked:
+                if not state.has_lease(lease):
+                    self.leases.detach(lease, name)
+                elif lease in self.leases.live:
+                    self.leases.attach(lease, name)
+            marked.clear()
+        if (has_timers := target.has_timers) or target.had_timers:
+            self._effects.append(TimersChanged(name))
+            target.had_timers = has_timers
+        history_bytes = state.history.size_bytes if type(state) is DictState else 0
+        self.objects.on_changed(target, history_bytes)
+        self._effects.append(Wake(name))
+        if history_bytes and self.objects.history_bytes > self._history_bytes_min:
+            self._reclaim_histories(name)
+
+    def _reclaim_histories(self, written: bytes) -> None:
+        """Keep the watch histories within their budget, at the expense of the idlest ones."""
+        budget = max(self._history_bytes_min, self.budget_bytes // _HISTORY_SHARE)
+        for _ in range(_HISTORIES_DROPPED_MAX):
+            if self.objects.history_bytes <= budget:
+                return
+            self._drop_history(self.objects.find_oldest_history())
+        if self.objects.history_bytes > 2 * budget:  # the idle ones are too small to keep up
+            self._drop_history(written)
+
+    def _drop_history(self, name: bytes) -> None:
+        target = self.objects[name]
+        assert type(target.state) is DictState
+        target.state.drop_history()
+        self._settle(target)
+
+    def _delete_object(self, name: bytes) -> bool:
+        """Remove an object of any type. Return False if there is none."""
+        target = self.objects.pop(name, None)
+        if target is None:
+            return False
+        self.used_bytes -= target.row.charged_bytes
+        for lease in target.state.list_leases():
+            self.leases.detach(lease, name)
+        self.floor = max(self.floor, target.state.find_last_number()) + 1
+        self._effects += TimersChanged(name), Wake(name)
+        return True
+
+    # -- sessions and leases -----------------------------------------------------------------------
+
+    def _connect(self, entry: LogEntry, operation: Connect) -> None:
+        """Open a session, or move it to a connection that is later than its current one."""
+        table = self.leases
+        row = table.sessions.get(operation.client)
+        if not operation.lease and operation.client:
+            row = table.open_session(operation.client, operation.seconds, operation.identity)
+        elif row is not None and (row.id != operation.lease or row.attempt >= operation.attempt):
+            return
+        if row is not None:
+            row.attempt, row.gateway, row.origin = operation.attempt, entry.client, operation.origin
+            row.process = entry.sender[0], operation.pid
+            row.level_max, row.release = operation.level_max, operation.release
+            row.host, row.scope = operation.host, operation.scope
+            table.rename(row, operation.identity)
+            table.renew(row)
+
+    def _expire(self, operation: Expire) -> None:
+        """End the leases that have been silent, unless the member's knowledge is out of date.
+
+        After a later renewal the holder counts on a new period, and before a later view it may
+        have been unable to renew. Ending the lease could then give its lock two holders.
+        """
+        if operation.view_index == self.view_index:
+            for number, renewed_at in operation.leases:
+                if (lease := self.leases.find(number)) and lease.renewed_at == renewed_at:
+                    self._abandon(lease, has_exited=False)
+        self._sweep()
+
+    def _checkpoint_leases(self, operation: LeaseCheckpoint) -> None:
+        """Shorten later countdowns. The conditions are those of `_expire`, for the same reasons."""
+        if operation.view_index == self.view_index:
+            for number, renewed_at, seconds in operation.leases:
+                if (lease := self.leases.find(number)) and lease.renewed_at == renewed_at:
+                    lease.silent_seconds = max(lease.silent_seconds, seconds)
+
+    def _abandon(self, lease: LeaseRecord, *, has_exited: bool) -> None:
+        if lease.client:
+            self._effects.append(SessionAbandoned(lease, has_exited, self.describe_holdings(lease)))
+        self.leases.end(lease)
+
+    def _end_sessions(self) -> None:
+        """Handle a view that may have lost entries, and with them writes and renewals."""
+        for lease in [*self.leases.live.values()]:
+            if lease.client:
+                self.leases.end(lease)
+            else:
+                self.leases.renew(lease)
+        self._sweep()
+
+    def _sweep(self) -> None:
+        """Remove one step's worth of the holdings of ended leases, which take turns."""
+        ending, allowance = self.leases.ending, limits.HOLDINGS_PER_STEP_MAX
+        while ending and allowance > 0:
+            _, lease = ending.popitem(last=False)
+            while lease.holdings and allowance > 0:
+                allowance -= _OBJECT_COST + self._release(lease, allowance)
+            if lease.holdings:
+                ending[lease.id] = lease
+
+    def _release(self, lease: LeaseRecord, count_max: int) -> int:
+        """Remove holdings from one object, starting with the locks, and return their number."""
+        if LOCK_TABLE in lease.holdings:
+            count = self.locks.end_lease(lease.id, count_max)
+            if not self.locks.has_lease(lease.id):
+                del lease.holdings[LOCK_TABLE]
+            return count
+        target = self.objects[name := next(reversed(lease.holdings))]
+        count = target.state.end_lease(lease.id, count_max, self.leases.index, self.token_base)
+        if not target.state.has_lease(lease.id):
+            del lease.holdings[name]
+        self._settle(target)
+        return count
+
+    # -- reads -------------------------------------------------------------------------------------
+
+    def read_builtin(self, kind: str, name: bytes) -> Any:
+        """Return the state of an object, or an empty one. Raises UsageError."""
+        target = self._find_object(kind, name) or self._empty.get(kind)
+        if target is None:
+            target = self._empty[kind] = self._create_object(kind, name)
+        return target.state
+
+    def describe(self) -> list[ObjectInfo]:
+        """Return a summary of each object, sorted by name. A running member lists them in pages."""
+        return [*map(self.summarize, self.objects)]
+
+    def summarize(self, name: bytes) -> ObjectInfo:
+        """Return the summary of an object that exists."""
+        row = self.objects.peek(name)
+        return ObjectInfo(name.decode(errors="backslashreplace"), row.kind, row.charged_bytes)
+
+    def describe_holdings(self, lease: LeaseRecord) -> str:
+        """Return a clause that names one of a lease's holdings, or "" if it has none."""
+        if account := self.locks.accounts.get(lease.id):
+            first, others = next(iter(account.tickets)), len(account.tickets) - 1
+            text = f"it {'holds' if first.token else 'awaits'} lock {show_name(first.name)}"
+            return f"{text} and has {others} more requests" if others else text
+        name = next(iter(lease.holdings), None)
+        return "" if name is None else f"it has keys or jobs in {show_name(name)}"
+
+    def export(self, name: str | bytes) -> Any:
+        """Return the contents of an object as plain values.
+
+        A `Dict` is a dict, a `Set` a list, a `Queue` a list of records and a `Counter` an int.
+
+        Raises:
+            UsageError: If there is no such object.
+        """
+        target = self.objects.get(name.encode() if isinstance(name, str) else name)
+        if target is None:
+            raise UsageError(f"there is no object named {name!r}")
+        contents = target.state.export()
+        is_lazy = isinstance(contents, Iterator)
+        return copy_plain([*contents] if is_lazy else contents, limits.PLAIN_DEPTH_MAX + 2)
+
+    # -- snapshots ---------------------------------------------------------------------------------
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Return the state as of this call. The records are encoded as they are consumed."""
+        header = CatalogHeader(
+            FORMAT,
+            self.token_base,
+            self.participants,
+            self.quota_bytes,
+            self.level,
+            self.view_index,
+            self.leases.last_id,
+            self.floor,
+            self.objects.history_growth,
+            self.capacities,
+            self.last_job,
+        )
+        return chain(
+            [_HEADER_TAG + msgpack.encode(header)],
+            self.objects.snapshot(),
+            (_LEASE_TAG + record for record in self.leases.snapshot()),
+            (_LOCKS_TAG + record for record in self.locks.snapshot()),
+        )
+
+    def begin_restore(self) -> "CatalogReceiver":
+        """Return a receiver for a snapshot."""
+        return CatalogReceiver(self)
+
+    def _restore(self, snapshot: "CatalogReceiver") -> None:
+        if (header := snapshot.header) is None:
+            raise WireError("the snapshot has no header")
+        self.leases.token_base = header.token_base
+        self.participants, self.quota_bytes = header.participants, header.quota_bytes
+        self.level, self.view_index = header.level, header.view_index
+        self.leases.load(header.last_lease, snapshot.leases)
+        self.locks.load(snapshot.locks)
+        self.floor, self.used_bytes = header.floor, snapshot.objects.charged_bytes
+        self.objects = snapshot.objects.finish()
+        self.objects.history_growth = header.history_growth
+        self.capacities, self.last_job = header.capacities, header.last_job
+        self._limit_tables()
+
+    # -- invariants --------------------------------------------------------------------------------
+
+    def check_invariants(self) -> None:
+        """Assert what holds between two entries. Each message names the failure behind the rule.
+
+        Only simulations call this. A large catalog is checked at fewer log indexes, so that the
+        cost per entry stays constant.
+        """
+        leases, objects = self.leases, self.objects
+        rows = len(objects) + len(leases.live) + len(leases.ending) + len(self.locks.tickets)
+        if leases.index % (1 + rows // _ROWS_CHECKED_MAX):
+            return
+        leases.check_invariants()
+        self.locks.check_invariants()
+        objects.check_invariants()
+        charged = sum(objects.peek(name).charged_bytes for name in objects)
+        assert charged == self.used_bytes, "after a transfer, members would refuse different writes"
+        holders = {LOCK_TABLE: {*self.locks.accounts}}
+        for name, target in objects.running.items():
+            holders[name] = {*target.state.list_leases()}
+        for lease in chain(leases.live.values(), leases.ending.values()):
+            for name in lease.holdings:
+                if name in holders:
+                    assert lease.id in holders[name], "a sweep could visit an object that has gone"
+                    holders[name].remove(lease.id)
+                else:
+                    assert name in objects, "a sweep would stop all members at a missing object"
+        assert not any(holders.values()), "a lock, key or reservation would outlive its lease"
+
+
+class _Format(Struct, frozen=True, array_like=True):
+    format: int
+
+
+class CatalogHeader(_Format, frozen=True):
+    """The first record of a snapshot."""
+
+    token_base: int
+    participants: tuple[bytes, ...]
+    quota_bytes: int
+    level: int
+    view_index: int
+    last_lease: int
+    floor: int
+    history_growth: int
+    capacities: Capacities
+    last_job: int
+
+
+class CatalogReceiver:
+    """Collects a snapshot beside the catalog, which keeps its state until `finish`."""
+
+    def __init__(self, catalog: Catalog) -> None:
+        self._catalog = catalog
+        self.header: CatalogHeader | None = None
+        self.objects = ObjectLoader(catalog.leases)
+        self.leases: list[LeaseRecord] = []
+        self.locks: list[Row] = []
+
+    def add(self, record: bytes) -> None:
+        """Add the next record. Raises WireError if it is malformed."""
+        tag = record[:1]
+        try:
+            if tag == _HEADER_TAG:
+                _check_format(msgpack.decode(record[1:], type=_Format).format)
+                self.header = msgpack.decode(record[1:], type=CatalogHeader)
+            elif tag == _LEASE_TAG:
+                self.leases.append(decode_lease(record[1:]))
+            elif tag == _LOCKS_TAG:
+                self.locks += decode_rows(record[1:])
+            else:
+                self.objects.add(record)
+        except (DecodeError, UnicodeDecodeError) as error:
+            raise WireError(f"malformed snapshot record: {error}") from error
+
+    def finish(self) -> list[Effect]:
+        """Replace the state of the catalog."""
+        self._catalog._restore(self)
+        return [StateReplaced()]
+
+
+def _check_format(found: int) -> None:
+    if found != FORMAT:
+        theirs, ours = Levels(found, found), Levels(FORMAT, FORMAT)
+        remedy = "Use the release that wrote it"
+        raise StorageError(
+            describe_mismatch("layout", "the snapshot", theirs=theirs, ours=ours, remedy=remedy)
+        )
+
+
+def _run_each(execute: Callable[[str, Sequence[Any]], Any], runs: list[Run]) -> list[Any]:
+    results = []
+    for command, width, flat in runs:
+        for arguments in split_run(width, flat):
+            try:
+                results.append(execute(command, arguments))
+            except UnisonoError as error:
+                results.append(Failure(error))
+    return results

@@ -1,0 +1,341 @@
+"""How the built-in types declare their commands and queries, and how a member runs them.
+
+A *command* is a method that every member executes in log order. A *query* is one that a single
+member answers from its own state. The decorator is all that a new one needs on the member's side:
+the gateway requires write permission on the object's name for every command, and read permission
+for every query.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from itertools import chain
+from typing import Any, ClassVar, Final, NamedTuple, NoReturn, TypeVar
+
+from msgspec import Struct
+
+from unisono._base.errors import QuotaExceeded, UsageError, WireError
+from unisono.store.state.leases import LeaseTable, ObjectLeases
+from unisono.store.state.operations import Tick
+from unisono.store.state.timers import Timer, Timers
+from unisono.store.state.tracked_values import Collection, Journal, Tracked
+from unisono.store.wire.payloads import Failure, Run, split_run, split_runs
+from unisono.store.wire.plain_values import are_atom_types, decode, decode_unchecked, encode
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+QUOTA_MESSAGE: Final = (
+    "the cluster's memory quota is used up: delete data or objects, or raise it with "
+    "`unisono admin quota`"
+)
+NAME_CHARS_MAX: Final = 200
+BATCH_GROWTH_BYTES_MAX: Final = 32 * 2**20
+"""More than one batch can add to an object."""
+_DECLARATION: Final = "_unisono_declaration"
+"""The attribute in which a decorator leaves its `CommandSpec` or `QuerySpec`."""
+
+
+# -- declaring commands and queries ----------------------------------------------------------------
+
+
+class CommandContext(Struct, gc=False):
+    """The deterministic inputs that accompany a command's arguments."""
+
+    index: int
+    """The log index of the entry that is being executed."""
+    token_base: int
+    """The offset from log indexes to fencing tokens."""
+    lease: int = 0
+    """The ID of the caller's session, or 0 if it has none."""
+    time: int = 0
+    """The request's `ClientWrite.time`."""
+    is_full: bool = False
+    """Whether the memory quota was used up when the command began."""
+    last_job: int = 0
+    """The highest ID that any queue had given to a job before the batch."""
+    creation_bytes: int = 0
+    """What an object that does not exist yet is charged once a command changes it."""
+    keys_named: int = 0
+    """The number of keys that the batch has passed to a `Dict` so far."""
+    keys_swept: int = 0
+    """The number of keys that it has removed without naming them."""
+    keys_evicted: int = 0
+    """The number of keys that have made room for its writes."""
+    refusal: str = QUOTA_MESSAGE
+    """The error message for growth while `is_full` is set."""
+
+
+class CommandSpec(NamedTuple):
+    """A method that `command` has marked."""
+
+    function: Callable[..., Any]
+    level: int
+    bulk: Callable[..., list[Any]] | None
+
+
+class QuerySpec(NamedTuple):
+    """A method that `query` has marked."""
+
+    function: Callable[..., Any]
+    reads_clock: bool
+
+
+def command(*, level: int, bulk: Callable[..., list[Any]] | None = None) -> Callable[[F], F]:
+    """Mark a method as a command. Its name and its arguments appear in the log.
+
+    It must be deterministic, and must validate its arguments. If it raises, its changes are rolled
+    back and the client gets the exception.
+
+    Args:
+        level: The format level that introduces it. It is refused below that, because members that
+            lack it would diverge from those that execute it.
+        bulk: A faster replacement for a run of consecutive calls. It receives one list per
+            parameter, and returns their results. If it raises, the calls run individually.
+    """
+
+    def mark(function: F) -> F:
+        setattr(function, _DECLARATION, CommandSpec(function, level, bulk))
+        return function
+
+    return mark
+
+
+def query(*, reads_clock: bool = False) -> Callable[[F], F]:
+    """Mark a method as a query, which runs after a read barrier.
+
+    It must validate its arguments, change nothing, and return a plain value of bounded size.
+
+    Args:
+        reads_clock: Whether its first argument is the member's estimate of the logical clock in
+            milliseconds, which the client's arguments follow.
+    """
+
+    def mark(function: F) -> F:
+        setattr(function, _DECLARATION, QuerySpec(function, reads_clock))
+        return function
+
+    return mark
+
+
+# -- running them ----------------------------------------------------------------------------------
+
+
+class ObjectState(Tracked):
+    """One replica of an object. Each built-in type is a subclass."""
+
+    __slots__ = ("_context", "_parts", "leases", "timers")
+    kind: ClassVar[str]
+    """The name of the type, as clients and snapshots state it."""
+    commands: ClassVar[dict[str, CommandSpec]] = {}
+    queries: ClassVar[dict[str, QuerySpec]] = {}
+    _context: CommandContext
+
+    def __init_subclass__(cls) -> None:
+        super().__init_subclass__()
+        specs = {name: getattr(each, _DECLARATION, None) for name, each in vars(cls).items()}
+        cls.commands = cls.commands | {n: s for n, s in specs.items() if type(s) is CommandSpec}
+        cls.queries = cls.queries | {n: s for n, s in specs.items() if type(s) is QuerySpec}
+
+    def __init__(self, leases: LeaseTable, floor: int) -> None:
+        """Create an empty object, which hands out only revisions and IDs above `floor`."""
+        super().__init__(Journal())
+        self.leases = ObjectLeases(leases)
+        self.timers: Timers | None = None
+        self._parts: tuple[Tracked, ...] = ()
+        """The objects that hold the rest of its state, and share its journal."""
+
+    @classmethod
+    def list_commands(cls, level: int) -> list[str]:
+        """Return the names of the commands at `level`. There are none if the type is newer."""
+        return sorted(name for name, spec in cls.commands.items() if spec.level <= level)
+
+    def run_commands(
+        self, context: CommandContext, runs: list[Run], level: int, room_bytes: int
+    ) -> list[Any]:
+        """Execute commands, and return a result or a `Failure` for each.
+
+        Args:
+            context: The inputs of the commands.
+            runs: The calls.
+            level: The cluster's format level.
+            room_bytes: What is left of the memory quota.
+        """
+        results: list[Any] = []
+        object.__setattr__(self, "_context", context)  # it needs no undo record
+        self._journal.open()
+        try:
+            if room_bytes < BATCH_GROWTH_BYTES_MAX:
+                self._run_near_quota(runs, level, room_bytes, results)
+                return results
+            for name, width, arguments in runs:
+                spec = self._find_command(name, level)
+                if len(arguments) == width > 0:
+                    self._run_each(spec, (arguments,), results)
+                elif not self._run_in_bulk(spec, width, arguments, results):
+                    self._run_each(spec, split_run(width, arguments), results)
+        finally:
+            self._journal.close()
+        return results
+
+    def _run_near_quota(self, runs: list[Run], level: int, room: int, results: list[Any]) -> None:
+        """Check the quota before each command, as if it had been sent alone."""
+        context, size_max = self._context, self.measure() + room
+        empty = [*self.snapshot()] if context.creation_bytes else None
+        for name, arguments in split_runs(runs):
+            context.is_full = self.measure() >= size_max
+            self._run_each(self._find_command(name, level), [arguments], results)
+            if context.creation_bytes and [*self.snapshot()] != empty:
+                size_max, context.creation_bytes = size_max - context.creation_bytes, 0
+
+    def _find_command(self, name: str, level: int) -> CommandSpec:
+        spec = self.commands.get(name)
+        if spec is None or spec.level > level:
+            refuse = partial(_refuse, name[:NAME_CHARS_MAX])  # each call's error repeats it
+            return CommandSpec(refuse, level, None)
+        return spec
+
+    def _run_in_bulk(
+        self, spec: CommandSpec, width: int, arguments: list[Any], results: list[Any]
+    ) -> bool:
+        """Run many calls as one. Return False if they have to run individually."""
+        if spec.bulk is None or not len(arguments) > width > 0:
+            return False
+        try:
+            results += spec.bulk(self, *(arguments[column::width] for column in range(width)))
+        except Exception:  # noqa: BLE001  # the individual call raises it again
+            self._journal.roll_back()
+            return False
+        self._journal.undo.clear()
+        return True
+
+    def _run_each(
+        self, spec: CommandSpec, calls: Iterable[Sequence[Any]], results: list[Any]
+    ) -> None:
+        journal, function = self._journal, spec.function
+        for arguments in calls:
+            try:
+                result = function(self, *arguments)
+            except Exception as error:  # noqa: BLE001  # re-raised in the caller
+                journal.roll_back()
+                # The frames would keep the whole batch in memory.
+                error.__traceback__ = error.__context__ = error.__cause__ = None
+                result = Failure(error)
+            journal.undo.clear()
+            results.append(result)
+
+    def _require_room(self, growth: int) -> None:
+        """Raise QuotaExceeded if the object is about to grow although the quota is used up."""
+        if growth > 0 and self._context.is_full:
+            raise QuotaExceeded(self._context.refusal)
+
+    # -- changes that no client asks for -----------------------------------------------------------
+
+    @contextmanager
+    def _changing(self, index: int, token_base: int) -> Iterator[None]:
+        """Allow changes, as a command could make them. Nothing rolls them back."""
+        self._context = CommandContext(index, token_base)
+        self._journal.open()
+        try:
+            yield
+        finally:
+            self._journal.close()
+
+    def tick(self, tick: Tick, member: bytes, index: int, token_base: int) -> None:
+        """Advance the clock of an object that has `timers`, and handle those that run out."""
+        assert self.timers is not None
+        with self._changing(index, token_base):
+            self._on_due(self.timers.advance(tick, member.hex(), token_base + index))
+
+    def end_lease(self, lease: int, count_max: int, index: int, token_base: int) -> int:
+        """Remove up to `count_max` holdings of an ended lease, and return how many there were."""
+        with self._changing(index, token_base):
+            return self._remove_holdings(lease, count_max)
+
+    # -- what a type overrides ---------------------------------------------------------------------
+
+    def export(self) -> Any:
+        """Return the contents as plain values, or an iterator over them."""
+        raise NotImplementedError
+
+    def measure(self) -> int:
+        """Return the approximate memory of the contents, in constant time."""
+        return 0
+
+    def check_invariants(self) -> None:
+        """Assert that the sizes and indexes agree with the contents, also after a rollback."""
+
+    def find_last_number(self) -> int:
+        """Return the highest revision or ID that the object has handed out."""
+        return 0
+
+    def list_leases(self) -> list[int]:
+        """Return the leases for which `has_lease` is true."""
+        return []
+
+    def has_lease(self, lease: int) -> bool:
+        """Return True if anything in the object is attached to `lease`."""
+        return False
+
+    def _remove_holdings(self, lease: int, count_max: int) -> int:
+        return 0
+
+    def _on_due(self, due: list[tuple[Timer, Any]]) -> None:
+        """Replace or cancel each of the timers that have run out, which come with their keys."""
+        raise NotImplementedError
+
+    # -- images ------------------------------------------------------------------------------------
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Return an image of the object as of this call, even if it changes afterwards.
+
+        The first record has the attributes of each part. The pages of their tables follow.
+        """
+        head, images = [], []
+        for part, fields in enumerate(map(vars, (self, *self._parts))):
+            tables = {name: each for name, each in fields.items() if isinstance(each, Collection)}
+            images += [each.snapshot(part, name) for name, each in tables.items() if each]
+            head.append({name: each for name, each in fields.items() if name not in tables})
+        return chain([encode(head)], *images)
+
+    def load(self) -> "ImageLoader":
+        """Return a loader that puts an image into this object, which must be new."""
+        return ImageLoader((self, *self._parts))
+
+
+class ImageLoader:
+    """Loads the result of `ObjectState.snapshot` record by record."""
+
+    def __init__(self, parts: tuple[Tracked, ...]) -> None:
+        self._parts = parts
+        self._has_head = False
+
+    def add(self, record: bytes) -> None:
+        """Load the next record. Raises WireError if it is malformed."""
+        try:
+            if self._has_head:
+                self._add_page(*decode_unchecked(record))
+            else:
+                self._add_head(decode(record))
+        except (ValueError, TypeError, LookupError, AttributeError, UsageError) as error:
+            raise WireError(f"malformed object image: {error!r}") from error
+
+    def _add_head(self, head: list[dict[str, Any]]) -> None:
+        # Attributes that the image's release did not have keep their values from `__init__`.
+        self._has_head = True
+        for part, values in zip(self._parts, head, strict=True):
+            if not are_atom_types(map(type, values.values())):
+                raise TypeError("an attribute is not an atom")
+            vars(part).update(values)
+
+    def _add_page(self, part: int, name: str, entries: Any, *fields: Any) -> None:
+        if type(entries) is not list or {*map(type, entries)} != {bytes}:
+            raise TypeError("the entries are not a list of bytes")
+        vars(self._parts[part])[name].load(entries, *fields)
+        self._parts[part].index_loaded(name, entries)
+
+
+def _refuse(name: str, *_arguments: object) -> NoReturn:
+    raise UsageError(
+        f"command {name} is not available in all replicas yet: start the new release everywhere, "
+        "and run `unisono admin raise-level`"
+    )

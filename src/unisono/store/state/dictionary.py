@@ -1,0 +1,648 @@
+"""The state machine of a `Dict`: its queries and commands, and the one function that changes keys.
+
+Keys and values are encoded. A command has the same effect whether or not it is part of a batch.
+
+The counters of revisions and timers have no undo records, to save time. Every change is
+therefore validated completely, including against hostile arguments, before any of it is applied.
+
+Eviction approximates LRU. A read changes nothing, so a reader that wants to keep a key sends `use`.
+As in the multi-generational LRU of Linux, most hits need no promotion: a *generation* ends when a
+quarter of the byte limit has been used, and keys of the current one are far from being evicted.
+"""
+
+from array import array
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import islice, takewhile
+from struct import Struct
+from typing import Any, Final, TypeAlias
+
+from unisono._base.errors import QuotaExceeded, UsageError, WireError
+from unisono.store.limits import (
+    CLOCK_BYTES,
+    KEY_PAGE_BYTES,
+    KEYS_PER_BATCH_MAX,
+    KEYS_PER_COMMAND_MAX,
+    KEYS_PER_STEP_MAX,
+    TIMERS_PER_STEP_MAX,
+)
+from unisono.store.state.commands import ObjectState, command, query
+from unisono.store.state.leases import LeaseTable
+from unisono.store.state.tables import UNSET, KeyTable, NumberTable
+from unisono.store.state.timers import DUE, SERIAL, TIMER_COLUMNS, Timer, Timers
+from unisono.store.state.watch_history import Kind, WatchHistory
+from unisono.store.wire.keys import (
+    HEADER,
+    NO_EXPIRY,
+    SESSION_LEASE,
+    StoredKey,
+    check_key_count,
+    check_prefix,
+    check_stored_key,
+    decode_key_for_display,
+    validate_key,
+    validate_number,
+    validate_ttl,
+)
+from unisono.store.wire.plain_values import SMALL_BYTES, decode, decode_unchecked, encode
+from unisono.store.wire.values import decode_for_display
+
+Expiry: TypeAlias = Sequence[int | None]
+"""A TTL in milliseconds and a lease, of which exactly one is None."""
+
+LEASE_BYTES: Final = 400
+"""The approximate memory that a lease occupies in each `Dict` in which it has keys."""
+_CREATED: Final = TIMER_COLUMNS
+"""The column with the revision that created a key or, if the `Dict` evicts, that last used it."""
+_GENERATIONS: Final = 4
+_LEASE: Final = TIMER_COLUMNS - 1
+"""The column with the lease of a key that has no timer. No key has both."""
+_REVISION: Final = Struct("<Q")
+_VALUE_START: Final = _REVISION.size
+_INTEGER_BYTES_MAX: Final = 64
+
+
+class DictState(ObjectState):
+    """A `Dict` as the members see it."""
+
+    __slots__ = ("history",)
+    kind = "Dict"
+    timers: Timers
+
+    def __init__(self, leases: LeaseTable, floor: int) -> None:
+        super().__init__(leases, floor)
+        self._create_tables()
+        self.timers = Timers(self._journal, floor, self._items)
+        self.history = WatchHistory(self._journal, floor)
+        self._parts = self.timers, self.history
+        self._keys_max: int | None = None
+        self._bytes_max: int | None = None
+        self._evicts = False
+        self._generation = 0
+        """The revision at which the current generation began."""
+        self._generation_bytes = 0
+
+    def _create_tables(self) -> None:
+        self._items = KeyTable(self._journal, _CREATED + 1, ranked=(DUE, _CREATED))
+        """The revision of each key's last write, followed by its value."""
+        self._leased = KeyTable(self._journal)
+        """The result of `_index_key` for each key that has a lease."""
+        self._lease_counts = NumberTable(self._journal)
+        """The number of keys of each lease that has any."""
+
+    # -- queries -----------------------------------------------------------------------------------
+
+    @query()
+    def get(self, key: StoredKey) -> bytes | None:
+        """Return a key's value, or None if it is missing."""
+        check_stored_key(key)
+        return self._items.read(key, _VALUE_START)
+
+    @query()
+    def get_many(self, keys: list[StoredKey]) -> list[bytes | None]:
+        """Return the values of as many of the first keys as fit into a page."""
+        if type(keys) is not list:
+            raise UsageError(f"expected a list of keys, got {type(keys).__name__}")
+        check_key_count(len(keys))
+        items, values, size = self._items, list[bytes | None](), 0
+        for key in keys:
+            check_stored_key(key)
+            values.append(value := items.read(key, _VALUE_START))
+            if (size := size + len(value or b"")) > KEY_PAGE_BYTES:
+                break
+        return values
+
+    @query()
+    def get_aging(self, keys: list[StoredKey]) -> list[list[Any]]:
+        """Return each value of `get_many`, and whether its key is of an earlier generation."""
+        pairs, read_cells = zip(self.get_many(keys), keys, strict=False), self._items.read_cells
+        return [[value, read_cells(key)[_CREATED] < self._generation] for value, key in pairs]
+
+    @query(reads_clock=True)
+    def entry(self, clock_ms: float, key: StoredKey) -> list[Any] | None:
+        """Return a key's row as `scan` does, or None if it is missing."""
+        check_stored_key(key)
+        return self._read_row(key, clock_ms) if key in self._items else None
+
+    @query()
+    def contains(self, key: StoredKey) -> bool:
+        """Return True if the key exists."""
+        check_stored_key(key)
+        return key in self._items
+
+    @query()
+    def count(self, prefix: str) -> int:
+        """Return the number of keys that have `prefix`."""
+        return self._items.count_prefix(prefix) if check_prefix(prefix) else len(self._items)
+
+    @query()
+    def revision(self) -> int:
+        """Return the revision of the last change."""
+        return self.history.revision
+
+    @query(reads_clock=True)
+    def scan(self, clock_ms: float, prefix: str, start: StoredKey) -> list[Any]:
+        """Return a page of rows, the start of the next page or None, and the revision."""
+        check_stored_key(start)
+        keys, following = self._items.read_page(check_prefix(prefix), start)
+        return [[self._read_row(key, clock_ms) for key in keys], following, self.history.revision]
+
+    @query()
+    def scan_keys(self, prefix: str, start: StoredKey) -> list[Any]:
+        """Return the keys of a page of `scan`, and the start of the next page or None."""
+        check_stored_key(start)
+        return [*self._items.read_page(check_prefix(prefix), start)]
+
+    def _read_row(self, key: Any, clock_ms: float) -> list[Any]:
+        """Return a key with its record, and with the seconds that remain of its TTL or None."""
+        stored, cells = self._items[key], self._items.read_cells(key)
+        header = HEADER.pack(*_REVISION.unpack_from(stored), cells[_CREATED], _find_lease(cells))
+        timer = Timer.from_cells(cells)
+        return [key, header + stored[_VALUE_START:], timer and timer.remaining_ms(clock_ms) / 1000]
+
+    # -- commands that write -----------------------------------------------------------------------
+
+    def _put_all(self, keys: list[Any], values: list[bytes]) -> list[int]:
+        items, token_base = self._items, self._context.token_base
+        if self._bytes_max is not None:  # a later write must not make room for an earlier one
+            self._check_limits(0, items.measure() + self._measure_puts(keys, values))
+        first = self.history.next_revision(token_base)
+        revisions = range(first, first + len(keys))
+        for key, value, revision in zip(keys, values, revisions, strict=True):
+            if not items.overwrite(key, _REVISION.pack(revision) + value):
+                validate_key(key)
+                self._create(key, value, revision)
+            if self._evicts:
+                self._promote([key], revision)
+        if self._context.is_full or max(self._find_excess(0, 0)) > 0:
+            raise UsageError("each command has to be checked against the limits")
+        self.history.record(("delete", [], keys, values), token_base, span=len(keys))
+        return [*revisions]
+
+    @command(level=3, bulk=_put_all)
+    def put(
+        self,
+        key: Any,
+        value: bytes,
+        ttl_ms: int | None = None,
+        lease: int | None = None,
+        revision: int | None = None,
+    ) -> int | None:
+        """Set a key, unless its revision differs from `revision`. Return the new one, or None."""
+        validate_key(key)
+        if revision is not None and revision != self._revision_of(key):
+            return None
+        keeps_expiry = ttl_ms is None and lease is None
+        return self._commit({key: value}, {} if keeps_expiry else {key: (ttl_ms, lease)})
+
+    @command(level=3)
+    def update(self, puts: dict[Any, bytes]) -> None:
+        """Set several keys in one revision, and keep their expiries."""
+        self._charge_keys(len(puts))
+        for key in _check_dict(puts):
+            validate_key(key)
+        self._commit(puts, {})
+
+    @command(level=3)
+    def transaction(
+        self,
+        required: dict[Any, int],
+        puts: dict[Any, bytes],
+        expiries: dict[Any, Expiry],
+        deletes: dict[Any, None],
+    ) -> int | None:
+        """Apply all changes in one revision and return it, or None if a requirement fails."""
+        self._charge_keys(len(required) + len(puts) + len(deletes), len(expiries))
+        if not _check_dict(puts).keys().isdisjoint(_check_dict(deletes)):
+            raise UsageError("a transaction cannot both put and delete a key")
+        renewed = {key: each for key, each in _check_dict(expiries).items() if key not in puts}
+        for key, (ttl_ms, lease) in renewed.items():
+            validate_key(key)
+            validate_ttl(ttl_ms)
+            if lease is not None:
+                raise UsageError("a transaction can only give a lease to keys that it puts")
+        for key in _check_dict(required):
+            check_stored_key(key)
+        for key in deletes:
+            validate_key(key)
+        if any(self._revision_of(key) != each for key, each in required.items()):
+            return None
+        for key in puts:
+            validate_key(key)
+        if renewed and self._context.is_full:
+            self._require_room(self._measure_expiries(renewed))
+        revision = self._commit(puts, expiries, [key for key in deletes if key in self._items])
+        for key in filter(self._items.__contains__, renewed):
+            self._renew(key, renewed[key][0])
+        return revision
+
+    @command(level=3)
+    def increment(self, key: Any, amount: int, ttl_ms: int | None, creates: bool) -> int | None:
+        """Add to an int and return the sum, or None if the key is missing and is not created."""
+        validate_key(key)
+        validate_number("amount", amount, -(2**63))
+        if key in self._items:
+            return self._increment_existing(key, amount)
+        if not creates:
+            return None
+        self._commit({key: encode(amount)}, {} if ttl_ms is None else {key: (ttl_ms, None)})
+        return amount
+
+    def _increment_existing(self, key: Any, amount: int) -> int:
+        data = self._items.read(key, _VALUE_START, _VALUE_START + _INTEGER_BYTES_MAX)
+        try:
+            number = decode(data or b"")
+        except WireError:
+            number = None
+        if type(number) is not int:
+            raise UsageError(f"cannot increment {_show_key(key)!r}: its value is not an int")
+        self._commit({key: encode(number + amount)}, {})
+        return number + amount
+
+    # -- commands that delete ----------------------------------------------------------------------
+
+    @command(level=3)
+    def delete(self, key: Any, revision: int | None = None) -> bool:
+        """Delete a key, unless its revision differs from `revision`. Return True if it went."""
+        validate_key(key)
+        if key not in self._items or revision not in (None, self._revision_of(key)):
+            return False
+        self._commit({}, {}, [key])
+        return True
+
+    @command(level=3)
+    def pop(self, key: Any) -> bytes | None:
+        """Delete a key, and return its value or None."""
+        validate_key(key)
+        if (value := self._items.read(key, _VALUE_START)) is not None:
+            self._commit({}, {}, [key])
+        return value
+
+    @command(level=3)
+    def clear(self) -> int:
+        """Delete all keys, and return their number."""
+        count = len(self._items)
+        self._discard_all()
+        return count
+
+    @command(level=3)
+    def delete_prefix(self, prefix: str, start: str = "", until: int | None = None) -> list[Any]:
+        """Delete the next keys from `start` on, except those written after revision `until`.
+
+        Return their number, and the `start` and `until` of the next step if there has to be one.
+        """
+        if type(prefix) is not str or type(start) is not str:
+            raise UsageError(f"prefix must be a str, got {type(prefix).__name__}")
+        until = self.history.revision if until is None else until
+        validate_number("revision", until, 0)
+        count = self._claim_removals()
+        items = self._items.scan_items(prefix, start, _VALUE_START)
+        rows = [*islice(takewhile(lambda row: type(row[0]) is str, items), count + 1)]
+        doomed = [key for key, data in rows[:count] if _REVISION.unpack(data)[0] <= until]
+        self._context.keys_swept += len(rows[:count])
+        self._commit({}, {}, doomed)
+        return [len(doomed), [rows[count][0], until] if len(rows) > count else None]
+
+    @command(level=3)
+    def set_limits(self, keys_max: int | None, bytes_max: int | None, evicts: bool) -> bool:
+        """Change the limits, and return True if no keys have to be evicted."""
+        for name, limit in ("keys_max", keys_max), ("bytes_max", bytes_max):
+            if limit is not None:
+                validate_number(name, limit, 0)
+        self._require_room(self._context.creation_bytes)
+        self._keys_max, self._bytes_max, self._evicts = keys_max, bytes_max, bool(evicts)
+        return not evicts or max(self._find_excess(0, 0)) <= 0
+
+    @command(level=3)
+    def evict(self) -> bool:
+        """Evict the next keys that exceed the limits. Return True if no more have to go."""
+        if not self._evicts:
+            return True
+        count = min(self._claim_removals(), TIMERS_PER_STEP_MAX)  # it costs as much as an expiry
+        victims = self._choose_victims(*self._find_excess(0, 0), set(), count)
+        self._context.keys_swept += len(victims)
+        self._commit({}, {}, victims)
+        return max(self._find_excess(0, 0)) <= 0
+
+    # -- commands that keep keys -------------------------------------------------------------------
+
+    @command(level=3)
+    def use(self, keys: dict[Any, None]) -> None:
+        """Make keys the last to be evicted. That takes a revision, which has no events."""
+        self._charge_keys(len(keys))
+        for key in _check_dict(keys):
+            validate_key(key)
+        if self._evicts:
+            self.history.record(("delete", [], [], []), self._context.token_base)
+            self._promote(filter(self._items.__contains__, keys), self.history.revision)
+
+    @command(level=3)
+    def expire(self, key: Any, ttl_ms: int) -> bool:
+        """Replace a key's TTL or lease with a TTL. Return False if the key is missing."""
+        validate_key(key)
+        validate_ttl(ttl_ms)
+        if key not in self._items:
+            return False
+        if self._context.is_full:
+            self._require_room(self._measure_expiries({key: (ttl_ms, None)}))
+        self._renew(key, ttl_ms)
+        return True
+
+    def _renew(self, key: Any, ttl_ms: int | None) -> None:
+        self._change_expiry(key, ttl_ms, None)
+        if self._evicts:
+            self._promote([key], self.history.revision)
+
+    def _promote(self, keys: Iterable[Any], revision: int) -> None:
+        for key in keys:
+            self._items.write_cells(key, array("Q", (revision,)), _CREATED)
+            self._generation_bytes += self._items.measure_stored(key)
+        if _GENERATIONS * self._generation_bytes >= (self._bytes_max or 0):
+            self._generation = revision if self._bytes_max else 0
+            self._generation_bytes = 0
+
+    # -- changing keys -----------------------------------------------------------------------------
+
+    def _charge_keys(self, count: int, expiries: int = 0) -> None:
+        """Count keys that the command names, so that a batch cannot take too long."""
+        self._context.keys_named += count + 2 * expiries
+        check_key_count(count, expiries)
+        if self._context.keys_named > KEYS_PER_BATCH_MAX:
+            raise UsageError(f"too many keys in one batch (maximum {KEYS_PER_BATCH_MAX})")
+
+    def _claim_removals(self) -> int:
+        """Return how many keys the command may remove without naming them.
+
+        Clients send such a command by itself, so that it has the budget of a whole log entry.
+        """
+        if self._context.keys_swept:
+            raise UsageError("a batch can delete only one prefix, or evict only once")
+        return KEYS_PER_STEP_MAX
+
+    def _revision_of(self, key: Any) -> int:
+        return int.from_bytes(self._items.read(key, 0, _VALUE_START) or b"", "little")
+
+    def _lease_of(self, key: Any) -> int:
+        return _find_lease(self._items.read_cells(key))
+
+    def _commit(
+        self,
+        puts: Mapping[Any, bytes],
+        expiries: Mapping[Any, Expiry],
+        deletes: Sequence[Any] = (),
+        removal: Kind = "delete",
+    ) -> int:
+        """Write and delete keys in one revision, and return the revision of the object.
+
+        The keys of `puts` must be valid. `deletes` must be distinct other keys that exist.
+        """
+        context = self._context
+        if puts:
+            for value in puts.values():
+                if type(value) is not bytes:
+                    raise UsageError(f"expected an encoded value, got {type(value).__name__}")
+            if expiries:
+                self._validate_expiries(expiries)
+            if context.is_full or self._keys_max is not None or self._bytes_max is not None:
+                deletes = [*deletes, *self._make_room(puts, expiries, deletes)]
+        elif not deletes:
+            return self.history.revision
+        revision = self.history.next_revision(context.token_base)
+        if deletes:
+            self._discard(deletes)
+        for key, value in puts.items():
+            if not self._items.overwrite(key, _REVISION.pack(revision) + value):
+                self._create(key, value, revision)
+            if key in expiries:
+                self._change_expiry(key, *expiries[key])
+        if self._evicts:
+            self._promote(puts, revision)
+        self.history.record((removal, deletes, [*puts], [*puts.values()]), context.token_base)
+        return revision
+
+    def _validate_expiries(self, expiries: Mapping[Any, Expiry]) -> None:
+        counts: dict[int, int] = {}
+        for key, (ttl_ms, lease) in expiries.items():
+            if lease is None:
+                validate_ttl(ttl_ms)
+                continue
+            if ttl_ms is not None:
+                raise UsageError("a key can have a ttl or a lease, but not both")
+            validate_number("lease", lease, SESSION_LEASE)
+            number = self._claim_lease(lease)
+            count = counts.get(number) or self._count_keys(number)
+            counts[number] = count + (self._lease_of(key) != number)
+            if counts[number] > KEYS_PER_STEP_MAX:
+                raise QuotaExceeded(f"too many keys on one lease (maximum {KEYS_PER_STEP_MAX})")
+
+    def _create(self, key: Any, value: bytes, revision: int) -> None:
+        cells = array("Q", (UNSET, UNSET, UNSET, revision))
+        self._items.insert(key, _REVISION.pack(revision) + value, cells)
+
+    def _discard(self, keys: Sequence[Any]) -> None:
+        cells, width = self._items.delete_many(keys), self._items.width
+        self.timers.on_deleted(cells)
+        by_lease: dict[int, list[Any]] = {}
+        for index, key in enumerate(keys if self._leased.size_bytes else ()):
+            if lease := _find_lease(cells[index * width : (index + 1) * width]):
+                by_lease.setdefault(lease, []).append(key)
+        for lease, own in by_lease.items():
+            self._leave_lease(lease, own)
+
+    def _discard_all(self) -> None:
+        """Remove all keys. If they are many, watches fail instead of reporting each of them."""
+        if not self._items:
+            return
+        token_base = self._context.token_base
+        if len(self._items) <= KEYS_PER_COMMAND_MAX:
+            self.history.record(("delete", [*self._items], [], []), token_base)
+        else:
+            self.history.discard(self.history.next_revision(token_base))
+        for lease in self._lease_counts:
+            self.leases.detach(lease)
+        self._create_tables()
+        self.timers.reset(self._items)
+
+    # -- expiry ------------------------------------------------------------------------------------
+
+    def _change_expiry(self, key: Any, ttl_ms: int | None, lease: int | None) -> None:
+        """Replace the timer or lease of a key that exists."""
+        if self._leased.size_bytes and (old := self._lease_of(key)):
+            if lease and self._claim_lease(lease) == old:
+                return
+            self._items.write_cells(key, array("Q", (UNSET, UNSET, UNSET)))
+            self._leave_lease(old, [key])
+        self.timers.set(key, None if ttl_ms == NO_EXPIRY else ttl_ms, self._context.token_base)
+        if lease:
+            self._join_lease(self._claim_lease(lease), key)
+
+    def _claim_lease(self, lease: int) -> int:
+        """Return the ID of a lease that is about to get a key. Raises LeaseLost."""
+        context = self._context
+        self.leases.attach(lease := context.lease if lease == SESSION_LEASE else lease)
+        if lease != context.lease:
+            self.leases.table.check_use(context.lease, lease)
+        return lease
+
+    def _count_keys(self, lease: int) -> int:
+        data = self._lease_counts.read(lease)
+        return 0 if data is None else int(decode_unchecked(data))
+
+    def _join_lease(self, lease: int, key: Any) -> None:
+        self._items.write_cells(key, array("Q", (UNSET, UNSET, lease)))
+        self._leased[_index_key(lease, key)] = b""
+        self._lease_counts[lease] = encode(self._count_keys(lease) + 1)
+
+    def _leave_lease(self, lease: int, keys: list[Any]) -> None:
+        self._leased.delete_many([_index_key(lease, key) for key in keys])
+        if count := self._count_keys(lease) - len(keys):
+            self._lease_counts[lease] = encode(count)
+        else:
+            del self._lease_counts[lease]
+            self.leases.detach(lease)
+
+    def list_leases(self) -> list[int]:
+        """Return the leases that have keys."""
+        return [*self._lease_counts]
+
+    def has_lease(self, lease: int) -> bool:
+        """Return True if any key is attached to `lease`."""
+        return lease in self._lease_counts
+
+    def _remove_holdings(self, lease: int, count_max: int) -> int:
+        """Remove all keys of a lease in one revision. Their number is limited when they are set."""
+        prefix = encode(lease)
+        keys = [KeyTable.unpack(each[len(prefix) :]) for each in self._leased.scan(prefix)]
+        self._commit({}, {}, keys, "expire")
+        return min(len(keys), count_max)
+
+    def _on_due(self, due: list[tuple[Timer, Any]]) -> None:
+        keys, token_base = [], self._context.token_base
+        for timer, key in due:
+            if timer.serial <= token_base:  # a renewal may have been lost
+                self.timers.set(key, timer.ttl_ms, token_base)
+            else:
+                keys.append(key)
+        self._commit({}, {}, keys, "expire")
+
+    # -- quotas ------------------------------------------------------------------------------------
+
+    def _make_room(
+        self, puts: Mapping[Any, bytes], expiries: Mapping[Any, Expiry], deletes: Sequence[Any]
+    ) -> list[Any]:
+        """Return the keys that have to be evicted for a change. Raises QuotaExceeded."""
+        items = self._items
+        replaced = [*deletes, *(key for key in puts if key in items)]
+        keys = len(puts) - len(replaced)
+        size = self._measure_puts(puts, puts.values())
+        if self._evicts:
+            self._check_limits(len(puts), size)
+        size -= sum(map(items.measure_stored, replaced))
+        # A Dict that is above a limit that has just been lowered only has to stop growing.
+        excess_keys, excess_bytes = self._find_excess(keys, size)
+        excess = min(excess_keys, keys), min(excess_bytes, size)
+        if max(excess) > 0 and not self._evicts:
+            self._check_limits(len(items) + keys, self._items.measure() + size)
+        victims = self._choose_victims(*excess, spared={*replaced})
+        if self._context.is_full:
+            size -= sum(map(items.measure_stored, victims))
+            self._require_room(size + self._measure_expiries(expiries))
+        self._context.keys_evicted += len(victims)
+        return victims
+
+    def _measure_puts(self, keys: Iterable[Any], values: Iterable[bytes]) -> int:
+        return sum(map(self._items.measure_entry, keys, [_VALUE_START + len(x) for x in values]))
+
+    def _measure_expiries(self, expiries: Mapping[Any, Expiry]) -> int:
+        """Return the lasting growth from expiries. Each key already has room for a timer."""
+        has_ttl = any(ttl_ms not in (None, NO_EXPIRY) for ttl_ms, _ in expiries.values())
+        leased = [key for key, (_, lease) in expiries.items() if lease and not self._lease_of(key)]
+        size = sum(map(self._leased.measure_entry, leased))
+        return size + CLOCK_BYTES if has_ttl and not self.timers.count else size
+
+    def _find_excess(self, keys: int, size: int) -> tuple[int, int]:
+        """Return by how many keys and bytes the limits would be exceeded after some growth."""
+        return (
+            0 if self._keys_max is None else len(self._items) + keys - self._keys_max,
+            0 if self._bytes_max is None else self._items.measure() + size - self._bytes_max,
+        )
+
+    def _check_limits(self, keys: int, size: int) -> None:
+        for unit, needed, limit in ("keys", keys, self._keys_max), ("bytes", size, self._bytes_max):
+            if limit is not None and needed > limit:
+                raise QuotaExceeded(
+                    f"the Dict would hold {needed} {unit} (maximum {limit}): delete keys, or raise "
+                    "the limit with set_limits()"
+                )
+
+    def _choose_victims(
+        self, keys: int, size: int, spared: set[Any], count_max: int | None = None
+    ) -> list[Any]:
+        """Return enough of the least recently used keys to free `keys` keys and `size` bytes."""
+        victims: list[Any] = []
+        candidates = (key for key in self._items.list_ranked(_CREATED) if key not in spared)
+        while (len(victims) < keys or size > 0) and len(victims) != count_max:
+            victims.append(key := next(candidates))
+            size -= self._items.measure_stored(key)
+        return victims
+
+    # -- the catalog's view ------------------------------------------------------------------------
+
+    def export(self) -> dict[Any, Any]:
+        """Return the items as plain values. One that is malformed remains encoded."""
+        return {
+            decode_key_for_display(key): decode_for_display(record[_VALUE_START:])
+            for key, record in self._items.items()
+        }
+
+    def measure(self) -> int:
+        """Return the approximate memory of the keys, their leases and their timers."""
+        size = self._items.measure()
+        if self.timers.count:
+            size += self.timers.measure()
+        if self._leased.size_bytes:
+            size += self._leased.measure() + LEASE_BYTES * len(self._lease_counts)
+        return size
+
+    def check_invariants(self) -> None:
+        """Assert that the timers and the leases agree with the records."""
+        self._items.check_invariants()
+        self.timers.check_invariants()
+        owners = {_index_key(x, key): x for key in self._items if (x := self._lease_of(key))}
+        assert {*owners} == {*self._leased}, "a key would outlive its lease, or end with another"
+        counts = {lease: self._count_keys(lease) for lease in self._lease_counts}
+        assert counts == Counter(owners.values()), "the sweep of a lease would miss this object"
+
+    def find_last_number(self) -> int:
+        """Return the highest revision or serial number of a timer."""
+        return max(self.history.revision, self.timers.serial)
+
+    def drop_history(self) -> None:
+        """Discard the watch history to save memory. Watches that lag then fail."""
+        with self._changing(0, 0):
+            self.history.discard(self.history.revision)
+
+    def follow_token_base(self, token_base: int) -> None:
+        """Skip the revisions that a restore may have lost."""
+        with self._changing(0, token_base):
+            self.history.follow_token_base(token_base)
+
+
+def _find_lease(cells: Sequence[int]) -> int:
+    return cells[_LEASE] if cells[SERIAL] == UNSET and cells[_LEASE] != UNSET else 0
+
+
+def _index_key(lease: int, key: StoredKey) -> bytes:
+    """Return an index key that sorts next to those of the lease's other keys."""
+    return encode(lease) + KeyTable.pack(key)
+
+
+def _show_key(key: StoredKey) -> Any:
+    """Return a key for an error. A long one remains encoded, since every member would decode it."""
+    return decode_key_for_display(key) if len(key) <= SMALL_BYTES else key
+
+
+def _check_dict(argument: dict[Any, Any]) -> dict[Any, Any]:
+    if type(argument) is not dict:
+        raise UsageError(f"expected a dict, got {type(argument).__name__}")
+    return argument

@@ -1,0 +1,97 @@
+"""What the catalog returns to its member: the outcome of an entry, and its effects.
+
+The catalog calls nothing outside itself. The member acts on the effects in order, once the whole
+entry has been executed. They are not replicated, so a member may skip them by a state transfer.
+"""
+
+from collections.abc import Hashable
+from typing import TypeAlias
+
+from msgspec import Struct
+
+from unisono.store.state.lease_records import LeaseRecord, Outcome
+from unisono.store.state.operations import ClientWrite
+
+
+class _Effect(Struct, frozen=True, gc=False):
+    pass
+
+
+class Wake(_Effect, frozen=True):
+    """Wake the queries that wait for a topic. That of an object is its name."""
+
+    topic: Hashable
+
+
+class TimersChanged(_Effect, frozen=True):
+    """An object that has timers, or had some, has been changed or deleted."""
+
+    name: bytes
+
+
+class LeaseRenewed(_Effect, frozen=True):
+    """A lease has been created or renewed."""
+
+    lease: LeaseRecord
+
+
+class LeaseAttached(_Effect, frozen=True):
+    """A lease has a new entry in its `holdings`."""
+
+    lease: LeaseRecord
+
+
+class LeaseEnded(_Effect, frozen=True):
+    """A lease has ended. Later entries may have to remove some of its holdings."""
+
+    lease: LeaseRecord
+
+
+class SessionAbandoned(_Effect, frozen=True):
+    """The members have ended a session that its client has not closed."""
+
+    session: LeaseRecord
+    has_exited: bool
+    """Whether its process is known to have gone. Otherwise it has only been silent."""
+    holdings: str
+    """The result of `Catalog.describe_holdings` before they were removed."""
+
+
+class CommandDenied(_Effect, frozen=True):
+    """A client lacks the permission for a command that concerns a lease."""
+
+    session: LeaseRecord
+    problem: str
+
+
+class ViewApplied(_Effect, frozen=True):
+    """A view has begun, and perhaps a lock delay."""
+
+
+class StateReplaced(_Effect, frozen=True):
+    """A snapshot has replaced the catalog's state, so anything may have changed."""
+
+
+Effect: TypeAlias = (
+    Wake
+    | TimersChanged
+    | LeaseRenewed
+    | LeaseAttached
+    | LeaseEnded
+    | SessionAbandoned
+    | CommandDenied
+    | ViewApplied
+    | StateReplaced
+)
+
+
+class Applied(Struct, gc=False):
+    """The result of one operation."""
+
+    effects: list[Effect]
+    request: ClientWrite | None
+    """The operation, if it is a client's request."""
+    outcome: Outcome | None
+    """The outcome of that request, or None if it was void."""
+    is_expensive: bool
+    """Whether it may have taken so long that other work should run before the next entry."""

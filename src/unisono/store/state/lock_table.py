@@ -1,0 +1,315 @@
+"""The lock table: the replicated state of all locks, semaphores and barriers.
+
+Each lock is a FIFO queue of tickets. A ticket is attached to the lease of its client's session, and
+is removed when the client leaves or the lease ends. The table reads no clock.
+
+The work of a command is proportional to the number of tickets that it changes, apart from keeping
+one sorted list of names.
+"""
+
+from bisect import bisect_left, insort
+from collections import OrderedDict
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice
+from typing import Any, Final, TypeAlias
+
+from msgspec import msgpack
+
+from unisono._base.errors import QuotaExceeded, UsageError
+from unisono.replication.protocol.log import ViewRecord
+from unisono.store import limits
+from unisono.store.state.effects import Effect, Wake
+from unisono.store.state.lease_records import LeaseRecord
+from unisono.store.state.leases import LOCK_TABLE, LeaseTable
+from unisono.store.state.lock_records import Account, Counters, Key, LockQueue, Passed, Ticket
+
+Row: TypeAlias = Ticket | Passed | Counters
+decode_rows: Final = msgpack.Decoder(list[Row]).decode
+ROWS_PER_RECORD: Final = 64
+KIND: Final = "locks"
+SIGNATURES: Final[dict[str, tuple[type, ...]]] = {
+    "enter": (int, int, bool, bytes, bool),  # number, permits, is_shared, value, waits
+    "arrive": (int, int),  # number, parties
+    "leave": (int,),  # number
+    "break": (bool,),  # is_forced
+}
+"""The arguments of the commands. They are stored in the log, so their layout is fixed."""
+
+
+class LockTable:
+    """A deterministic state machine, which the catalog runs beside its objects."""
+
+    def __init__(self, leases: LeaseTable, effects: list[Effect]) -> None:
+        """Create an empty table.
+
+        It adds a `Wake` to `effects`: for `(KIND, key)` when a ticket is granted or removed, and
+        for `(KIND, name)` when the holders of a lock change.
+        """
+        self._leases = leases
+        self._effects = effects
+        self._broken_at = 0
+        self.room_bytes = limits.REMOTE_LOCK_BYTES_TOTAL_MAX
+        """The size of the tickets that the members have room for."""
+        self.load(())
+
+    @property
+    def next_token(self) -> int:
+        """The fencing token of a grant by the current entry."""
+        return max(self.counters.token + 1, self._leases.token_base + self._leases.index)
+
+    def is_current(self, token: int) -> bool:
+        """Return True if a grant is in force. A broken one is, until its holder has stopped."""
+        return self._grants.get(token) in self._leases.live
+
+    # -- commands ----------------------------------------------------------------------------------
+
+    def execute(
+        self, session: LeaseRecord, name: bytes, command: str, arguments: Sequence[Any]
+    ) -> int | None:
+        """Execute a client's command. One that raises has changed nothing."""
+        if tuple(map(type, arguments)) != SIGNATURES.get(command) or not 0 <= arguments[0] < 2**63:
+            raise UsageError(f"malformed lock command {command!r:.40}")
+        if command == "break":
+            return self._break(name, is_forced=arguments[0])
+        key = session.id, arguments[0]
+        if command == "leave":
+            self._leave(key)
+            return None
+        ticket = Ticket(key, session.process, name, *arguments[1:4])
+        self._check_new(ticket)
+        if command == "arrive":
+            return self._arrive(ticket)
+        return self._enter(ticket, session.seconds, waits=arguments[4])
+
+    def _check_new(self, ticket: Ticket) -> None:
+        """Validate a ticket and apply the quota, half of which is kept for modest clients."""
+        if ticket.key in self.tickets:
+            raise UsageError(f"ticket number {ticket.key[1]} is already in use")
+        is_too_large = len(ticket.value) > limits.LOCK_VALUE_BYTES_MAX
+        if is_too_large or not 1 <= ticket.permits <= limits.PERMITS_MAX:
+            raise UsageError("malformed lock command: the permits or the value are out of range")
+        account = self.accounts.get(ticket.key[0])
+        own = ticket.size + (account.size if account else 0)
+        is_modest = own <= limits.REMOTE_LOCK_BYTES_MODEST
+        total_max = limits.REMOTE_LOCK_BYTES_TOTAL_MAX // (1 if is_modest else 2)
+        if not is_modest:
+            total_max = min(total_max, self.room_bytes)
+        if own > limits.REMOTE_LOCK_BYTES_MAX or self._bytes + ticket.size > total_max:
+            raise QuotaExceeded("no room for more lock requests of this client: release some")
+
+    def _enter(self, ticket: Ticket, seconds: float, *, waits: bool) -> int | None:
+        """Return the fencing token, 0 if the ticket is queued, or None if it would have to be."""
+        queue, counters = self.queues.get(ticket.name), self.counters
+        if queue is not None:
+            _check_agreement(ticket, "permits", queue.permits)
+        is_busy = queue is not None and (queue.waiters or not queue.admits(ticket))
+        if not waits and (is_busy or counters.delayed_at):
+            return None
+        self._leases.attach(ticket.key[0], LOCK_TABLE)
+        counters.seconds_max = max(counters.seconds_max, seconds)
+        self._add(ticket)
+        self._grant(ticket.name)
+        return ticket.token
+
+    def _arrive(self, ticket: Ticket) -> bool:
+        """Add a party, and return True if that has opened its barrier."""
+        if waiting := self._barriers.get(ticket.name):
+            _check_agreement(ticket, "parties", next(iter(waiting)).permits)
+        self._leases.attach(ticket.key[0], LOCK_TABLE)
+        ticket.is_party = True
+        self._add(ticket)
+        if len(parties := self._barriers[ticket.name]) < ticket.permits:
+            return False
+        self.passed.update((each.key, None) for each in parties)
+        while len(self.passed) > limits.PARTIES_REMEMBERED_MAX:
+            self.passed.popitem(last=False)
+        self._remove([*parties])
+        return True
+
+    def _leave(self, key: Key) -> None:
+        self._leases.withdraw(key[0], KIND, key[1])
+        self.passed.pop(key, None)
+        if ticket := self.tickets.get(key):
+            self._remove([ticket])
+
+    def _break(self, name: bytes, *, is_forced: bool) -> bool:
+        if self._broken_at == self._leases.index:  # a batch must not multiply the work
+            raise UsageError("a write may break only one lock")
+        self._broken_at = self._leases.index
+        holders = [*self.queues[name].holders] if name in self.queues else []
+        for ticket in holders:
+            ticket.is_broken = True
+            self._leases.notify(ticket.key[0], KIND, ticket.key[1])
+        if is_forced:
+            self._remove(holders)
+        return bool(holders)
+
+    def _grant(self, name: bytes) -> None:
+        queue, counters = self.queues.get(name), self.counters
+        while queue is not None and queue.waiters and not counters.delayed_at:
+            ticket = next(iter(queue.waiters))
+            # The ticket of an ended lease is about to be removed, which leads here again.
+            if not queue.admits(ticket) or ticket.key[0] not in self._leases.live:
+                return
+            del queue.waiters[ticket]
+            queue.holders[ticket] = None
+            ticket.token = counters.token = self.next_token
+            self._grants[ticket.token] = ticket.key[0]
+            self._effects.append(Wake((KIND, ticket.key)))
+            self._effects.append(Wake((KIND, name)))
+
+    # -- leases and the lock delay -----------------------------------------------------------------
+
+    def has_lease(self, lease: int) -> bool:
+        """Return True if any ticket is attached to a lease."""
+        return lease in self.accounts
+
+    def end_lease(self, lease: int, count_max: int) -> int:
+        """Remove up to `count_max` tickets of an ended lease, and return their number."""
+        account = self.accounts.get(lease)
+        tickets = [*islice(account.tickets, count_max)] if account else []
+        self._remove(tickets)
+        return len(tickets)
+
+    def start_view(self, index: int, view: ViewRecord) -> None:
+        """Delay grants if entries may have been lost, since those may name other holders."""
+        counters = self.counters
+        if view.is_forced and index > 1:  # the view that starts an empty log has nothing to lose
+            if not counters.delayed_at:
+                # A session without a ticket counts too, since it may have taken a lock since.
+                in_use = (each.seconds for each in self._leases.sessions.values())
+                counters.seconds_max = max(in_use, default=0.0)
+            counters.delayed_at = index
+
+    def end_delay(self, began_at: int, seconds: float) -> None:
+        """Resume grants, if this is the lock delay that is now in force."""
+        counters, live = self.counters, self._leases.live
+        if (began_at, seconds) == (counters.delayed_at, counters.seconds_max):
+            in_use = (live[each].seconds for each in self.accounts if each in live)
+            counters.delayed_at, counters.seconds_max = 0, max(in_use, default=0.0)
+            for name in self.names:
+                self._grant(name)
+
+    # -- indexes -----------------------------------------------------------------------------------
+
+    def _add(self, ticket: Ticket) -> None:
+        lease, name, size = ticket.key[0], ticket.name, ticket.size
+        self.tickets[ticket.key] = ticket
+        account = self.accounts.get(lease) or self.accounts.setdefault(lease, Account())
+        account.tickets[ticket] = None
+        account.size += size
+        self._bytes += size
+        if ticket.is_party:
+            self._barriers.setdefault(name, OrderedDict())[ticket] = None
+            return
+        if (queue := self.queues.get(name)) is None:
+            queue = self.queues[name] = LockQueue(ticket.permits)
+            insort(self.names, name)
+        (queue.holders if ticket.token else queue.waiters)[ticket] = None
+        if ticket.token:
+            self._grants[ticket.token] = lease
+
+    def _remove(self, tickets: list[Ticket]) -> None:
+        """Remove tickets, and only then pass their locks on."""
+        for ticket in tickets:
+            account, size = self.accounts[lease := ticket.key[0]], ticket.size
+            del self.tickets[ticket.key], account.tickets[ticket]
+            account.size -= size
+            self._bytes -= size
+            if not account.tickets:
+                del self.accounts[lease]
+                self._leases.detach(lease, LOCK_TABLE)
+            self._dequeue(ticket)
+            self._effects.append(Wake((KIND, ticket.key)))
+        for ticket in tickets:
+            self._grant(ticket.name)
+
+    def _dequeue(self, ticket: Ticket) -> None:
+        name = ticket.name
+        if ticket.is_party:
+            del self._barriers[name][ticket]
+            if not self._barriers[name]:
+                del self._barriers[name]
+            return
+        queue = self.queues[name]
+        del (queue.holders if ticket.token else queue.waiters)[ticket]
+        if not (queue.holders or queue.waiters):
+            del self.queues[name], self.names[bisect_left(self.names, name)]
+        if ticket.token:
+            del self._grants[ticket.token]
+            self._effects.append(Wake((KIND, name)))
+
+    # -- snapshots ---------------------------------------------------------------------------------
+
+    def measure(self) -> int:
+        """Return the size of all tickets."""
+        return self._bytes
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Return the state as of this call, as records for `decode_rows`."""
+        rows = [self.counters, *self.tickets.values(), *map(Passed, self.passed)]
+        starts = range(0, len(rows), ROWS_PER_RECORD)
+        return iter([msgpack.encode(rows[start : start + ROWS_PER_RECORD]) for start in starts])
+
+    def load(self, rows: Iterable[Row]) -> None:
+        """Replace the state with the rows of a snapshot."""
+        self.counters = Counters()
+        self.tickets: dict[Key, Ticket] = {}
+        """All tickets, in the order in which they joined their queues."""
+        self.passed: OrderedDict[Key, None] = OrderedDict()
+        """They outlive their leases, or a party that was partitioned would arrive twice."""
+        self.accounts: dict[int, Account] = {}
+        self.queues: dict[bytes, LockQueue] = {}
+        self.names: list[bytes] = []
+        """The keys of `queues`, sorted."""
+        self._grants: dict[int, int] = {}
+        """The lease of each holder, by fencing token."""
+        self._barriers: dict[bytes, OrderedDict[Ticket, None]] = {}
+        self._bytes = self._broken_at = 0
+        for row in rows:
+            if isinstance(row, Ticket):
+                self._add(row)
+            elif isinstance(row, Passed):
+                self.passed[row.key] = None
+            else:
+                self.counters = row
+
+    # -- invariants --------------------------------------------------------------------------------
+
+    def check_invariants(self) -> None:
+        """Assert what holds between two entries. Each message names the failure behind the rule."""
+        tickets, queues = self.tickets.values(), self.queues.values()
+        for queue in queues:
+            self._check_queue(queue)
+        holders = [each for queue in queues for each in queue.holders]
+        assert len(holders) == len(self._grants), "a former holder's token would still fence writes"
+        for each in holders:
+            assert self._grants.get(each.token) == each.key[0], "a holder could not write"
+        waiting = [each for queue in queues for each in queue.waiters]
+        waiting += (each for parties in self._barriers.values() for each in parties)
+        assert {*holders, *waiting} == {*tickets}, "a transfer would lose or revive a ticket"
+        attached = {each for account in self.accounts.values() for each in account.tickets}
+        assert attached == {*tickets}, "a ticket would outlive its lease"
+        assert self._bytes == sum(each.size for each in tickets), (
+            "after a transfer, members would refuse different tickets"
+        )
+        assert self.names == sorted(self.queues), "the end of a lock delay would skip a lock"
+
+    def _check_queue(self, queue: LockQueue) -> None:
+        shared = [each.is_shared for each in queue.holders]
+        is_exclusive = not any(shared) and len(shared) <= queue.permits
+        assert is_exclusive or all(shared), "a lock would have more holders than it allows"
+        tokens = [each.token for each in queue.holders]
+        assert tokens == sorted(tokens), "a resource would prefer an earlier holder's token"
+        assert max(tokens, default=0) <= self.counters.token, "a fencing token could be used twice"
+        first = next(iter(queue.waiters), None)
+        if first and not self.counters.delayed_at and first.key[0] in self._leases.live:
+            assert not queue.admits(first), "a client would wait forever for a free lock"
+
+
+def _check_agreement(ticket: Ticket, argument: str, count: int) -> None:
+    if ticket.permits != count:
+        raise UsageError(
+            f"'{ticket.name.decode(errors='replace')}' is in use with {argument}={count}, not "
+            f"{ticket.permits}: all of its users must pass the same number"
+        )

@@ -1,0 +1,373 @@
+"""The objects of a catalog, kept so that no step takes longer as their number grows.
+
+A running object is about 6 KiB in 50 containers, even if it is empty. Small ones are
+therefore *packed* once others have taken their place in a cache: each is then one `bytes` object
+with its snapshot records, which the garbage collector ignores and a snapshot only copies. Each
+member packs as it sees fit, so no command may depend on it.
+"""
+
+from collections import OrderedDict
+from collections.abc import Iterable, Iterator, MutableMapping
+from itertools import chain, islice
+from typing import Final
+from weakref import ref
+
+from msgspec import Struct, msgpack
+
+from unisono._base.errors import WireError
+from unisono._base.limits import KIB
+from unisono.replication.protocol.snapshot import LastInChunk
+from unisono.store import limits
+from unisono.store.state.collection_types import CounterState, SetState
+from unisono.store.state.commands import ImageLoader, ObjectState
+from unisono.store.state.dictionary import DictState
+from unisono.store.state.job_queue import JobCounts, QueueState
+from unisono.store.state.leases import LeaseTable
+from unisono.store.state.queue_index import QueueIndex
+from unisono.store.state.sorted_list import SortedList
+
+BUILTIN_TYPES: Final[dict[str, type[ObjectState]]] = {
+    cls.kind: cls for cls in (CounterState, DictState, QueueState, SetState)
+}
+
+# The first byte of an object's snapshot records.
+_OBJECT_TAG: Final = b"O"
+_IMAGE_TAG: Final = b"I"
+
+PACKED_OBJECTS_PER_CHUNK: Final = 256
+_RUNNING_COST: Final = 16
+"""The number of packed objects that take about as long to save or load as a running one."""
+_EPOCH_BYTES: Final = 256 * KIB
+"""Histories age by the growth of all histories, in units so coarse that few writes reorder them."""
+_EPOCH_KEY_BYTES: Final = 8
+
+
+class ObjectRow(Struct, array_like=True):
+    """What the catalog knows about an object besides its contents."""
+
+    name: bytes
+    kind: str
+    """The name of its type."""
+    charged_bytes: int = 0
+    """The size with which the catalog has last counted it against the quota."""
+    history_bytes: int = 0
+    """The size with which the catalog has last counted the watch history of a `Dict`."""
+    history_epoch: int = 0
+    """When that size last changed, as `ObjectTable` measures time."""
+    jobs: JobCounts | None = None
+    """The summary of a `Queue`."""
+
+
+class ObjectRecord(Struct, array_like=True):
+    """The first snapshot record of an object."""
+
+    row: ObjectRow
+    is_packable: bool
+
+
+class CatalogObject:
+    """A running object."""
+
+    def __init__(self, row: ObjectRow, leases: LeaseTable, floor: int = 0) -> None:
+        """Create an empty object of a type that exists, whose numbers start above `floor`."""
+        self.row = row
+        self.state = BUILTIN_TYPES[row.kind](leases, floor)
+        self.had_timers = True
+        """False if it is known to have had no timers after its previous change."""
+
+    def measure(self) -> int:
+        """Return the approximate memory of the object, which is the same on every member."""
+        return limits.OBJECT_BYTES + 2 * len(self.row.name) + self.state.measure()
+
+    @property
+    def has_timers(self) -> bool:
+        """Whether the members have to advance its clock."""
+        return self.state.timers is not None and self.state.timers.count > 0
+
+    @property
+    def is_packable(self) -> bool:
+        """Whether the object may be kept in encoded form. All members agree on that."""
+        size = self.row.charged_bytes + self.row.history_bytes
+        return size <= limits.PACKED_BYTES_MAX and not self.has_timers
+
+
+_decode_object: Final = msgpack.Decoder(ObjectRecord).decode
+_decode_packed: Final = msgpack.Decoder(list[bytes]).decode
+
+
+class ObjectTable(MutableMapping[bytes, CatalogObject]):
+    """Objects in the order of their names.
+
+    Look an object up before each change, since that is when open snapshots preserve it. Do not keep
+    one without timers beyond the next look-up.
+    """
+
+    def __init__(self, leases: LeaseTable) -> None:
+        self.running: dict[bytes, CatalogObject] = {}
+        """The objects that are not packed. They include all that have timers."""
+        self.names = SortedList()
+        self.queues = QueueIndex()
+        self.history_bytes = 0
+        """The size of all watch histories."""
+        self.history_growth = 0
+        self._leases = leases
+        self._packed: dict[bytes, bytes] = {}
+        self._cache: OrderedDict[bytes, None] = OrderedDict()
+        self._histories = SortedList()
+        """The epoch and name of each object that has a watch history."""
+        self._images: list[ref[_Image]] = []
+
+    def __len__(self) -> int:
+        return len(self.running) + len(self._packed)
+
+    def __contains__(self, name: object) -> bool:
+        return name in self.running or name in self._packed
+
+    def __iter__(self) -> Iterator[bytes]:
+        return self.names.starting_at(b"")
+
+    def __getitem__(self, name: bytes) -> CatalogObject:
+        if (target := self.get(name)) is None:
+            raise KeyError(name)
+        return target
+
+    def get(self, name: bytes) -> CatalogObject | None:  # type: ignore[override]  # no default
+        """Return an object, if it exists, and unpack it if necessary."""
+        if self._images and name in self:
+            self._preserve(name)
+        if name in self.running:
+            return self.running[name]
+        return self._unpack(name) if name in self._packed else None
+
+    def __setitem__(self, name: bytes, target: CatalogObject) -> None:
+        if name in self:
+            del self[name]
+        self._preserve(name)
+        self.running[name] = target
+        self._index(target.row)
+
+    def __delitem__(self, name: bytes) -> None:
+        target = self[name]
+        del self.running[name]
+        self._cache.pop(name, None)
+        self.names.remove(name)
+        if target.row.jobs:
+            self.queues.update(name, target.row.jobs, None)
+        if target.row.history_bytes:
+            self._histories.remove(_rank_history(target.row))
+            self.history_bytes -= target.row.history_bytes
+
+    def peek(self, name: bytes) -> ObjectRow:
+        """Return the row of an object, without unpacking it."""
+        if (target := self.running.get(name)) is not None:
+            return target.row
+        return _decode_object(_decode_packed(self._packed[name])[0][1:]).row
+
+    # -- indexes -----------------------------------------------------------------------------------
+
+    def _index(self, row: ObjectRow) -> None:
+        self.names.add(row.name)
+        if row.jobs:
+            self.queues.update(row.name, None, row.jobs)
+        if row.history_bytes:
+            self._histories.add(_rank_history(row))
+            self.history_bytes += row.history_bytes
+
+    def on_changed(self, target: CatalogObject, history_bytes: int) -> None:
+        """Update the indexes after an object has changed."""
+        row = target.row
+        if growth := history_bytes - row.history_bytes:
+            self.history_bytes += growth
+            self.history_growth += max(0, growth)
+            epoch = history_bytes and 1 + self.history_growth // _EPOCH_BYTES
+            if epoch != row.history_epoch:
+                self._move_history(row, epoch)
+            row.history_bytes = history_bytes
+        if type(target.state) is QueueState:
+            old, row.jobs = row.jobs, target.state.summarize()
+            self.queues.update(row.name, old, row.jobs)
+        if row.name not in self._cache:
+            self._admit(row.name)
+
+    def _move_history(self, row: ObjectRow, epoch: int) -> None:
+        if row.history_epoch:
+            self._histories.remove(_rank_history(row))
+        row.history_epoch = epoch
+        if epoch:
+            self._histories.add(_rank_history(row))
+
+    def find_oldest_history(self) -> bytes:
+        """Return the name of the object whose watch history has been idle for longest."""
+        key: bytes = next(self._histories.starting_at(b""))
+        return key[_EPOCH_KEY_BYTES:]
+
+    def check_invariants(self) -> None:
+        """Assert that the rows and the indexes agree with the objects."""
+        names = [*self]
+        assert names == sorted([*self.running, *self._packed]), "a snapshot would miss an object"
+        rows = [row for row in map(self.peek, names) if row.history_bytes]
+        assert sum(row.history_bytes for row in rows) == self.history_bytes, (
+            "after a transfer, members would discard different watch histories"
+        )
+        assert sorted(map(_rank_history, rows)) == [*self._histories.starting_at(b"")], (
+            "a watch history could never be reclaimed"
+        )
+        for target in self.running.values():
+            assert target.row.charged_bytes == target.measure(), "the quota would miss a change"
+            if type(target.state) is QueueState:
+                assert target.row.jobs == target.state.summarize(), "monitoring would miss a change"
+            if target.row.charged_bytes <= limits.PACKED_BYTES_MAX:  # or it takes too long
+                target.state.check_invariants()
+
+    # -- packing -----------------------------------------------------------------------------------
+
+    def add_packed(self, row: ObjectRow, records: list[bytes]) -> None:
+        """Add an object of a snapshot."""
+        self._packed[row.name] = _pack(records)
+        self._index(row)
+
+    def _admit(self, name: bytes) -> None:
+        self._cache[name] = None
+        if len(self._cache) > limits.UNPACKED_OBJECTS_MAX:
+            oldest, _ = self._cache.popitem(last=False)
+            if self.running[oldest].is_packable:
+                self._packed[oldest] = _pack([*snapshot_object(self.running.pop(oldest))])
+
+    def _unpack(self, name: bytes) -> CatalogObject:
+        first, *image = _decode_packed(self._packed[name])
+        target = CatalogObject(_decode_object(first[1:]).row, self._leases)
+        loader = target.state.load()
+        for each in image:
+            loader.add(each[1:])
+        self.running[name] = target
+        del self._packed[name]
+        self.follow_token_base(target)
+        self._admit(name)
+        return target
+
+    def follow_token_base(self, target: CatalogObject) -> None:
+        """Make a `Dict` skip the revisions that a restore may have lost.
+
+        A packed one does so when it is unpacked. Members differ in when that is, so the size of the
+        discarded history stays on the books until the next command.
+        """
+        if type(target.state) is DictState:
+            target.state.follow_token_base(self._leases.token_base)
+
+    # -- snapshots ---------------------------------------------------------------------------------
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Return the records of all objects as of this call, in constant time."""
+        image = _Image(self)
+        self._images.append(ref(image, self._images.remove))
+        return image.stream()
+
+    def _preserve(self, name: bytes) -> None:
+        for reference in self._images.copy():
+            if (image := reference()) is not None:
+                image.preserve(name)
+
+    def capture(self, name: bytes) -> bytes | Iterable[bytes]:
+        """Return an object as it is now: either packed, or as records. A missing one has none."""
+        target = self.running.get(name)
+        if target is None:
+            return self._packed.get(name, ())
+        records = snapshot_object(target)
+        return tuple(records) if target.is_packable else records
+
+
+class ObjectLoader:
+    """Builds a table from the records of `ObjectTable.snapshot`, without unpacking any object."""
+
+    def __init__(self, leases: LeaseTable) -> None:
+        self.charged_bytes = 0
+        """What the objects count against the quota."""
+        self._leases = leases
+        self._table = ObjectTable(leases)
+        self._row: ObjectRow | None = None
+        self._packed: list[bytes] = []
+        self._loader: ImageLoader | None = None
+
+    def add(self, record: bytes) -> None:
+        """Add the next record. Raises WireError or DecodeError if it is malformed."""
+        tag = record[:1]
+        if tag == _OBJECT_TAG:
+            self._begin_object(record)
+        elif tag == _IMAGE_TAG and self._packed:
+            self._packed.append(record)
+        elif tag == _IMAGE_TAG and self._loader is not None:
+            self._loader.add(record[1:])
+        else:
+            raise WireError(f"unexpected snapshot record of type {tag!r}")
+
+    def _begin_object(self, record: bytes) -> None:
+        self._end_object()
+        head = _decode_object(record[1:])
+        self._row = row = head.row
+        if row.kind not in BUILTIN_TYPES:
+            raise WireError(f"the snapshot has an object of the unknown type {row.kind!a}")
+        self.charged_bytes += row.charged_bytes
+        if head.is_packable:
+            self._packed = [record]
+        else:
+            target = self._table[row.name] = CatalogObject(row, self._leases)
+            self._loader = target.state.load()
+
+    def _end_object(self) -> None:
+        if self._row is not None and self._packed:
+            self._table.add_packed(self._row, self._packed)
+        self._row, self._packed, self._loader = None, [], None
+
+    def finish(self) -> ObjectTable:
+        """Return the table."""
+        self._end_object()
+        return self._table
+
+
+class _Image:
+    """A copy-on-write image of a table, which is read in the order of the names."""
+
+    def __init__(self, table: ObjectTable) -> None:
+        self._table = table
+        self._start = b""
+        """A lower bound on the names that have not been read."""
+        self._originals: dict[bytes, bytes | Iterable[bytes]] = {}
+        self._preserved = SortedList()
+        """The names that have been in `_originals`, some of which the table no longer has."""
+
+    def preserve(self, name: bytes) -> None:
+        if name >= self._start and name not in self._originals:
+            self._originals[name] = self._table.capture(name)
+            self._preserved.add(name)
+
+    def _list_names(self) -> Iterator[bytes]:
+        sources, count = (self._table.names, self._preserved), PACKED_OBJECTS_PER_CHUNK
+        while page := {x for each in sources for x in islice(each.starting_at(self._start), count)}:
+            for name in sorted(page)[:count]:
+                self._start = name + b"\0"
+                yield name
+
+    def stream(self) -> Iterator[bytes]:
+        cost, originals = 0, self._originals
+        for name in self._list_names():
+            saved = originals.pop(name) if name in originals else self._table.capture(name)
+            cost += 1 if isinstance(saved, bytes) else _RUNNING_COST
+            for record in _decode_packed(saved) if isinstance(saved, bytes) else saved:
+                is_last = cost >= PACKED_OBJECTS_PER_CHUNK
+                cost = 0 if is_last else cost
+                yield LastInChunk(record) if is_last else record
+
+
+def _rank_history(row: ObjectRow) -> bytes:
+    return row.history_epoch.to_bytes(_EPOCH_KEY_BYTES) + row.name
+
+
+def _pack(records: list[bytes]) -> bytes:
+    """Join records. The copy sheds the spare capacity that the encoder leaves."""
+    return bytes(memoryview(msgpack.encode([memoryview(each) for each in records])))
+
+
+def snapshot_object(target: CatalogObject) -> Iterator[bytes]:
+    """Return the records of an object as of this call."""
+    head = _OBJECT_TAG + msgpack.encode(ObjectRecord(target.row, target.is_packable))
+    return chain([head], (_IMAGE_TAG + record for record in target.state.snapshot()))

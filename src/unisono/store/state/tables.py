@@ -1,0 +1,538 @@
+"""The sorted maps with the keys of a `Dict`, the elements of a `Set` and the jobs of a `Queue`.
+
+A table is a B+ tree of height two (Comer, "The Ubiquitous B-Tree", 1979). An *entry* is one `bytes`
+object: a *head*, which encodes the key, followed by the value. Heads sort like their keys, and none
+is a prefix of another, so a binary search for a head finds its entry.
+
+A table can also have *columns*, with one integer for each entry. It lists keys in the order of a
+ranked column by keeping only its pages sorted, by their minimum. A second index of all keys would
+take as much memory as the entries, and would have to be rebuilt key by key after each start.
+
+A change touches one or two pages, whatever the size of the table. A page is also the unit of
+copy-on-write, and one record of a snapshot.
+
+All members divide a table into the same pages, which `list_at_most` relies on. The rules for that
+are therefore part of the format level.
+"""
+
+import sys
+from array import array
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterator, Mapping, Sequence
+from heapq import heappop, heappush
+from itertools import chain, islice, takewhile
+from operator import add, attrgetter, methodcaller
+from struct import Struct as Layout
+from typing import Any, Final, TypeAlias
+
+from msgspec import Struct
+
+from unisono.store.limits import IMAGE_RECORD_BYTES, KEY_PAGE_BYTES, KEYS_PER_PAGE_MAX
+from unisono.store.state.heap import Blocks, new_block
+from unisono.store.state.sorted_list import SortedList
+from unisono.store.state.tracked_values import Collection, Journal
+from unisono.store.wire.keys import StoredKey
+from unisono.store.wire.plain_values import encode
+
+PAGE_ENTRIES_MAX: Final = 128
+ENTRY_BYTES: Final = 55
+"""The approximate memory of an entry besides its head, its value and its columns."""
+CELL_BYTES: Final = 10
+"""The same for each of its columns, including spare capacity."""
+UNSET: Final = 2**64 - 1
+"""The initial value in a column. Such entries are not ranked."""
+_STALE_PAGES_MAX: Final = 256
+_NUMBER: Final = Layout(">Q")
+NUMBER_BYTES: Final = _NUMBER.size
+_AFTER_STRINGS: Final = b"\xff"
+"""A byte that is higher than any in UTF-8."""
+_NO_KEY: Final = object()
+
+Cells: TypeAlias = "array[int]"
+_Place: TypeAlias = tuple[bytes, int, int, bytes | None]
+"""A head, the number of its page, its index there, and its entry if it has one."""
+
+
+class _Leaf(Struct, gc=False):
+    entries: list[bytes]
+    cells: Cells
+    """The columns of the first entry, then those of the second, and so on."""
+    size_bytes: int
+    epoch: int
+    """The number of images before its creation. After the next one, it must not change."""
+
+
+class _Ranking:
+    """The pages in the order of their minimum in one column. They are named by their bounds."""
+
+    __slots__ = ("minima", "order", "stale")
+
+    def __init__(self) -> None:
+        self.minima: dict[bytes, int] = {}
+        self.order = SortedList()
+        self.stale: set[bytes] = set()
+        """The pages whose minimum may have changed, or that may be gone."""
+
+    def move(self, bound: bytes, minimum: int) -> None:
+        if (old := self.minima.pop(bound, UNSET)) != UNSET:
+            self.order.remove((old, bound))
+        if minimum != UNSET:
+            self.minima[bound] = minimum
+            self.order.add((minimum, bound))
+
+
+class Table(Collection, Mapping[Any, bytes]):
+    """A sorted map to bytes, whose changes are journalled. A subclass encodes the keys."""
+
+    def __init__(self, journal: Journal, columns: int = 0, ranked: tuple[int, ...] = ()) -> None:
+        self.size_bytes = 0
+        """The total length of the entries."""
+        self.overhead_bytes = ENTRY_BYTES + CELL_BYTES * columns
+        self._journal = journal
+        self.width = columns
+        """The number of columns."""
+        self._unset = array("Q", [UNSET] * columns)
+        self._rankings = {column: _Ranking() for column in ranked}
+        self._count = self._epoch = 0
+        self._pages = Blocks([self._new_page([], array("Q"))])
+        self._bounds = new_block([b""])
+        """The lowest head that belongs in each page."""
+        self._last_key: object = _NO_KEY
+        self._last_place: _Place = b"", 0, 0, None
+
+    @staticmethod
+    def pack(key: Any, /) -> bytes:
+        """Return the head for a key."""
+        raise NotImplementedError
+
+    @staticmethod
+    def unpack(entry: bytes, /) -> Any:
+        """Return the key of an entry or a head."""
+        raise NotImplementedError
+
+    def measure(self) -> int:
+        """Return the approximate memory of the entries, which exceeds the size of an image."""
+        return self.size_bytes + self.overhead_bytes * self._count
+
+    def measure_entry(self, key: Any, value_bytes: int = 0) -> int:
+        """Return what an entry adds to `measure`."""
+        return len(self.pack(key)) + value_bytes + self.overhead_bytes
+
+    def measure_stored(self, key: Any) -> int:
+        """Return what the entry of a key adds to `measure`, or 0 if there is none."""
+        entry = self._locate(key)[3]
+        return 0 if entry is None else len(entry) + self.overhead_bytes
+
+    # -- reading -----------------------------------------------------------------------------------
+
+    def _locate(self, key: Any) -> _Place:
+        """Search for a key. The last result is kept, since a command uses a key several times."""
+        if key is self._last_key:
+            return self._last_place
+        head = self.pack(key)
+        number = bisect_right(self._bounds, head) - 1
+        entries = self._pages[number].entries
+        index = bisect_left(entries, head)
+        entry = entries[index] if index < len(entries) and entries[index].startswith(head) else None
+        self._last_key = key
+        self._last_place = place = head, number, index, entry
+        return place
+
+    def _find_runs(self, keys: Sequence[Any]) -> Iterator[tuple[int, int, int]]:
+        """Yield the page and the range of indexes of each run of adjacent keys. Raises KeyError."""
+        done = 0
+        while done < len(keys):
+            _, number, start, entry = self._locate(keys[done])
+            if entry is None:
+                raise KeyError(keys[done])
+            entries = self._pages[number].entries[start : start + len(keys) - done]
+            heads = map(self.pack, keys[done : done + len(entries)])
+            length = sum(takewhile(bool, map(bytes.startswith, entries, heads)))
+            done += length
+            yield number, start, start + length
+
+    def __len__(self) -> int:
+        return self._count
+
+    def __iter__(self) -> Iterator[Any]:
+        return map(self.unpack, self._list_entries(b""))
+
+    def __contains__(self, key: Any) -> bool:
+        return self._locate(key)[3] is not None
+
+    def __getitem__(self, key: Any) -> bytes:
+        if (value := self.read(key)) is None:
+            raise KeyError(key)
+        return value
+
+    def read(self, key: Any, start: int = 0, end: int | None = None) -> bytes | None:
+        """Return a slice of a key's value without copying the rest, or None if it is missing."""
+        head, _, _, entry = self._locate(key)
+        return entry and entry[len(head) + start : end and len(head) + end]
+
+    def _list_entries(self, low: bytes) -> Iterator[bytes]:
+        """Iterate over the entries from `low` on. The table must not change."""
+        pages, first = self._pages, bisect_right(self._bounds, low) - 1
+        entries = chain.from_iterable(pages[each].entries for each in range(first, len(pages)))
+        return islice(entries, bisect_left(pages[first].entries, low), None)
+
+    # -- writing -----------------------------------------------------------------------------------
+
+    def __setitem__(self, key: Any, value: bytes) -> None:
+        if not self.overwrite(key, value):
+            self.insert(key, value, self._unset)
+
+    def overwrite(self, key: Any, value: bytes) -> bool:
+        """Replace the value of a key, and keep its columns. Return False if it is missing."""
+        head, number, index, old = self._locate(key)
+        if old is None:
+            return False
+        entry = head + value
+        self._journal.undo.append((Table._restore, self, None, old))
+        self._open_page(number).entries[index] = entry
+        self._last_place = head, number, index, entry
+        if len(entry) != len(old):
+            self._resize(number, len(entry) - len(old))
+        return True
+
+    def insert(self, key: Any, value: bytes, cells: Cells) -> None:
+        """Add a key that is missing."""
+        head, number, index, _ = self._locate(key)
+        self._journal.undo.append((Table.__delitem__, self, key))
+        entry, page, start = head + value, self._open_page(number), index * self.width
+        page.entries.insert(index, entry)
+        page.cells[start:start] = cells
+        self._count += 1
+        self._last_place = head, number, index, entry
+        self._note_cells(number, cells)
+        self._resize(number, len(entry))
+
+    def __delitem__(self, key: Any) -> None:
+        _, number, index, entry = self._locate(key)
+        if entry is None:
+            raise KeyError(key)
+        self._remove(number, index, index + 1)
+
+    def delete_many(self, keys: Sequence[Any]) -> Cells:
+        """Remove keys that exist, and return their columns. Adjacent keys go in one step."""
+        cells = array("Q")
+        for run in self._find_runs(keys):
+            cells += self._remove(*run)
+        return cells
+
+    def _remove(self, number: int, start: int, end: int) -> Cells:
+        page, span = self._open_page(number), slice(start * self.width, end * self.width)
+        entries, cells = page.entries[start:end], page.cells[span]
+        self._journal.undo.append((Table._restore, self, cells, *entries))
+        del page.entries[start:end], page.cells[span]
+        self._count -= len(entries)
+        self._last_key = _NO_KEY
+        self._note_cells(number, cells)
+        self._resize(number, -sum(map(len, entries)))
+        return cells
+
+    def _restore(self, cells: "Cells | None", *entries: bytes) -> None:
+        """Bring back entries that have been removed with their cells, or else overwritten."""
+        for index, entry in enumerate(entries):
+            key, start = self.unpack(entry), index * self.width
+            value = entry[len(self.pack(key)) :]
+            if cells is None:
+                self[key] = value
+            else:
+                self.insert(key, value, cells[start : start + self.width])
+
+    # -- pages -------------------------------------------------------------------------------------
+
+    def _new_page(self, entries: list[bytes], cells: Cells) -> _Leaf:
+        return _Leaf(new_block(entries), cells, sum(map(len, entries)), self._epoch)
+
+    def _open_page(self, number: int) -> _Leaf:
+        """Return a page that may be changed, because no image has it."""
+        page = self._pages[number]
+        if page.epoch != self._epoch:
+            page = _Leaf(new_block(page.entries[:]), page.cells[:], page.size_bytes, self._epoch)
+            self._pages[number] = page
+        return page
+
+    def _resize(self, number: int, growth: int) -> None:
+        """Account for a change of a page, and split or merge it if necessary."""
+        page = self._pages[number]
+        page.size_bytes += growth
+        self.size_bytes += growth
+        count, size = len(page.entries), page.size_bytes
+        if count > PAGE_ENTRIES_MAX or (size > IMAGE_RECORD_BYTES and count > 1):
+            self._rebuild(number, number + 1)
+        elif growth < 0 and 4 * count < PAGE_ENTRIES_MAX and 8 * size < IMAGE_RECORD_BYTES:
+            if len(self._pages) > 1:
+                first = min(number, len(self._pages) - 2)
+                self._rebuild(first, first + 2)
+
+    def _rebuild(self, first: int, end: int) -> None:
+        """Replace adjacent pages with as many as their entries need."""
+        entries, cells = [], array("Q")
+        for page in self._pages[first:end]:
+            entries += page.entries
+            cells += page.cells
+        pages, old = self._divide(entries, cells), self._bounds[first:end]
+        new = [self.pack(self.unpack(page.entries[0])) for page in pages[1:]]
+        self._pages[first:end], self._bounds[first + 1 : end] = pages, new
+        self._last_key = _NO_KEY
+        for column in self._rankings:
+            self._mark_stale(column, *old, *new)
+
+    def _divide(self, entries: list[bytes], cells: Cells) -> list[_Leaf]:
+        if len(entries) <= PAGE_ENTRIES_MAX:
+            page = self._new_page(entries, cells)
+            if page.size_bytes <= IMAGE_RECORD_BYTES or len(entries) == 1:
+                return [page]
+        half = len(entries) // 2
+        cut = half * self.width
+        return self._divide(entries[:half], cells[:cut]) + self._divide(entries[half:], cells[cut:])
+
+    # -- columns -----------------------------------------------------------------------------------
+
+    def read_cells(self, key: Any) -> Cells:
+        """Return a copy of the columns of a key. A missing key's are unset."""
+        _, number, index, entry = self._locate(key)
+        start = index * self.width
+        return self._pages[number].cells[start : start + self.width] if entry else self._unset[:]
+
+    def write_cells(self, key: Any, cells: Cells, column: int = 0) -> None:
+        """Set columns of a key, starting at a ranked one. No other ranked column may change."""
+        _, number, index, entry = self._locate(key)
+        if entry is None:
+            raise KeyError(key)
+        stored, start = self._open_page(number).cells, index * self.width + column
+        old = stored[start : start + len(cells)]
+        self._journal.undo.append((Table.write_cells, self, key, old, column))
+        stored[start : start + len(cells)] = cells
+        if old[0] != cells[0]:
+            bound = self._bounds[number]
+            if min(old[0], cells[0]) <= self._rankings[column].minima.get(bound, UNSET):
+                self._mark_stale(column, bound)
+
+    def replace_cells(self, keys: Sequence[Any], cells: Cells) -> None:
+        """Set all columns of keys that exist. Adjacent keys take one step."""
+        done, width = 0, self.width
+        for number, start, end in self._find_runs(keys):
+            stored, span = self._open_page(number).cells, slice(start * width, end * width)
+            first, done, old = done, done + end - start, stored[span]
+            self._journal.undo.append((Table.replace_cells, self, keys[first:done], old))
+            stored[span] = cells[first * width : done * width]
+            self._note_cells(number, old + stored[span])
+
+    def _note_cells(self, number: int, cells: Cells) -> None:
+        """Keep the rankings right after a page has gained or lost entries with these cells."""
+        bound, width = self._bounds[number], self.width
+        for column, ranking in self._rankings.items():
+            lowest = cells[column] if len(cells) == width else min(cells[column::width])
+            if lowest != UNSET and lowest <= ranking.minima.get(bound, UNSET):
+                self._mark_stale(column, bound)
+
+    def _mark_stale(self, column: int, *bounds: bytes) -> None:
+        stale = self._rankings[column].stale
+        stale.update(bounds)
+        if len(stale) > _STALE_PAGES_MAX:
+            self._rank_pages(column)
+
+    def _rank_pages(self, column: int) -> Iterator[tuple[int, bytes]]:
+        """Bring a ranking up to date, and return the minimum and bound of each of its pages."""
+        ranking = self._rankings[column]
+        for bound in ranking.stale:
+            number = bisect_right(self._bounds, bound) - 1
+            cells = self._pages[number].cells if self._bounds[number] == bound else ()
+            ranking.move(bound, min(cells[column :: self.width], default=UNSET))
+        ranking.stale.clear()
+        return ranking.order.starting_at(())
+
+    def find_minimum(self, column: int) -> int:
+        """Return the lowest value of a ranked column, or UNSET."""
+        return next(self._rank_pages(column), (UNSET,))[0]
+
+    def list_at_most(self, column: int, highest: int) -> Iterator[tuple[Cells, Any]]:
+        """Iterate over the cells and keys up to a value of a ranked column, a page at a time.
+
+        The page with the lowest value comes first. This is several times faster than `list_ranked`.
+        """
+        width = self.width
+        for _, bound in takewhile(lambda each: each[0] <= highest, self._rank_pages(column)):
+            page = self._pages[bisect_left(self._bounds, bound)]
+            for index, value in enumerate(page.cells[column::width]):
+                if value <= highest:
+                    start = index * width
+                    yield page.cells[start : start + width], self.unpack(page.entries[index])
+
+    def list_ranked(self, column: int) -> Iterator[Any]:
+        """Iterate over the keys by a ranked column, and then by key. The table must not change."""
+        opened: list[tuple[int, bytes, list[int], list[bytes]]] = []
+        pages, end = self._rank_pages(column), (UNSET, b"")
+        following = next(pages, end)
+        while (first := min(following, opened[0][:2]) if opened else following)[0] != UNSET:
+            lowest, bound = first
+            if first is following:
+                page = self._pages[bisect_left(self._bounds, bound)]
+                values, entries = page.cells[column :: self.width].tolist(), page.entries
+                following = next(pages, end)
+            else:
+                _, _, values, entries = heappop(opened)
+            index = values.index(lowest)
+            yield self.unpack(entries[index])
+            values[index] = UNSET
+            heappush(opened, (min(values), bound, values, entries))
+
+    # -- images ------------------------------------------------------------------------------------
+
+    def snapshot(self, *labels: Any) -> Iterator[bytes]:
+        """Return a record for each page as of this call, which copies only the list of pages."""
+        self._epoch += 1
+        return _stream_pages(labels, self._bounds[::-1], Blocks(reversed(self._pages)))
+
+    def load(self, entries: list[bytes], *fields: Any) -> None:
+        """Append the page of a record, without any work in Python for each entry."""
+        bound, cells = fields
+        page = self._new_page(entries, _swap_if_big_endian(array("Q", cells)))
+        if len(page.cells) != self.width * len(entries):
+            raise ValueError("the entries and columns of a page do not match")
+        if not self._bounds[-1] <= bound <= entries[0] or bool(bound) != bool(self):
+            raise ValueError("the pages are out of order")
+        start = len(self._pages) if self else 0
+        self._pages[start:], self._bounds[start:] = [page], [bound]
+        self._count += len(entries)
+        self.size_bytes += page.size_bytes
+        self._last_key = _NO_KEY
+        for column in self._rankings:
+            self._mark_stale(column, bound)
+
+    def check_invariants(self) -> None:
+        """Assert that the sizes, the bounds and the rankings agree with the entries."""
+        entries, keys = [*self._list_entries(b"")], [*self]
+        sizes = len(entries), sum(map(len, entries))
+        assert (self._count, self.size_bytes) == sizes, "the quota would drift"
+        assert all(map(self.__contains__, keys)), "a read would miss a key"
+        for column in self._rankings:
+            minima = (min(x.cells[column :: self.width], default=UNSET) for x in self._pages)
+            pages = sorted(x for x in zip(minima, self._bounds, strict=True) if x[0] != UNSET)
+            assert [*self._rank_pages(column)] == pages, "a key would expire or be evicted late"
+
+
+def _stream_pages(
+    labels: tuple[Any, ...], bounds: list[bytes], pages: list[_Leaf]
+) -> Iterator[bytes]:
+    """Encode a stack of pages, and let go of each, since the table may have replaced it."""
+    while pages:
+        page = pages.pop()
+        cells = _swap_if_big_endian(page.cells[:]).tobytes()
+        yield encode([*labels, page.entries, bounds.pop(), cells])
+
+
+def _swap_if_big_endian(cells: Cells) -> Cells:
+    if sys.byteorder == "big":
+        cells.byteswap()
+    return cells
+
+
+class KeyTable(Table):
+    """A table of stored keys: first the strings, then the encodings of all others."""
+
+    @staticmethod
+    def pack(key: StoredKey, /) -> bytes:
+        """Return the key with a zero byte at its end, and with escapes for any others."""
+        if isinstance(key, str):
+            data = key.encode() if key.isascii() else key.encode("utf-8", "surrogatepass")
+        else:
+            data = _AFTER_STRINGS + key
+        if 0 in data or 1 in data:
+            data = data.replace(b"\1", b"\1\2").replace(b"\0", b"\1\1")
+        return data + b"\0"
+
+    @staticmethod
+    def unpack(entry: bytes, /) -> StoredKey:
+        """Return the key of an entry or a head."""
+        data = entry[: entry.index(0)]
+        if 1 in data:
+            data = data.replace(b"\1\1", b"\0").replace(b"\1\2", b"\1")
+        return data[1:] if data >= _AFTER_STRINGS else data.decode("utf-8", "surrogatepass")
+
+    def scan_items(self, prefix: str, start: str, bytes_max: int) -> Iterator[tuple[Any, bytes]]:
+        """Iterate like `scan`, over the keys and the first bytes of their values."""
+        for entry in self._scan_entries(prefix, start):
+            offset = entry.index(0) + 1
+            yield self.unpack(entry), entry[offset : offset + bytes_max]
+
+    def _scan_entries(self, prefix: StoredKey, start: StoredKey) -> Iterator[bytes]:
+        stem = self.pack(prefix)[:-1]
+        entries = self._list_entries(max(stem, self.pack(start)))
+        return takewhile(methodcaller("startswith", stem), entries)
+
+    def scan(self, prefix: StoredKey, start: StoredKey = "") -> Iterator[Any]:
+        """Iterate over the keys from `start` on that have `prefix`. All have the empty string."""
+        return map(self.unpack, self._scan_entries(prefix, start))
+
+    def read_page(self, prefix: str, start: StoredKey) -> tuple[list[Any], Any]:
+        """Return the first keys of a `scan` that fill a reply, and the next key or None."""
+        keys, size = list[Any](), 0
+        for entry in self._scan_entries(prefix, start):
+            if size >= KEY_PAGE_BYTES or len(keys) == KEYS_PER_PAGE_MAX:
+                return keys, self.unpack(entry)
+            keys.append(self.unpack(entry))
+            size += len(entry)
+        return keys, None
+
+    def count_prefix(self, prefix: str) -> int:
+        """Return the number of strings that start with `prefix`, without visiting them."""
+        (head, first, start, _), pages = self._locate(prefix), self._pages
+        high = head[:-1] + _AFTER_STRINGS
+        last = bisect_right(self._bounds, high) - 1
+        whole = sum(map(len, map(attrgetter("entries"), pages[first:last])))
+        return whole + bisect_left(pages[last].entries, high) - start
+
+
+class NumberTable(Table):
+    """A table of unsigned 64-bit keys, which are mostly consecutive."""
+
+    pack = staticmethod(_NUMBER.pack)
+
+    @staticmethod
+    def unpack(entry: bytes, /) -> int:
+        """Return the key of an entry or a head."""
+        key: int = _NUMBER.unpack_from(entry)[0]
+        return key
+
+    def append(self, key: int, value: bytes) -> None:
+        """Add a key that is above all others."""
+        self._journal.undo.append((Table.__delitem__, self, key))
+        self._append([self.pack(key) + value], NUMBER_BYTES + len(value))
+
+    def extend(self, keys: list[int], values: list[bytes]) -> None:
+        """Add ascending keys that are above all others."""
+        self._journal.undo.append((NumberTable.delete_many, self, keys))
+        entries = [*map(add, map(self.pack, keys), values)]
+        self._append(entries, sum(map(len, entries)))
+
+    def _append(self, entries: list[bytes], size: int) -> None:
+        page = self._open_page(number := len(self._pages) - 1)
+        page.entries += entries
+        if self.width:
+            page.cells += self._unset * len(entries)
+        self._count += len(entries)
+        self._last_key = _NO_KEY
+        self._resize(number, size)
+
+    def read_many(self, keys: list[int], bytes_max: int = 2**32) -> list[bytes]:
+        """Return the values of keys that exist, each cut off after `bytes_max`."""
+        span = slice(NUMBER_BYTES, NUMBER_BYTES + bytes_max)
+        return [
+            entry[span]
+            for number, start, end in self._find_runs(keys)
+            for entry in self._pages[number].entries[start:end]
+        ]
+
+    def replace_many(self, keys: list[int], values: list[bytes]) -> None:
+        """Set the values of keys that exist."""
+        entries = map(add, map(self.pack, keys), values)
+        for number, start, end in self._find_runs(keys):
+            page = self._open_page(number)
+            old, new = page.entries[start:end], [*islice(entries, end - start)]
+            self._journal.undo.append((Table._restore, self, None, *old))
+            page.entries[start:end], self._last_key = new, _NO_KEY
+            self._resize(number, sum(map(len, new)) - sum(map(len, old)))

@@ -1,0 +1,98 @@
+"""Attributes and collections that record their changes.
+
+Every change of an object goes through its `Journal`. That lets a replica roll back a command that
+raises, and reject changes outside a command.
+"""
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn, TypeAlias
+
+from unisono._base.errors import UsageError
+from unisono.store.wire.plain_values import ATOMS
+
+UndoRecord: TypeAlias = tuple[Any, ...]
+"""A function that reverses a change, followed by its arguments."""
+
+
+class _ClosedUndoLog(list[Any]):
+    """The undo log between commands. Rejecting its records spares every change a check."""
+
+    def append(self, _record: object) -> NoReturn:
+        raise UsageError("cannot modify a replicated object outside a command")
+
+
+CLOSED_UNDO_LOG: Final = _ClosedUndoLog()
+
+
+class Journal:
+    """The undo log of one object."""
+
+    __slots__ = ("undo",)
+
+    def __init__(self) -> None:
+        self.undo: list[UndoRecord] = CLOSED_UNDO_LOG
+        """The running command's changes, oldest first."""
+
+    def open(self) -> None:
+        """Allow changes."""
+        self.undo = []
+
+    def close(self) -> None:
+        """Reject further changes."""
+        self.undo = CLOSED_UNDO_LOG
+
+    def roll_back(self) -> None:
+        """Undo the running command's changes."""
+        for function, *arguments in self.undo[::-1]:
+            function(*arguments)
+        self.undo.clear()
+
+
+class Collection:
+    """An attribute that has its own records in an image, and adds its own undo records."""
+
+    def __len__(self) -> int:
+        raise NotImplementedError
+
+    def snapshot(self, *labels: Any) -> Iterator[bytes]:
+        """Return the contents as of this call, as encoded lists `[*labels, entries, *fields]`."""
+        raise NotImplementedError
+
+    def load(self, entries: list[bytes], *fields: Any) -> None:
+        """Add the next record of `snapshot`. Raises ValueError or TypeError if it is malformed."""
+        raise NotImplementedError
+
+
+class Tracked:
+    """An object, or a part of one, whose attributes are replicated. They hold atoms and tables.
+
+    The exception is what a subclass names in `__slots__`. Each replica derives that for itself: it
+    is in no snapshot and is not rolled back, so a command must not fail after changing it.
+    """
+
+    __slots__ = ("__dict__", "_journal")
+    _local_names: ClassVar[frozenset[str]] = frozenset({"_journal"})
+
+    def __init_subclass__(cls) -> None:
+        cls._local_names |= {*vars(cls).get("__slots__", ())}
+
+    def __init__(self, journal: Journal) -> None:
+        self._journal = journal
+
+    if not TYPE_CHECKING:  # a type checker would accept any attribute
+
+        def __setattr__(self, name: str, value: Any) -> None:
+            fields = self.__dict__
+            if name in fields:
+                self._journal.undo.append((fields.__setitem__, name, fields[name]))
+            elif name in self._local_names:
+                object.__setattr__(self, name, value)
+                return
+            else:
+                assert self._journal.undo is CLOSED_UNDO_LOG, f"`__init__` must define {name}"
+            if type(value) not in ATOMS and not isinstance(value, Collection):
+                raise UsageError(f"an object cannot hold a {type(value).__name__}: encode it")
+            fields[name] = value
+
+    def index_loaded(self, attribute: str, entries: list[bytes]) -> None:
+        """Update what is derived from a table, after one of its pages has been loaded."""

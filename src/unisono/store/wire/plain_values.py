@@ -1,0 +1,400 @@
+"""Plain values, the contents of replicated objects, and their MessagePack encoding.
+
+`decode(encode(pack(value)))` reproduces a value exactly, including its types and the order of its
+dicts. The encoding is canonical and independent of the Python version, so it can be hashed and
+stored. Decoding never executes code.
+
+Extension types cover what MessagePack lacks. Those for dates, UUIDs and decimals are defined in
+`rich_scalars`, and the others are:
+
+1. A tuple: the encoding of an array. A tuple in a map key is an ordinary array instead.
+2. An integer outside the 64-bit range: big-endian two's complement.
+3. A string with lone surrogates: UTF-8 that encodes them like any other code point.
+
+Untrusted input is first checked to be decodable in time proportional to its size.
+
+Python salts only the hashes of strings and bytes. Other keys can be chosen so that building a dict
+takes quadratic time (Crosby and Wallach, "Denial of Service via Algorithmic Complexity Attacks",
+2003). The check therefore reads each map as a flat array and counts the probes that its keys need.
+
+Hashes differ between processes, so the outcome must not affect replicated state. Batches are
+checked once, before they enter the log, and stored values by each process that reads them.
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from decimal import Decimal
+from itertools import chain
+from sys import hash_info
+from types import NoneType
+from typing import Any, Final
+
+from msgspec import DecodeError, Raw, msgpack
+
+from unisono._base.errors import UsageError, WireError
+from unisono.store.limits import (
+    CLIENT_ITEMS_PER_BATCH_MAX,
+    CLIENT_SCANNED_BYTES_MAX,
+    PLAIN_DEPTH_MAX,
+    PROBES_PER_KEY_MAX,
+)
+from unisono.store.wire.rich_scalars import RICH_SCALARS, copy_scalar, decode_scalar, encode_scalar
+
+ATOMS: Final = frozenset({NoneType, bool, int, float, str, bytes})
+"""The immutable types that MessagePack encodes natively."""
+DECODED_DEPTH_MAX: Final = PLAIN_DEPTH_MAX + 16
+"""The nesting depth that `decode` accepts: a value, plus the message or record around it."""
+
+TUPLE_CODE: Final = 1
+_BIG_INT: Final = 2
+_SURROGATES: Final = 3
+_NATIVE_INTS: Final = range(-(2**63), 2**64)
+_SCALARS: Final = ATOMS | RICH_SCALARS
+_CONTAINERS: Final = frozenset({list, tuple, dict})
+_SUPPORTED: Final = (
+    "None, bool, int, float, str, bytes, datetime, date, time, timedelta, UUID, Decimal, and "
+    "lists, tuples and dicts of these; others need a declared type, as in Dict[str, Session]"
+)
+DECODING_ERRORS: Final = (DecodeError, ValueError, TypeError, OverflowError, RecursionError)
+
+are_atom_types: Final = ATOMS.issuperset
+"""`are_atom_types(map(type, values))` checks many values without running any Python code."""
+to_exact_str: Final = str.__str__
+"""Converts a subclass. `str()` would not, since Django's `SafeString.__str__` returns itself."""
+
+
+def copy_plain(value: Any, depth: int = PLAIN_DEPTH_MAX) -> Any:
+    """Return a deep copy made of built-in types. Raises UsageError if `value` is not plain."""
+    if type(value) in ATOMS:
+        return value
+    if type(value) in RICH_SCALARS:
+        return copy_scalar(value)
+    if isinstance(value, str):
+        return to_exact_str(value)
+    check_container(value, depth)
+    depth -= 1
+    if isinstance(value, dict):
+        if not are_atom_types(map(type, value)):
+            return {copy_plain(key, depth): copy_plain(each, depth) for key, each in value.items()}
+        return {
+            key: each if type(each) in ATOMS else copy_plain(each, depth)
+            for key, each in value.items()
+        }
+    items = [each if type(each) in ATOMS else copy_plain(each, depth) for each in value]
+    return tuple(items) if type(value) is tuple else items
+
+
+def pack(value: Any, depth: int = PLAIN_DEPTH_MAX) -> Any:
+    """Return a deep copy for `encode`, with tuples marked. Raises UsageError if it is not plain."""
+    if type(value) in ATOMS:
+        return value
+    if type(value) in RICH_SCALARS:
+        return msgpack.Ext(*encode_scalar(value))
+    if isinstance(value, str):
+        return to_exact_str(value)
+    check_container(value, depth)
+    depth -= 1
+    if isinstance(value, dict):
+        if not are_atom_types(map(type, value)):
+            return {_pack_key(key, depth): pack(each, depth) for key, each in value.items()}
+        return {
+            key: each if type(each) in ATOMS else pack(each, depth) for key, each in value.items()
+        }
+    items = [each if type(each) in ATOMS else pack(each, depth) for each in value]
+    return msgpack.Ext(TUPLE_CODE, encode(items)) if type(value) is tuple else items
+
+
+def _pack_key(key: Any, depth: int) -> Any:
+    if type(key) in ATOMS:
+        return key
+    if type(key) in RICH_SCALARS:
+        return _Escaped(*encode_scalar(key))
+    if isinstance(key, str):
+        return to_exact_str(key)
+    check_container(key, depth)
+    return tuple([_pack_key(each, depth - 1) for each in key])
+
+
+def encode_plain(value: Any) -> bytes:
+    """Return `encode(pack(value))`, without the copy if there is nothing to mark."""
+    return encode(value if type(value) in ATOMS or _is_native(value) else pack(value))
+
+
+def _is_native(value: Any, depth: int = PLAIN_DEPTH_MAX) -> bool:
+    """Return True if `value` is a list or dict that contains only atoms, lists and dicts."""
+    kind = type(value)
+    if kind is dict:
+        for key in value:
+            if type(key) not in ATOMS:
+                return False
+        value = value.values()
+    elif kind is not list:
+        return False
+    for each in value:
+        if type(each) not in ATOMS and not (depth > 1 and _is_native(each, depth - 1)):
+            return False
+    return True
+
+
+def check_container(value: Any, depth: int) -> None:
+    """Raise UsageError unless `value` is a supported container and `depth` leaves room for it."""
+    kind = type(value)
+    if kind not in _CONTAINERS:
+        problem = f"{kind.__name__} cannot be replicated"
+        if isinstance(value, set | frozenset):
+            problem += " because its order differs between processes (use dict.fromkeys instead)"
+        raise UsageError(f"{problem}; supported types are {_SUPPORTED}")
+    check_depth(depth)
+
+
+def check_depth(depth: int) -> None:
+    """Raise UsageError unless `depth` leaves room for another container."""
+    if depth <= 0:
+        raise UsageError(f"containers are nested too deeply (maximum depth {PLAIN_DEPTH_MAX})")
+
+
+class _Escaped:
+    """An extension value that, unlike `msgpack.Ext`, can be a dict key."""
+
+    def __init__(self, code: int, data: bytes) -> None:
+        self.extension = msgpack.Ext(code, data)
+
+
+_encode: Final = msgpack.Encoder(enc_hook=lambda escaped: escaped.extension).encode
+
+
+def encode(packed: Any) -> bytes:
+    """Encode a result of `pack`, or lists and dicts of such results.
+
+    The argument is not validated. A tuple that has not been packed is encoded as a list.
+    """
+    try:
+        return _encode(packed)
+    except (OverflowError, UnicodeEncodeError):
+        return _encode(_escape(packed))
+
+
+def _escape(packed: Any) -> Any:
+    """Replace big integers and strings with surrogates by extension values."""
+    if type(packed) is int and packed not in _NATIVE_INTS:
+        return _Escaped(_BIG_INT, packed.to_bytes(packed.bit_length() // 8 + 1, signed=True))
+    if type(packed) is str:
+        try:
+            packed.encode()
+        except UnicodeEncodeError:
+            return _Escaped(_SURROGATES, packed.encode("utf-8", "surrogatepass"))
+    if isinstance(packed, dict):
+        return {_escape(key): _escape(each) for key, each in packed.items()}
+    if isinstance(packed, list | tuple):
+        return tuple(map(_escape, packed))
+    return packed
+
+
+def decode_extension(code: int, data: memoryview) -> Any:
+    """Decode a value of an extension type. Raises one of `DECODING_ERRORS`."""
+    if code == _BIG_INT:
+        return int.from_bytes(data, signed=True)
+    if code == _SURROGATES:
+        return str(data, "utf-8", "surrogatepass")
+    if code != TUPLE_CODE:
+        return decode_scalar(code, bytes(data))
+    items = _decode(data)
+    if type(items) is not list:
+        raise ValueError("a tuple must contain an array")
+    return tuple(items)
+
+
+_decode: Final = msgpack.Decoder(ext_hook=decode_extension).decode
+
+
+def decode(data: bytes | memoryview) -> Any:
+    """Decode a plain value. Raises WireError if `data` is anything else."""
+    value = decode_unchecked(data)
+    check_nesting(value)
+    return value
+
+
+def check_nesting(value: Any) -> None:
+    """Raise WireError if a result of `decode_unchecked` is nested too deeply for `decode`."""
+    for depth, (_, kinds) in enumerate(walk_levels([value])):
+        if depth == DECODED_DEPTH_MAX and not kinds <= _SCALARS:
+            raise WireError(f"containers are nested more than {DECODED_DEPTH_MAX} deep")
+
+
+def decode_unchecked(data: bytes | memoryview) -> Any:
+    """Decode like `decode`, but accept nesting up to the recursion limit.
+
+    That limit differs between processes, so the outcome must not affect replicated state.
+    """
+    try:
+        return _decode(data)
+    except DECODING_ERRORS as error:
+        raise WireError(f"cannot decode a value of {len(data)} bytes: {error}") from error
+
+
+def walk_levels(values: Sequence[Any]) -> Iterator[tuple[Sequence[Any], set[type]]]:
+    """Yield `values`, then their items and keys, and so on, each with the set of their types.
+
+    This is several times faster than recursion, because the atoms are handled by built-ins.
+    """
+    while True:
+        kinds = set(map(type, values))
+        yield values, kinds
+        if kinds <= _SCALARS:
+            return
+        if not kinds.isdisjoint(_SCALARS):
+            values = [each for each in values if type(each) not in _SCALARS]
+        dicts = [each.values() for each in values if isinstance(each, dict)]
+        values = [*chain(*values, *dicts)]
+
+
+SMALL_BYTES: Final = 256
+"""The size up to which a value is neither slow to decode nor deep enough to exhaust the stack."""
+
+_ARRAY_HEADER_BYTES: Final = dict.fromkeys(range(0x90, 0xA0), 1) | {0xDC: 3, 0xDD: 5}
+_MAP_HEADER_BYTES: Final = dict.fromkeys(range(0x80, 0x90), 1) | {0xDE: 3, 0xDF: 5}
+_EXTENSION_HEADER_BYTES: Final = {0xC7: 3, 0xC8: 4, 0xC9: 6}
+_MAY_CONTAIN_ITEMS: Final = frozenset(
+    {*_ARRAY_HEADER_BYTES, *_MAP_HEADER_BYTES, *_EXTENSION_HEADER_BYTES, *range(0xD4, 0xD9)}
+)
+_SALTED: Final = frozenset({str, bytes})
+_TABLE_SLOTS_MIN: Final = 8
+_PERTURB_SHIFT: Final = 5
+_UNSIGNED: Final = 2**hash_info.width - 1
+_COLLISION: Final = "the keys of a dict have too many hash collisions: use strings as keys"
+
+_split_array: Final = msgpack.Decoder(list[Raw]).decode
+
+
+@dataclass(slots=True)
+class _Allowance:
+    """The decoding work that the rest of a batch may still cause."""
+
+    items: int
+    scanned_bytes: int
+
+    def spend(self, items: int, scanned_bytes: int = 0) -> None:
+        self.items -= items
+        self.scanned_bytes -= scanned_bytes
+        if self.items < 0 or self.scanned_bytes < 0:
+            raise WireError(
+                f"the arguments have too many items (maximum {CLIENT_ITEMS_PER_BATCH_MAX} for a "
+                "client) or are nested too deeply for their size: split the command"
+            )
+
+
+def check_client_batch(runs: bytes) -> None:
+    """Raise WireError if a batch fails `check_cost`, or would take the members long to decode."""
+    if len(runs) > SMALL_BYTES:
+        allowance = _Allowance(CLIENT_ITEMS_PER_BATCH_MAX, CLIENT_SCANNED_BYTES_MAX)
+        check_cost(runs, SMALL_BYTES, allowance)
+
+
+def check_cost(
+    data: bytes, small_bytes: int = SMALL_BYTES, allowance: _Allowance | None = None
+) -> None:
+    """Raise WireError if `data` has colliding keys, is nested too deeply or exceeds `allowance`.
+
+    Parts of up to `small_bytes` are not examined. Malformed data may or may not pass.
+    """
+    try:
+        if len(data) > small_bytes:
+            _check(memoryview(data), small_bytes, DECODED_DEPTH_MAX, allowance)
+    except (DecodeError, ValueError, OverflowError, RecursionError) as error:
+        raise WireError(f"cannot decode a value of {len(data)} bytes: {error}") from error
+
+
+def check_written(data: bytes, small_bytes: int = SMALL_BYTES) -> None:
+    """Raise UsageError if a value that this process has encoded would fail `check_cost`."""
+    try:
+        check_cost(data, small_bytes)
+    except WireError as error:
+        raise UsageError(f"the value cannot be replicated: {error}") from error
+
+
+def _check(data: memoryview, small_bytes: int, depth: int, allowance: _Allowance | None) -> None:
+    start = _EXTENSION_HEADER_BYTES.get(data[0])
+    if start is not None and data[start - 1] == TUPLE_CODE:
+        data = data[start:]
+        if data[0] not in _ARRAY_HEADER_BYTES:
+            raise WireError("a tuple must contain an array")
+    is_map = data[0] in _MAP_HEADER_BYTES
+    if not is_map and data[0] not in _ARRAY_HEADER_BYTES:
+        return
+    if not depth:
+        raise WireError(f"containers are nested more than {DECODED_DEPTH_MAX} deep")
+    if allowance is not None:
+        allowance.spend(_count_items(data), len(data))
+    items = _split_map(data) if is_map else _split_array(data)
+    large, unexamined = [], 0
+    for item in items:
+        each = memoryview(item)
+        if each[0] in _MAY_CONTAIN_ITEMS:
+            if len(each) > small_bytes:
+                large.append(each)
+            else:
+                unexamined += len(each)
+    if allowance is not None and unexamined:  # such a part may have an item in every byte
+        allowance.spend(unexamined)
+    for each in large:
+        _check(each, small_bytes, depth - 1, allowance)
+    if is_map:
+        _check_keys(items[::2])
+
+
+def _count_items(data: memoryview) -> int:
+    """Return the number of items in an array, or of keys and values in a map."""
+    start = _ARRAY_HEADER_BYTES.get(data[0]) or _MAP_HEADER_BYTES[data[0]]
+    count = int.from_bytes(data[1:start]) if start > 1 else data[0] & 0x0F
+    return count if data[0] in _ARRAY_HEADER_BYTES else 2 * count
+
+
+def _split_map(data: memoryview) -> list[Raw]:
+    """Return a map's keys and values alternately, including those of repeated keys."""
+    return _split_array(_array_header(_count_items(data)) + data[_MAP_HEADER_BYTES[data[0]] :])
+
+
+def _array_header(count: int) -> bytes:
+    return b"\xdd" + count.to_bytes(4)
+
+
+def _check_keys(encoded: Sequence[Any]) -> None:
+    # Each key gets a map of its own, because an array is a tuple only where it is a key.
+    maps = b"\x81" + b"\xc0\x81".join(encoded) + b"\xc0"
+    keys = [*chain.from_iterable(decode_unchecked(_array_header(len(encoded)) + maps))]
+    if _SALTED.issuperset(map(type, keys)):
+        return
+    hashes = [hash(key) & _UNSIGNED for key in keys]
+    slots = _TABLE_SLOTS_MIN
+    while True:  # a dict doubles whenever it is two thirds full
+        count = slots * 2 // 3
+        _fill_table(slots, hashes[:count], keys, encoded)
+        if count >= len(keys):
+            return
+        slots *= 2
+
+
+def _fill_table(slots: int, hashes: list[int], keys: list[Any], encoded: Sequence[Any]) -> None:
+    """Insert the keys with the probe sequence of CPython's dict, within a budget."""
+    table, mask = [-1] * slots, slots - 1
+    probes_left = PROBES_PER_KEY_MAX * len(hashes)
+    for index, code in enumerate(hashes):
+        slot, perturb = code & mask, code
+        while (other := table[slot]) >= 0:
+            probes_left -= 1
+            if probes_left < 0:
+                raise WireError(_COLLISION)
+            if hashes[other] == code:
+                size = max(len(encoded[other]), len(encoded[index]))
+                _check_distinct(keys[other], keys[index], size)
+            perturb >>= _PERTURB_SHIFT
+            slot = (5 * slot + perturb + 1) & mask
+        table[slot] = index
+
+
+def _check_distinct(first: Any, second: Any, size: int) -> None:
+    # Even one comparison of a Decimal with a large int takes quadratic time.
+    if size > SMALL_BYTES and any(Decimal in kinds for _, kinds in walk_levels([first, second])):
+        raise WireError(_COLLISION)
+    if first == second:
+        raise WireError("a dict has a repeated key")
