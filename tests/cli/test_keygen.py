@@ -9,7 +9,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from tests.support.cases import in_one_test
-from unisono._base.crypto.keys import derive
+from unisono._base.crypto import derive
 from unisono._base.errors import ConfigError
 from unisono._os.linux.key_file import read_key_file
 from unisono.engine.commands.keygen import run

@@ -20,7 +20,7 @@ import unisono.store.commands.lock.holder
 from tests.cli.member_process import member
 from tests.sam.trees import TIMEOUT_SECONDS, Run, Tree, lines, wait_until
 from tests.support import forked
-from unisono._base.lease_timing import CLOCK_RATE_RATIO_MAX
+from unisono._base.holds import CLOCK_RATE_RATIO_MAX
 from unisono.cli.demo.local_cluster import Daemon, await_members, make_daemons
 from unisono.cli.main import main
 from unisono.store.commands.lock.locked_command import KILL_MARGIN_SECONDS

@@ -14,7 +14,7 @@ from types import ModuleType
 from typing import get_args, get_type_hints, is_typeddict
 
 from tests.engine.services.bus import settings
-from unisono._base.crypto.keys import derive, group_key
+from unisono._base.crypto import derive, group_key
 from unisono._base.ids import MS, Nanos, NodeId, Pid, RingId, RingSeq
 from unisono._base.levels import Levels
 from unisono._base.log_events import LogEvent

@@ -16,7 +16,7 @@ from tests.interop.secure_lab import (
     read_events_for,
     secure,
 )
-from unisono._base.crypto.keys import derive
+from unisono._base.crypto import derive
 
 CLUSTER = "unison"
 LOG_FORMAT = re.compile(r"Invalid digest from 10\.77\.0\.\d:5405 link=0 claims-node=\d ")

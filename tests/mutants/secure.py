@@ -3,7 +3,7 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono._base.crypto.replay import ReplayWindow
+from unisono._base.crypto import ReplayWindow
 from unisono.engine.net.ust.frames import FrameSealer
 from unisono.engine.net.ust.handshakes import Handshakes
 from unisono.engine.net.ust.key_distribution import KeyDistribution

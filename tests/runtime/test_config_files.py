@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.base.config.texts import conf, node
-from unisono._base.config.diagnostics import ConfigErrors
+from unisono._base.config.grammar import ConfigErrors
 from unisono._daemon.host import SystemResolver
 from unisono._daemon.instance import Instance
 from unisono.engine.config.changes import compare

@@ -12,7 +12,7 @@ SCRIPT = """\
 from pathlib import Path
 from unisono.fencing.core.configuration import load
 from unisono._daemon.daemon import Daemon, StartupError
-from unisono._base.log_messages import Level
+from unisono._base.log_events import Level
 
 async def serve(running):
     running.log.write(Level.DEBUG, "MAIN", "the last words")

@@ -4,7 +4,11 @@ Sequence numbers wrap around at 32 bits. All comparisons must use the functions 
 which follow `sq_lt_compare` in Corosync's include/corosync/sq.h.
 """
 
-from typing import Final, NamedTuple, NewType, TypeAlias
+from datetime import timedelta
+from typing import Final, NamedTuple, NewType, TypeAlias, TypeVar
+
+# -- Ids -------------------------------------------------------------------------------------------
+
 
 NodeId = NewType("NodeId", int)
 """A 32-bit node ID. Zero is reserved: in a header, it marks a leave message."""
@@ -95,3 +99,15 @@ def seq_distance(start: int, end: int) -> int:
 
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
+
+
+# -- Durations -------------------------------------------------------------------------------------
+# Durations in the public API, which are seconds or a `timedelta`.
+
+
+T = TypeVar("T")
+
+
+def to_seconds(duration: T | timedelta) -> T | float:
+    """Convert a `timedelta`. Return anything else unchanged, for the caller to validate."""
+    return duration.total_seconds() if isinstance(duration, timedelta) else duration

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from unisono._base.config.diagnostics import ConfigErrors
+from unisono._base.config.grammar import ConfigErrors
 from unisono._daemon.readiness import READY_TIMEOUT_SECONDS
 from unisono._os.linux.notify import Notifier
 from unisono._os.linux.process import ReadyPipe

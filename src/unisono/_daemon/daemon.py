@@ -21,11 +21,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, Protocol, TypeAlias
 
-from unisono._base.config.diagnostics import ConfigErrors
+from unisono._base.config.grammar import ConfigErrors
 from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.errors import AddressUnavailable, ConfigError, UnisonoError
-from unisono._base.log_events import Log, LogEvent
-from unisono._base.log_messages import Level
+from unisono._base.log_events import Level, Log, LogEvent
 from unisono._daemon import config_wait
 from unisono._daemon.config_wait import ConfigT
 from unisono._daemon.gc_policy import IdleGarbageCollector

@@ -9,9 +9,9 @@ import asyncio
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from unisono._base.config.diagnostics import ConfigErrors
+from unisono._base.config.grammar import ConfigErrors
 from unisono._base.errors import UnisonoError
-from unisono._base.log_messages import Level
+from unisono._base.log_events import Level
 from unisono._daemon.logs.daemon_log import DaemonLog
 from unisono._os.blocking_calls import BlockingCalls
 

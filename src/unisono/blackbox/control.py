@@ -15,8 +15,7 @@ from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.control import DumpReport, DumpRequested
 from unisono._base.errors import CsError
 from unisono._base.limits import BLACKBOX_CELLS_MAX
-from unisono._base.log_events import Log, LogEvent
-from unisono._base.log_messages import Level
+from unisono._base.log_events import Level, Log, LogEvent
 from unisono.blackbox.crash_dumper import CrashDumper, DumpRendered, DumpWritten, SaveFinished
 from unisono.blackbox.history import NOTABLE_EVENTS, History
 from unisono.blackbox.recorder import Blackbox

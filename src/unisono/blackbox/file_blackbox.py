@@ -15,7 +15,7 @@ from struct import Struct
 from typing import Final
 
 from unisono._base.limits import LOG_FLUSH_SECONDS_MAX
-from unisono._base.log_messages import Level
+from unisono._base.log_events import Level
 from unisono._os import forks
 from unisono.blackbox.control import PRIORITIES
 from unisono.blackbox.limits import FAULT_REPORT_BYTES

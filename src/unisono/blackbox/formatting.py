@@ -6,8 +6,7 @@ crash dump ends with the fault report, or with a note that there was none.
 
 from typing import Final
 
-from unisono._base.log_events import LogEvent
-from unisono._base.log_messages import LOG_MESSAGES, Level
+from unisono._base.log_events import LOG_MESSAGES, Level, LogEvent
 from unisono.blackbox.wire.dump import Dump
 from unisono.blackbox.wire.dump_file import DIED
 from unisono.blackbox.wire.entry import PRIORITIES, Entry

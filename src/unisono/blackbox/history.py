@@ -9,8 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 from unisono._base.ids import SECOND
-from unisono._base.log_events import Log, LogEvent
-from unisono._base.log_messages import LOG_MESSAGES, Level
+from unisono._base.log_events import LOG_MESSAGES, Level, Log, LogEvent
 from unisono.blackbox.recorder import Blackbox
 
 HISTORY_CELLS: Final = 8_192

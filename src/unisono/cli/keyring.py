@@ -9,7 +9,7 @@ from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from unisono._base.crypto.keys import AUTHKEY_BYTES_MAX, expand_hex_key
+from unisono._base.crypto import AUTHKEY_BYTES_MAX, expand_hex_key
 from unisono._base.errors import CsError, UnisonoError, UsageError
 from unisono._base.limits import KEYRING_SECONDS_MAX
 from unisono._os.cli_arguments import CommandParser, report_error

@@ -14,7 +14,7 @@ from typing import Any, Final, cast
 from unisono._base.control import Credentials
 from unisono._base.errors import ConnectionLost
 from unisono._base.ids import SECOND, NodeId, Pid
-from unisono._base.log_messages import Level
+from unisono._base.log_events import Level
 from unisono.ais.daemon.admission import Admission
 from unisono.ais.daemon.host import Host
 from unisono.ais.daemon.service import AisService

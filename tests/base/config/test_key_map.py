@@ -6,9 +6,8 @@ from pathlib import Path
 import pytest
 
 from tests.base.config.texts import conf, errors_of, node, read
-from unisono._base.config.diagnostics import Diagnostics
 from unisono._base.config.directive import I32, STRING, U8, U16, U32, U64, KeyValue, number
-from unisono._base.config.grammar import parse
+from unisono._base.config.grammar import Diagnostics, parse
 from unisono._base.ids import SECOND
 from unisono.engine.config.changes import compare
 from unisono.engine.config.key_map import read_key_map, runtime_directive

@@ -6,8 +6,7 @@ import pytest
 
 from tests.base.config.texts import HOST, RESOLVER, conf, errors_of, node, read
 from tests.support.cases import in_one_test
-from unisono._base.config.diagnostics import Diagnostics
-from unisono._base.config.grammar import parse
+from unisono._base.config.grammar import Diagnostics, parse
 from unisono.engine.config import ConfigErrors, load
 from unisono.engine.config.key_map import read_key_map
 from unisono.engine.config.security import decode_public_key, encode_public_key

@@ -5,7 +5,7 @@ import hmac
 
 import pytest
 
-from unisono._base.crypto.hashing import HASH_BYTES, constant_time_equal, hmac_sha256, sha256
+from unisono._base.crypto import HASH_BYTES, constant_time_equal, hmac_sha256, sha256
 
 KEY = bytes(range(32))
 

@@ -5,7 +5,7 @@ import hmac
 
 import pytest
 
-from unisono._base.crypto.keys import derive, group_key
+from unisono._base.crypto import derive, group_key
 from unisono._base.errors import UsageError
 
 AUTHKEY = bytes(range(256))

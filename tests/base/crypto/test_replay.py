@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from unisono._base.crypto.replay import ReplayWindow
+from unisono._base.crypto import ReplayWindow
 
 SIZE = 64
 

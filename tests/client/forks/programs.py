@@ -37,7 +37,7 @@ if IS_FORKED_BY_C:
 import unisono
 from unisono import ais, blocking, replication, sam
 from unisono._base.errors import CsError
-from unisono._base.log_messages import Level
+from unisono._base.log_events import Level
 from unisono._os import forks
 from unisono._os.linux.syscalls import pidfd_open
 from unisono.ais import sa

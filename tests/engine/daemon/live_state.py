@@ -12,8 +12,7 @@ from typing import Any, Final
 
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
-from unisono._base.log_events import Log, LogEvent
-from unisono._base.log_messages import LogMessage
+from unisono._base.log_events import Log, LogEvent, LogMessage
 from unisono._daemon.instance import Instance
 from unisono._daemon.logs.daemon_log import DaemonLog
 from unisono.engine.config.reload_interface import ReadConfiguration

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
-from unisono._base.crypto import keys as cluster_keys
-from unisono._base.crypto.keys import derive
+from unisono._base import crypto as cluster_keys
+from unisono._base.crypto import derive
 from unisono._base.errors import ConfigError
 from unisono._base.ids import NodeId
 from unisono._os.linux.key_file import next_path, previous_path

@@ -18,7 +18,7 @@ from tests.engine.daemon.other_user import NOBODY, as_nobody
 from tests.engine.daemon.test_node_secure import KEY, SecureRing
 from tests.support.cases import in_one_test
 from unisono import Message
-from unisono._base.crypto.keys import derive
+from unisono._base.crypto import derive
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
 from unisono._base.log_events import LogEvent

@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from tests.support.loopback import LOOP
-from unisono._base.config.diagnostics import ConfigErrors
+from unisono._base.config.grammar import ConfigErrors
 from unisono._base.ids import NodeId
 from unisono.engine.config.changes import compare
 from unisono.engine.config.reload_interface import ConfigurationRead

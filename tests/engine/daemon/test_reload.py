@@ -16,7 +16,7 @@ from tests.base.config.texts import HOST, RESOLVER, conf
 from tests.engine.daemon.conftest import LONG_TIMEOUTS, SECONDS_MAX, SHORT, Ring, run_cli
 from tests.engine.daemon.test_node_secure import SecureRing
 from tests.support import forked
-from unisono._base.config.diagnostics import ConfigErrors
+from unisono._base.config.grammar import ConfigErrors
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, NodeId
 from unisono._base.log_events import LogEvent

@@ -9,8 +9,7 @@ from tests.engine.services.libvotequorum import DeviceProgram, VotequorumClient
 from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
 from unisono._base.ids import NO_RING, NodeId, Seq
-from unisono._base.log_events import Log, LogEvent
-from unisono._base.log_messages import LOG_MESSAGES
+from unisono._base.log_events import LOG_MESSAGES, Log, LogEvent
 from unisono.engine.config.settings import QuorumSettings
 from unisono.engine.ipc_interface import Service
 from unisono.engine.ring_interface import Delivered, Multicast

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.support.cases import in_one_test
-from unisono._base.config.diagnostics import ConfigErrors
+from unisono._base.config.grammar import ConfigErrors
 from unisono.fencing.core.configuration import load
 from unisono.fencing.core.grammar import parse
 from unisono.fencing.core.settings import (

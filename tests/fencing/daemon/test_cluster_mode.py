@@ -13,7 +13,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from tests.fencing.core.simulation import Disk
-from unisono._base.config.diagnostics import ConfigErrors
+from unisono._base.config.grammar import ConfigErrors
 from unisono._base.control import Credentials, make_header
 from unisono._base.errors import StorageError, UsageError
 from unisono._base.ids import Nanos, Pid

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from unisono._base.config.diagnostics import ConfigErrors
+from unisono._base.config.grammar import ConfigErrors
 from unisono._os.linux.key_file import write_key_file
 from unisono.fencing.core.configuration import load
 from unisono.fencing.daemon.config_file import read_configuration

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from tests.fencing.daemon.harness import KEY, TEST, UUID, FakeHypervisor, Harness
-from unisono._base.config.diagnostics import ConfigErrors
+from unisono._base.config.grammar import ConfigErrors
 from unisono._base.ids import SECOND
 from unisono.fencing.core.auth import Key, KeyRing
 from unisono.fencing.core.backend import Inventory, Machine

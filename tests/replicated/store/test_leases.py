@@ -24,7 +24,7 @@ from tests.replicated.support.lease_model import (
     run,
 )
 from unisono import CommitUnknown, LeaseLost, Unavailable
-from unisono._base.lease_timing import FAILURE_DETECTION_SECONDS, default_lease
+from unisono._base.holds import FAILURE_DETECTION_SECONDS, default_lease
 from unisono.store import limits
 from unisono.store.client.keeper import Keeper
 from unisono.store.server import lease_expiry

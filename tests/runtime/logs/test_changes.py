@@ -6,8 +6,7 @@ from dataclasses import replace
 
 from tests.runtime.logs.conftest import SECONDS_MAX, SILENT
 from unisono._base.config.log_settings import LoggingSettings, SubsystemLogging
-from unisono._base.log_events import Log, LogEvent
-from unisono._base.log_messages import Level
+from unisono._base.log_events import Level, Log, LogEvent
 from unisono._daemon.logs import daemon_log
 from unisono._daemon.logs.targets import LogFile
 

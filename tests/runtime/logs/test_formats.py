@@ -17,8 +17,7 @@ from hypothesis import strategies as st
 from tests.base.config.texts import conf, read
 from tests.support.cases import in_one_test
 from unisono._base.config.log_settings import LoggingSettings
-from unisono._base.log_events import Log, LogEvent
-from unisono._base.log_messages import Level
+from unisono._base.log_events import Level, Log, LogEvent
 from unisono._daemon.logs.formats import file_formatter, stream_formatter, syslog_formatter
 
 VECTORS = Path(__file__).parents[2] / "vectors" / "logs"

@@ -13,8 +13,7 @@ from unisono._base.limits import (
     LOG_TEXT_CHARACTERS_MAX,
     LOG_WINDOW_SECONDS,
 )
-from unisono._base.log_events import Log, LogEvent
-from unisono._base.log_messages import LOG_MESSAGES, Level
+from unisono._base.log_events import LOG_MESSAGES, Level, Log, LogEvent
 from unisono._daemon.logs.daemon_log import DaemonLog
 
 LEVELS = ["emerg", "alert", "crit", "error", "warning", "notice", "info", "debug", "trace"]

@@ -8,7 +8,7 @@ import pytest
 
 from tests.runtime.logs.conftest import SECONDS_MAX, SILENT
 from unisono._base.limits import LOG_COMMANDS_MAX, LOG_QUEUE_LINES_MAX
-from unisono._base.log_messages import Level
+from unisono._base.log_events import Level
 from unisono._daemon.logs.daemon_log import DaemonLog
 from unisono._daemon.logs.targets import Target, TargetHandler
 

@@ -17,8 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.limits import LOG_FLUSH_SECONDS_MAX, LOG_TEXT_CHARACTERS_MAX
-from unisono._base.log_events import Log, LogEvent
-from unisono._base.log_messages import LOG_MESSAGES, Level, LogMessage
+from unisono._base.log_events import LOG_MESSAGES, Level, Log, LogEvent, LogMessage
 from unisono._daemon.disk_writer import SLOW_SECONDS
 from unisono._daemon.logs.formats import file_formatter, stream_formatter, syslog_formatter
 from unisono._daemon.logs.rate_limit import RateLimit

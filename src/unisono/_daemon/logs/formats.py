@@ -11,7 +11,7 @@ from logging import Formatter, LogRecord
 from typing import Final
 
 from unisono._base.config.log_settings import LoggingSettings
-from unisono._base.log_messages import Level
+from unisono._base.log_events import Level
 
 LEVEL_NAMES: Final[dict[int, str]] = {level: level.name.lower() for level in Level}
 _LINE_BREAKS: Final = (0x2028, 0x2029)

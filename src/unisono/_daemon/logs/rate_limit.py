@@ -11,8 +11,7 @@ from collections.abc import Callable, Hashable, Iterator
 from typing import Final
 
 from unisono._base.limits import LOG_LINES_PER_EVENT, LOG_SUBJECTS_MAX, LOG_WINDOW_SECONDS
-from unisono._base.log_events import Log, LogEvent
-from unisono._base.log_messages import LOG_MESSAGES
+from unisono._base.log_events import LOG_MESSAGES, Log, LogEvent
 
 _PER_SUBJECT_EVENTS: Final = frozenset(
     event for event, line in LOG_MESSAGES.items() if line.per_subject

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.config.log_settings import LoggingSettings, LogTargets
-from unisono._base.log_messages import Level
+from unisono._base.log_events import Level
 
 STANDARD_ERROR: Final = "standard error"
 SYSLOG: Final = "syslog"

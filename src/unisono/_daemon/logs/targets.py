@@ -20,7 +20,7 @@ from socket import SOCK_DGRAM
 from typing import TYPE_CHECKING, Any, Final
 
 from unisono._base.limits import LOG_COMMANDS_MAX, LOG_QUEUE_LINES_MAX, LOG_WINDOW_SECONDS
-from unisono._base.log_messages import Level
+from unisono._base.log_events import Level
 from unisono._daemon.logs.formats import LEVEL_NAMES
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from unisono._base.crypto.keys import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN, expand_hex_key
+from unisono._base.crypto import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN, expand_hex_key
 from unisono._base.errors import ConfigError, UsageError
 from unisono._os.linux.key_file import (
     MissingKeyFile,

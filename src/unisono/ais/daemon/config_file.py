@@ -7,7 +7,7 @@ in which the daemon was started.
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from unisono._base.config.diagnostics import ConfigErrors
+from unisono._base.config.grammar import ConfigErrors
 from unisono._base.errors import ConfigError
 from unisono._base.limits import CONFIG_BYTES_MAX
 from unisono._daemon.host import SystemResolver, warn_of_untrusted

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 
 from unisono._base.errors import ClusterError, CsError
-from unisono._base.log_messages import Level
+from unisono._base.log_events import Level
 from unisono.ais.daemon.reasons import DIVERGED_REPEATEDLY
 from unisono.ais.limits import AIS_COMPARE_SECONDS, AIS_DIVERGENCES_MAX
 from unisono.ais.services.comparison import Comparison

@@ -11,14 +11,14 @@ from math import ceil, inf
 from typing import Final
 
 from unisono._base.errors import UnisonoError
-from unisono._base.holds import RENEWALS_PER_LEASE
-from unisono._base.ids import SECOND
-from unisono._base.lease_timing import (
+from unisono._base.holds import (
     CLOCK_RATE_RATIO_MAX,
     FAILURE_DETECTION_SECONDS,
     PAIR_DECISION_SECONDS,
+    RENEWALS_PER_LEASE,
     default_lease,
 )
+from unisono._base.ids import SECOND
 from unisono._os.linux.process_table import process_table
 from unisono.ais.limits import AIS_LEASE_SECONDS, AIS_LEASE_SECONDS_MAX
 from unisono.ais.services.lck import FORGOTTEN, Lease

@@ -11,7 +11,7 @@ from struct import Struct
 from typing import Final, Self
 
 from unisono._base.errors import WireError
-from unisono._base.lease_timing import FAILURE_DETECTION_SECONDS, default_lease
+from unisono._base.holds import FAILURE_DETECTION_SECONDS, default_lease
 from unisono._base.levels import Levels
 from unisono._os.entropy import random_bytes
 from unisono.ais.wire.versions import GROUP_PROTOCOL, LEVELS, PeerVersion

@@ -14,10 +14,10 @@ from typing import Any, Final
 from weakref import WeakValueDictionary
 
 import unisono.engine.client.cmap_settings  # noqa: F401  an upgrade may replace it before its first use
-from unisono._base.crypto.hashing import hmac_sha256
+from unisono._base.crypto import hmac_sha256
 from unisono._base.errors import ClusterError, ConfigError, CsError
 from unisono._base.limits import LOG_WINDOW_SECONDS
-from unisono._base.log_messages import Level
+from unisono._base.log_events import Level
 from unisono._base.version import VERSION
 from unisono._os.blocking_calls import BlockingCalls
 from unisono._os.wall_clock import wall_time

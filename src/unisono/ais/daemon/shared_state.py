@@ -12,7 +12,7 @@ from pathlib import Path
 
 from unisono._base.errors import CommitUnknown, CsError
 from unisono._base.levels import Levels
-from unisono._base.log_messages import Level
+from unisono._base.log_events import Level
 from unisono.ais.daemon.ais_log import AIS_LOG_NAME, serve_admin_socket
 from unisono.ais.daemon.clocks import Clocks
 from unisono.ais.daemon.deadline_timer import DeadlineTimer

@@ -3,9 +3,15 @@
 from collections.abc import Callable
 from typing import Final
 
-from unisono._base.config.block import Block
-from unisono._base.config.diagnostics import Diagnostics
-from unisono._base.config.grammar import Location, ParsedFile, Section, parse, printable
+from unisono._base.config.directive import Block
+from unisono._base.config.grammar import (
+    Diagnostics,
+    Location,
+    ParsedFile,
+    Section,
+    parse,
+    printable,
+)
 from unisono._base.config.log_settings import LoggingSettings
 from unisono.ais.limits import AIS_NAME_BYTES_MAX, AIS_POLICY_ENTRIES_MAX
 from unisono.ais.services.context import RequestError

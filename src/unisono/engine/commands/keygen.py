@@ -10,8 +10,8 @@ from typing import Final
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
-from unisono._base.config.diagnostics import Diagnostics
-from unisono._base.crypto.keys import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN, derive
+from unisono._base.config.grammar import Diagnostics
+from unisono._base.crypto import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN, derive
 from unisono._base.errors import ConfigError, UsageError
 from unisono._os.cli_arguments import CommandParser
 from unisono._os.command import between

@@ -6,8 +6,7 @@ Reading is best-effort: invalid parts of the file are ignored, since the daemon 
 import os
 from pathlib import Path
 
-from unisono._base.config.diagnostics import Diagnostics
-from unisono._base.config.grammar import parse
+from unisono._base.config.grammar import Diagnostics, parse
 from unisono._base.limits import CONFIG_BYTES_MAX
 from unisono.engine.config.environment import PathSetting, resolve_path
 from unisono.engine.config.key_map import KeyMap, read_key_map

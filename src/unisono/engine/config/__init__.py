@@ -7,7 +7,7 @@ resolves names: the caller supplies the text and a resolver.
 The corresponding Corosync sources are exec/coroparse.c, exec/totemconfig.c and exec/icmap.c.
 """
 
-from unisono._base.config.diagnostics import ConfigErrors
+from unisono._base.config.grammar import ConfigErrors
 from unisono.engine.config.load import LoadedConfig, load
 
 __all__ = ["ConfigErrors", "LoadedConfig", "load"]

@@ -12,10 +12,10 @@ from collections.abc import Iterable
 from dataclasses import fields
 from typing import Any, Final, TypeVar
 
-from unisono._base.config.diagnostics import Diagnostics
 from unisono._base.config.directive import STRING, Directive, KeyValue, Status
 from unisono._base.config.grammar import (
     NAME_BYTES,
+    Diagnostics,
     Entry,
     Location,
     ParsedFile,

@@ -9,9 +9,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from unisono._base.config.diagnostics import Diagnostics
 from unisono._base.config.directive import U32_MAX
-from unisono._base.config.grammar import parse, printable
+from unisono._base.config.grammar import Diagnostics, parse, printable
 from unisono.engine.config.environment import PathSetting, ResolvedPath, resolve_path
 from unisono.engine.config.failover import failover_settings
 from unisono.engine.config.hosts import LocalHost, Resolver

@@ -6,9 +6,8 @@ appears to have no effect.
 
 from typing import Final
 
-from unisono._base.config.block import describe_repeat
-from unisono._base.config.diagnostics import Diagnostics
-from unisono._base.config.grammar import Entry, Section, printable
+from unisono._base.config.directive import describe_repeat
+from unisono._base.config.grammar import Diagnostics, Entry, Section, printable
 from unisono.engine.config.schema import find
 
 _ACCUMULATING: Final = frozenset(("uidgid", "totem.interface.member"))

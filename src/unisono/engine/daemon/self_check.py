@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from unisono._base.config.diagnostics import ConfigErrors
+from unisono._base.config.grammar import ConfigErrors
 from unisono._base.errors import UnisonoError
 from unisono._daemon.instance import Instance
 from unisono.engine.config.changes import Changes, compare

@@ -10,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, TypeAlias
 
-from unisono._base.config.diagnostics import ConfigErrors
+from unisono._base.config.grammar import ConfigErrors
 from unisono._daemon.host import LocalHost, SystemResolver, read_uidgid_files, warn_of_untrusted
 from unisono._daemon.instance import Instance
 from unisono._daemon.logs.routes import log_files

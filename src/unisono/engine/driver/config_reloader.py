@@ -12,7 +12,7 @@ from functools import partial
 from itertools import takewhile
 from typing import Final, NamedTuple, TypeAlias
 
-from unisono._base.config.diagnostics import ConfigErrors
+from unisono._base.config.grammar import ConfigErrors
 from unisono._base.errors import UnisonoError
 from unisono._base.ids import NodeId
 from unisono.engine.config.changes import compare, unknown_directives

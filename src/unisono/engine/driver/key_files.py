@@ -13,12 +13,7 @@ from typing import Final
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
 
-from unisono._base.crypto.keys import (
-    AUTHKEY_BYTES_MAX,
-    AUTHKEY_BYTES_MIN,
-    KID_BYTES,
-    expand_hex_key,
-)
+from unisono._base.crypto import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN, KID_BYTES, expand_hex_key
 from unisono._base.errors import ConfigError
 from unisono._base.ids import NodeId
 from unisono._base.limits import KEYS_RETIRED_MAX

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from unisono._base.config.diagnostics import ConfigErrors
+from unisono._base.config.grammar import ConfigErrors
 from unisono._base.config.log_settings import LoggingSettings
 from unisono._daemon.instance import Instance
 from unisono._daemon.logs.routes import log_files

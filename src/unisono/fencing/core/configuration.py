@@ -10,10 +10,15 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple, TypeVar
 
-from unisono._base.config.block import Block
-from unisono._base.config.diagnostics import Diagnostics
-from unisono._base.config.directive import Status
-from unisono._base.config.grammar import Entry, Location, ParsedFile, Section, printable
+from unisono._base.config.directive import Block, Status
+from unisono._base.config.grammar import (
+    Diagnostics,
+    Entry,
+    Location,
+    ParsedFile,
+    Section,
+    printable,
+)
 from unisono._base.config.log_settings import LoggingSettings
 from unisono.engine.config.key_map import read_key_map, suggest_name
 from unisono.engine.config.logs import logging_settings

@@ -11,8 +11,7 @@ import re
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from unisono._base.config.diagnostics import ConfigErrors
-from unisono._base.config.grammar import Location, printable
+from unisono._base.config.grammar import ConfigErrors, Location, printable
 from unisono._base.limits import CONFIG_BYTES_MAX
 from unisono.fencing.limits import FENCING_SECTION_DEPTH_MAX
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import StorageError
-from unisono._base.log_messages import Level
+from unisono._base.log_events import Level
 from unisono._base.version import VERSION
 from unisono._daemon.arguments import DaemonParser, exit_statuses
 from unisono._daemon.daemon import STATUS_TRY_AGAIN, Daemon, RunningDaemon, StartupError

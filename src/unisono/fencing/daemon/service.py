@@ -13,8 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from unisono._base.errors import AddressUnavailable, ConfigError
-from unisono._base.log_events import Log, LogEvent
-from unisono._base.log_messages import Level
+from unisono._base.log_events import Level, Log, LogEvent
 from unisono._base.version import VERSION
 from unisono._daemon.file_reload import reload_file
 from unisono._daemon.logs.daemon_log import DaemonLog

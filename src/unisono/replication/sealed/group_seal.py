@@ -26,8 +26,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 
-from unisono._base.crypto.hashing import hmac_sha256
-from unisono._base.crypto.replay import ReplayWindow
+from unisono._base.crypto import ReplayWindow, hmac_sha256
 from unisono._base.errors import WireError
 
 MESSAGE: Final = 1

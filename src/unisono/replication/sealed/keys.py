@@ -3,7 +3,7 @@
 from contextlib import suppress
 from pathlib import Path
 
-from unisono._base.crypto.keys import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN
+from unisono._base.crypto import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN
 from unisono._base.errors import ConfigError
 from unisono._os.linux.key_file import MissingKeyFile, next_path, previous_path, read_key_file
 

@@ -7,8 +7,8 @@ from datetime import timedelta
 from math import inf
 from typing import Final
 
-from unisono._base.durations import to_seconds
 from unisono._base.errors import UsageError
+from unisono._base.ids import to_seconds
 from unisono._os.lease_host import lease_host
 from unisono.store.client import fences
 

@@ -2,8 +2,8 @@
 
 from typing import Final
 
-from unisono._base.durations import to_seconds
 from unisono._base.errors import UsageError
+from unisono._base.ids import to_seconds
 from unisono.store import limits
 from unisono.store.wire.messages import NAME_BYTES_MAX
 from unisono.store.wire.values import encode_value

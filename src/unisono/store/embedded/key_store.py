@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from unisono._base.crypto.keys import KID_BYTES
+from unisono._base.crypto import KID_BYTES
 from unisono._base.errors import ConfigError
 from unisono._os.linux.atomic_file import create_directory
 from unisono._os.linux.key_file import read_key_file, remove_key_file, write_key_file

@@ -10,8 +10,7 @@ import re
 import time
 from typing import Final, NamedTuple
 
-from unisono._base.log_events import Log, LogEvent
-from unisono._base.log_messages import LOG_MESSAGES, Level
+from unisono._base.log_events import LOG_MESSAGES, Level, Log, LogEvent
 from unisono._daemon.logs.rate_limit import RateLimit
 
 LOGGER: Final = logging.getLogger("unisono")

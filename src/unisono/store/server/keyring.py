@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from msgspec import Struct, msgpack
 
-from unisono._base.crypto.keys import derive
+from unisono._base.crypto import derive
 from unisono._base.errors import ConfigError
 from unisono._os.linux.cluster_key import read_cluster_key, read_cluster_keys
 from unisono.engine.wire.stream_protocol import Verb

@@ -30,7 +30,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from unisono._base.errors import CommitUnknown
-from unisono._base.lease_timing import CLOCK_RATE_RATIO_MAX
+from unisono._base.holds import CLOCK_RATE_RATIO_MAX
 from unisono._os.lease_host import ProcessIdentity, lease_host
 from unisono._os.linux.process_table import process_table
 from unisono.replication.driver import LOG, ReplicaDriver

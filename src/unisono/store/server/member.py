@@ -21,12 +21,8 @@ from typing import Final, NamedTuple, Protocol
 from msgspec import Struct
 
 from unisono._base.errors import CommitUnknown, UnisonoError, UsageError
+from unisono._base.holds import FAILURE_DETECTION_SECONDS, PAIR_DECISION_SECONDS, default_lease
 from unisono._base.inline_calls import run_inline
-from unisono._base.lease_timing import (
-    FAILURE_DETECTION_SECONDS,
-    PAIR_DECISION_SECONDS,
-    default_lease,
-)
 from unisono._base.limits import GROUP_NAME_BYTES_MAX, REPLICA_GROUP_PREFIX
 from unisono._os import forks
 from unisono.replication.admin.control_socket import serve_admin

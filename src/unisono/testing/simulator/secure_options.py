@@ -10,7 +10,7 @@ from typing import Final
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
-from unisono._base.crypto.keys import ClusterKeys, derive
+from unisono._base.crypto import ClusterKeys, derive
 from unisono._base.ids import NodeId
 from unisono.engine.net.ust.noise import StaticKeys
 from unisono.testing.simulator.link_options import Addresses, LinkOptions

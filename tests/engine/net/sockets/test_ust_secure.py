@@ -9,7 +9,7 @@ import pytest
 from tests.engine.net.sockets.stub_machine import secure_transport
 from tests.engine.net.sockets.test_contract import Inbox
 from tests.support.loopback import LOOP
-from unisono._base.crypto.keys import derive
+from unisono._base.crypto import derive
 from unisono._base.errors import UsageError
 from unisono._base.ids import NodeId
 from unisono._base.limits import SECURE_FRAME_BYTES_MAX

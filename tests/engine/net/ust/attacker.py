@@ -12,7 +12,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from unisono._base.crypto.keys import ClusterKeys, derive, group_key
+from unisono._base.crypto import ClusterKeys, derive, group_key
 from unisono._base.errors import WireError
 from unisono._base.ids import NodeId
 from unisono.engine.net.ust.cookies import is_first_mac

@@ -3,7 +3,7 @@
 from random import Random
 
 from tests.engine.net.links.network import LinkedNetwork
-from unisono._base.crypto.keys import ClusterKeys, derive
+from unisono._base.crypto import ClusterKeys, derive
 from unisono._base.ids import MS, NodeId
 from unisono.engine.config.settings import LinkSettings
 from unisono.engine.net.ust.context import Context, Keyring

@@ -2,7 +2,7 @@
 
 import pytest
 
-from unisono._base.crypto.keys import derive
+from unisono._base.crypto import derive
 from unisono._base.errors import WireError
 from unisono._base.ids import Nanos
 from unisono.engine.net.ust.cookies import (

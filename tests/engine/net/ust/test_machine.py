@@ -7,7 +7,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from tests.engine.net.ust.network import KEYS, Network
 from tests.support.cases import in_one_test
-from unisono._base.crypto.keys import derive
+from unisono._base.crypto import derive
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.log_events import LogEvent
 from unisono.engine.net.links.events import Paused, PeerGone, Reconfigure, Shutdown, Unreachable

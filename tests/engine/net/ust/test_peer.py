@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from tests.support.cases import examples, in_one_test
-from unisono._base.crypto.keys import ClusterKeys, derive
+from unisono._base.crypto import ClusterKeys, derive
 from unisono._base.errors import WireError
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.log_events import Log, LogEvent

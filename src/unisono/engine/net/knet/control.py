@@ -11,7 +11,7 @@ links never come up, and `Topic.RELEASE` is the only topic that is exchanged wit
 
 from typing import Final
 
-from unisono._base.crypto.replay import ReplayWindow
+from unisono._base.crypto import ReplayWindow
 from unisono._base.ids import NodeId
 from unisono._base.levels import Levels, common
 from unisono.engine.net.knet.wire.packets import Control, decode_clock, levels_of, nonce_of

@@ -7,7 +7,7 @@ it within two seconds. See _seq_num_lookup in libknet's host.c, and threads_rx.c
 
 from typing import Final
 
-from unisono._base.crypto.replay import ReplayWindow
+from unisono._base.crypto import ReplayWindow
 from unisono._base.ids import MS, SECOND, Nanos
 
 WINDOW: Final = 4_096

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from typing import Self
 
-from unisono._base.crypto.keys import ClusterKeys, derive
+from unisono._base.crypto import ClusterKeys, derive
 from unisono._base.limits import KEYS_RETIRED_MAX
 from unisono.engine.net.ust.context import Keyring
 from unisono.engine.wire.service.keyring import KeyState

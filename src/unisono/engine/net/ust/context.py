@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
-from unisono._base.crypto.keys import ClusterKeys
+from unisono._base.crypto import ClusterKeys
 from unisono._base.ids import SECOND, NodeId
 from unisono.engine.net.ust.noise import StaticKeys
 from unisono.engine.net.ust.sender_keys import Cipher

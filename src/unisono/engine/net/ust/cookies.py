@@ -10,8 +10,7 @@ from typing import Final
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from unisono._base.crypto.hashing import constant_time_equal, hmac_sha256
-from unisono._base.crypto.keys import ClusterKeys
+from unisono._base.crypto import ClusterKeys, constant_time_equal, hmac_sha256
 from unisono._base.errors import WireError
 from unisono._base.ids import SECOND, Buffer, Nanos
 from unisono.engine.net.ust.wire.handshake import MAC_BYTES, NO_MAC, Cookie

@@ -6,7 +6,7 @@ one more, because it cannot receive the cookie. See sections 5.3 and 5.4.4 of th
 
 from typing import Final
 
-from unisono._base.crypto.keys import ClusterKeys
+from unisono._base.crypto import ClusterKeys
 from unisono._base.errors import WireError
 from unisono._base.ids import SECOND, Buffer, Nanos
 from unisono.engine.net.links.rejected_packets import Reason

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from unisono._base.crypto.keys import ClusterKeys
+from unisono._base.crypto import ClusterKeys
 from unisono._base.errors import WireError
 from unisono._base.ids import SECOND, Nanos, NodeId
 from unisono.engine.net.ust.context import Context

@@ -7,7 +7,7 @@ then erased. Compare Signal's sender keys and WireGuard's rekeying.
 from collections.abc import Callable
 from typing import Final
 
-from unisono._base.crypto.keys import KEY_BYTES
+from unisono._base.crypto import KEY_BYTES
 from unisono._base.ids import SECOND, Nanos, NodeId
 from unisono.engine.net.ust.sender_keys import Cipher, OwnKey
 

@@ -7,7 +7,7 @@ Only one key per peer is reassembled at a time.
 from dataclasses import dataclass
 from typing import Final
 
-from unisono._base.crypto.keys import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN
+from unisono._base.crypto import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN
 from unisono._base.errors import WireError
 from unisono._base.ids import MS, Nanos, NodeId
 from unisono.engine.net.ust.wire.records import Rotate

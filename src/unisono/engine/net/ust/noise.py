@@ -25,7 +25,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from unisono._base.crypto.hashing import HASH_BYTES, hmac_sha256, sha256
+from unisono._base.crypto import HASH_BYTES, hmac_sha256, sha256
 from unisono._base.errors import UsageError, WireError
 
 KEY_BYTES: Final = 32

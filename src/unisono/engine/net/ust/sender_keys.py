@@ -11,8 +11,7 @@ from typing import Final, Protocol
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 
-from unisono._base.crypto.keys import KEY_BYTES, group_key
-from unisono._base.crypto.replay import ReplayWindow
+from unisono._base.crypto import KEY_BYTES, ReplayWindow, group_key
 from unisono._base.errors import UsageError
 from unisono._base.ids import Buffer, Nanos, NodeId
 from unisono.engine.net.ust.wire.header import (

@@ -5,7 +5,7 @@ from typing import Final
 
 from cryptography.exceptions import InvalidTag
 
-from unisono._base.crypto.replay import ReplayWindow
+from unisono._base.crypto import ReplayWindow
 from unisono._base.errors import WireError
 from unisono._base.ids import SECOND, Buffer, Nanos, NodeId
 from unisono.engine.net.ust.noise import Secrets

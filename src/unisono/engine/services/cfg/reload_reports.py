@@ -183,6 +183,6 @@ def _crypto_fingerprint(settings: Settings) -> str:
     knet = settings.transport.knet
     if knet is None:
         return ""
-    from unisono._base.crypto.hashing import hmac_sha256  # needs `cryptography`, as knet does
+    from unisono._base.crypto import hmac_sha256  # needs `cryptography`, as knet does
 
     return hmac_sha256(_CRYPTO_SALT, repr(knet.crypto).encode())[:_CRYPTO_BYTES].hex()

@@ -7,8 +7,8 @@ from datetime import timedelta
 from math import ceil, inf
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
-from unisono._base.durations import to_seconds
 from unisono._base.errors import CommitUnknown, Unavailable, UsageError
+from unisono._base.ids import to_seconds
 from unisono.store.client.aio.key_mirror import DictMirror
 from unisono.store.client.aio.key_watch import KeyWatch, Scan
 from unisono.store.client.aio.primitives import IS_BLOCKING, Call, defer

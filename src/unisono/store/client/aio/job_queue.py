@@ -7,8 +7,8 @@ from math import inf
 from types import CoroutineType
 from typing import Any, Generic
 
-from unisono._base.durations import to_seconds
 from unisono._base.errors import UsageError
+from unisono._base.ids import to_seconds
 from unisono.store.client.aio.primitives import Call
 from unisono.store.client.aio.reservation import (
     KIND,

@@ -10,8 +10,7 @@ from weakref import WeakKeyDictionary
 from msgspec import Struct
 
 from unisono._base.errors import LeaseLost, Unavailable, UnisonoError, UsageError
-from unisono._base.holds import GRACE_SHARE_MAX, LEASE_EXPIRED, Hold
-from unisono._base.lease_timing import CLOCK_RATE_RATIO_MAX
+from unisono._base.holds import CLOCK_RATE_RATIO_MAX, GRACE_SHARE_MAX, LEASE_EXPIRED, Hold
 from unisono.store.client.aio.primitives import Event, current_owner, spawn
 from unisono.store.client.aio.session import Session
 from unisono.store.client.deadlines import seconds_left

@@ -10,7 +10,6 @@ from itertools import zip_longest
 from math import ceil, inf
 from typing import Any, Final, Generic, Protocol
 
-from unisono._base.durations import to_seconds
 from unisono._base.errors import (
     CommitUnknown,
     LeaseLost,
@@ -20,6 +19,7 @@ from unisono._base.errors import (
     UsageError,
 )
 from unisono._base.holds import Hold
+from unisono._base.ids import to_seconds
 from unisono.store.client.aio.primitives import IS_BLOCKING, Call, LossGuard, defer
 from unisono.store.client.aio.session import Session
 from unisono.store.client.deadlines import seconds_left

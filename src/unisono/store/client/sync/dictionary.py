@@ -8,8 +8,8 @@ from datetime import timedelta
 from math import ceil, inf
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
-from unisono._base.durations import to_seconds
 from unisono._base.errors import CommitUnknown, Unavailable, UsageError
+from unisono._base.ids import to_seconds
 from unisono.store.client.entries import AnyLease, Entry, KeyEvent, Put
 from unisono.store.client.remote.requests import Destination, encode_name
 from unisono.store.client.sync.key_mirror import DictMirror

@@ -8,8 +8,8 @@ from math import inf
 from types import CoroutineType
 from typing import Any, Generic
 
-from unisono._base.durations import to_seconds
 from unisono._base.errors import UsageError
+from unisono._base.ids import to_seconds
 from unisono.store.client.job import Job
 from unisono.store.client.sync.reservation import (
     KIND,

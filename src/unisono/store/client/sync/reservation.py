@@ -11,7 +11,6 @@ from itertools import zip_longest
 from math import ceil, inf
 from typing import Any, Final, Generic, Protocol
 
-from unisono._base.durations import to_seconds
 from unisono._base.errors import (
     CommitUnknown,
     LeaseLost,
@@ -21,6 +20,7 @@ from unisono._base.errors import (
     UsageError,
 )
 from unisono._base.holds import Hold
+from unisono._base.ids import to_seconds
 from unisono.store.client.deadlines import seconds_left
 from unisono.store.client.job import Job
 from unisono.store.client.remote.requests import Destination, encode_name

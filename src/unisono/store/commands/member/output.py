@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.config.log_settings import LoggingSettings
-from unisono._base.log_messages import Level
+from unisono._base.log_events import Level
 from unisono._daemon.logs.daemon_log import DaemonLog
 from unisono._os.printable import printable
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import ConfigError
-from unisono._base.lease_timing import CLOCK_RATE_RATIO_MAX
+from unisono._base.holds import CLOCK_RATE_RATIO_MAX
 from unisono._os.exhaustion import EXHAUSTED
 from unisono._os.linux.listen_socket import PathSocket
 from unisono._os.linux.open_files import protect_from_cleaning
