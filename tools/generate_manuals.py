@@ -16,7 +16,7 @@ import shtab
 from tools.generate_configuration import reload_label
 from tools.pages import ROOT, finish
 from unisono._base.config.directive import SectionSchema, Status
-from unisono._os.cli_arguments import CommandParser
+from unisono._os.command import CommandParser
 from unisono.ais.daemon import main as aisd
 from unisono.ais.services.schema import SECTIONS as AIS_SECTIONS
 from unisono.cli.main import COMMANDS, TOOLS, list_commands

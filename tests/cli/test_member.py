@@ -19,7 +19,7 @@ from tests.engine.embedded.cluster import unique_addresses
 from tests.replicated.log.storage.model import create
 from tests.support.cases import in_one_test
 from unisono import Counter, Dict, LeaseLost, blocking
-from unisono._os.cli_arguments import EXIT_REFUSED, EXIT_USAGE
+from unisono._os.command import EXIT_REFUSED, EXIT_USAGE
 from unisono.replication.protocol.replica import ReplicaCore
 from unisono.replication.storage import records
 from unisono.store.commands.member.command import parse

@@ -16,7 +16,7 @@ from typing import Self, TypeVar
 
 from unisono._base.errors import CsError, WireError
 from unisono._base.ids import NodeId, Pid, RingId, RingSeq
-from unisono._os.linux.credentials import peer_credentials
+from unisono._os.linux.endpoint import peer_credentials
 from unisono.engine.values import Reason
 from unisono.engine.wire import stream_protocol
 from unisono.engine.wire.announcement import Announcement

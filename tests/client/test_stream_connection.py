@@ -13,8 +13,8 @@ from tests.client.test_stream_core import ME, OTHER, RING
 from tests.client.waiting import until
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
+from unisono._os.socket_driver import WatchedSocket
 from unisono._os.waiters import Waiters
-from unisono._os.watched_socket import WatchedSocket
 from unisono.engine.client.aio.stream import StreamConnection
 from unisono.engine.client.core import State
 from unisono.engine.client.limits import CLIENT_INBOX_BYTES_MAX

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from unisono._os.linux.atomic_file import write_atomically
+from unisono._os.linux.files import write_atomically
 
 
 @pytest.mark.parametrize(("mode", "expected"), [(0o644, 0o644), (None, 0o640)])

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from unisono._os.linux.cgroups import read_memory_limit
+from unisono._os.linux.memory import read_memory_limit
 
 LAYOUTS = {
     "v2, on a parent": ("0::/a/b", {"a/b/memory.max": "max", "a/memory.max": 4096}),

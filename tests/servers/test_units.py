@@ -13,7 +13,7 @@ from tests.servers.service_hosts import (
     show,
     wait_for,
 )
-from unisono._os.cli_arguments import EXIT_REFUSED
+from unisono._os.command import EXIT_REFUSED
 from unisono.replication.storage.layout import RESTORE_MARKER
 
 pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(1800)]

@@ -31,7 +31,6 @@ from unisono._daemon.gc_policy import IdleGarbageCollector
 from unisono._daemon.instance import Instance
 from unisono._daemon.logs.daemon_log import DaemonLog, failure_text
 from unisono._daemon.readiness import Readiness
-from unisono._os.errno_hints import errno_hint
 from unisono._os.linux.acceptor import on_socket_lost
 from unisono._os.linux.control_server import EVERYONE, ControlServer, Response
 from unisono._os.linux.endpoint import Endpoint
@@ -51,7 +50,7 @@ from unisono._os.linux.process import (
     set_priority,
     unblock_signals,
 )
-from unisono._os.trusted_path import Role, check_path, explain_distrust
+from unisono._os.trusted_path import Role, check_path, errno_hint, explain_distrust
 from unisono.blackbox.control import BlackboxControl
 from unisono.blackbox.dump_directory import DUMP_SIGNAL, dump_subdirectory
 

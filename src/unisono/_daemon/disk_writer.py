@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, Generic, NamedTuple, TypeVar
 
 from unisono._base.errors import UnisonoError
 from unisono._base.log_events import Log, LogEvent
-from unisono._os.errno_hints import errno_hint
+from unisono._os.trusted_path import errno_hint
 
 if TYPE_CHECKING:
     from unisono._base.control import DiskWriteStatus

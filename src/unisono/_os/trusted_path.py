@@ -20,6 +20,9 @@ from itertools import chain, count
 from pathlib import Path
 from typing import Final
 
+# -- Trusted path ----------------------------------------------------------------------------------
+
+
 LINKS_MAX: Final = 40
 _PUBLIC: Final = ("/tmp", "/var/tmp", "/dev/shm", "/run/lock")  # noqa: S108  # never volumes
 _ACL_USER: Final = 2
@@ -346,3 +349,25 @@ def _read_proc(name: str) -> str:
         return os.fsdecode(Path("/proc", name).read_bytes())
     except (FileNotFoundError, PermissionError):
         return ""
+
+
+# -- Errno hints -----------------------------------------------------------------------------------
+# Suggested remedies for common file system errors.
+
+
+_REMEDIES: Final = {
+    errno.ENOENT: "create its directory",
+    errno.ENOTDIR: "create its directory",
+    errno.ENOSPC: "free up space on its file system",
+    errno.EDQUOT: "free up space on its file system",
+    errno.EROFS: "make its file system writable",
+    errno.EACCES: "grant the daemon's user write access",
+    errno.EPERM: "grant the daemon's user write access",
+}
+
+
+def errno_hint(error: OSError) -> str:
+    """Return the error's description, followed by a remedy if one is known."""
+    remedy = _REMEDIES.get(error.errno or 0)
+    text = error.strerror or str(error)
+    return f"{text}; {remedy}" if remedy and not isinstance(error, UntrustedPath) else text

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from unisono._base.errors import ConnectionLost, CsError, Unavailable, UnisonoError, WireError
 from unisono._base.event import event
-from unisono._os.cli_arguments import EXIT_FAILED, CommandParser, report_error
+from unisono._os.command import EXIT_FAILED, CommandParser, report_error
 from unisono._os.process_identity import boot_id, start_ticks
 from unisono.ais.paths import ais_status_endpoint
 from unisono.blackbox.dump_directory import DUMP_SIGNAL, dump_prefix, dump_subdirectory, list_dumps

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from unisono._os.printable import printable
+from unisono._os.command import printable
 from unisono.cli.health import Names, format_duration
 from unisono.engine.incidents import Kind
 

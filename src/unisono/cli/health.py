@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Final
 
-from unisono._os.printable import printable
+from unisono._os.command import printable
 
 if TYPE_CHECKING:
     from unisono.engine.status import PeerHealthStatus, Status

@@ -12,10 +12,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from unisono._base.crypto import AUTHKEY_BYTES_MAX, expand_hex_key
 from unisono._base.errors import CsError, UnisonoError, UsageError
 from unisono._base.limits import KEYRING_SECONDS_MAX
-from unisono._os.cli_arguments import CommandParser, report_error
-from unisono._os.command import between
+from unisono._os.command import CommandParser, between, printable, report_error
 from unisono._os.linux.key_file import read_key_file
-from unisono._os.printable import printable
 from unisono.engine.client.discovery import stream_endpoint
 from unisono.engine.client.keyring import KeyringResponse, send_keyring_command
 from unisono.engine.wire.stream_protocol import Verb

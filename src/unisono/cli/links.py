@@ -9,8 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import UnisonoError, UsageError
-from unisono._os.cli_arguments import CommandParser
-from unisono._os.command import find_program
+from unisono._os.command import CommandParser, find_program
 from unisono.cli.main import TOOLS
 from unisono.engine.commands.options import fail, tool_parser
 

@@ -8,9 +8,14 @@ from typing import Any, Final
 
 from unisono import blocking
 from unisono._base.errors import UnisonoError
-from unisono._os.cli_arguments import EXIT_FAILED, CommandParser, add_instance, as_bytes
-from unisono._os.command import between
-from unisono._os.printable import printable
+from unisono._os.command import (
+    EXIT_FAILED,
+    CommandParser,
+    add_instance,
+    as_bytes,
+    between,
+    printable,
+)
 from unisono.engine.client.sync.node import connect
 
 COUNT_MAX: Final = 10**12

@@ -11,8 +11,7 @@ from importlib import import_module
 from typing import Final, NamedTuple
 
 from unisono._base.version import VERSION
-from unisono._os.cli_arguments import EXIT_USAGE
-from unisono._os.command import run_command
+from unisono._os.command import EXIT_USAGE, run_command
 
 
 class Command(NamedTuple):

@@ -10,7 +10,7 @@ from typing import Final
 
 from unisono._base.config.directive import ValueType
 from unisono._base.errors import ClusterError, UnisonoError
-from unisono._os.cli_arguments import CommandParser
+from unisono._os.command import CommandParser
 from unisono.cli.blackbox import decode_any_dump, describe, read_file
 from unisono.engine.client.cmap_client import CmapClient, Value
 from unisono.engine.client.instance import find_instance

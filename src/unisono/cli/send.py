@@ -13,7 +13,7 @@ from typing import Final
 from unisono import blocking
 from unisono._base.errors import UnisonoError, UsageError
 from unisono._base.limits import MIB
-from unisono._os.cli_arguments import EXIT_FAILED, CommandParser, add_instance, as_bytes
+from unisono._os.command import EXIT_FAILED, CommandParser, add_instance, as_bytes
 from unisono.engine.client.sync.node import connect
 
 READ_BYTES: Final = 64 * 1024

@@ -12,9 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from msgspec import to_builtins
 
 from unisono._base.errors import ConnectionLost, UnisonoError
-from unisono._os.cli_arguments import CommandParser, report_error
-from unisono._os.command import EXIT_INTERRUPTED, between
-from unisono._os.printable import printable
+from unisono._os.command import EXIT_INTERRUPTED, CommandParser, between, printable, report_error
 from unisono.cli.events import format_event, read_events, without_short_pauses
 from unisono.cli.health import Names, describe_health, describe_own_exclusion, is_unhealthy
 from unisono.cli.peers import count_key_faults, describe_peers, describe_transport

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Sequence
 from typing import Final
 
-from unisono._os.cli_arguments import CommandParser
+from unisono._os.command import CommandParser
 from unisono.engine.commands.options import tool_parser
 
 CONFIGURATION: Final = "/etc/corosync/corosync.conf"

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from unisono._base.control import Credentials
 from unisono._base.errors import ConfigError
 from unisono._base.ids import Pid
-from unisono._os.watched_socket import Socket, WatchedSocket
+from unisono._os.socket_driver import Socket, WatchedSocket
 from unisono.store.server.clients import Principal
 from unisono.store.wire.addresses import parse_address
 from unisono.store.wire.permissions import UNRESTRICTED

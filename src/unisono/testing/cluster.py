@@ -26,8 +26,8 @@ from unisono._os.entropy import source as entropy
 from unisono._os.lease_host import ProcessIdentity, lease_host
 from unisono._os.linux.endpoint import Endpoint
 from unisono._os.linux.process_table import process_table
+from unisono._os.socket_driver import Socket
 from unisono._os.wall_clock import clock as wall_clock
-from unisono._os.watched_socket import Socket
 from unisono.ais.client.aio.backend import opener as ais_opener
 from unisono.engine.client.aio.backend import Connection, opener
 from unisono.engine.client.instance import find_instance

@@ -10,7 +10,7 @@ from contextvars import copy_context
 from typing import Any, Final
 
 from unisono._base.ids import Buffer
-from unisono._os.watched_socket import Watcher
+from unisono._os.socket_driver import Watcher
 from unisono.engine.wire.stream_protocol import split_frames
 
 SOCKET_BYTES: Final = 212_992

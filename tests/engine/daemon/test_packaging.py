@@ -11,7 +11,7 @@ from zipfile import ZipFile
 import pytest
 
 from unisono._daemon.daemon import STATUS_FAILURE, STATUS_NO_STATE_DIR, STATUS_RUNNING
-from unisono._os.cli_arguments import EXIT_REFUSED, EXIT_USAGE
+from unisono._os.command import EXIT_REFUSED, EXIT_USAGE
 from unisono._os.linux.listen_socket import parse_loopback
 from unisono.ais.daemon import main as aisd
 from unisono.ais.paths import AIS_RUN_DIR

@@ -13,7 +13,7 @@ from tests.support.cases import in_one_test
 from unisono._base.errors import ConfigError, UsageError
 from unisono._os import trusted_path
 from unisono._os.linux import key_file
-from unisono._os.linux.cluster_key import KEY_BYTES, choose_key, ensure_key_file
+from unisono._os.linux.key_file import KEY_BYTES, choose_key, ensure_key_file
 from unisono._os.trusted_path import UntrustedPath
 from unisono.engine.driver.key_files import read_authkey
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from unisono._os.linux import key_file
-from unisono._os.linux.atomic_file import write_atomically
+from unisono._os.linux.files import write_atomically
 from unisono.engine.net.ust.authkeys import Authkey, Authkeys
 from unisono.replication.store import open_store
 from unisono.store.embedded.key_store import MemberKeyStore

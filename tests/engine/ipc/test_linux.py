@@ -11,11 +11,7 @@ import pytest
 
 from tests.support import forked
 from tests.support.allocations import allocating_less_than
-from unisono._os.linux.credentials import (
-    pass_credentials,
-    peer_credentials,
-    receive_with_credentials,
-)
+from unisono._os.linux.endpoint import pass_credentials, peer_credentials, receive_with_credentials
 from unisono._os.linux.syscalls import memfd_create
 from unisono.engine.ipc.futex import ADD_MAX, SharedWords
 from unisono.engine.ipc.semaphore import Semaphore, initial_semaphore

@@ -6,7 +6,7 @@ from contextlib import suppress
 from itertools import count
 from typing import Any, ClassVar, Self
 
-from unisono._os.watched_socket import Socket
+from unisono._os.socket_driver import Socket
 from unisono.replication.levels import LEVELS
 from unisono.store.client.remote.channel import _create_decoder
 from unisono.store.client.remote.dial import dialer

@@ -22,8 +22,7 @@ from unisono._base.levels import Levels, clean_release
 from unisono._base.version import VERSION
 from unisono._os import forks
 from unisono._os.linux.acceptor import Acceptor
-from unisono._os.linux.credentials import peer_credentials
-from unisono._os.linux.endpoint import Endpoint, shorten_path
+from unisono._os.linux.endpoint import Endpoint, peer_credentials, shorten_path
 from unisono._os.linux.listen_socket import UNIX, Listener, ListenError
 
 CONNECTIONS_MAX: Final = 8

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import UnisonoError, UsageError
-from unisono._os.linux.open_files import is_open_at
+from unisono._os.linux.files import is_open_at
 from unisono._os.trusted_path import Role, check_path
 
 SOCKET_MODE: Final = 0o660

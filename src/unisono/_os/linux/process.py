@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterable
 from typing import Final, NoReturn
 
 from unisono._base.errors import UnisonoError
-from unisono._os.linux.open_files import is_open_at
+from unisono._os.linux.files import is_open_at
 from unisono._os.linux.syscalls import pidfd_open, pidfd_send_signal
 
 PID_FILE_MODE: Final = 0o640

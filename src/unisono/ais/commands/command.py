@@ -8,8 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from unisono._base.errors import UnisonoError, UsageError
-from unisono._os.cli_arguments import EXIT_FAILED, CommandParser, add_instance, report_error
-from unisono._os.printable import printable
+from unisono._os.command import EXIT_FAILED, CommandParser, add_instance, printable, report_error
 from unisono.ais import blocking
 from unisono.ais.commands.audit import LOG_FILE, read_audit
 from unisono.ais.commands.objects import OPERATIONS, check_access, list_objects

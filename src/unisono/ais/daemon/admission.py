@@ -16,7 +16,7 @@ from typing import Final
 from unisono._base.errors import CsError
 from unisono._base.limits import AIS_GROUPS_MAX, CLIENT_DESCRIPTORS_MAX, DESCRIPTORS_RESERVED
 from unisono._os.linux.acceptor import Acceptor
-from unisono._os.linux.credentials import pass_credentials
+from unisono._os.linux.endpoint import pass_credentials
 from unisono._os.linux.listen_socket import Listener
 from unisono.ais.daemon.peer import NOBODY, Peer, describe_peer
 from unisono.ais.limits import AIS_ROOT_QUOTA_FACTOR

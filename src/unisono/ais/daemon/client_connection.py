@@ -17,7 +17,7 @@ from typing import Any, Final, Protocol
 from unisono._base.errors import CsError, WireError
 from unisono._base.levels import common, describe_mismatch
 from unisono._base.limits import HANDSHAKE_SECONDS_MAX, STREAM_FRAME_BYTES_MAX
-from unisono._os.linux.credentials import receive_with_credentials
+from unisono._os.linux.endpoint import receive_with_credentials
 from unisono.ais.limits import (
     AIS_INVALID_HANDLES_MAX,
     AIS_REQUESTS_PER_CONNECTION_MAX,

@@ -29,7 +29,7 @@ from unisono._daemon.daemon import (
 )
 from unisono._daemon.file_reload import reload_file
 from unisono._os.blocking_calls import BlockingCalls
-from unisono._os.linux.atomic_file import create_directory
+from unisono._os.linux.files import create_directory
 from unisono._os.linux.memory import disable_core_dumps
 from unisono._os.trusted_path import Role, explain_distrust
 from unisono.ais.daemon.config_file import DEFAULT_FILE, Configuration, read_configuration

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from unisono._base.limits import AIS_GROUPS_MAX
 from unisono._os.exhaustion import suppress_unless_exhausted
-from unisono._os.linux.credentials import peer_credentials
+from unisono._os.linux.endpoint import peer_credentials
 from unisono._os.linux.syscalls import pidfd_open
 from unisono._os.process_identity import start_ticks
 

@@ -6,7 +6,7 @@ from typing import Final
 
 from unisono._base.errors import StorageError
 from unisono._base.inline_calls import run_inline
-from unisono._os.linux.atomic_file import create_directory
+from unisono._os.linux.files import create_directory
 from unisono._os.trusted_path import Role, explain_distrust
 from unisono.ais.paths import AIS_RUN_DIR
 from unisono.ais.services.daemons import DaemonProcess, Daemons

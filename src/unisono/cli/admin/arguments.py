@@ -4,8 +4,7 @@ import argparse
 from pathlib import Path
 from typing import Any, Final
 
-from unisono._os.cli_arguments import EXIT_FAILED, EXIT_USAGE, CommandParser
-from unisono._os.command import between
+from unisono._os.command import EXIT_FAILED, EXIT_USAGE, CommandParser, between
 from unisono.cli.main import list_commands
 from unisono.store.commands.client_command import add_location
 

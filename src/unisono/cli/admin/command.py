@@ -10,9 +10,8 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from unisono._base.errors import StorageError, UnisonoError, UsageError
 from unisono._base.limits import MIB
-from unisono._os.cli_arguments import EXIT_FAILED, report_error
+from unisono._os.command import EXIT_FAILED, printable, report_error
 from unisono._os.linux.control_client import NotRunning
-from unisono._os.printable import printable
 from unisono.cli.admin.arguments import EXIT_UNAVAILABLE, parser
 from unisono.cli.admin.requests import download, reach_member, request
 from unisono.cli.admin.terminal import confirm, progress_bar

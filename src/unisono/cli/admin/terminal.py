@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from unisono._base.errors import UsageError
-from unisono._os.printable import printable
+from unisono._os.command import printable
 
 
 @contextmanager

@@ -10,8 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import UnisonoError
-from unisono._os.cli_arguments import EXIT_FAILED, CommandParser
-from unisono._os.command import between
+from unisono._os.command import EXIT_FAILED, CommandParser, between
 from unisono.cli.demo.child_process import private_directory
 from unisono.cli.demo.processes import create_workers
 from unisono.cli.demo.runner import Runner

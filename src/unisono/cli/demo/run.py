@@ -13,8 +13,7 @@ from typing import Final
 
 from unisono._base.errors import UnisonoError
 from unisono._base.ids import MS
-from unisono._os.cli_arguments import EXIT_FAILED, CommandParser
-from unisono._os.command import between
+from unisono._os.command import EXIT_FAILED, CommandParser, between
 from unisono.cli.demo.child_process import ChildProcess, private_directory, stop_all
 from unisono.cli.demo.local_cluster import (
     Daemon,

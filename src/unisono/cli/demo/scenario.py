@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import UnisonoError
-from unisono._os.cli_arguments import EXIT_FAILED
+from unisono._os.command import EXIT_FAILED
 from unisono.cli.demo.child_process import (
     POLL_INTERVAL_SECONDS,
     START_SECONDS_MAX,

@@ -13,9 +13,7 @@ from typing import Final
 from msgspec import to_builtins
 
 from unisono._base.errors import UnisonoError
-from unisono._os.cli_arguments import CommandParser, report_error
-from unisono._os.command import between
-from unisono._os.printable import printable
+from unisono._os.command import CommandParser, between, printable, report_error
 from unisono.cli.doctor.daemons import (
     AIS,
     FENCING,

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
-from unisono._os.linux.ports import is_port_taken
+from unisono._os.linux.interfaces import is_port_taken
 from unisono.cli.doctor import probes
 from unisono.cli.doctor.firewall import Firewall
 from unisono.cli.doctor.tools import ToolError, attempt, query

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final, TypedDict
 
 from unisono._base.errors import UnisonoError
-from unisono._os.printable import printable
+from unisono._os.command import printable
 from unisono._os.process_identity import boot_id, start_ticks
 from unisono.blackbox.history import NOTABLE_EVENTS
 from unisono.blackbox.save_directory import (

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.limits import MIB
-from unisono._os.linux.cgroups import CGROUPS, list_cgroups
+from unisono._os.linux.memory import CGROUPS, list_cgroups
 from unisono.cli.doctor.evidence import Evidence
 from unisono.cli.doctor.report import Cause, Finding
 from unisono.cli.doctor.tools import attempt

@@ -11,7 +11,7 @@ from typing import Final
 from unisono._base.errors import UnisonoError
 from unisono._daemon.http_server import Server
 from unisono._daemon.scrape import MISSING_DEPENDENCY, PATH, serve_scrapes
-from unisono._os.cli_arguments import CommandParser
+from unisono._os.command import CommandParser
 from unisono._os.linux.listen_socket import Listener
 from unisono._os.linux.notify import Notifier
 from unisono.cli.limits import METRICS_MEMBER_TIMEOUT_SECONDS

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from unisono._base.errors import ConnectionLost
 from unisono._daemon.metrics import Measured
-from unisono._os.printable import printable
+from unisono._os.command import printable
 from unisono.cli.metrics.status_cache import StatusCache, measure_daemon, measure_fenced
 from unisono.cli.target import Target
 from unisono.engine.metrics import UP

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Final
 
-from unisono._os.printable import printable
+from unisono._os.command import printable
 from unisono.cli.doctor.store_rules import find_faults, find_risks, list_notes, list_resources
 from unisono.cli.health import format_duration
 from unisono.replication.latency import Latency

@@ -15,8 +15,7 @@ from rich.console import Console, Group
 from rich.live import Live
 from rich.text import Text
 
-from unisono._os.command import EXIT_INTERRUPTED
-from unisono._os.printable import printable
+from unisono._os.command import EXIT_INTERRUPTED, printable
 from unisono.cli.events import format_event, without_short_pauses
 from unisono.cli.health import format_duration
 from unisono.cli.target import Target

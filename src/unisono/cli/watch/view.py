@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from unisono._base.errors import UnisonoError
-from unisono._os.cli_arguments import EXIT_FAILED, CommandParser
+from unisono._os.command import EXIT_FAILED, CommandParser
 from unisono._os.linux.listen_socket import UNIX, Listener
 from unisono.cli.target import Target, add_target
 

@@ -5,8 +5,7 @@ from typing import Any, Final
 from unisono._base.errors import WireError
 from unisono._base.levels import Levels
 from unisono._os.linux.control_client import read_response
-from unisono._os.linux.credentials import peer_credentials
-from unisono._os.linux.endpoint import Endpoint
+from unisono._os.linux.endpoint import Endpoint, peer_credentials
 from unisono.engine.client.core import version_error
 from unisono.engine.client.discovery import connect_stream
 from unisono.engine.wire.announcement import Announcement

@@ -9,8 +9,12 @@ from enum import Enum
 from pathlib import Path
 
 from unisono._base.errors import ClusterError, CsError, UsageError
-from unisono._os.linux.credentials import peer_credentials
-from unisono._os.linux.endpoint import Endpoint, default_endpoint, instance_endpoint
+from unisono._os.linux.endpoint import (
+    Endpoint,
+    default_endpoint,
+    instance_endpoint,
+    peer_credentials,
+)
 
 
 class Protocol(Enum):

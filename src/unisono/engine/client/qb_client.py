@@ -33,8 +33,13 @@ from unisono._base.errors import (
 from unisono._base.ids import Buffer
 from unisono._base.limits import IPC_MESSAGE_BYTES_MAX, IPC_MESSAGE_BYTES_MIN
 from unisono._os import forks
-from unisono._os.linux.credentials import pass_credentials, receive_with_credentials
-from unisono._os.linux.endpoint import Endpoint, abstract_address, datagram_socket
+from unisono._os.linux.endpoint import (
+    Endpoint,
+    abstract_address,
+    datagram_socket,
+    pass_credentials,
+    receive_with_credentials,
+)
 from unisono.engine.client.client_ring import EventRing, RequestRing
 from unisono.engine.ipc.semaphore import Semaphore
 from unisono.engine.ipc.shm_ring import Consumer, Ring, RingBroken, open_ring

@@ -19,7 +19,7 @@ from unisono._base.errors import (
     error_from_code,
 )
 from unisono._base.framing import FrameDecoder
-from unisono._os.linux.credentials import peer_credentials
+from unisono._os.linux.endpoint import peer_credentials
 from unisono.engine.client.core import cs_error, version_error
 from unisono.engine.client.discovery import connect_stream, stream_endpoint
 from unisono.engine.client.sync.retry import is_try_again, retry

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.crypto import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN
-from unisono._os.cli_arguments import CommandParser
+from unisono._os.command import CommandParser
 from unisono._os.linux.key_file import write_key_file
 from unisono.engine.commands.options import fail, parse_integer, print_json, tool_parser
 

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from unisono._base.config.directive import U32_MAX
 from unisono._base.errors import ClusterError, CsError, UnisonoError
-from unisono._os.cli_arguments import CommandParser
+from unisono._os.command import CommandParser
 from unisono.engine.client.cmap_client import CmapClient
 from unisono.engine.client.nodelist import node_addresses
 from unisono.engine.client.service import (

@@ -8,8 +8,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from unisono._base.version import VERSION
-from unisono._os.cli_arguments import CommandParser
-from unisono._os.command import find_program
+from unisono._os.command import CommandParser, find_program
 from unisono.engine.commands.options import fail, print_json, tool_parser
 
 COMPATIBLE_VERSION: Final = "3.1.7"

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from unisono._base.config.directive import ValueType
 from unisono._base.errors import ClusterError, CsError, UnisonoError, UsageError
-from unisono._os.cli_arguments import CommandParser
+from unisono._os.command import CommandParser
 from unisono.engine.client.cmap_client import TYPE_NAMES, CmapClient, Value
 from unisono.engine.client.service import error_name, report_errors_as, retry_try_again
 from unisono.engine.commands.options import (

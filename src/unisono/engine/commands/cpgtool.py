@@ -9,7 +9,7 @@ from itertools import groupby
 from typing import Any
 
 from unisono._base.errors import ClusterError, CsError, UnisonoError, UsageError
-from unisono._os.cli_arguments import CommandParser
+from unisono._os.command import CommandParser
 from unisono.engine.client.nodelist import node_addresses
 from unisono.engine.client.service import Service, check, error_number
 from unisono.engine.commands.options import (

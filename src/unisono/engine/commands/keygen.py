@@ -13,8 +13,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from unisono._base.config.grammar import Diagnostics
 from unisono._base.crypto import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN, derive
 from unisono._base.errors import ConfigError, UsageError
-from unisono._os.cli_arguments import CommandParser
-from unisono._os.command import between
+from unisono._os.command import CommandParser, between
 from unisono._os.linux.key_file import read_key_file, write_key_file
 from unisono.engine.commands.local_config import configuration_file, read_keys
 from unisono.engine.config.environment import PathSetting, resolve_path

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NoReturn
 
 from unisono._base.errors import ClusterError, UnisonoError, UsageError
-from unisono._os.cli_arguments import CommandParser
+from unisono._os.command import CommandParser
 from unisono._os.linux.notify import Notifier
 from unisono.engine.client.cmap_client import CmapClient, Value
 from unisono.engine.client.nodelist import node_name

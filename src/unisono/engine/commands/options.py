@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable
 from typing import Any, Final
 
-from unisono._os.cli_arguments import EXIT_FAILED, CommandParser
+from unisono._os.command import EXIT_FAILED, CommandParser
 
 _INTEGER: Final = re.compile(r"[+-]?[0-9]+")
 

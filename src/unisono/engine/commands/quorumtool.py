@@ -12,7 +12,7 @@ from typing import Any, Final
 from unisono._base.config.directive import U32_MAX
 from unisono._base.errors import UnisonoError
 from unisono._base.version import VERSION
-from unisono._os.cli_arguments import CommandParser
+from unisono._os.command import CommandParser
 from unisono.engine.client.service import Service, await_verdict, report_errors_as
 from unisono.engine.commands.options import (
     SelectAction,

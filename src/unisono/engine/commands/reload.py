@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UnisonoError
-from unisono._os.cli_arguments import CommandParser, add_instance, report_error
+from unisono._os.command import CommandParser, add_instance, report_error
 from unisono.engine.client.core import cs_error
 from unisono.engine.client.instance import find_instance
 from unisono.engine.client.request import REQUEST_ID, call

@@ -13,8 +13,8 @@ from typing import Final
 from unisono._base.errors import StorageError
 from unisono._base.log_events import Log, LogEvent
 from unisono._daemon.disk_writer import DiskWriter
-from unisono._os.errno_hints import errno_hint
-from unisono._os.linux.atomic_file import write_atomically
+from unisono._os.linux.files import write_atomically
+from unisono._os.trusted_path import errno_hint
 from unisono.engine.ipc_interface import ExpectedVotesStored, StoreExpectedVotes
 
 NAME: Final = "ev_tracking"

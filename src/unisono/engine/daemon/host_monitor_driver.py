@@ -12,7 +12,7 @@ from typing import Final
 
 from unisono._base.ids import SECOND, Nanos
 from unisono._base.log_events import Log, LogEvent
-from unisono._os.errno_hints import errno_hint
+from unisono._os.trusted_path import errno_hint
 from unisono.engine.config.settings import WatchdogSettings
 from unisono.engine.daemon.host_monitor import (
     Arm,

@@ -25,9 +25,8 @@ from unisono._base.errors import UnisonoError
 from unisono._base.ids import NodeId
 from unisono._base.log_events import Log, LogEvent
 from unisono._daemon.disk_writer import DiskWriter
-from unisono._os.errno_hints import errno_hint
-from unisono._os.linux.atomic_file import sync_directory, write_atomically
-from unisono._os.linux.unknown_files import unknown_format
+from unisono._os.linux.files import sync_directory, unknown_format, write_atomically
+from unisono._os.trusted_path import errno_hint
 from unisono.engine.limits import RING_SEQ_STORED_MAX
 from unisono.engine.ring_interface import StoreRingSeq
 from unisono.engine.totem.ring_sequence import Incarnation, next_incarnation

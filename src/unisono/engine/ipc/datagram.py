@@ -17,8 +17,12 @@ from typing import Final
 from unisono._base.control import Credentials
 from unisono._base.ids import ClientId
 from unisono._base.log_events import LogEvent
-from unisono._os.linux.credentials import pass_credentials, receive_with_credentials
-from unisono._os.linux.endpoint import abstract_address, datagram_socket
+from unisono._os.linux.endpoint import (
+    abstract_address,
+    datagram_socket,
+    pass_credentials,
+    receive_with_credentials,
+)
 from unisono.engine.ipc.connection import ConnectionOwner, QbConnection
 from unisono.engine.ipc.directory import ConnectionDirectory, owner_of
 from unisono.engine.ipc.shm import REQUESTS_PER_BATCH_MAX

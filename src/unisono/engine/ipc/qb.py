@@ -16,8 +16,7 @@ from unisono._base.control import Credentials
 from unisono._base.errors import WireError
 from unisono._base.limits import HANDSHAKE_SECONDS_MAX, IPC_MESSAGE_BYTES_MAX, IPC_MESSAGE_BYTES_MIN
 from unisono._base.log_events import Log
-from unisono._os.linux.credentials import pass_credentials, receive_with_credentials
-from unisono._os.linux.endpoint import Endpoint
+from unisono._os.linux.endpoint import Endpoint, pass_credentials, receive_with_credentials
 from unisono.engine.ipc.clients import Clients
 from unisono.engine.ipc.datagram import DatagramConnection
 from unisono.engine.ipc.handler import Handler, ignore_log

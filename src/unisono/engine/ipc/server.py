@@ -20,8 +20,7 @@ from unisono._base.errors import WireError
 from unisono._base.limits import HANDSHAKE_SECONDS_MAX
 from unisono._base.log_events import Log, LogEvent
 from unisono._os.linux.acceptor import Acceptor
-from unisono._os.linux.credentials import peer_credentials
-from unisono._os.linux.endpoint import Endpoint
+from unisono._os.linux.endpoint import Endpoint, peer_credentials
 from unisono.engine.ipc.budget import REFUSED
 from unisono.engine.ipc.clients import Clients
 from unisono.engine.ipc.connection import Connection, SocketConnection

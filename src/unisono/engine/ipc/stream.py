@@ -20,7 +20,7 @@ from unisono._base.errors import CsError, WireError
 from unisono._base.framing import FrameDecoder
 from unisono._base.ids import Buffer, ClientId
 from unisono._base.log_events import LogEvent
-from unisono._os.linux.credentials import peer_credentials
+from unisono._os.linux.endpoint import peer_credentials
 from unisono.engine.ipc.connection import ConnectionOwner, SocketConnection
 from unisono.engine.ipc.server import Handshake, Server
 from unisono.engine.ipc_interface import ClientRequest

@@ -8,8 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from unisono._base.errors import UnisonoError, UsageError
-from unisono._os.cli_arguments import CommandParser, report_error
-from unisono._os.printable import printable
+from unisono._os.command import CommandParser, printable, report_error
 from unisono.fencing.agent.main import read_key, select_transport
 from unisono.fencing.agent.manual import PARAMETERS, default_of
 from unisono.fencing.agent.options import ALL_KEYS, FLAGS, OptionError, Options

@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from unisono._base.errors import ClusterError, UnisonoError, UsageError
+from unisono._os.command import printable
 from unisono._os.linux.control_client import ControlError, NotRunning, send_request
 from unisono._os.linux.endpoint import Endpoint
-from unisono._os.printable import printable
 from unisono.engine.client.instance import find_instance
 from unisono.fencing.limits import FENCING_CONTROL_SECONDS_MAX
 from unisono.fencing.paths import fenced_control_path, find_fenced_instances

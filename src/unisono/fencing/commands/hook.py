@@ -11,8 +11,8 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import Final, NamedTuple
 
-from unisono._os.linux.atomic_file import write_atomically
 from unisono._os.linux.control_client import ControlError, NotRunning
+from unisono._os.linux.files import write_atomically
 from unisono.fencing.commands.confirm import send_command
 from unisono.fencing.core.hook_script import HOOK_PATH, render_hook
 from unisono.fencing.paths import fenced_control_path, fenced_suffix, unused_hook_path

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from unisono._os.blocking_calls import BlockingCalls, TooManyCalls
-from unisono._os.linux.atomic_file import sync_directory, write_atomically
+from unisono._os.linux.files import sync_directory, write_atomically
 from unisono.fencing.core.hook_script import PROBE_NAME, PROBE_UUID
 from unisono.fencing.daemon.hypervisors.libvirt_domains import has_failed
 from unisono.fencing.daemon.hypervisors.libvirt_events import load_libvirt

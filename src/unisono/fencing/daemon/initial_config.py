@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Final
 
 from unisono._daemon.daemon import StartupError
-from unisono._os.errno_hints import errno_hint
-from unisono._os.linux.atomic_file import write_atomically
+from unisono._os.linux.files import write_atomically
 from unisono._os.linux.key_file import write_key_file
+from unisono._os.trusted_path import errno_hint
 from unisono.fencing.core.configuration import load
 from unisono.fencing.core.schema import DEFAULT_KEY_FILE
 from unisono.fencing.daemon.config_file import DEFAULT_FILE

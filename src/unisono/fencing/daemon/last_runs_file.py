@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec import DecodeError, json
 
-from unisono._os.linux.atomic_file import write_atomically
+from unisono._os.linux.files import write_atomically
 from unisono.fencing.core.last_runs import StoredRuns
 
 FILE_NAME: Final = "last-runs.json"

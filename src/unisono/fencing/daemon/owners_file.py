@@ -16,7 +16,7 @@ from msgspec import convert, to_builtins
 
 from unisono._base.errors import StorageError, WireError
 from unisono._base.ids import Nanos
-from unisono._os.linux.atomic_file import sync_directory, write_atomically
+from unisono._os.linux.files import sync_directory, write_atomically
 from unisono._os.process_identity import boot_id, start_ticks
 from unisono.fencing.core.cluster import Cluster
 from unisono.fencing.core.heartbeats import Life

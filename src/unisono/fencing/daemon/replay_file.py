@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from unisono._os.blocking_calls import BlockingCalls
-from unisono._os.linux.atomic_file import write_atomically
+from unisono._os.linux.files import write_atomically
 from unisono.fencing.core.replays import FINGERPRINT_BYTES
 from unisono.fencing.limits import FENCING_POWER_REPLAY_CACHE_MAX
 

@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from unisono._os.linux.credentials import peer_credentials
+from unisono._os.linux.endpoint import peer_credentials
 from unisono.fencing.core.access import Source
 from unisono.fencing.core.admission import DropReason
 from unisono.fencing.core.auth import KeyRing

@@ -10,8 +10,7 @@ from msgspec import Struct, convert
 from unisono._base.errors import StorageError
 from unisono._base.levels import Levels, describe_mismatch
 from unisono._base.version import VERSION
-from unisono._os.linux.atomic_file import write_atomically
-from unisono._os.linux.unknown_files import refuse_unknown_files
+from unisono._os.linux.files import refuse_unknown_files, write_atomically
 from unisono.fencing.core.versions import STATE_LEVELS
 
 FILE_NAME: Final = "format.json"

@@ -12,8 +12,7 @@ from zlib import crc32
 from msgspec import msgpack
 
 from unisono._base.errors import StorageError
-from unisono._os.linux.atomic_file import sync_directory, sync_file
-from unisono._os.linux.unknown_files import unknown_format
+from unisono._os.linux.files import sync_directory, sync_file, unknown_format
 from unisono.replication.protocol.log import LogEntry
 from unisono.replication.protocol.snapshot import SnapshotHeader
 from unisono.replication.protocol.storage import Contents, Metadata

@@ -10,7 +10,7 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from unisono._base.limits import KIB, MIB
-from unisono._os.linux.atomic_file import write_atomically
+from unisono._os.linux.files import write_atomically
 from unisono.replication.storage.layout import LogFiles
 from unisono.replication.storage.records import FORMAT_VERSION, Manifest, seal
 

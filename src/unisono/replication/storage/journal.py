@@ -15,7 +15,7 @@ from typing import Final
 from msgspec import DecodeError, msgpack
 
 from unisono._base.limits import KIB, MIB
-from unisono._os.linux.atomic_file import FULL_SYNC, sync_directory, sync_file
+from unisono._os.linux.files import FULL_SYNC, sync_directory, sync_file
 from unisono.replication.protocol.log import LogEntry, Position, follows
 from unisono.replication.storage.records import STORE_ID_BYTES, Manifest, find_latest
 

@@ -12,9 +12,13 @@ from typing import Final, NamedTuple
 
 from unisono._base.errors import StorageError
 from unisono._os import forks
-from unisono._os.linux.atomic_file import create_directory, sync_directory
-from unisono._os.linux.open_files import is_open_at, protect_from_cleaning
-from unisono._os.linux.unknown_files import refuse_unknown_files
+from unisono._os.linux.files import (
+    create_directory,
+    is_open_at,
+    protect_from_cleaning,
+    refuse_unknown_files,
+    sync_directory,
+)
 from unisono._os.trusted_path import Role, UntrustedPath, check_path
 
 STEM: Final = "main"

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from unisono._base.errors import StorageError
 from unisono._base.version import VERSION
 from unisono._os.entropy import random_bytes
-from unisono._os.linux.atomic_file import sync_directory, write_atomically
+from unisono._os.linux.files import sync_directory, write_atomically
 from unisono.replication.levels import DEFAULT_LEVEL, LEVELS, NO_LEVEL
 from unisono.replication.protocol.configuration import Configuration
 from unisono.replication.protocol.executor import Executor, StateMachine

@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
 
 from unisono._base.errors import StorageError, UsageError
-from unisono._os.linux.atomic_file import create_directory
+from unisono._os.linux.files import create_directory
 from unisono._os.trusted_path import Role, check_path
 from unisono.replication.storage.impersonation import impersonate
 from unisono.replication.storage.layout import (

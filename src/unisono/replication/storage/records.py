@@ -13,7 +13,7 @@ from msgspec import DecodeError, Struct, msgpack
 from unisono._base.errors import StorageError
 from unisono._base.levels import Levels, describe_mismatch
 from unisono._base.limits import MIB
-from unisono._os.linux.unknown_files import unknown_format
+from unisono._os.linux.files import unknown_format
 from unisono.replication.levels import LEVELS
 from unisono.replication.protocol.log import ENTRY_OVERHEAD_BYTES, LogEntry
 from unisono.replication.protocol.negotiation import check_level

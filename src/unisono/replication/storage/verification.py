@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 from msgspec import DecodeError
 
 from unisono._base.errors import StorageError
-from unisono._os.linux.unknown_files import unknown_format
+from unisono._os.linux.files import unknown_format
 from unisono.replication.protocol.log import ORIGIN, LogEntry, Position, follows
 from unisono.replication.protocol.snapshot import SnapshotHeader
 from unisono.replication.protocol.storage import Contents

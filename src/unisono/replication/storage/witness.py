@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from unisono._base.limits import KIB
-from unisono._os.linux.atomic_file import sync_file, write_atomically
+from unisono._os.linux.files import sync_file, write_atomically
 from unisono.replication.storage.layout import ExclusiveLock
 from unisono.replication.storage.records import FileId, Manifest, find_latest, seal
 

@@ -11,7 +11,7 @@ from shutil import which
 from typing import Final
 
 from unisono._base.errors import UnisonoError, UsageError
-from unisono._os.cli_arguments import CommandParser, add_instance, report_error
+from unisono._os.command import CommandParser, add_instance, report_error
 from unisono.engine.client.instance import find_instance
 from unisono.engine.client.quorum_watch import QuorumWatch
 from unisono.replication.protocol.configuration import Authority

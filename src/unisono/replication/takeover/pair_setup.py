@@ -12,7 +12,7 @@ import msgspec
 from unisono._base.errors import UsageError
 from unisono._base.ids import Nanos
 from unisono._base.limits import MIB
-from unisono._os.linux.atomic_file import write_atomically
+from unisono._os.linux.files import write_atomically
 from unisono._os.process_identity import boot_id
 from unisono._os.trusted_path import Role, check_path
 from unisono.engine.client.cmap_client import CmapClient

@@ -15,9 +15,7 @@ from unisono._base.errors import (
     UnisonoError,
     UsageError,
 )
-from unisono._os.cli_arguments import EXIT_USAGE, add_instance, report_error
-from unisono._os.command import between
-from unisono._os.printable import printable
+from unisono._os.command import EXIT_USAGE, add_instance, between, printable, report_error
 from unisono.engine.client.instance import INSTANCE_VARIABLE
 from unisono.store.client.url import SYSTEM_MEMBER_SOCKET, URL_VARIABLE, Url, resolve_url
 from unisono.store.commands.lock.statuses import UNAVAILABLE

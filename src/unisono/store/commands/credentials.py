@@ -11,10 +11,9 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import ConfigError, UnisonoError
-from unisono._os.cli_arguments import EXIT_FAILED, EXIT_USAGE, CommandParser, report_error
-from unisono._os.command import between
-from unisono._os.linux.atomic_file import write_atomically
-from unisono._os.linux.cluster_key import choose_key, read_cluster_key
+from unisono._os.command import EXIT_FAILED, EXIT_USAGE, CommandParser, between, report_error
+from unisono._os.linux.files import write_atomically
+from unisono._os.linux.key_file import choose_key, read_cluster_key
 from unisono.store.server.certificates import (
     Authority,
     check_client_name,

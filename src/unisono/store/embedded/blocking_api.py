@@ -15,7 +15,7 @@ from typing import Any
 
 from unisono._base.errors import ClusterError, ConnectionLost, UsageError
 from unisono._os import forks, native
-from unisono._os.watched_socket import RawSocket
+from unisono._os.socket_driver import RawSocket
 from unisono.engine.client.sync.backend import StreamConnection
 from unisono.engine.client.sync.node import Node
 from unisono.engine.client.sync.session import handshake

@@ -14,7 +14,7 @@ from typing import Final
 
 from unisono._base.crypto import KID_BYTES
 from unisono._base.errors import ConfigError
-from unisono._os.linux.atomic_file import create_directory
+from unisono._os.linux.files import create_directory
 from unisono._os.linux.key_file import read_key_file, remove_key_file, write_key_file
 from unisono.engine.config.settings import SecureSettings
 from unisono.engine.driver.key_files import load_authkeys

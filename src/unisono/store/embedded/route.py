@@ -16,7 +16,7 @@ from unisono._base.errors import (
     UsageError,
 )
 from unisono._os import forks
-from unisono._os.watched_socket import Socket, WatchedSocket
+from unisono._os.socket_driver import Socket, WatchedSocket
 from unisono.engine.client.aio.node import Node
 from unisono.store.client.aio.route import Route
 from unisono.store.client.destination import Destination

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final, Protocol, TypeAlias
 
 from unisono._base.errors import AddressUnavailable, UnisonoError, UsageError
-from unisono._os.linux.cluster_key import ensure_key_file
+from unisono._os.linux.key_file import ensure_key_file
 from unisono.engine.client.aio.backend import Connection
 from unisono.engine.config.settings import Failover, Settings
 from unisono.engine.ring_interface import StoreVote

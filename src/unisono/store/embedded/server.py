@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
 from unisono._base.errors import ClusterError, CsError, UsageError
-from unisono._os.linux.cluster_key import choose_key
+from unisono._os.linux.key_file import choose_key
 from unisono.engine.client.aio.node import Node
 from unisono.store.client.destination import TIMEOUT_SECONDS
 from unisono.store.client.member_options import DEFAULT_NAMESPACE, parse_member_options

@@ -9,7 +9,7 @@ from typing import Final
 
 from unisono._base.errors import StorageError
 from unisono._base.limits import MIB
-from unisono._os.linux.cgroups import read_memory_limit, read_resident_bytes
+from unisono._os.linux.memory import read_memory_limit, read_resident_bytes
 from unisono.replication.driver import LOG, ReplicaDriver
 from unisono.replication.interfaces import Store
 from unisono.replication.protocol.space import Space

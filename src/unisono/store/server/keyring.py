@@ -17,7 +17,7 @@ from msgspec import Struct, msgpack
 
 from unisono._base.crypto import derive
 from unisono._base.errors import ConfigError
-from unisono._os.linux.cluster_key import read_cluster_key, read_cluster_keys
+from unisono._os.linux.key_file import read_cluster_key, read_cluster_keys
 from unisono.engine.wire.stream_protocol import Verb
 
 LOG: Final = logging.getLogger("unisono")

@@ -18,9 +18,8 @@ from unisono._base.errors import ClusterTimeout
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
 from unisono._os.leaks import call
 from unisono._os.lease_host import lease_host
-from unisono._os.socket_driver import SocketDriver
+from unisono._os.socket_driver import RawSocket, SocketDriver, WatchedSocket
 from unisono._os.waiters import resolve
-from unisono._os.watched_socket import RawSocket, WatchedSocket
 from unisono.ais.client.core import Core
 from unisono.ais.limits import AIS_REQUEST_WINDOW
 from unisono.ais.paths import ais_endpoint

@@ -21,8 +21,8 @@ from unisono._base.ids import Buffer
 from unisono._os import forks
 from unisono._os.leaks import call, close_leaked
 from unisono._os.linux.endpoint import Endpoint
+from unisono._os.socket_driver import WatchedSocket
 from unisono._os.waiters import Waiters
-from unisono._os.watched_socket import WatchedSocket
 from unisono.engine.client import qb_client
 from unisono.engine.client.aio.clock import now, sleep
 from unisono.engine.client.aio.direct import DirectConnection

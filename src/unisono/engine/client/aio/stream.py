@@ -12,9 +12,8 @@ from typing import Protocol, TypeVar
 
 from unisono._base.ids import Buffer
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
-from unisono._os.socket_driver import SocketDriver
+from unisono._os.socket_driver import Socket, SocketDriver
 from unisono._os.waiters import resolve
-from unisono._os.watched_socket import Socket
 from unisono.engine.client.commits import Commit
 from unisono.engine.client.core import AddResult, Core
 from unisono.engine.client.limits import (

@@ -13,7 +13,7 @@ from types import TracebackType
 from typing import Any, Final
 
 from unisono._base.control import Credentials
-from unisono._os.linux.credentials import peer_credentials
+from unisono._os.linux.endpoint import peer_credentials
 from unisono._os.linux.syscalls import pidfd_open
 from unisono.fencing.daemon.hypervisors.hypervisor import HypervisorError
 from unisono.fencing.daemon.hypervisors.qemu_processes import (

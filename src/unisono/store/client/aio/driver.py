@@ -25,7 +25,7 @@ from typing import Any, Final
 from unisono._base.errors import UsageError
 from unisono._base.holds import RENEWALS_PER_LEASE
 from unisono._os import forks, leaks, native
-from unisono._os.watched_socket import Socket, WatchedSocket
+from unisono._os.socket_driver import Socket, WatchedSocket
 from unisono.store.client.aio.primitives import Call, CommandFuture, Deferred, LoopWaiter
 from unisono.store.client.deadlines import context_without_deadline
 from unisono.store.client.remote.channel import Channel

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     import ssl
 
     from unisono._base.ids import Buffer
-    from unisono._os.watched_socket import RawSocket, Socket
+    from unisono._os.socket_driver import RawSocket, Socket
 
 T = TypeVar("T")
 Credentials: TypeAlias = "str | os.PathLike[str] | ssl.SSLContext"

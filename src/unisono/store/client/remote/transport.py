@@ -11,7 +11,7 @@ from unisono.store.client.remote.channel import Channel
 from unisono.store.client.remote.dial import Steps, Wait
 
 if TYPE_CHECKING:
-    from unisono._os.watched_socket import RawSocket, Socket
+    from unisono._os.socket_driver import RawSocket, Socket
 
 READ_BYTES: Final = 64 * KIB
 _SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0)

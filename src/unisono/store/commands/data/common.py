@@ -6,9 +6,7 @@ import sys
 from collections.abc import Mapping
 from typing import Any, Final
 
-from unisono._os.cli_arguments import CommandParser
-from unisono._os.command import between
-from unisono._os.printable import printable
+from unisono._os.command import CommandParser, between, printable
 from unisono.store.commands.client_command import EXIT_UNKNOWN, STATUSES, add_connection
 from unisono.store.server.admin.json_values import to_json
 

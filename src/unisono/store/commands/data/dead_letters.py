@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
-from unisono._os.cli_arguments import CommandParser
+from unisono._os.command import CommandParser
 from unisono.store.client.aio.job_queue import Queue
 from unisono.store.client.job import Job
 from unisono.store.commands.client_command import STATUSES, Call, add_connection, run_client

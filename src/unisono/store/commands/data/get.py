@@ -6,8 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
-from unisono._os.cli_arguments import CommandParser
-from unisono._os.printable import printable
+from unisono._os.command import CommandParser, printable
 from unisono.store.client.aio.dictionary import Dict
 from unisono.store.commands.client_command import Call, run_client
 from unisono.store.commands.data import common

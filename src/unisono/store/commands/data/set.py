@@ -9,8 +9,7 @@ from functools import partial
 from typing import Any
 
 from unisono._base.limits import MESSAGE_BYTES_MAX
-from unisono._os.cli_arguments import CommandParser, as_bytes
-from unisono._os.command import between
+from unisono._os.command import CommandParser, as_bytes, between
 from unisono.store.client.aio.dictionary import Dict
 from unisono.store.commands.client_command import Call, run_client
 from unisono.store.commands.data import common

@@ -7,8 +7,7 @@ from functools import partial
 from typing import Final
 
 from unisono._base.errors import Compacted
-from unisono._os.cli_arguments import CommandParser, report_error
-from unisono._os.command import EXIT_INTERRUPTED, between
+from unisono._os.command import EXIT_INTERRUPTED, CommandParser, between, report_error
 from unisono.store.client.aio.dictionary import Dict
 from unisono.store.client.entries import KeyEvent
 from unisono.store.commands.client_command import Call, run_client

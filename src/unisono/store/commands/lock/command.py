@@ -7,8 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from unisono._os.cli_arguments import EXIT_USAGE, CommandParser
-from unisono._os.command import between
+from unisono._os.command import EXIT_USAGE, CommandParser, between
 from unisono.store.commands.client_command import add_location
 from unisono.store.commands.lock import statuses
 

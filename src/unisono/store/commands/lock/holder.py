@@ -11,7 +11,7 @@ from typing import Final
 from unisono._base.errors import Unavailable, UnisonoError, UsageError
 from unisono._base.holds import GRACE_SHARE_MAX
 from unisono._base.ids import SECOND
-from unisono._os.cli_arguments import EXIT_USAGE
+from unisono._os.command import EXIT_USAGE
 from unisono._os.lease_host import lease_host
 from unisono.sam import guardian
 from unisono.sam.driver import Driver

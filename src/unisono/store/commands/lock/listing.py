@@ -6,8 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from unisono._os.cli_arguments import CommandParser, report_error
-from unisono._os.printable import printable
+from unisono._os.command import CommandParser, printable, report_error
 from unisono.store.commands import client_command
 
 if TYPE_CHECKING:

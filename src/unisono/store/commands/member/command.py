@@ -10,15 +10,15 @@ from typing import Final
 
 from unisono._base.errors import UnisonoError
 from unisono._base.limits import NODES_MAX
-from unisono._os.cli_arguments import (
+from unisono._os.command import (
     EXIT_FAILED,
     EXIT_REFUSED,
     EXIT_USAGE,
     CommandParser,
     add_instance,
+    between,
     report_error,
 )
-from unisono._os.command import between
 from unisono.store.client.member_options import DEFAULT_NAMESPACE
 
 VARIABLE_PREFIX: Final = "UNISONO_MEMBER_"

@@ -11,7 +11,7 @@ from typing import Final
 from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.log_events import Level
 from unisono._daemon.logs.daemon_log import DaemonLog
-from unisono._os.printable import printable
+from unisono._os.command import printable
 
 MESSAGE_CHARS_MAX: Final = 8_192
 """Enough for a traceback."""

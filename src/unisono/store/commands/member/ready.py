@@ -3,7 +3,7 @@
 import json
 from collections.abc import Sequence
 
-from unisono._os.cli_arguments import EXIT_FAILED, EXIT_USAGE, CommandParser
+from unisono._os.command import EXIT_FAILED, EXIT_USAGE, CommandParser
 from unisono.store.commands.client_command import Call, add_connection, run_client
 
 

@@ -14,9 +14,9 @@ from urllib.parse import quote
 from unisono._base.errors import StorageError, UnisonoError, UsageError
 from unisono._daemon.daemon import Daemon, RunningDaemon
 from unisono._daemon.http_server import Server as HttpServer
-from unisono._os.cli_arguments import EXIT_FAILED, EXIT_REFUSED, EXIT_USAGE
-from unisono._os.linux.atomic_file import create_directory
+from unisono._os.command import EXIT_FAILED, EXIT_REFUSED, EXIT_USAGE
 from unisono._os.linux.endpoint import check_instance_directory, make_instance_directory
+from unisono._os.linux.files import create_directory
 from unisono._os.linux.listen_socket import UNIX, Listener
 from unisono.blackbox.file_blackbox import FileBlackbox
 from unisono.engine.client.instance import find_instance

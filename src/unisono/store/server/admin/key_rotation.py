@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from unisono._base.errors import Unavailable, UsageError
 from unisono._base.limits import KEYRING_SECONDS_MAX
-from unisono._os.linux.cluster_key import KEY_BYTES
+from unisono._os.linux.key_file import KEY_BYTES
 from unisono.engine.wire.stream_protocol import Verb
 from unisono.replication.driver import ReplicaDriver
 from unisono.store.server.keyring import KeyReport, Keyring

@@ -15,7 +15,7 @@ from unisono._base.framing import FrameDecoder
 from unisono._base.levels import Levels, clean_release, describe_mismatch
 from unisono._base.version import VERSION
 from unisono._os import forks
-from unisono._os.watched_socket import Socket
+from unisono._os.socket_driver import Socket
 from unisono.store.server.changes import release_all
 from unisono.store.server.clients import Principal
 from unisono.store.server.gateway import limits

@@ -18,7 +18,7 @@ from time import monotonic
 from typing import Any
 
 from unisono._os import forks
-from unisono._os.watched_socket import Socket, WatchedSocket
+from unisono._os.socket_driver import Socket, WatchedSocket
 from unisono.store.server.gateway import limits
 from unisono.store.server.gateway.budget import Budget, Demand
 from unisono.store.server.gateway.host import Host

@@ -17,9 +17,9 @@ from unisono._base.errors import ConfigError, UsageError
 from unisono._base.ids import Pid
 from unisono._os import forks
 from unisono._os.linux.acceptor import Acceptor
-from unisono._os.linux.credentials import peer_credentials, peer_groups
+from unisono._os.linux.endpoint import peer_credentials, peer_groups
 from unisono._os.linux.listen_socket import Listener, ListenError, PathSocket
-from unisono._os.watched_socket import WatchedSocket
+from unisono._os.socket_driver import WatchedSocket
 from unisono.store.server.clients import Principal, ServeOptions
 from unisono.store.server.gateway import access, limits
 from unisono.store.server.gateway.handshakes import Handshakes

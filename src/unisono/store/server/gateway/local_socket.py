@@ -15,8 +15,8 @@ from typing import Final
 from unisono._base.errors import ConfigError
 from unisono._base.holds import CLOCK_RATE_RATIO_MAX
 from unisono._os.exhaustion import EXHAUSTED
+from unisono._os.linux.files import protect_from_cleaning
 from unisono._os.linux.listen_socket import PathSocket
-from unisono._os.linux.open_files import protect_from_cleaning
 from unisono._os.trusted_path import Role, check_path
 from unisono.replication.driver import LOG
 from unisono.replication.interfaces import FilesLost

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from unisono._base.ids import Buffer
-from unisono._os.watched_socket import Watcher
+from unisono._os.socket_driver import Watcher
 
 UNREAD_WRITES_MAX: Final = 16
 """Together with the caller's limit on the size of a write, this bounds the buffered data."""

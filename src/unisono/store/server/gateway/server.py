@@ -18,8 +18,8 @@ from typing import Final
 from unisono._base.errors import CsError
 from unisono._base.inline_calls import run_inline
 from unisono._os.lease_host import lease_host
+from unisono._os.socket_driver import Socket
 from unisono._os.wall_clock import wall_time
-from unisono._os.watched_socket import Socket
 from unisono.replication.driver import KeyMissing
 from unisono.store.server.clients import EMBEDDED_NAME, ClientInfo, Principal
 from unisono.store.server.gateway import limits

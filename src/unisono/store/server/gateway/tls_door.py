@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import UsageError
+from unisono._os.socket_driver import Socket
 from unisono._os.wall_clock import wall_time
-from unisono._os.watched_socket import Socket
 from unisono.store.server.clients import Principal, ServeOptions, name_certificate
 from unisono.store.server.gateway import access, limits
 from unisono.store.server.gateway.server import Gateway

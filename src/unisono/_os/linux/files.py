@@ -8,9 +8,18 @@ either name, and at most one file descriptor is open at a time.
 import errno
 import fcntl
 import os
-from contextlib import suppress
+import stat
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final
+
+from unisono._base.errors import StorageError
+from unisono._base.version import VERSION
+
+# -- Atomic file -----------------------------------------------------------------------------------
+
 
 FULL_SYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
 """Exists on macOS, where `fsync` and O_DSYNC leave the data in the drive's volatile cache."""
@@ -96,3 +105,61 @@ def create_directory(directory: Path) -> None:
         with suppress(FileExistsError):  # a concurrent creator is fine; a file is reported later
             directory.mkdir(0o700)
         sync_directory(directory.parent)
+
+
+# -- Open files ------------------------------------------------------------------------------------
+# Helpers for files that must stay at their paths while they are open.
+
+
+def is_open_at(descriptor: int, path: str | os.PathLike[str]) -> bool:
+    """Return True if `path` still leads to the open file."""
+    try:
+        return os.path.samestat(os.fstat(descriptor), os.lstat(path))
+    except OSError:
+        return False
+
+
+@contextmanager
+def protect_from_cleaning(directory: str | os.PathLike[str]) -> Iterator[None]:
+    """Try to hold the shared lock for which systemd-tmpfiles skips a directory; see tmpfiles.d(5).
+
+    Any user that can read a directory can lock it, so this excludes nobody and never fails.
+    """
+    with ExitStack() as stack:
+        with suppress(OSError):
+            descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+            stack.callback(os.close, descriptor)
+            if not os.fstat(descriptor).st_mode & stat.S_ISVTX:  # /tmp itself must be cleaned
+                fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        yield
+
+
+# -- Unknown files ---------------------------------------------------------------------------------
+# The check that keeps a directory with an unknown layout from being taken for an empty one.
+
+
+_NOT_DATA: Final = (".*", "lost+found", "*.blackbox", "*.key", "*.key.*")
+"""Temporary files, what file systems and volume managers create, the daemons' dumps, and keys."""
+
+
+def refuse_unknown_files(directory: Path, known: Iterable[str]) -> None:
+    """Check a directory that states no format. Sockets and empty files do not count as data.
+
+    Raises:
+        StorageError: If it holds data whose name matches none of the `known` glob patterns.
+        OSError: If it cannot be examined.
+    """
+    patterns = (*_NOT_DATA, *known)
+    for path in sorted(directory.iterdir()):
+        if not any(fnmatchcase(path.name, pattern) for pattern in patterns):
+            status = path.lstat()
+            if status.st_size or stat.S_ISDIR(status.st_mode):
+                raise unknown_format(path)
+
+
+def unknown_format(path: Path) -> StorageError:
+    """Return the error for data that this release cannot identify."""
+    return StorageError(
+        f"unknown format: release {VERSION} does not recognise {path}. Nothing was changed. Run "
+        "the release that wrote it, move it away, or use an empty directory"
+    )
