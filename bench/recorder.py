@@ -34,7 +34,7 @@ from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.ids import NodeId
 from unisono._base.log_events import Log, LogEvent
 from unisono._daemon.instance import Instance
-from unisono._daemon.logs.daemon_log import DaemonLog
+from unisono._daemon.logs import DaemonLog
 from unisono.blackbox.recorder import Blackbox
 from unisono.engine.config.settings import (
     UDPU,

@@ -12,25 +12,24 @@ This corresponds to Corosync's exec/main.c. Exit statuses follow its exec/util.h
 """
 
 import asyncio
+import gc
 import os
 import signal
 import sys
+import time
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias, TypeVar
 
 from unisono._base.config.grammar import ConfigErrors
 from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.errors import AddressUnavailable, ConfigError, UnisonoError
 from unisono._base.log_events import Level, Log, LogEvent
-from unisono._daemon import config_wait
-from unisono._daemon.config_wait import ConfigT
-from unisono._daemon.gc_policy import IdleGarbageCollector
 from unisono._daemon.instance import Instance
-from unisono._daemon.logs.daemon_log import DaemonLog, failure_text
-from unisono._daemon.readiness import Readiness
+from unisono._daemon.logs import DaemonLog, failure_text
+from unisono._daemon.readiness import READY_TIMEOUT_SECONDS, Readiness
 from unisono._os.linux.acceptor import on_socket_lost
 from unisono._os.linux.control_server import EVERYONE, ControlServer, Response
 from unisono._os.linux.endpoint import Endpoint
@@ -53,6 +52,123 @@ from unisono._os.linux.process import (
 from unisono._os.trusted_path import Role, check_path, errno_hint, explain_distrust
 from unisono.blackbox.control import BlackboxControl
 from unisono.blackbox.dump_directory import DUMP_SIGNAL, dump_subdirectory
+
+# -- Gc policy -------------------------------------------------------------------------------------
+# Garbage collection that is scheduled for idle periods, so that it does not delay the token.
+#
+# Objects created during start-up are frozen. Later reference cycles are collected when the daemon is
+# idle, or regardless of load once more than COLLECT_OBJECTS_MAX new containers exist.
+
+
+CHECK_SECONDS: Final = 10.0
+IDLE_DATAGRAMS_PER_CHECK: Final = 2_000
+"""The daemon is idle if it performs fewer reads than this within CHECK_SECONDS."""
+COLLECT_OBJECTS_MAX: Final = 500_000
+"""Number of new containers that forces a collection even under load."""
+COLLECT_OBJECTS_MIN: Final = 500
+"""Number of new containers below which an idle collection is skipped."""
+
+
+class IdleGarbageCollector:
+    """A timer that runs the garbage collector. `work` returns the total number of reads so far."""
+
+    __slots__ = ("_loop", "_timer", "_work", "_previous_work")
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, work: Callable[[], int]) -> None:
+        self._loop = loop
+        self._work = work
+        self._previous_work = 0
+        self._timer: asyncio.TimerHandle | None = None
+
+    def start(self) -> None:
+        """Freeze existing objects, disable automatic collection and start the timer."""
+        gc.collect()
+        gc.freeze()
+        gc.disable()
+        self._arm()
+
+    def stop(self) -> None:
+        """Stop the timer and restore automatic collection."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+            gc.unfreeze()
+            gc.enable()
+
+    def check(self) -> bool:
+        """Run a collection if one is due, and return True if it ran."""
+        work = self._work()
+        idle = work - self._previous_work < IDLE_DATAGRAMS_PER_CHECK
+        self._previous_work = work
+        new_objects = gc.get_count()[0]
+        due = new_objects > COLLECT_OBJECTS_MAX or (idle and new_objects > COLLECT_OBJECTS_MIN)
+        if due:
+            gc.collect()
+        return due
+
+    def _arm(self) -> None:
+        self._timer = self._loop.call_later(CHECK_SECONDS, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self.check()
+        self._arm()
+
+
+# -- Config wait -----------------------------------------------------------------------------------
+# Waiting at start-up until the host can satisfy the configuration.
+#
+# During boot, addresses and name resolution may become available after the daemon starts. The daemon
+# then reports once what it is waiting for and retries instead of exiting, much as Corosync with knet
+# joins once its address appears. Each attempt rereads the file, so edits take effect too.
+#
+# `report_errors` and `await_configuration` run before the event loop starts.
+
+
+RETRY_INTERVAL_SECONDS: Final = 1.0
+ConfigT = TypeVar("ConfigT")
+
+
+def report_errors(name: str, error: ConfigErrors, notifier: Notifier) -> str:
+    """Report the temporary errors to stderr and the service manager, and return the message."""
+    text = f"Waiting until this host is ready: {'; '.join(error.errors)}"
+    sys.stderr.write(f"{name}: {text}\n")
+    sys.stderr.flush()
+    notifier.status(text)
+    return text
+
+
+def await_configuration(
+    name: str, read: Callable[[], ConfigT], text: str, ready: ReadyPipe | None
+) -> tuple[ConfigT, list[str]]:
+    """Retry `read` until it succeeds, and return its result with a warning about the wait.
+
+    Args:
+        name: The program name, used in messages.
+        read: Loads the configuration.
+        text: The message returned by `report_errors`.
+        ready: The pipe to the invoking process, which is released after READY_TIMEOUT_SECONDS. None
+            in the foreground.
+
+    Raises:
+        ConfigErrors: If the configuration has an error that is not temporary.
+    """
+    start_time = time.monotonic()
+    while True:
+        time.sleep(RETRY_INTERVAL_SECONDS)
+        waited = time.monotonic() - start_time
+        try:
+            config = read()
+        except ConfigErrors as error:
+            if not error.is_temporary:
+                raise
+        else:
+            return config, [f"Waited {waited:.0f} s for this host. {text}"]
+        if ready is not None and waited >= READY_TIMEOUT_SECONDS:
+            ready.report_status(0, f"{name}: running in the background. {text}")
+
+
+# -- Daemon ----------------------------------------------------------------------------------------
+
 
 STATUS_FAILURE: Final = 1
 STATUS_TRY_AGAIN: Final = os.EX_TEMPFAIL
@@ -263,12 +379,12 @@ class Daemon:
                 raise
             temporary = error
         try:
-            wait_message = config_wait.report_errors(self.name, temporary, self._notifier)
+            wait_message = report_errors(self.name, temporary, self._notifier)
             self._become_daemon(
                 str(self.start_directory)
             )  # write the PID file so that it can be stopped
             unblock_signals(_STOP_SIGNALS)
-            return config_wait.await_configuration(self.name, read, wait_message, self._ready_pipe)
+            return await_configuration(self.name, read, wait_message, self._ready_pipe)
         except KeyboardInterrupt:
             raise StartupError("stopped while waiting for the host to become ready", 0) from None
 

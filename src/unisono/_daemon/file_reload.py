@@ -12,7 +12,7 @@ from typing import Final, TypeVar
 from unisono._base.config.grammar import ConfigErrors
 from unisono._base.errors import UnisonoError
 from unisono._base.log_events import Level
-from unisono._daemon.logs.daemon_log import DaemonLog
+from unisono._daemon.logs import DaemonLog
 from unisono._os.blocking_calls import BlockingCalls
 
 RELOAD_SECONDS_MAX: Final = 10.0

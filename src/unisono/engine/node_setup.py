@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from unisono._base.ids import MS
 from unisono._base.limits import IPC_MESSAGE_BYTES_MAX, MIB
 from unisono._daemon.instance import Instance
-from unisono._daemon.logs.routes import log_files
+from unisono._daemon.logs import log_files
 from unisono._os.linux.sockets import is_bindable, socket_address
 from unisono.engine.config.settings import Settings
 

@@ -22,7 +22,7 @@ from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.ids import MS, NodeId
 from unisono._base.log_events import Log, LogEvent
 from unisono._daemon.instance import Instance
-from unisono._daemon.logs.daemon_log import DaemonLog
+from unisono._daemon.logs import DaemonLog
 from unisono._os.linux.syscalls import pidfd_open, pidfd_send_signal
 from unisono.engine.config.load import LoadedConfig
 from unisono.engine.config.load import load as load_configuration

@@ -14,7 +14,7 @@ from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
 from unisono._base.log_events import Log, LogEvent, LogMessage
 from unisono._daemon.instance import Instance
-from unisono._daemon.logs.daemon_log import DaemonLog
+from unisono._daemon.logs import DaemonLog
 from unisono.engine.config.reload_interface import ReadConfiguration
 from unisono.engine.config.settings import Settings
 from unisono.engine.daemon.node import Node

@@ -9,7 +9,7 @@ import pytest
 
 from unisono._base.ids import MS
 from unisono._base.log_events import LogEvent
-from unisono._daemon.gc_policy import (
+from unisono._daemon.daemon import (
     COLLECT_OBJECTS_MIN,
     IDLE_DATAGRAMS_PER_CHECK,
     IdleGarbageCollector,

@@ -14,7 +14,7 @@ from unisono._base.errors import ConfigError
 from unisono._base.ids import Pid
 from unisono._base.log_events import LogEvent
 from unisono._daemon import disk_writer
-from unisono._daemon.logs.daemon_log import failure_text
+from unisono._daemon.logs import failure_text
 from unisono.engine.config.settings import WatchdogSettings
 from unisono.engine.daemon import ring_id_file
 from unisono.engine.daemon.ring_id_file import RingIdFile

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from unisono._base.config.log_settings import LoggingSettings
-from unisono._daemon.logs.daemon_log import DaemonLog
+from unisono._daemon.logs import DaemonLog
 from unisono.fencing.core.access import Access
 from unisono.fencing.core.admission import Admission
 from unisono.fencing.core.auth import Challenges, Key, KeyRing

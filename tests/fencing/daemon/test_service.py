@@ -15,7 +15,7 @@ from tests.fencing.daemon.harness import KEY
 from tests.fencing.daemon.test_protection import make_tcp_request
 from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.errors import AddressUnavailable, ConnectionLost
-from unisono._daemon.logs.daemon_log import DaemonLog
+from unisono._daemon.logs import DaemonLog
 from unisono._daemon.metrics import Sample
 from unisono._os.linux.control_server import EVERYONE, ControlServer
 from unisono.cli.metrics.status_cache import measure_fenced

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from unisono._base.config.log_settings import LoggingSettings
-from unisono._daemon.logs.daemon_log import DaemonLog
+from unisono._daemon.logs import DaemonLog
 
 SILENT = LoggingSettings(to_stderr=False, to_syslog=False)
 SECONDS_MAX = 30

@@ -7,8 +7,8 @@ from dataclasses import replace
 from tests.runtime.logs.conftest import SECONDS_MAX, SILENT
 from unisono._base.config.log_settings import LoggingSettings, SubsystemLogging
 from unisono._base.log_events import Level, Log, LogEvent
-from unisono._daemon.logs import daemon_log
-from unisono._daemon.logs.targets import LogFile
+from unisono._daemon import logs as daemon_log
+from unisono._daemon.logs import LogFile
 
 
 def to_file(path, **changes) -> LoggingSettings:

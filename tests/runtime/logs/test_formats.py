@@ -18,7 +18,7 @@ from tests.base.config.texts import conf, read
 from tests.support.cases import in_one_test
 from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.log_events import Level, Log, LogEvent
-from unisono._daemon.logs.formats import file_formatter, stream_formatter, syslog_formatter
+from unisono._daemon.logs import file_formatter, stream_formatter, syslog_formatter
 
 VECTORS = Path(__file__).parents[2] / "vectors" / "logs"
 CAPTURED = re.compile(

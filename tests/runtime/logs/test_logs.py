@@ -14,7 +14,7 @@ from unisono._base.limits import (
     LOG_WINDOW_SECONDS,
 )
 from unisono._base.log_events import LOG_MESSAGES, Level, Log, LogEvent
-from unisono._daemon.logs.daemon_log import DaemonLog
+from unisono._daemon.logs import DaemonLog
 
 LEVELS = ["emerg", "alert", "crit", "error", "warning", "notice", "info", "debug", "trace"]
 

@@ -9,8 +9,7 @@ import pytest
 from tests.runtime.logs.conftest import SECONDS_MAX, SILENT
 from unisono._base.limits import LOG_COMMANDS_MAX, LOG_QUEUE_LINES_MAX
 from unisono._base.log_events import Level
-from unisono._daemon.logs.daemon_log import DaemonLog
-from unisono._daemon.logs.targets import Target, TargetHandler
+from unisono._daemon.logs import DaemonLog, Target, TargetHandler
 
 
 class BlockingHandler(logging.Handler):

@@ -18,8 +18,7 @@ from tests.runtime.logs.conftest import SECONDS_MAX
 from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.limits import LOG_FLUSH_SECONDS_MAX, LOG_QUEUE_LINES_MAX
 from unisono._base.log_events import Level
-from unisono._daemon.logs.daemon_log import DaemonLog
-from unisono._daemon.logs.targets import LineStream
+from unisono._daemon.logs import DaemonLog, LineStream
 
 RING_SECONDS_MAX = 20.0
 """Generous time limit for logging thousands of lines. A blocked logger would hang forever."""
@@ -248,6 +247,6 @@ def test_syslog_line_has_priority_facility_and_ident(make_log, syslog):
 
 
 def test_default_syslog_socket_is_dev_log() -> None:
-    from unisono._daemon.logs.daemon_log import SYSLOG_SOCKET
+    from unisono._daemon.logs import SYSLOG_SOCKET
 
     assert Path("/dev/log") == Path(SYSLOG_SOCKET)

@@ -22,7 +22,7 @@ from unisono._base.log_events import Log, LogEvent
 from unisono._base.version import VERSION
 from unisono._daemon.daemon import EXIT_FATAL_ERROR
 from unisono._daemon.instance import Instance
-from unisono._daemon.logs.daemon_log import DaemonLog, failure_text
+from unisono._daemon.logs import DaemonLog, failure_text
 from unisono._os.linux.control_server import EVERYONE, ControlServer
 from unisono._os.linux.listen_socket import ListenError
 from unisono.blackbox.control import BlackboxControl

@@ -13,7 +13,7 @@ from typing import Final, TypeAlias
 from unisono._base.config.grammar import ConfigErrors
 from unisono._daemon.host import LocalHost, SystemResolver, read_uidgid_files, warn_of_untrusted
 from unisono._daemon.instance import Instance
-from unisono._daemon.logs.routes import log_files
+from unisono._daemon.logs import log_files
 from unisono.engine.config.environment import PathSetting, resolve_path
 from unisono.engine.config.key_map import CMAP
 from unisono.engine.config.load import LoadedConfig, load

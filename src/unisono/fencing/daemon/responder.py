@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from unisono._base.config.grammar import printable
 from unisono._base.ids import SECOND
 from unisono._base.log_events import Level
-from unisono._daemon.logs.daemon_log import DaemonLog
+from unisono._daemon.logs import DaemonLog
 from unisono.fencing.core.access import Access, Source
 from unisono.fencing.core.backend import Backend, Machine, Outcome, Result, find
 from unisono.fencing.core.replays import POWER_ACTIONS

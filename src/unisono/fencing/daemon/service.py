@@ -16,7 +16,7 @@ from unisono._base.errors import AddressUnavailable, ConfigError
 from unisono._base.log_events import Level, Log, LogEvent
 from unisono._base.version import VERSION
 from unisono._daemon.file_reload import reload_file
-from unisono._daemon.logs.daemon_log import DaemonLog
+from unisono._daemon.logs import DaemonLog
 from unisono._os.blocking_calls import BlockingCalls
 from unisono.fencing.core.access import Access
 from unisono.fencing.core.admission import Admission

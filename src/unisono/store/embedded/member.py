@@ -15,7 +15,7 @@ from unisono._base.errors import ConfigError, ConnectionLost
 from unisono._base.ids import SECOND, NodeId
 from unisono._base.log_events import Log, LogEvent
 from unisono._base.version import VERSION
-from unisono._daemon.logs.daemon_log import failure_text
+from unisono._daemon.logs import failure_text
 from unisono._os import forks
 from unisono.engine.config.reload_interface import SettingsChanged
 from unisono.engine.config.settings import Settings

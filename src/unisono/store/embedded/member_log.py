@@ -11,7 +11,7 @@ import time
 from typing import Final, NamedTuple
 
 from unisono._base.log_events import LOG_MESSAGES, Level, Log, LogEvent
-from unisono._daemon.logs.rate_limit import RateLimit
+from unisono._daemon.logs import RateLimit
 
 LOGGER: Final = logging.getLogger("unisono")
 _DEBUG, _INFO, _WARNING = logging.DEBUG, logging.INFO, logging.WARNING

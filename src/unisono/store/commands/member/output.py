@@ -10,7 +10,7 @@ from typing import Final
 
 from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.log_events import Level
-from unisono._daemon.logs.daemon_log import DaemonLog
+from unisono._daemon.logs import DaemonLog
 from unisono._os.command import printable
 
 MESSAGE_CHARS_MAX: Final = 8_192
