@@ -12,20 +12,23 @@ import pytest
 
 from unisono._base.errors import UnisonoError
 from unisono._os.process_identity import boot_id, start_ticks
-from unisono.blackbox.formatting import NO_SIGNAL_MESSAGE
-from unisono.blackbox.limits import FAULT_REPORT_BYTES
-from unisono.blackbox.wire.dump_file import DIED, REQUESTED, encode_dump
-from unisono.blackbox.wire.entry import PRIORITIES, Entry
-from unisono.blackbox.wire.libqb import decode_libqb, encode_libqb
-from unisono.blackbox.wire.ring import (
+from unisono.blackbox.dump import (
     CELL_BYTES,
     CELL_LAYOUT,
+    DIED,
     KIND_EVENT,
+    PRIORITIES,
+    REQUESTED,
     BlackboxRecord,
+    Entry,
     RingHeader,
+    encode_dump,
     encode_header,
     encode_record,
 )
+from unisono.blackbox.formatting import NO_SIGNAL_MESSAGE
+from unisono.blackbox.libqb import decode_libqb, encode_libqb
+from unisono.blackbox.limits import FAULT_REPORT_BYTES
 from unisono.cli.blackbox import describe, newest_dump, request_dump, run
 
 VECTORS = Path(__file__).parents[1] / "vectors" / "blackbox"

@@ -18,7 +18,8 @@ from unisono._base.crypto import derive, group_key
 from unisono._base.ids import MS, Nanos, NodeId, Pid, RingId, RingSeq
 from unisono._base.levels import Levels
 from unisono._base.log_events import LogEvent
-from unisono.blackbox.wire import dump_file, ring
+from unisono.blackbox import dump as dump_file
+from unisono.blackbox import dump as ring
 from unisono.engine import status
 from unisono.engine.config.changes import FINGERPRINTED, Change, Changes, fingerprint
 from unisono.engine.config.reload_interface import ConfigurationRead

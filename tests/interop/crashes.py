@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from tests.interop.cpg_client import CpgClient
 from tests.interop.lab import Lab
 from unisono._os.linux.syscalls import pidfd_open, pidfd_send_signal
-from unisono.blackbox.wire.dump import Dump, decode_dump
+from unisono.blackbox.dump import Dump, decode_dump
 
 CLIENT: Final = str(Path(__file__).with_name("crash_client.py"))
 STATE: Final = "/var/lib/corosync"

@@ -22,7 +22,7 @@ from tests.interop.rings import assert_load_ordered
 from tests.interop.secure_lab import secure
 from unisono._base.limits import MIB
 from unisono._base.log_events import LogEvent
-from unisono.blackbox.wire.dump import decode_dump
+from unisono.blackbox.dump import decode_dump
 from unisono.cli.blackbox import request_dump
 
 pytestmark = pytest.mark.root

@@ -11,7 +11,7 @@ import pytest
 
 from unisono._os.linux.syscalls import pidfd_open, pidfd_send_signal
 from unisono._os.process_identity import BOOT_ID_BYTES, boot_id, start_ticks
-from unisono.blackbox.spawn import reap_child
+from unisono.blackbox.crash_dumper import reap_child
 
 
 def test_boot_id_is_stable_and_nonzero() -> None:

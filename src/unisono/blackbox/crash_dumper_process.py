@@ -14,34 +14,168 @@ only the null device, the recorders, the socket, the pidfd and the dump director
 everything at the start, because an upgrade may replace the modules while it runs.
 """
 
+import errno
 import os
 import select
 import signal
 import time
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Final
 
 from unisono._base.errors import WireError
-from unisono.blackbox.dump_directory import prune_dumps, write_dump, write_libqb_copy
-from unisono.blackbox.formatting import format_crash, format_records
+from unisono.blackbox.dump import (
+    CELL_BYTES,
+    DIED,
+    HEADER_BYTES,
+    PRIORITIES,
+    REQUESTED,
+    RING_HEADER_BYTES,
+    TEXT_CELLS_MAX,
+    Entry,
+    decode_dump,
+    decode_fault_report,
+    decode_header,
+    encode_dump,
+    next_cell_number,
+    read_newest,
+)
+from unisono.blackbox.dump_directory import (
+    SUBDIRECTORY,
+    Save,
+    SaveKind,
+    incarnation_of,
+    list_saves,
+    prune_dumps,
+    remove_temporary_files,
+    select_retained,
+    write_dump,
+    write_file,
+    write_libqb_copy,
+)
+from unisono.blackbox.formatting import format_crash, format_record, format_records
+from unisono.blackbox.libqb import encode_libqb
 from unisono.blackbox.limits import (
     BLACKBOX_FOR_LIBQB_BYTES_MAX,
+    BLACKBOX_INCIDENT_SECONDS,
+    BLACKBOX_SAVE_BYTES_MAX,
     BLACKBOX_STALL_SECONDS,
     FAULT_REPORT_BYTES,
 )
-from unisono.blackbox.save_directory import SaveKind
-from unisono.blackbox.save_writer import SaveWriter, remark
-from unisono.blackbox.wire.dump import decode_dump
-from unisono.blackbox.wire.dump_file import (
-    CELL_BYTES,
-    DIED,
-    REQUESTED,
-    RING_HEADER_BYTES,
-    encode_dump,
-)
-from unisono.blackbox.wire.fault_report import decode_fault_report
-from unisono.blackbox.wire.libqb import encode_libqb
-from unisono.blackbox.wire.ring import TEXT_CELLS_MAX, next_cell_number
+
+# -- Save writer -----------------------------------------------------------------------------------
+# The crash dumper's side of saving the blackbox.
+#
+# A save holds the history from a minute before the loss, followed by the newest records of the main
+# recorder. It races against a fencing, so its cost must not depend on the size of that recorder.
+
+
+TRACE_CELLS: Final = 1_000
+"""The number of cells that are taken from the main recorder."""
+FREE_BYTES_MIN: Final = 256 * 1024
+"""The space that a save leaves for the daemon's state files."""
+_UNUSABLE_BYTES_MAX: Final = 16 * 1024 * 1024
+"""The free space that ext4 withholds even from root."""
+_INCIDENT_NS: Final = BLACKBOX_INCIDENT_SECONDS * 1_000_000_000
+_DIRECTORY_MODE: Final = 0o755
+
+
+def remark(priority: str, text: str) -> Entry:
+    """Return an entry in which the dumper states what it has just observed."""
+    return Entry(time.time_ns(), PRIORITIES.index(priority), "dumper", 0, 0, text)
+
+
+def _has_space(directory: int, size: int) -> bool:
+    space = os.statvfs(directory)
+    available = space.f_bavail * space.f_frsize
+    if os.geteuid() == 0:
+        available = max(available, space.f_bfree * space.f_frsize - _UNUSABLE_BYTES_MAX)
+    return available >= size or not space.f_blocks  # not every file system reports a size
+
+
+class SaveWriter:
+    """The writer of one daemon's saves, given descriptors of its recorders and state directory."""
+
+    def __init__(self, ring: int, history: int, state_dir: int) -> None:
+        self._read_ring = partial(os.pread, ring)
+        self._read_history = partial(os.pread, history)
+        self._state_dir = state_dir
+        header = decode_header(self._read_history(HEADER_BYTES, 0))
+        self._process = header.boot_id.hex(), incarnation_of(header.pid, header.start_ticks)
+        self._history_cells = header.cells
+        self._incident_end = 0
+
+    def save(self, loss_at: int, trailer: Sequence[Entry] = ()) -> Save:
+        """Durably write a save for the loss at the monotonic time `loss_at`, and prune older ones.
+
+        Raises:
+            OSError: If it cannot be written. No save is removed in that case.
+            WireError: If the header of a recorder has been overwritten.
+        """
+        if not trailer and time.monotonic_ns() >= loss_at + _INCIDENT_NS:
+            trailer = [remark("notice", "Still running a minute later; nothing further is saved")]
+        unix_ms = (trailer[-1].when_ns if trailer else time.time_ns()) // 1_000_000
+        entries = [*self._read_entries(loss_at - _INCIDENT_NS), *trailer]
+        while len(data := encode_libqb(entries)) > BLACKBOX_SAVE_BYTES_MAX:
+            del entries[: len(entries) // 4]
+        kind = SaveKind.UPDATE if loss_at < self._incident_end else SaveKind.ONSET
+        save = self._store(data, unix_ms, kind)
+        self._incident_end = max(self._incident_end, loss_at + _INCIDENT_NS)
+        return save
+
+    def mark_stopped(self) -> None:
+        """Record an orderly exit in the name of the daemon's last save, if there is one."""
+        with suppress(OSError), self._open_directory() as directory:
+            for save in [item for item in list_saves(directory) if self._is_ours(item)][-1:]:
+                name = save._replace(kind=SaveKind.STOPPED).name
+                os.rename(save.name, name, src_dir_fd=directory, dst_dir_fd=directory)
+
+    def _is_ours(self, save: Save) -> bool:
+        return save.process == self._process
+
+    def _read_entries(self, since: int) -> list[Entry]:
+        # An event is written to the main recorder first, so this split duplicates none.
+        trace = read_newest(self._read_ring, TRACE_CELLS, since)
+        history = read_newest(self._read_history, self._history_cells, since)
+        if trace:
+            history = [record for record in history if record.monotonic_ns < trace[0].monotonic_ns]
+        offset = time.time_ns() - time.monotonic_ns()
+        return [format_record(item, max(0, item.monotonic_ns + offset)) for item in history + trace]
+
+    def _store(self, data: bytes, unix_ms: int, kind: SaveKind) -> Save:
+        if not _has_space(self._state_dir, len(data) + FREE_BYTES_MIN):
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        with suppress(FileExistsError):
+            os.mkdir(SUBDIRECTORY, _DIRECTORY_MODE, dir_fd=self._state_dir)
+        with self._open_directory() as directory:
+            saves = list_saves(directory)
+            save = Save(saves[-1].number + 1 if saves else 1, unix_ms, *self._process, kind)
+            try:
+                write_file(directory, save.name, data)
+                os.fsync(self._state_dir)
+            except OSError:
+                with suppress(OSError):  # or else each retry after a failed sync would add a file
+                    os.unlink(save.name, dir_fd=directory)
+                raise
+            for outdated in set(saves).difference(select_retained([*saves, save])):
+                with suppress(OSError):
+                    os.unlink(outdated.name, dir_fd=directory)
+            remove_temporary_files(directory)
+        return save
+
+    @contextmanager
+    def _open_directory(self) -> Iterator[int]:
+        flags = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+        directory = os.open(SUBDIRECTORY, flags, dir_fd=self._state_dir)
+        try:
+            yield directory
+        finally:
+            os.close(directory)
+
+
+# -- Crash dumper process --------------------------------------------------------------------------
+
 
 RING: Final = 3
 SOCKET: Final = 4

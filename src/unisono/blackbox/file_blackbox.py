@@ -18,9 +18,9 @@ from unisono._base.limits import LOG_FLUSH_SECONDS_MAX
 from unisono._base.log_events import Level
 from unisono._os import forks
 from unisono.blackbox.control import PRIORITIES
+from unisono.blackbox.dump import DIED, REQUESTED, encode_dump
 from unisono.blackbox.limits import FAULT_REPORT_BYTES
 from unisono.blackbox.recorder import Blackbox
-from unisono.blackbox.wire.dump_file import DIED, REQUESTED, encode_dump
 
 CURRENT: Final = "member.blackbox"
 """The file of the running member. It is removed by a stop on request."""

@@ -7,10 +7,7 @@ crash dump ends with the fault report, or with a note that there was none.
 from typing import Final
 
 from unisono._base.log_events import LOG_MESSAGES, Level, LogEvent
-from unisono.blackbox.wire.dump import Dump
-from unisono.blackbox.wire.dump_file import DIED
-from unisono.blackbox.wire.entry import PRIORITIES, Entry
-from unisono.blackbox.wire.ring import EVENT_PRIORITY, BlackboxRecord
+from unisono.blackbox.dump import DIED, EVENT_PRIORITY, PRIORITIES, BlackboxRecord, Dump, Entry
 
 TRACE: Final = 8
 CRIT: Final = 2

@@ -8,6 +8,8 @@ Never record payloads or keys: only log events and text that may appear in the l
 """
 
 import faulthandler
+import fcntl
+import mmap
 import os
 import struct
 import time
@@ -15,14 +17,22 @@ from collections.abc import Callable, Container
 from typing import Final, NamedTuple, Protocol, TypeAlias
 
 from unisono._base.errors import UsageError
+from unisono._base.ids import SECOND
 from unisono._base.limits import BLACKBOX_CELLS_MAX
-from unisono._base.log_events import Log, LogEvent
+from unisono._base.log_events import LOG_MESSAGES, Level, Log, LogEvent
 from unisono._os import forks
+from unisono._os.linux.syscalls import (
+    F_ADD_SEALS,
+    F_SEAL_GROW,
+    F_SEAL_SEAL,
+    F_SEAL_SHRINK,
+    MFD_ALLOW_SEALING,
+    MFD_CLOEXEC,
+    memfd_create,
+)
 from unisono._os.process_identity import boot_id, start_ticks
-from unisono.blackbox.limits import BLACKBOX_CELLS, FAULT_REPORT_BYTES
-from unisono.blackbox.sealed_memory import SealedMemory
-from unisono.blackbox.wire.dump_file import CELL_BYTES
-from unisono.blackbox.wire.ring import (
+from unisono.blackbox.dump import (
+    CELL_BYTES,
     CELL_LAYOUT,
     EVENT_CELL,
     EVENT_LAYOUT,
@@ -34,6 +44,44 @@ from unisono.blackbox.wire.ring import (
     encode_header,
     encode_record,
 )
+from unisono.blackbox.limits import BLACKBOX_CELLS, FAULT_REPORT_BYTES
+
+# -- Sealed memory ---------------------------------------------------------------------------------
+# Anonymous shared memory that cannot be resized, based on memfd_create(2) and file seals.
+#
+# Unlike libqb's files in /dev/shm, the memory has no name that could collide. All pages are allocated
+# up front, so a later write cannot raise SIGBUS.
+
+
+SEALS: Final = F_SEAL_SHRINK | F_SEAL_GROW | F_SEAL_SEAL
+
+
+class SealedMemory:
+    """A sealed memfd and its mapping."""
+
+    __slots__ = ("_mapping", "descriptor", "view")
+
+    def __init__(self, label: str, size: int) -> None:
+        """Allocate `size` bytes, or raise OSError. `label` appears only in /proc/PID/fd."""
+        self.descriptor = memfd_create(label, MFD_CLOEXEC | MFD_ALLOW_SEALING)
+        try:
+            os.posix_fallocate(self.descriptor, 0, size)
+            fcntl.fcntl(self.descriptor, F_ADD_SEALS, SEALS)
+            self._mapping = mmap.mmap(self.descriptor, size, flags=mmap.MAP_SHARED)
+        except BaseException:
+            os.close(self.descriptor)
+            raise
+        self.view = memoryview(self._mapping)
+
+    def close(self) -> None:
+        """Unmap and close the memory. It persists while other processes have it open."""
+        self.view.release()
+        self._mapping.close()
+        os.close(self.descriptor)
+
+
+# -- Recorder --------------------------------------------------------------------------------------
+
 
 Listener: TypeAlias = Callable[[Log], None]
 _CLOSED_BUFFER: Final = memoryview(bytearray())
@@ -288,3 +336,54 @@ class Blackbox:
 
 
 _EMPTY_CELL: Final = bytes(CELL_BYTES)
+
+
+# -- History ---------------------------------------------------------------------------------------
+# The history: a second, small recorder for the events that explain an outage.
+#
+# A busy ring overwrites the main recorder within seconds. The history omits routine events and
+# rate-limits each of the others, so that it still covers the last minute.
+
+
+HISTORY_CELLS: Final = 8_192
+BURST_MAX: Final = 64
+"""The number of events of one kind after which only one per second is recorded."""
+NOTABLE_EVENTS: Final = frozenset(
+    (
+        *(event for event, message in LOG_MESSAGES.items() if message.level >= Level.INFO),
+        LogEvent.CONSENSUS_TIMEOUT,
+        LogEvent.NODE_LEAVING,
+        LogEvent.PEER_GONE,
+        LogEvent.STATE_ENTERED,
+        LogEvent.TIMER_LATE,
+    )
+)
+"""The events that belong in the history, whatever the log level is."""
+
+
+class History:
+    """A recorder with a token bucket for each kind of event, and one for all log lines."""
+
+    __slots__ = ("_full_at", "recorder")
+
+    def __init__(self, node_id: int, report: Callable[[Log], None]) -> None:
+        self.recorder = Blackbox(node_id, cells=HISTORY_CELLS, report=report)
+        self._full_at: dict[LogEvent | None, int] = {}
+
+    def record(self, entry: Log) -> None:
+        """Record one of `NOTABLE_EVENTS`."""
+        if self._admit(entry.event):
+            self.recorder.record(entry.event, entry.a, entry.b, entry.text)
+
+    def log(self, priority: int, subsystem: str, text: str) -> None:
+        """Record a log line."""
+        if self._admit(None):
+            self.recorder.log(priority, subsystem, text)
+
+    def _admit(self, kind: LogEvent | None) -> bool:
+        now = time.monotonic_ns()
+        full_at = max(self._full_at.get(kind, now), now) + SECOND
+        if full_at > now + BURST_MAX * SECOND:
+            return False
+        self._full_at[kind] = full_at
+        return True

@@ -21,15 +21,19 @@ from unisono._base.event import event
 from unisono._os.command import EXIT_FAILED, CommandParser, report_error
 from unisono._os.process_identity import boot_id, start_ticks
 from unisono.ais.paths import ais_status_endpoint
-from unisono.blackbox.dump_directory import DUMP_SIGNAL, dump_prefix, dump_subdirectory, list_dumps
+from unisono.blackbox.dump import DIED, PRIORITIES, REQUESTED, Dump, Entry, decode_dump, is_dump
+from unisono.blackbox.dump_directory import (
+    DUMP_SIGNAL,
+    SUBDIRECTORY,
+    dump_prefix,
+    dump_subdirectory,
+    list_dumps,
+    list_saves,
+)
 from unisono.blackbox.file_blackbox import CURRENT, PREVIOUS, to_dump
 from unisono.blackbox.formatting import format_records
+from unisono.blackbox.libqb import decode_libqb, encode_libqb, is_libqb
 from unisono.blackbox.limits import LIBQB_DUMP_BYTES_MAX
-from unisono.blackbox.save_directory import SUBDIRECTORY, list_saves
-from unisono.blackbox.wire.dump import Dump, decode_dump, is_dump
-from unisono.blackbox.wire.dump_file import DIED, REQUESTED
-from unisono.blackbox.wire.entry import PRIORITIES, Entry
-from unisono.blackbox.wire.libqb import decode_libqb, encode_libqb, is_libqb
 from unisono.engine.client.core import cs_error
 from unisono.engine.client.daemon_status import find_process
 from unisono.engine.client.discovery import status_endpoint

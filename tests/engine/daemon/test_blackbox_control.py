@@ -20,10 +20,10 @@ from tests.support import forked
 from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.log_events import Log, LogEvent
 from unisono._os.linux.syscalls import pidfd_open
-from unisono.blackbox import save_driver
+from unisono.blackbox import control as save_driver
 from unisono.blackbox.control import BlackboxControl
+from unisono.blackbox.dump_directory import SUBDIRECTORY
 from unisono.blackbox.recorder import Blackbox
-from unisono.blackbox.save_directory import SUBDIRECTORY
 from unisono.cli.blackbox import run
 
 SECONDS_MAX = 60

@@ -12,11 +12,16 @@ import pytest
 from unisono._base.errors import UsageError
 from unisono._base.log_events import Log, LogEvent
 from unisono.blackbox import recorder as module
+from unisono.blackbox.dump import (
+    CELL_BYTES,
+    REQUESTED,
+    TEXT_CELLS_MAX,
+    Dump,
+    decode_dump,
+    encode_dump,
+)
 from unisono.blackbox.formatting import format_records
 from unisono.blackbox.recorder import Blackbox
-from unisono.blackbox.wire.dump import Dump, decode_dump
-from unisono.blackbox.wire.dump_file import CELL_BYTES, REQUESTED, encode_dump
-from unisono.blackbox.wire.ring import TEXT_CELLS_MAX
 
 CELLS = 64
 

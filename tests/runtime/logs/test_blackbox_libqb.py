@@ -8,10 +8,9 @@ import pytest
 
 from tests.support.cases import in_one_test
 from unisono._base.errors import WireError
+from unisono.blackbox.dump import Entry
+from unisono.blackbox.libqb import MARKER, decode_libqb, encode_libqb, is_libqb, render
 from unisono.blackbox.limits import BLACKBOX_DEFECTS_MAX, LIBQB_MESSAGE_BYTES_MAX, PRINTF_WIDTH_MAX
-from unisono.blackbox.wire.entry import Entry
-from unisono.blackbox.wire.libqb import MARKER, decode_libqb, encode_libqb, is_libqb
-from unisono.blackbox.wire.printf import render
 
 VECTORS = Path(__file__).parents[2] / "vectors" / "blackbox"
 MUTATIONS = [2_000, pytest.param(100_000, marks=pytest.mark.slow)]

@@ -7,32 +7,31 @@ import pytest
 
 from tests.support.cases import in_one_test
 from unisono._base.errors import WireError
+from unisono.blackbox.dump import (
+    BLOCK_BYTES,
+    CELL_BYTES,
+    CELL_LAYOUT,
+    DIED,
+    KIND_EVENT,
+    KIND_SKIP,
+    KIND_TEXT,
+    PREAMBLE_BYTES,
+    RING_HEADER_BYTES,
+    TEXT_CELLS_MAX,
+    BlackboxRecord,
+    Dump,
+    RingHeader,
+    decode_dump,
+    decode_header,
+    encode_dump,
+    encode_header,
+    encode_record,
+)
 from unisono.blackbox.limits import (
     BLACKBOX_NAME_BYTES_MAX,
     BLACKBOX_TEXT_BYTES_MAX,
     FAULT_REPORT_BYTES,
     FAULT_REPORT_LINES_MAX,
-)
-from unisono.blackbox.wire.dump import Dump, decode_dump
-from unisono.blackbox.wire.dump_file import (
-    BLOCK_BYTES,
-    CELL_BYTES,
-    DIED,
-    PREAMBLE_BYTES,
-    RING_HEADER_BYTES,
-    encode_dump,
-)
-from unisono.blackbox.wire.ring import (
-    CELL_LAYOUT,
-    KIND_EVENT,
-    KIND_SKIP,
-    KIND_TEXT,
-    TEXT_CELLS_MAX,
-    BlackboxRecord,
-    RingHeader,
-    decode_header,
-    encode_header,
-    encode_record,
 )
 
 CELLS = 160

@@ -13,22 +13,20 @@ import pytest
 from unisono._base.ids import MS, SECOND
 from unisono._base.log_events import Log, LogEvent
 from unisono._os.process_identity import boot_id
-from unisono.blackbox import spawn
-from unisono.blackbox.dump_directory import write_dump
-from unisono.blackbox.history import HISTORY_CELLS, History
-from unisono.blackbox.recorder import Blackbox
-from unisono.blackbox.save_directory import (
+from unisono.blackbox import crash_dumper as spawn
+from unisono.blackbox.control import BURST_MAX, NEVER, SaveSchedule
+from unisono.blackbox.crash_dumper_process import SaveWriter
+from unisono.blackbox.dump import HEADER_BYTES, DamageReport, Entry, decode_cells, read_newest
+from unisono.blackbox.dump_directory import (
     SUBDIRECTORY,
     Save,
     SaveKind,
     list_saves,
     select_retained,
+    write_dump,
 )
-from unisono.blackbox.save_schedule import BURST_MAX, NEVER, SaveSchedule
-from unisono.blackbox.save_writer import SaveWriter
-from unisono.blackbox.wire.entry import DamageReport, Entry
-from unisono.blackbox.wire.libqb import decode_libqb, encode_libqb
-from unisono.blackbox.wire.ring import HEADER_BYTES, decode_cells, read_newest
+from unisono.blackbox.libqb import decode_libqb, encode_libqb
+from unisono.blackbox.recorder import HISTORY_CELLS, Blackbox, History
 from unisono.cli.blackbox import newest_dump
 from unisono.cli.doctor import last_minute
 from unisono.cli.doctor.last_minute import format_last_minute, read_last_minutes

@@ -19,7 +19,7 @@ from tests.system.life import listing
 from tests.system.life.daemons import Daemon, DaemonSetup, forked
 from tests.system.life.load import load
 from tests.system.life.sandbox import NOBODY, PIDS_MIN, reap, run_in_sandbox, set_next_pid
-from unisono.blackbox.wire.dump import decode_dump
+from unisono.blackbox.dump import decode_dump
 
 DUMPER_SECONDS_MAX = 60.0
 PROBE_OPTIONS = (("-v",), ("-t",), ("-f",), ())

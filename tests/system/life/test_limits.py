@@ -14,7 +14,7 @@ from tests.system.life.daemons import DaemonSetup, forked
 from tests.system.life.pid_reuse import DUMPER_SECONDS_MAX, dumpers
 from tests.system.life.sandbox import NOBODY, run_in_sandbox
 from unisono._os.linux.process import set_priority
-from unisono.blackbox.spawn import spawn_module
+from unisono.blackbox.crash_dumper import spawn_module
 
 pytestmark = pytest.mark.root
 PRIORITY = "Could not raise the priority:"

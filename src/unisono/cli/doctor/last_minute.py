@@ -12,8 +12,8 @@ from typing import Final, TypedDict
 from unisono._base.errors import UnisonoError
 from unisono._os.command import printable
 from unisono._os.process_identity import boot_id, start_ticks
-from unisono.blackbox.history import NOTABLE_EVENTS
-from unisono.blackbox.save_directory import (
+from unisono.blackbox.dump import PRIORITIES, Entry
+from unisono.blackbox.dump_directory import (
     RELEVANT_SECONDS,
     SUBDIRECTORY,
     Save,
@@ -21,8 +21,8 @@ from unisono.blackbox.save_directory import (
     incarnation_of,
     list_saves,
 )
-from unisono.blackbox.wire.entry import PRIORITIES, Entry
-from unisono.blackbox.wire.libqb import decode_libqb
+from unisono.blackbox.libqb import decode_libqb
+from unisono.blackbox.recorder import NOTABLE_EVENTS
 from unisono.cli.blackbox import read_file
 
 READ_SECONDS_MAX: Final = 10.0

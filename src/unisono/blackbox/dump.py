@@ -1,8 +1,10 @@
-"""The layout of the recorder's ring buffer: a header, 40-byte cells and a fault report area.
+"""Encoding and decoding of blackbox dumps.
 
-This is version 1, little-endian. Unlike in libqb's lib/ringbuffer.c, the shared memory holds no
-indexes. Each cell instead stores its sequence number in its first and last field, and cell n is at
-index n modulo the number of cells. A torn, stale or misplaced cell is therefore detectable.
+This covers version 1 of Unisono's ring buffer and dump formats, and libqb's dump format in version
+2 and its predecessor (lib/log_blackbox.c, lib/ringbuffer.c and lib/log_format.c).
+
+Decoders never trust an index or length found in a dump. They return the valid parts along with a
+report of the damage, and raise WireError only if the dump is unreadable as a whole.
 """
 
 from bisect import bisect_left
@@ -15,15 +17,144 @@ from unisono._base.errors import WireError
 from unisono._base.event import event
 from unisono._base.limits import BLACKBOX_CELLS_MAX
 from unisono.blackbox.limits import (
+    BLACKBOX_DEFECTS_MAX,
     BLACKBOX_NAME_BYTES_MAX,
     BLACKBOX_TEXT_BYTES_MAX,
     FAULT_REPORT_BYTES,
+    FAULT_REPORT_LINES_MAX,
 )
-from unisono.blackbox.wire.dump_file import CELL_BYTES, RING_HEADER_BYTES
-from unisono.blackbox.wire.entry import DamageReport
 
-MAGIC: Final = b"UNIFLT\r\n"
+# -- Dump file -------------------------------------------------------------------------------------
+# The layout of a dump file: a preamble, a copy of the ring buffer, and checksums.
+#
+# This is version 1, little-endian. Each block of 128 cells has its own CRC32, so corruption loses
+# only that block. libqb's qb_log_blackbox_write_to_file writes no checksums.
+#
+# Keep the imports minimal: the crash dumper loads this module and then idles for months.
+
+
+MAGIC: Final = b"UNIDMP\r\n"
 VERSION: Final = 1
+PREAMBLE_LAYOUT: Final = Struct("<8sIIqqI")
+"""Magic, version, reason, monotonic and real time (ns), and a CRC32 of the preceding fields. The
+times are those of the dump request, or of the moment when the crash was detected.
+"""
+assert PREAMBLE_LAYOUT.size == 36
+PREAMBLE_BYTES: Final = 40
+RING_HEADER_BYTES: Final = 80
+"""Size of the ring buffer's header, padded so that the cells start at a multiple of 8."""
+CELL_BYTES: Final = 40
+BLOCK_CELLS: Final = 128
+BLOCK_BYTES: Final = BLOCK_CELLS * CELL_BYTES
+CRC_LAYOUT: Final = Struct("<I")
+
+DIED: Final = 1
+"""Dump reason: the process exited without notifying its crash dumper."""
+REQUESTED: Final = 2
+"""Dump reason: the dump was requested while the process was running."""
+
+
+def encode_dump(ring: bytes, reason: int, monotonic_ns: int, realtime_ns: int) -> bytes:
+    """Return a dump file for the raw contents of a ring buffer, without validating them."""
+    fields = PREAMBLE_LAYOUT.pack(MAGIC, VERSION, reason, monotonic_ns, realtime_ns, 0)
+    fields = fields[: -CRC_LAYOUT.size]
+    preamble = (fields + CRC_LAYOUT.pack(crc32(fields))).ljust(PREAMBLE_BYTES, b"\0")
+    view = memoryview(ring)
+    checksums = (
+        CRC_LAYOUT.pack(crc32(view[offset : offset + BLOCK_BYTES]))
+        for offset in range(RING_HEADER_BYTES, len(ring), BLOCK_BYTES)
+    )
+    return b"".join((preamble, ring, *checksums))
+
+
+# -- Entry -----------------------------------------------------------------------------------------
+# The entry type and damage report shared by the Unisono and libqb dump formats.
+#
+# Entries mirror struct qb_log_callsite in libqb's include/qb/qblog.h.
+
+
+PRIORITIES: Final = (
+    "emerg", "alert", "crit", "error", "warning", "notice", "info", "debug", "trace",
+)  # fmt: skip
+"""libqb's priority names, indexed by priority."""
+
+
+@event
+class Entry:
+    """One line of a dump. `when_ns` is Unix time; `priority` is as in syslog(3), 8 for trace."""
+
+    when_ns: int
+    priority: int
+    function: str
+    line: int
+    tag: int
+    text: str
+
+
+class DamageReport:
+    """The defects found in a dump. The first few are described and the rest only counted."""
+
+    __slots__ = ("defects", "omitted")
+
+    def __init__(self) -> None:
+        self.defects: list[str] = []
+        self.omitted = 0
+
+    def add(self, defect: str) -> None:
+        """Record a defect."""
+        if len(self.defects) < BLACKBOX_DEFECTS_MAX:
+            self.defects.append(defect)
+        else:
+            self.omitted += 1
+
+    def __bool__(self) -> bool:
+        return bool(self.defects)
+
+    def lines(self) -> list[str]:
+        """Return one line per defect, followed by the number of omitted ones, if any."""
+        more = [f"and {self.omitted} more"] if self.omitted else []
+        return [*self.defects, *more]
+
+
+# -- Fault report ----------------------------------------------------------------------------------
+# Parsing of the report that faulthandler writes after the cells on a fatal signal.
+#
+# The report is ASCII text padded with zeros. It contains file and function names but never values.
+# Corosync only logs the signal number (corosync_segv_handler in exec/main.c).
+
+
+_PREFIX: Final = "Fatal Python error: "
+_SIGNALS: Final = {
+    "Segmentation fault": "SIGSEGV",
+    "Bus error": "SIGBUS",
+    "Aborted": "SIGABRT",
+    "Illegal instruction": "SIGILL",
+    "Floating point exception": "SIGFPE",
+    "Floating-point exception": "SIGFPE",  # the spelling in newer Pythons
+}
+
+
+def decode_fault_report(area: bytes) -> list[str]:
+    """Return the non-blank lines of the fault report, up to a fixed maximum."""
+    text = area.partition(b"\0")[0].decode("ascii", errors="replace")
+    return [line for line in text.split("\n") if line.strip()][:FAULT_REPORT_LINES_MAX]
+
+
+def fatal_signal(lines: list[str]) -> str:
+    """Return the name of the signal in a fault report, or "" if it is not recognised."""
+    first = lines[0] if lines else ""
+    return _SIGNALS.get(first.removeprefix(_PREFIX), "") if first.startswith(_PREFIX) else ""
+
+
+# -- Ring ------------------------------------------------------------------------------------------
+# The layout of the recorder's ring buffer: a header, 40-byte cells and a fault report area.
+#
+# This is version 1, little-endian. Unlike in libqb's lib/ringbuffer.c, the shared memory holds no
+# indexes. Each cell instead stores its sequence number in its first and last field, and cell n is at
+# index n modulo the number of cells. A torn, stale or misplaced cell is therefore detectable.
+
+
+RING_MAGIC: Final = b"UNIFLT\r\n"
 KIND_EVENT: Final = 1
 """A single cell that holds a log event and its two integer fields."""
 KIND_TEXT: Final = 2
@@ -101,7 +232,7 @@ class BlackboxRecord:
 def encode_header(header: RingHeader) -> bytes:
     """Encode the ring buffer header, padded to HEADER_BYTES."""
     fields = (
-        MAGIC, VERSION, header.cells, CELL_BYTES, FAULT_REPORT_BYTES,
+        RING_MAGIC, VERSION, header.cells, CELL_BYTES, FAULT_REPORT_BYTES,
         header.boot_id, header.pid, header.node_id,
         header.start_ticks, header.monotonic_ns, header.realtime_ns,
     )  # fmt: skip
@@ -111,7 +242,7 @@ def encode_header(header: RingHeader) -> bytes:
 
 def decode_header(data: bytes) -> RingHeader:
     """Decode the ring buffer header. Raises WireError if it is damaged or unsupported."""
-    if len(data) < HEADER_BYTES or not data.startswith(MAGIC):
+    if len(data) < HEADER_BYTES or not data.startswith(RING_MAGIC):
         raise WireError("not a blackbox ring: the header is missing or has the wrong magic bytes")
     _, version, cells, cell_bytes, report_bytes, *rest, crc = HEADER_LAYOUT.unpack_from(data)
     if crc32(data[: HEADER_LAYOUT.size - _CRC.size]) != crc:
@@ -282,3 +413,77 @@ def _decode_record(cell: _Cell, cells: bytes, index: int) -> BlackboxRecord | No
         line, tag,
         body[name_end:].decode(errors="replace"),
     )  # fmt: skip
+
+
+# -- Dump ------------------------------------------------------------------------------------------
+# Decoding of Unisono's dump files, whose layout is defined in dump_file.py.
+#
+# Corruption loses only the affected block of cells; the other blocks are still decoded.
+
+
+@event
+class Dump:
+    """The decoded contents of a dump file."""
+
+    header: RingHeader
+    reason: int
+    monotonic_ns: int
+    realtime_ns: int
+    records: list[BlackboxRecord]
+    fault_report: list[str]
+    damage: DamageReport
+
+    @property
+    def signal(self) -> str:
+        """The name of the signal that killed the process, or "" if none was recorded."""
+        return fatal_signal(self.fault_report)
+
+    def when_ns(self, record: BlackboxRecord) -> int:
+        """Return a record's wall-clock time, using the clock offset at the time of the dump."""
+        return record.monotonic_ns - self.monotonic_ns + self.realtime_ns
+
+
+def is_dump(data: bytes) -> bool:
+    """Return True if `data` starts with the magic bytes of a Unisono dump."""
+    return data.startswith(MAGIC)
+
+
+def decode_dump(data: bytes) -> Dump:
+    """Decode the valid parts of a dump. Raises WireError if its 120 header bytes are invalid."""
+    if len(data) < PREAMBLE_BYTES or not is_dump(data):
+        raise WireError("not a blackbox dump: the header is missing or has the wrong magic bytes")
+    _, version, reason, monotonic_ns, realtime_ns, crc = PREAMBLE_LAYOUT.unpack_from(data)
+    if crc32(data[: PREAMBLE_LAYOUT.size - CRC_LAYOUT.size]) != crc:
+        raise WireError("the dump header is damaged (checksum mismatch)")
+    if version != VERSION or reason not in {DIED, REQUESTED}:
+        raise WireError(
+            f"unsupported dump version {version} or reason {reason}: expected version {VERSION} "
+            f"and reason {DIED} or {REQUESTED}"
+        )
+    header = decode_header(data[PREAMBLE_BYTES : PREAMBLE_BYTES + HEADER_BYTES])
+    damage = DamageReport()
+    start = PREAMBLE_BYTES + HEADER_BYTES
+    cells_bytes = header.cells * CELL_BYTES
+    content = _verify_blocks(data[start:], cells_bytes + FAULT_REPORT_BYTES, damage)
+    records = decode_cells(content[:cells_bytes], header.cells, damage)
+    fault_report = decode_fault_report(content[cells_bytes:])
+    return Dump(header, reason, monotonic_ns, realtime_ns, records, fault_report, damage)
+
+
+def _verify_blocks(data: bytes, content_bytes: int, damage: DamageReport) -> bytes:
+    """Return the cells and the fault report, with blocks that fail their checksum zeroed."""
+    blocks = -(-content_bytes // BLOCK_BYTES)
+    expected = content_bytes + blocks * CRC_LAYOUT.size
+    if len(data) != expected:
+        damage.add(f"expected {expected} bytes of content and checksums, got {len(data)}")
+    content = bytearray(data[:content_bytes].ljust(content_bytes, b"\0"))
+    for block in range(blocks):
+        start = block * BLOCK_BYTES
+        end = min(start + BLOCK_BYTES, content_bytes)
+        crc_offset = content_bytes + block * CRC_LAYOUT.size
+        if data[crc_offset : crc_offset + CRC_LAYOUT.size] != CRC_LAYOUT.pack(
+            crc32(content[start:end])
+        ):
+            damage.add(f"block {block} of {blocks} is damaged")
+            content[start:end] = bytes(end - start)
+    return bytes(content)
