@@ -21,7 +21,7 @@ from tests.interop.lab import CONF_PATH
 from tests.interop.netns import Network, run
 from tests.interop.secure_lab import encrypted_corosync, secure
 from unisono._base.ids import MS
-from unisono.engine.config.failover import recommended_timeout_ns
+from unisono.engine.config.timers import recommended_timeout_ns
 
 COROSYNC: Final = "corosync"
 UNISONO_KNET: Final = "unisono-knet"

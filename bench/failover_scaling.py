@@ -18,8 +18,8 @@ from typing import Final, TypedDict
 from tests.simulation.gray.cluster import GrayCluster, gray_cluster
 from tests.simulation.gray.deployment import Deployment
 from unisono._base.ids import MS, SECOND, NodeId
-from unisono.engine.config.failover import recommended_timeout_ns
-from unisono.engine.net.ust.wire.header import PacketType
+from unisono.engine.config.timers import recommended_timeout_ns
+from unisono.engine.net.ust.wire import PacketType
 from unisono.testing.simulator.checkers import Liveness
 from unisono.testing.simulator.fabric import packet_type
 

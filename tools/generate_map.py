@@ -34,7 +34,7 @@ the same code as the daemon. [Sans-I/O](explanation/machines.md) describes their
 
 ## Where to start reading
 
-* `engine/totem/states.py` has the states of a ring member and the transitions between them.
+* `engine/totem/context.py` has the states of a ring member and the transitions between them.
 * `engine/totem/ordering.py` is the ordering protocol; `token_visit.py` adds our optimisations.
 * `engine/services/cpg/` implements process groups on top of the ring.
 * `store/client/aio/cluster.py` is the entry point of the Python API.
@@ -83,9 +83,9 @@ start with `_engine`.
    PeerHealth.judge} gives up on the node. {engine/net/health/exclusions.py Exclusions.update}
    excludes it once their reports agree.
 2. **A new ring forms**, through the transitions in `engine/totem/ring.py`. It waits for
-   {engine/totem/gate.py Gate.awaited}, until the lost node must have given up its quorum.
+   {engine/totem/leases.py Gate.awaited}, until the lost node must have given up its quorum.
    {engine/totem/recovery.py Recovery} then gives all survivors the same messages.
-3. **The group changes.** {engine/services/cpg/service.py Cpg.sync_activate} removes the node's
+3. **The group changes.** {engine/services/cpg.py Cpg.sync_activate} removes the node's
    processes, and {_log/driver.py ReplicaDriver._handle} passes the new members to
    {_log/protocol/replica.py ReplicaCore.on_members}, which proposes a view.
 4. **The replicas change their view.** Each stores its promise and reports its log.

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from unisono._base.errors import UsageError
-from unisono.engine.net.links.datagram_batch import DatagramBatch
+from unisono.engine.net.links.events import DatagramBatch
 
 
 @given(st.binary(min_size=1, max_size=300), st.integers(1, 400))

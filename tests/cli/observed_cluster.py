@@ -10,7 +10,7 @@ from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.log_events import Log, LogEvent
 from unisono.cli.doctor.report import Commands, Report
 from unisono.cli.doctor.ring_rules import examine
-from unisono.engine.config.failover import recommended_timeout_ns
+from unisono.engine.config.timers import recommended_timeout_ns
 from unisono.engine.diagnosis import Observer, Reading
 from unisono.engine.limits import PAUSE_NS_MIN
 from unisono.engine.net.links.events import ControlReceived, Topic

@@ -9,7 +9,8 @@ from unisono._base.errors import ClusterError, ConnectionLost, CsError
 from unisono._base.ids import NodeId, Pid, RingId, RingSeq
 from unisono._os.linux.endpoint import Endpoint
 from unisono.engine.client.cmap_client import TYPE_NAMES
-from unisono.engine.wire.ipc import cfg, cfg_status, cmap, cpg, qb, quorum, votequorum
+from unisono.engine.wire.ipc import cfg, cmap, cpg, qb, quorum, votequorum
+from unisono.engine.wire.ipc import cfg as cfg_status
 from unisono.engine.wire.ipc.votequorum import InfoFlag
 
 LINE = re.compile(r"(\S+) \((\w+)\) = (.*)")

@@ -23,7 +23,7 @@ from unisono.cli.doctor.probes import Flow
 from unisono.cli.doctor.ring_rules import examine
 from unisono.engine import node_setup
 from unisono.engine.diagnosis.history import History
-from unisono.engine.diagnosis.missed_messages import MissedMessages
+from unisono.engine.diagnosis.observer import MissedMessages
 
 DROP, ACCEPT = {"drop": None}, {"accept": None}
 ETH0 = {

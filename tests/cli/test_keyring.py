@@ -7,7 +7,7 @@ import pytest
 from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
 from unisono.cli import keyring
-from unisono.engine.client.keyring import KeyringResponse
+from unisono.engine.client.request import KeyringResponse
 from unisono.engine.wire.stream_protocol import Verb
 
 

@@ -20,8 +20,7 @@ from unisono._os.linux.endpoint import peer_credentials
 from unisono.engine.values import Reason
 from unisono.engine.wire import stream_protocol
 from unisono.engine.wire.announcement import Announcement
-from unisono.engine.wire.batch import decode_batch
-from unisono.engine.wire.stream_protocol import Member
+from unisono.engine.wire.stream_protocol import Member, decode_batch
 
 RECEIVE_BYTES = 256 * 1024
 T = TypeVar("T")

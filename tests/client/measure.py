@@ -130,7 +130,7 @@ def in_memory(count: int) -> None:
     from tests.client.test_stream_core import drain, feed, joined
     from unisono.engine.client.core import AddResult
     from unisono.engine.wire import stream_protocol
-    from unisono.engine.wire.batch import encode_batch
+    from unisono.engine.wire.stream_protocol import encode_batch
 
     core, full = joined(), AddResult.FULL
     start = time.process_time()

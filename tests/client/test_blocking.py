@@ -18,11 +18,10 @@ from unisono import ClusterTimeout, blocking
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
 from unisono._base.limits import MESSAGE_BYTES_MAX
 from unisono.blocking import Batch, Gap, Message, Reason, View
-from unisono.engine.client.commits import CommitTracker
-from unisono.engine.client.core import State
+from unisono.engine.client.core import CommitTracker, State
 from unisono.engine.client.sync.backend import StreamConnection
 from unisono.engine.wire import stream_protocol
-from unisono.engine.wire.batch import decode_batch, encode_batch
+from unisono.engine.wire.stream_protocol import decode_batch, encode_batch
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ import unisono
 from tests.client.fake_daemon import FakeDaemon, daemon_in_thread
 from tests.client.waiting import block_until, run_until_idle, until
 from unisono import CommitUnknown, ConnectionLost, Gap, Message, UsageError, View, blocking
-from unisono.engine.client.limits import CLIENT_INBOX_BYTES_MAX
+from unisono.engine.client.core import CLIENT_INBOX_BYTES_MAX
 from unisono.engine.wire import stream_protocol
 
 SECONDS_MAX = 60

@@ -13,11 +13,11 @@ from tests.client.waiting import record_retries, run_until_idle, until
 from unisono import ClusterTimeout, Gap, GroupMember, Message, Reason, Ring, View
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX, MESSAGE_BYTES_MAX
-from unisono.engine.client.limits import CLIENT_INBOX_BYTES_MAX
+from unisono.engine.client.core import CLIENT_INBOX_BYTES_MAX
 from unisono.engine.client.stream import StreamCore
 from unisono.engine.values import Batch
 from unisono.engine.wire import stream_protocol
-from unisono.engine.wire.batch import encode_batch
+from unisono.engine.wire.stream_protocol import encode_batch
 
 
 @pytest.fixture

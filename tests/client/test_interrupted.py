@@ -20,7 +20,7 @@ from unisono import blocking
 from unisono._base.errors import ClusterError, UsageError
 from unisono.engine.values import Batch
 from unisono.engine.wire import stream_protocol
-from unisono.engine.wire.batch import decode_batch, encode_batch
+from unisono.engine.wire.stream_protocol import decode_batch, encode_batch
 
 PACKAGE = str(Path(blocking.__file__).parents[1])
 PEER_ADDRESSES_MAX = 1_000

@@ -16,11 +16,11 @@ from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
 from unisono._os.socket_driver import WatchedSocket
 from unisono._os.waiters import Waiters
 from unisono.engine.client.aio.stream import StreamConnection
-from unisono.engine.client.core import State
-from unisono.engine.client.limits import CLIENT_INBOX_BYTES_MAX
+from unisono.engine.client.core import CLIENT_INBOX_BYTES_MAX, State
 from unisono.engine.values import Batch, View
-from unisono.engine.wire import relay, stream_protocol
-from unisono.engine.wire.batch import decode_batch, encode_batch
+from unisono.engine.wire import stream_protocol
+from unisono.engine.wire import stream_protocol as relay
+from unisono.engine.wire.stream_protocol import decode_batch, encode_batch
 
 SocketPair: TypeAlias = tuple[StreamConnection, socket.socket]
 LARGE = bytes(range(256)) * 400

@@ -8,13 +8,12 @@ from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageErr
 from unisono._base.ids import NodeId, RingId, RingSeq
 from unisono._base.levels import Levels
 from unisono._base.limits import BATCH_BYTES_MAX, MESSAGE_BYTES_MAX
-from unisono.engine.client.core import AddResult, EncodedBatch, State
-from unisono.engine.client.limits import CLIENT_PENDING_QUERIES_MAX
+from unisono.engine.client.core import CLIENT_PENDING_QUERIES_MAX, AddResult, EncodedBatch, State
 from unisono.engine.client.stream import StreamCore
 from unisono.engine.values import Batch, Gap, GroupMember, Reason, Ring, View
 from unisono.engine.wire import stream_protocol
 from unisono.engine.wire.announcement import Announcement
-from unisono.engine.wire.batch import decode_batch, encode_batch
+from unisono.engine.wire.stream_protocol import decode_batch, encode_batch
 
 RING = RingId(NodeId(1), RingSeq(4))
 ME = stream_protocol.Member(NodeId(1), 100)

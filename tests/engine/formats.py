@@ -21,22 +21,32 @@ from unisono._base.log_events import LogEvent
 from unisono.blackbox import dump as dump_file
 from unisono.blackbox import dump as ring
 from unisono.engine import status
-from unisono.engine.config.changes import FINGERPRINTED, Change, Changes, fingerprint
-from unisono.engine.config.reload_interface import ConfigurationRead
+from unisono.engine.config.changes import (
+    FINGERPRINTED,
+    Change,
+    Changes,
+    ConfigurationRead,
+    fingerprint,
+)
 from unisono.engine.config.settings import Failover, KnetSettings, QuorumSettings, RingSettings
 from unisono.engine.daemon import nodelist_check
-from unisono.engine.diagnosis import wire as diagnosis
+from unisono.engine.diagnosis import exchange as diagnosis
 from unisono.engine.diagnosis.history import Incident, Subject
 from unisono.engine.net.health import reports as health
-from unisono.engine.net.knet.wire import packets as knet
+from unisono.engine.net.knet import wire as knet
 from unisono.engine.net.links.events import Topic
-from unisono.engine.net.ust.wire import fragments, handshake, header, records
-from unisono.engine.services.cfg.reload_reports import make_report
+from unisono.engine.net.ust import wire as fragments
+from unisono.engine.net.ust import wire as handshake
+from unisono.engine.net.ust import wire as header
+from unisono.engine.net.ust import wire as records
+from unisono.engine.services.reload import make_report
+from unisono.engine.totem import wire as lease
+from unisono.engine.totem import wire as srp
+from unisono.engine.totem.joins import Refusal, make_refusal, make_relay
 from unisono.engine.totem.leases import TERM_TICKS, TICKS_PER_TIMEOUT
-from unisono.engine.totem.refusals import Refusal, make_refusal, make_relay
-from unisono.engine.totem.wire import lease, srp
-from unisono.engine.totem.wire.srp import encode_join
-from unisono.engine.wire import batch, relay
+from unisono.engine.totem.wire import encode_join
+from unisono.engine.wire import stream_protocol as batch
+from unisono.engine.wire import stream_protocol as relay
 from unisono.engine.wire import stream_protocol as stream
 from unisono.engine.wire.announcement import Announcement
 from unisono.engine.wire.service import extension, keyring, reload

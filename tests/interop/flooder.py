@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from tests.engine.net.ust.mutations import forgeries
 from tests.interop.attacker import UDP_SEGMENT, Address, Spoofer
-from unisono.engine.net.ust.wire.header import HEADER_BYTES, Flag, PacketType
+from unisono.engine.net.ust.wire import HEADER_BYTES, Flag, PacketType
 
 PORT = 5405
 SEGMENTS_MAX = 64

@@ -18,8 +18,14 @@ from typing import Final, NamedTuple
 
 from tests.interop.attacker import Recorder, inside
 from unisono._base.errors import WireError
-from unisono.engine.net.ust.wire.fragments import FRAGMENT_HEADER_BYTES, decode_fragment
-from unisono.engine.net.ust.wire.header import HEADER_BYTES, Flag, PacketType, decode_header
+from unisono.engine.net.ust.wire import (
+    FRAGMENT_HEADER_BYTES,
+    HEADER_BYTES,
+    Flag,
+    PacketType,
+    decode_fragment,
+    decode_header,
+)
 
 FORGED_FRAGMENTS: Final = 4
 _SOL_PACKET, _PACKET_QDISC_BYPASS = 263, 20

@@ -7,7 +7,7 @@ from tests.interop.attacker import Recorder
 from tests.interop.lab import Lab
 from tests.interop.rings import assert_load_ordered
 from tests.interop.secure_lab import AUTHKEY, leaked, secure
-from unisono.engine.net.ust.wire.header import PacketType
+from unisono.engine.net.ust.wire import PacketType
 
 CLUSTER = "unison"
 GROUP = "the-secret-choir"

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from unisono.engine.daemon.watchdog import (
+from unisono.engine.daemon.host_monitor import (
     WDIOC_SETOPTIONS,
     WDIOC_SETTIMEOUT,
     WDIOS_DISABLECARD,

@@ -3,8 +3,7 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono.engine.core import NodeCore
-from unisono.engine.core.fair_queue import FairQueue
+from unisono.engine.core import FairQueue, NodeCore
 
 CORE: Final = (
     Mutant(

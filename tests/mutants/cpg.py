@@ -4,8 +4,8 @@ from typing import Final
 
 from tests.mutants.mutant import Mutant
 from unisono.engine.services.cpg import Cpg
-from unisono.engine.services.cpg.groups import Groups
-from unisono.engine.services.stream.client import StreamClient
+from unisono.engine.services.groups import Groups
+from unisono.engine.services.stream import StreamClient
 
 CPG: Final = (
     Mutant(

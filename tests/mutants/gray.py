@@ -4,8 +4,7 @@ from typing import Final, NamedTuple
 
 from tests.mutants.mutant import Mutant
 from unisono.engine.net.health.exclusions import Exclusions
-from unisono.engine.net.health.peer import PeerHealth
-from unisono.engine.net.health.quality import Quality
+from unisono.engine.net.health.peer import PeerHealth, Quality
 from unisono.engine.totem.ring import Ring
 
 

@@ -3,9 +3,8 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
+from unisono.engine.net.knet.crypto import HmacSeal, KeySlots
 from unisono.engine.net.knet.host import Host
-from unisono.engine.net.knet.key_slots import KeySlots
-from unisono.engine.net.knet.packet_seal import HmacSeal
 
 KNET: Final = (
     Mutant(

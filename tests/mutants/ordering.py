@@ -3,16 +3,12 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono.engine.totem.acknowledgements import Acknowledgements
 from unisono.engine.totem.delivery import Delivery
-from unisono.engine.totem.fast_path import TotemFastPath
-from unisono.engine.totem.machine import Totem
-from unisono.engine.totem.ordering import Ordering
-from unisono.engine.totem.retransmission import Retransmission
+from unisono.engine.totem.machine import Totem, TotemFastPath
+from unisono.engine.totem.ordering import Ordering, Retransmission
 from unisono.engine.totem.ring import Ring
 from unisono.engine.totem.sort_queue import SortQueue
-from unisono.engine.totem.token_hold import TokenHold
-from unisono.engine.totem.token_visit import TokenVisit
+from unisono.engine.totem.token_visit import Acknowledgements, TokenHold, TokenVisit
 
 ORDERING: Final = (
     Mutant(

@@ -5,8 +5,7 @@ from typing import Final
 from tests.mutants.mutant import Mutant
 from unisono.engine.totem.delivery import Delivery
 from unisono.engine.totem.ordering import Ordering
-from unisono.engine.totem.totempg_assembly import Assembler
-from unisono.engine.totem.totempg_send import SendQueue, _QueuedMessage
+from unisono.engine.totem.totempg import Assembler, SendQueue, _QueuedMessage
 
 PACKING: Final = (
     Mutant(

@@ -3,8 +3,8 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono.engine.services.cfg.reload import Reload
-from unisono.engine.services.votequorum.state import QuorumState
+from unisono.engine.services.reload import Reload
+from unisono.engine.services.votes import QuorumState
 
 WINDOW: Final = "reloads"
 READ: Final = "proposal.changes = result.changes"

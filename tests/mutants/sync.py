@@ -3,7 +3,7 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono.engine.services.cpg.joinlists import Joinlists
+from unisono.engine.services.cpg import Joinlists
 from unisono.engine.services.sync import Sync
 
 SYNC: Final = (

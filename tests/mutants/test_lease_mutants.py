@@ -8,8 +8,7 @@ import pytest
 from tests.engine.net.health.test_monitor import FAST
 from tests.engine.totem import test_leases as scenarios
 from tests.mutants.mutant import Mutant
-from unisono.engine.totem.gate import Gate
-from unisono.engine.totem.leases import Leases
+from unisono.engine.totem.leases import Gate, Leases
 from unisono.engine.totem.ring import Ring
 
 false_exit = partial(scenarios.test_false_report_of_an_exit_is_no_shortcut, FAST)

@@ -16,7 +16,7 @@ from tests.mutants.ordering import CARGO
 from tests.mutants.replication import REPLICATION
 from tests.mutants.search import CRASH_KINDS, is_caught, is_caught_in_conversation, run_with_mutant
 from tests.simulation.script import run_script
-from unisono.engine.totem.timers import Timers
+from unisono.engine.totem.context import Timers
 
 RECORDED = {result.mutant: result for result in results.load()}
 FALLBACK_SEEDS = range(1, 101)

@@ -4,7 +4,7 @@ from typing import Final
 
 from tests.mutants.mutant import Mutant
 from unisono.engine.quorum import Tally
-from unisono.engine.services.votequorum.state import QuorumState
+from unisono.engine.services.votes import QuorumState
 
 VOTEQUORUM: Final = (
     Mutant(

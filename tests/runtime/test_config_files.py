@@ -8,9 +8,8 @@ from tests.base.config.texts import conf, node
 from unisono._base.config.grammar import ConfigErrors
 from unisono._daemon.host import SystemResolver
 from unisono._daemon.instance import Instance
-from unisono.engine.config.changes import compare
-from unisono.engine.config.reload_interface import ReadConfiguration
-from unisono.engine.driver.config_files import make_config_loader, read_configuration
+from unisono.engine.config.changes import ReadConfiguration, compare
+from unisono.engine.driver.config_reloader import make_config_loader, read_configuration
 
 LOG = "logging {\nlogfile: /no/such/directory/log\n}"
 

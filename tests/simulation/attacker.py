@@ -11,9 +11,16 @@ from random import Random
 from typing import Final
 
 from unisono._base.ids import MS, SECOND, NodeId
-from unisono.engine.net.ust.wire.fragments import FRAGMENT_HEADER_BYTES
-from unisono.engine.net.ust.wire.handshake import ANSWER_BYTES, HELLO_BYTES
-from unisono.engine.net.ust.wire.header import HEADER_BYTES, MAGIC, VERSION, Flag, PacketType
+from unisono.engine.net.ust.wire import (
+    ANSWER_BYTES,
+    FRAGMENT_HEADER_BYTES,
+    HEADER_BYTES,
+    HELLO_BYTES,
+    MAGIC,
+    VERSION,
+    Flag,
+    PacketType,
+)
 from unisono.testing.simulator.fabric import Fabric, packet_type
 from unisono.testing.simulator.linked_node import LinkedNode, Origin
 from unisono.testing.simulator.network import corrupted

@@ -28,9 +28,9 @@ from unisono.engine.ipc_interface import (
 )
 from unisono.engine.services.readers import Bounds, Queue
 from unisono.engine.wire import stream_protocol
-from unisono.engine.wire.batch import decode_batch, encode_batch
 from unisono.engine.wire.ipc import cpg
 from unisono.engine.wire.ipc.qb import decode_status, message_id
+from unisono.engine.wire.stream_protocol import decode_batch, encode_batch
 from unisono.testing.simulator import trace
 from unisono.testing.simulator.checkers import Violation
 from unisono.testing.simulator.cluster import Cluster

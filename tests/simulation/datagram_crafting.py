@@ -9,7 +9,7 @@ from struct import Struct, unpack_from
 from typing import Final
 
 from unisono._base.ids import NodeId, RingId, RingSeq
-from unisono.engine.totem.wire import srp
+from unisono.engine.totem import wire as srp
 
 _HEADER_FIELDS: Final = {
     "magic": (0, "<H"),

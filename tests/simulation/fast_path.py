@@ -15,10 +15,10 @@ from typing import Any, Final
 
 from unisono._base.ids import Buffer, Nanos, NodeId
 from unisono._base.log_events import Log
-from unisono.engine.core.node_core import FastPath
+from unisono.engine.core import FastPath
 from unisono.engine.ring_interface import Delivered, Guarantee, Multicast
 from unisono.engine.totem import Totem
-from unisono.engine.totem.wire.single import MCAST_START
+from unisono.engine.totem.wire import MCAST_START
 from unisono.testing.simulator.checkers import Violation
 
 COMPARED_SEEDS: Final = 4

@@ -11,7 +11,7 @@ from typing import Final
 from tests.simulation.clients import ipc_of
 from unisono._base.ids import MS
 from unisono._base.log_events import LogEvent
-from unisono.engine.core.node_core import STALLED_CLIENT_POLL_NS
+from unisono.engine.core import STALLED_CLIENT_POLL_NS
 from unisono.engine.services.readers import INCIDENT_END_NS
 from unisono.testing.simulator import trace
 from unisono.testing.simulator.cluster import Cluster

@@ -13,9 +13,9 @@ from typing import Final
 from tests.simulation.knet_node import KnetNode, KnetOptions
 from unisono._base.ids import NodeId, RingId, RingSeq
 from unisono.engine.config.settings import RingSettings
-from unisono.engine.core.node_core import Services
-from unisono.engine.net.knet.packet_seal import PacketCrypto
-from unisono.engine.net.knet.wire.packets import Data, encode_packet
+from unisono.engine.core import Services
+from unisono.engine.net.knet.crypto import PacketCrypto
+from unisono.engine.net.knet.wire import Data, encode_packet
 from unisono.testing.simulator.checkers import Checker
 from unisono.testing.simulator.link_options import Addresses
 from unisono.testing.simulator.linked_cluster import LinkedCluster

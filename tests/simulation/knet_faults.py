@@ -7,7 +7,7 @@ from random import Random
 from typing import Final
 
 from tests.simulation.fault import Fault, FaultGenerator, FaultWindow, duration
-from unisono.engine.net.knet.packet_seal import CIPHERS, HASHES
+from unisono.engine.net.knet.crypto import CIPHERS, HASHES
 
 KEY_COUNT: Final = 3
 _HARMLESS: Final = frozenset({"write_crypto", "reload", "hint"})

@@ -8,23 +8,18 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import Any
 
-from unisono.engine.config.reload_interface import (
-    CryptoProposed,
-    CryptoReloaded,
-    CryptoStep,
-    CryptoStepDue,
-)
+from unisono.engine.config.changes import CryptoProposed, CryptoReloaded, CryptoStep, CryptoStepDue
 from unisono.engine.config.settings import KNET, KnetSettings, TransportSettings
-from unisono.engine.net.knet.context import KnetContext
-from unisono.engine.net.knet.events import (
+from unisono.engine.net.knet.crypto import (
     CryptoDiffers,
     ExpectCrypto,
     FinishCrypto,
+    KnetContext,
+    PacketCrypto,
     PrepareCrypto,
     SwitchCrypto,
 )
 from unisono.engine.net.knet.machine import KnetTransport
-from unisono.engine.net.knet.packet_seal import PacketCrypto
 from unisono.engine.net.links.link_config import Compression, LinkConfig
 from unisono.testing.simulator import trace
 from unisono.testing.simulator.files import READING_NS

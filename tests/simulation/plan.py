@@ -22,9 +22,9 @@ from tests.simulation.knet_node import KnetOptions
 from tests.simulation.workload import ClientAction, Message, plan_clients, plan_messages
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono._base.limits import KNET_FRAME_BYTES_MAX, SECURE_FRAME_BYTES_MAX
-from unisono.engine.config.failover import TIMEOUT_NS_MIN
 from unisono.engine.config.settings import UST, QuorumSettings, RingSettings
-from unisono.engine.net.knet.wire.packets import HOST_MAX
+from unisono.engine.config.timers import TIMEOUT_NS_MIN
+from unisono.engine.net.knet.wire import HOST_MAX
 from unisono.engine.net.ust.sender_keys import CIPHERS
 from unisono.testing.simulator.cluster import ring_settings
 from unisono.testing.simulator.network import NetworkOptions

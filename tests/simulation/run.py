@@ -31,7 +31,7 @@ from tests.simulation.plan import GRAY, KNET, RING, SECURE, Plan, Request, draw_
 from tests.simulation.workload import Message
 from unisono._base.ids import MS, NodeId
 from unisono.engine.config.settings import RingSettings, TransportSettings
-from unisono.engine.core.node_core import Services
+from unisono.engine.core import Services
 from unisono.engine.services import ServiceManager
 from unisono.testing.simulator import trace
 from unisono.testing.simulator.checkers import Checker, Violation, group_checkers, ring_checkers

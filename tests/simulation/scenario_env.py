@@ -16,7 +16,7 @@ from tests.simulation.trace_text import TraceText
 from unisono._base.ids import MS, NodeId
 from unisono._base.log_events import LogEvent
 from unisono.engine.config.settings import LINKED, QuorumSettings, RingSettings
-from unisono.engine.core.node_core import Services
+from unisono.engine.core import Services
 from unisono.engine.services import ServiceManager
 from unisono.engine.wire.service.header import GROUP_EXTENSION
 from unisono.testing.simulator.checkers import Checker, Liveness, group_checkers, ring_checkers

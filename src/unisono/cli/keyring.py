@@ -15,7 +15,7 @@ from unisono._base.limits import KEYRING_SECONDS_MAX
 from unisono._os.command import CommandParser, between, printable, report_error
 from unisono._os.linux.key_file import read_key_file
 from unisono.engine.client.discovery import stream_endpoint
-from unisono.engine.client.keyring import KeyringResponse, send_keyring_command
+from unisono.engine.client.request import KeyringResponse, send_keyring_command
 from unisono.engine.wire.stream_protocol import Verb
 from unisono.store.client.member_options import DEFAULT_NAMESPACE
 from unisono.store.client.url import Url, member_socket

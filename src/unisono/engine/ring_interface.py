@@ -6,12 +6,15 @@ Single-Ring Ordering and Membership Protocol".
 """
 
 from collections.abc import Mapping
-from dataclasses import field
+from dataclasses import dataclass, field
 from enum import Enum, IntEnum
+from typing import NamedTuple, TypeAlias
 
 from unisono._base.event import event
-from unisono._base.ids import Buffer, NodeId, RingId, Seq
+from unisono._base.ids import Buffer, ClientId, NodeId, RingId, Seq
 from unisono.engine.quorum import Electorate
+
+# -- Ring interface --------------------------------------------------------------------------------
 
 
 class Guarantee(IntEnum):
@@ -224,3 +227,82 @@ class Left:
 @event
 class Discard:
     """A request to drop the datagrams that the sockets queued while the process was paused."""
+
+
+# -- Keyring interface -----------------------------------------------------------------------------
+# Events that the services pass to the authkey rotation, in delivery order.
+#
+# The services and the secure transport both import this module, so neither has to import the other.
+
+
+@event
+class KeyringView:
+    """Notification that a regular configuration has been installed."""
+
+    members: tuple[NodeId, ...]
+
+
+@event
+class KeyringDelivered:
+    """A key rotation message delivered by the ring. `wire.service.keyring` decodes its `body`."""
+
+    origin: NodeId
+    body: bytes
+
+
+@event
+class KeyringRequested:
+    """An authorised local client's request to list or change the authkeys.
+
+    The fields mirror the stream protocol's KEYRING frame. The repr omits `argument`, which may be a
+    key.
+    """
+
+    client: ClientId
+    request: int
+    verb: int
+    is_forced: bool
+    timeout_ms: int
+    argument: bytes
+
+    def __repr__(self) -> str:
+        return f"KeyringRequested({self.client}, {self.verb}, {len(self.argument)} bytes)"
+
+
+# -- Link state ------------------------------------------------------------------------------------
+# The state of the links, as every transport reports it to the CFG and CMAP services.
+
+
+@dataclass(slots=True)
+class Latency:
+    """The round-trip times of a link's heartbeats. All are 0 until there is a sample."""
+
+    samples: int = 0
+    shortest_ns: int = 0
+    mean_ns: int = 0
+    """The moving average over `knet_ping_precision` samples, as libknet defines it."""
+    longest_ns: int = 0
+
+    def add(self, round_trip_ns: int, samples_max: int) -> None:
+        """Account for one more round trip."""
+        if round_trip_ns < self.shortest_ns or not self.samples:
+            self.shortest_ns = round_trip_ns
+        self.longest_ns = max(self.longest_ns, round_trip_ns)
+        self.samples = min(self.samples + 1, samples_max)
+        self.mean_ns += (round_trip_ns - self.mean_ns) // self.samples
+
+
+class LinkState(NamedTuple):
+    """The state of one link to a peer."""
+
+    is_up: bool
+    mtu_bytes: int
+    """The largest message that fits into one packet."""
+    changes: int = 0
+    """How often heartbeats have brought the link up or down. It starts as down."""
+    latency: Latency | None = None
+    """None if the transport has no heartbeats."""
+
+
+LinkStates: TypeAlias = Mapping[NodeId, Mapping[int, LinkState]]
+"""The links by peer and link number."""

@@ -19,7 +19,7 @@ from typing import Final
 from unisono._base.errors import ClusterError, ClusterTimeout, CsError, UsageError, WireError
 from unisono._base.holds import FAILURE_DETECTION_SECONDS, default_lease
 from unisono._base.ids import MS, SECOND, Pid
-from unisono.engine.client.cmap_settings import count_configured_nodes, read_failure_detection_ms
+from unisono.engine.client.cmap_client import count_configured_nodes, read_failure_detection_ms
 from unisono.engine.client.instance import find_instance
 from unisono.engine.client.quorum_watch import QuorumWatch
 from unisono.engine.client.service import Service

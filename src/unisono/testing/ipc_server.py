@@ -25,9 +25,10 @@ from unisono.engine.ipc_interface import (
 from unisono.engine.net.links.events import DIRECT_PREFIX
 from unisono.engine.services import ServiceManager
 from unisono.engine.services.readers import BOUNDS, Queue
-from unisono.engine.services.stream.relay import UNREAD_BYTES_MAX, Relay
-from unisono.engine.wire import relay, stream_protocol
-from unisono.engine.wire.batch import decode_batch
+from unisono.engine.services.stream import UNREAD_BYTES_MAX, Relay
+from unisono.engine.wire import stream_protocol
+from unisono.engine.wire import stream_protocol as relay
+from unisono.engine.wire.stream_protocol import decode_batch
 from unisono.testing.labels import Labels, connection_pid, strip_labels, visible_pid, visible_view
 from unisono.testing.simulated_socket import Direction, SimulatedSocket
 from unisono.testing.simulator import trace

@@ -12,7 +12,7 @@ from typing import Final
 
 from unisono._base.ids import Pid
 from unisono.engine.wire import stream_protocol
-from unisono.engine.wire.batch import decode_batch, encode_batch
+from unisono.engine.wire.stream_protocol import decode_batch, encode_batch
 
 _NUMBER: Final = Struct("<Q")
 CONNECTION_STEP: Final = 100_000

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.cases import in_one_test
 from unisono._base.ids import NodeId
-from unisono.engine.config.running_nodes import find_conflicts
+from unisono.engine.config.nodes import find_conflicts
 from unisono.engine.config.settings import (
     KNET,
     KnetSettings,

@@ -8,8 +8,8 @@ from tests.support.cases import in_one_test
 from unisono._base.ids import MS
 from unisono.engine.config import ConfigErrors
 from unisono.engine.config.settings import RingSettings
-from unisono.engine.totem.totempg_send import SendQueue, packet_capacity
-from unisono.engine.totem.wire.srp import MCAST_HEADER_BYTES
+from unisono.engine.totem.totempg import SendQueue, packet_capacity
+from unisono.engine.totem.wire import MCAST_HEADER_BYTES
 
 THREE = "".join(node(f"192.0.2.{n}", n) for n in (1, 2, 3))
 

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from unisono._base.errors import WireError
-from unisono.engine.wire.batch import (
+from unisono.engine.wire.stream_protocol import (
     batch_bytes,
     count_batch,
     decode_batch,

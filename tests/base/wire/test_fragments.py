@@ -3,8 +3,7 @@
 import pytest
 
 from unisono._base.errors import WireError
-from unisono.engine.wire.ipc.cpg import Fragment
-from unisono.engine.wire.ipc.fragments import Assembler
+from unisono.engine.wire.ipc.cpg import Assembler, Fragment
 
 FIRST, NEXT, LAST = Fragment
 

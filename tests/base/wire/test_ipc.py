@@ -15,7 +15,8 @@ from unisono._base.config.directive import ValueType
 from unisono._base.errors import CsError, UsageError, WireError
 from unisono._base.ids import NodeId, Pid, RingId, RingSeq
 from unisono._base.limits import CMAP_VALUE_BYTES_MAX
-from unisono.engine.wire.ipc import cfg, cfg_status, cmap, cpg, qb, quorum, votequorum
+from unisono.engine.wire.ipc import cfg, cmap, cpg, qb, quorum, votequorum
+from unisono.engine.wire.ipc import cfg as cfg_status
 
 VECTORS = Path(__file__).parents[2] / "vectors" / "ipc"
 TOKEN = re.compile(r"\[([zu]):(\d+)\]|([0-9a-f]{2})")

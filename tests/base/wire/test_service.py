@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import NodeId, Pid, RingId, RingSeq
-from unisono.engine.totem.wire.pg import decode_prefix
+from unisono.engine.totem.wire import decode_prefix
 from unisono.engine.wire.ipc.cpg import encode_name
 from unisono.engine.wire.service import cfg, cmap, cpg, extension, header, sync, votequorum
 

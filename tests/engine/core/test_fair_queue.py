@@ -3,7 +3,7 @@
 from collections import Counter
 
 from unisono._base.ids import ClientId
-from unisono.engine.core.fair_queue import FairQueue
+from unisono.engine.core import FairQueue
 from unisono.engine.ipc_interface import HoldClient, ReleaseClient
 from unisono.engine.ring_interface import Multicast
 

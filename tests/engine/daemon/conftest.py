@@ -34,7 +34,7 @@ from unisono.engine.config.settings import (
     TransportSettings,
 )
 from unisono.engine.daemon.node import Node
-from unisono.engine.driver import config_files
+from unisono.engine.driver import config_reloader as config_files
 from unisono.engine.driver.config_reloader import Load, no_config_file
 from unisono.engine.net.links import link
 from unisono.engine.net.ust import peer

@@ -15,10 +15,10 @@ from unisono._base.ids import SECOND
 from unisono._base.log_events import Log, LogEvent, LogMessage
 from unisono._daemon.instance import Instance
 from unisono._daemon.logs import DaemonLog
-from unisono.engine.config.reload_interface import ReadConfiguration
+from unisono.engine.config.changes import ReadConfiguration
 from unisono.engine.config.settings import Settings
 from unisono.engine.daemon.node import Node
-from unisono.engine.driver.config_files import make_config_loader
+from unisono.engine.driver.config_reloader import make_config_loader
 from unisono.engine.services.service import Handler
 from unisono.engine.wire.ipc.cmap import Map
 

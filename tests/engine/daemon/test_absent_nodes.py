@@ -9,7 +9,7 @@ import pytest
 from tests.engine.daemon.conftest import Ring
 from unisono._base.ids import NodeId
 from unisono._base.log_events import Log, LogEvent
-from unisono.engine.daemon.absent_nodes import (
+from unisono.engine.daemon.nodelist_check import (
     ABSENCE_TIMEOUT_SECONDS,
     POLL_INTERVAL_SECONDS,
     AbsentNodes,

@@ -14,11 +14,11 @@ from unisono._daemon.daemon import (
     IDLE_DATAGRAMS_PER_CHECK,
     IdleGarbageCollector,
 )
-from unisono.engine.ipc.processes import process_name
+from unisono.engine.ipc.server import process_name
 from unisono.engine.ring_interface import Delivered, Multicast
 from unisono.engine.services.readers import Bounds
 from unisono.engine.wire import stream_protocol
-from unisono.engine.wire.batch import encode_batch
+from unisono.engine.wire.stream_protocol import encode_batch
 
 SECONDS_MAX = 30
 

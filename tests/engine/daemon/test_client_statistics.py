@@ -7,9 +7,8 @@ from typing import cast
 from unisono._base.control import Credentials
 from unisono._base.ids import Pid
 from unisono.engine.daemon.client_statistics import PAUSES_KEPT, ClientStatistics, PauseStatistics
-from unisono.engine.ipc.clients import Clients
 from unisono.engine.ipc.connection import Connection
-from unisono.engine.ipc.processes import process_name
+from unisono.engine.ipc.server import Clients, process_name
 from unisono.engine.ipc_interface import Service
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from unisono._base.errors import StorageError
 from unisono._base.log_events import Log
-from unisono.engine.daemon.expected_votes_file import ExpectedVotesFile
+from unisono.engine.daemon.state_files import ExpectedVotesFile
 from unisono.engine.ipc_interface import ExpectedVotesStored, StoreExpectedVotes
 
 

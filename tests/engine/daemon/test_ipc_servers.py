@@ -8,7 +8,7 @@ from unittest.mock import Mock
 from unisono._base.control import Credentials
 from unisono._base.ids import Pid
 from unisono._daemon.instance import Instance
-from unisono.engine.daemon.ipc_servers import IpcServers
+from unisono.engine.daemon.node import IpcServers
 from unisono.engine.ipc.directory import ConnectionDirectory
 
 

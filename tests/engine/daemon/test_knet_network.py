@@ -12,8 +12,7 @@ import pytest
 from tests.support.loopback import LOOP
 from unisono._base.config.grammar import ConfigErrors
 from unisono._base.ids import NodeId
-from unisono.engine.config.changes import compare
-from unisono.engine.config.reload_interface import ConfigurationRead
+from unisono.engine.config.changes import ConfigurationRead, compare
 from unisono.engine.config.settings import (
     KNET,
     KnetSettings,
@@ -23,7 +22,7 @@ from unisono.engine.config.settings import (
     TransportSettings,
 )
 from unisono.engine.driver.knet_network import KnetNetwork
-from unisono.engine.net.knet.wire.packets import Ping, encode_clock, encode_packet
+from unisono.engine.net.knet.wire import Ping, encode_clock, encode_packet
 
 ME, PEER = f"{LOOP}.9.1", f"{LOOP}.9.2"
 PORT = 25605

@@ -20,7 +20,7 @@ from unisono._base.log_events import LogEvent
 from unisono._daemon import disk_writer
 from unisono.engine.client.aio import node as aio
 from unisono.engine.config.settings import QuorumSettings
-from unisono.engine.daemon.ring_id_file import RingIdFile
+from unisono.engine.daemon.state_files import RingIdFile
 
 WATCHED = (sys.executable, "-m", "tests.support.loop_io")
 ROOT = Path(__file__).parents[3]

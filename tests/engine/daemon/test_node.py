@@ -16,8 +16,8 @@ from unisono._base.log_events import LogEvent
 from unisono._daemon import disk_writer
 from unisono._daemon.logs import failure_text
 from unisono.engine.config.settings import WatchdogSettings
-from unisono.engine.daemon import ring_id_file
-from unisono.engine.daemon.ring_id_file import RingIdFile
+from unisono.engine.daemon import state_files as ring_id_file
+from unisono.engine.daemon.state_files import RingIdFile
 from unisono.engine.ipc_interface import Service, ShutDown
 
 SECONDS_MAX = 60

@@ -20,10 +20,10 @@ from unisono._base.config.grammar import ConfigErrors
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, NodeId
 from unisono._base.log_events import LogEvent
+from unisono.engine.config.changes import ConfigurationRead, ReadConfiguration
 from unisono.engine.config.load import LoadedConfig, load
-from unisono.engine.config.reload_interface import ConfigurationRead, ReadConfiguration
 from unisono.engine.config.settings import AccessSettings, QuorumSettings, RingSettings, Settings
-from unisono.engine.daemon.unresolved_names import retry_unresolved_names
+from unisono.engine.daemon.nodelist_check import retry_unresolved_names
 from unisono.engine.driver.config_reloader import ConfigReloader
 from unisono.engine.limits import PENDING_RELOADS_MAX
 

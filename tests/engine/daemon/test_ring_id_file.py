@@ -10,7 +10,7 @@ import threading
 
 import pytest
 
-from unisono.engine.daemon.ring_id_file import RingIdFile, RingIdFileError
+from unisono.engine.daemon.state_files import RingIdFile, RingIdFileError
 
 
 def test_missing_file_loads_as_zero(tmp_path):

@@ -1,7 +1,7 @@
 """Tests of the summary that `systemctl status` shows."""
 
 from unisono._base.log_events import Log, LogEvent
-from unisono.engine.daemon.status_line import StatusLine
+from unisono.engine.daemon.node import StatusLine
 
 
 def test_status_follows_members_and_quorum_until_the_node_stops():

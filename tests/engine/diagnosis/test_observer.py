@@ -9,14 +9,12 @@ from tests.support.cases import in_one_test
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.diagnosis import Observer, Reading
+from unisono.engine.diagnosis.exchange import SHARED_INCIDENTS_MAX, encode_incidents
 from unisono.engine.diagnosis.history import INCIDENTS_MAX, Incident, Subject
-from unisono.engine.diagnosis.peer_reports import SHARED_INCIDENTS_MAX
-from unisono.engine.diagnosis.series import POINTS_MAX
-from unisono.engine.diagnosis.wire import encode_incidents
-from unisono.engine.incidents import Kind
+from unisono.engine.diagnosis.observer import POINTS_MAX
 from unisono.engine.net.links.events import CONTROL_BYTES_MAX
-from unisono.engine.services.stream.diagnosis_size import limit_size
-from unisono.engine.status import Diagnosis
+from unisono.engine.services.stream import limit_size
+from unisono.engine.status import Diagnosis, Kind
 from unisono.engine.wire.stream_protocol import ANSWER_BYTES_MAX
 
 EPOCH_NS = 1_700_000_000 * SECOND

@@ -14,7 +14,7 @@ from tests.engine.embedded.cluster import SECONDS_MAX, members
 from unisono import Counter
 from unisono._base.ids import SECOND, NodeId
 from unisono.engine.config.settings import Settings
-from unisono.engine.core.node_core import NodeCore
+from unisono.engine.core import NodeCore
 from unisono.replication.links import Links
 from unisono.store.embedded import direct, running_member
 

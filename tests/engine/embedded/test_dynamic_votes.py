@@ -11,7 +11,7 @@ from tests.engine.services.quorum_world import Ring, World, settings
 from tests.support.cases import examples
 from unisono._base.ids import NodeId
 from unisono.engine.config.settings import QuorumSettings
-from unisono.engine.services.votequorum.state import QuorumState
+from unisono.engine.services.votes import QuorumState
 
 WALKS, STEPS = examples(20), 60
 

@@ -11,7 +11,7 @@ import unisono
 from tests.engine.embedded.cluster import SECONDS_MAX, members, until, wait_for_view
 from unisono._base.errors import ConnectionLost
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
-from unisono.engine.client.limits import CLIENT_INBOX_BYTES_MAX
+from unisono.engine.client.core import CLIENT_INBOX_BYTES_MAX
 from unisono.engine.client.stream import StreamCore
 from unisono.engine.limits import CLIENT_OUTPUT_BYTES_SLOW
 from unisono.engine.ring_interface import Leave

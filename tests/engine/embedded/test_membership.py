@@ -7,7 +7,7 @@ import pytest
 
 from tests.engine.embedded.test_peer_table import OTHERS, SEED, make_members
 from unisono._base.ids import MS, NodeId
-from unisono.engine.config.failover import recommended_timeout_ns
+from unisono.engine.config.timers import recommended_timeout_ns
 from unisono.store.embedded import membership
 from unisono.store.embedded.member import Member
 from unisono.store.embedded.membership import PeerTracker

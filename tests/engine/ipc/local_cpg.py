@@ -21,14 +21,14 @@ from unisono._base.errors import CsError, WireError
 from unisono._base.ids import ClientId, NodeId, Pid, RingId, RingSeq
 from unisono._base.log_events import Log
 from unisono._os.linux.endpoint import default_endpoint, instance_endpoint
-from unisono.engine.ipc.budget import DescriptorBudget
-from unisono.engine.ipc.clients import Clients
+from unisono.engine.ipc.connection import DescriptorBudget
 from unisono.engine.ipc.directory import sweep
 from unisono.engine.ipc.qb import QbServer
+from unisono.engine.ipc.server import Clients
 from unisono.engine.ipc.shm import ShmConnection
 from unisono.engine.ipc_interface import ClientConnected, ClientDisconnected, ClientRequest, Service
 from unisono.engine.wire.ipc import cfg, cpg, qb
-from unisono.engine.wire.ipc.shm import HEADER_BYTES
+from unisono.engine.wire.ipc.qb import HEADER_BYTES
 
 NODE = NodeId(7)
 RING = RingId(NODE, RingSeq(4))

@@ -1,6 +1,6 @@
 """Tests of the descriptor budget and each user's share of it."""
 
-from unisono.engine.ipc.budget import REFUSED, DescriptorBudget
+from unisono.engine.ipc.connection import REFUSED, DescriptorBudget
 from unisono.engine.limits import HANDSHAKES_PER_UID_MAX, UNAUTHORIZED_HANDSHAKES_MAX
 
 

@@ -13,9 +13,8 @@ from tests.support import forked
 from tests.support.allocations import allocating_less_than
 from unisono._os.linux.endpoint import pass_credentials, peer_credentials, receive_with_credentials
 from unisono._os.linux.syscalls import memfd_create
-from unisono.engine.ipc.futex import ADD_MAX, SharedWords
-from unisono.engine.ipc.semaphore import Semaphore, initial_semaphore
-from unisono.engine.wire.ipc.shm import SEMAPHORE_BYTES
+from unisono.engine.ipc.shm_ring import ADD_MAX, Semaphore, SharedWords, initial_semaphore
+from unisono.engine.wire.ipc.qb import SEMAPHORE_BYTES
 
 
 @pytest.fixture
@@ -136,7 +135,7 @@ def test_futex_survives_a_truncated_mapping(tmp_path: Path) -> None:
     """Touching the truncated page directly kills the process; accessing it by futex does not."""
     script = """
 import ctypes, faulthandler, mmap, os, sys
-from unisono.engine.ipc.futex import SharedWords
+from unisono.engine.ipc.shm_ring import SharedWords
 from unisono._os.linux.syscalls import memfd_create
 faulthandler.disable()
 fd = memfd_create("page")

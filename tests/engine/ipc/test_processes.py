@@ -10,8 +10,8 @@ import pytest
 
 from unisono._os.linux.endpoint import instance_endpoint
 from unisono.engine.client.qb_client import connect
-from unisono.engine.ipc.clients import Clients
 from unisono.engine.ipc.qb import QbServer
+from unisono.engine.ipc.server import Clients
 from unisono.engine.ipc.stream import StreamServer
 from unisono.engine.ipc_interface import ClientConnected, ClientDisconnected, ClientRequest, Service
 from unisono.engine.wire.ipc import cpg

@@ -13,10 +13,17 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.support.cases import examples
-from unisono.engine.ipc.futex import ADD_MAX
-from unisono.engine.ipc.semaphore import Semaphore
-from unisono.engine.ipc.shm_ring import Consumer, Producer, Ring, RingBroken, create_ring, open_ring
-from unisono.engine.wire.ipc.shm import (
+from unisono.engine.ipc.shm_ring import (
+    ADD_MAX,
+    Consumer,
+    Producer,
+    Ring,
+    RingBroken,
+    Semaphore,
+    create_ring,
+    open_ring,
+)
+from unisono.engine.wire.ipc.qb import (
     COMMITTED,
     FLOW_OFFSET,
     HEADER_BYTES,

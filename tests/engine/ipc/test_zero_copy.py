@@ -9,9 +9,8 @@ from pathlib import Path
 import pytest
 
 from unisono._base.errors import CsError, WireError
-from unisono.engine.ipc.budget import DescriptorBudget
+from unisono.engine.ipc.connection import DescriptorBudget, ZeroCopyBuffers
 from unisono.engine.ipc.directory import SHARED_MEMORY
-from unisono.engine.ipc.zero_copy import ZeroCopyBuffers
 from unisono.engine.limits import ZERO_COPY_BUFFERS_MAX
 from unisono.engine.wire.ipc import cpg
 from unisono.engine.wire.ipc.qb import decode_status

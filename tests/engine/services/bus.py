@@ -16,8 +16,7 @@ from unisono._base.config.directive import KeyValue, ValueType
 from unisono._base.control import Credentials
 from unisono._base.ids import ClientId, Nanos, NodeId, Pid, RingId, RingSeq, Seq
 from unisono._base.log_events import Log, LogEvent
-from unisono.engine.config.changes import Changes
-from unisono.engine.config.reload_interface import ReadConfiguration, SettingsChanged
+from unisono.engine.config.changes import Changes, ReadConfiguration, SettingsChanged
 from unisono.engine.config.settings import (
     UDPU,
     ConfigTexts,
@@ -58,10 +57,10 @@ from unisono.engine.services import ServiceManager
 from unisono.engine.services.manager import Request
 from unisono.engine.services.service import Effect, Service
 from unisono.engine.wire import stream_protocol as stream
-from unisono.engine.wire.batch import decode_batch, encode_batch
 from unisono.engine.wire.ipc import cpg as ipc
 from unisono.engine.wire.ipc.qb import check_reply, message_id
 from unisono.engine.wire.service.header import GROUP_EXTENSION
+from unisono.engine.wire.stream_protocol import decode_batch, encode_batch
 
 RingEvent: TypeAlias = Delivered | ConfigurationChanged
 NOW = Nanos(0)

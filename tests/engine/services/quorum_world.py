@@ -14,7 +14,7 @@ from unisono.engine.config.settings import (
     Settings,
     TransportSettings,
 )
-from unisono.engine.services.votequorum.state import QuorumState, Voter
+from unisono.engine.services.votes import QuorumState, Voter
 
 Ring = frozenset[NodeId]
 Event = Callable[["World"], "World"]

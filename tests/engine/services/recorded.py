@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from unisono._base.ids import NodeId, RingId, RingSeq
-from unisono.engine.totem.wire.pg import decode_prefix
+from unisono.engine.totem.wire import decode_prefix
 from unisono.engine.wire.service import cpg, sync
 
 VECTORS = Path(__file__).parents[2] / "vectors" / "totem"

@@ -16,9 +16,9 @@ from unisono.engine.ipc_interface import Service
 from unisono.engine.services.cpg import Cpg
 from unisono.engine.services.stream import Stream
 from unisono.engine.wire import stream_protocol as stream
-from unisono.engine.wire.batch import encode_batch
 from unisono.engine.wire.ipc import cfg, cmap, cpg, quorum, votequorum
 from unisono.engine.wire.ipc.qb import encode_request
+from unisono.engine.wire.stream_protocol import encode_batch
 
 RUNS = examples(25)
 STEPS = 250

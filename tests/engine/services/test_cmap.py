@@ -14,8 +14,7 @@ from unisono._base.config.directive import ValueType
 from unisono._base.control import Credentials, DumpReport, DumpRequested
 from unisono._base.errors import CsError
 from unisono._base.ids import NodeId, Pid
-from unisono.engine.config.changes import Changes
-from unisono.engine.config.reload_interface import ConfigurationRead, ReloadRequested
+from unisono.engine.config.changes import Changes, ConfigurationRead, ReloadRequested
 from unisono.engine.config.settings import ConfigTexts
 from unisono.engine.ipc_interface import KeysChanged, Service
 from unisono.engine.limits import (
@@ -193,7 +192,7 @@ def test_iteration_entries_are_limited_per_user(
     one, other, root = guest_of(bus), guest_of(bus), MapClient(bus)
     for name in (b"my.a", b"my.b", b"my.c"):
         root.put(name, ValueType.UINT8, 1)
-    monkeypatch.setattr("unisono.engine.services.cmap.service.CMAP_LISTED_KEYS_PER_USER_MAX", 5)
+    monkeypatch.setattr("unisono.engine.services.cmap.CMAP_LISTED_KEYS_PER_USER_MAX", 5)
 
     def begin(client: MapClient) -> tuple[int, int]:
         return cmap.decode_iter_init_reply(client.get(cmap.encode_iter_init(b"my.")))

@@ -11,18 +11,17 @@ from unisono._base.control import Credentials
 from unisono._base.errors import CsError
 from unisono._base.ids import NodeId, Pid
 from unisono._base.log_events import LogEvent
-from unisono.engine.config.changes import Changes
-from unisono.engine.config.reload_interface import ConfigurationRead, ReloadRequested
+from unisono.engine.config.changes import Changes, ConfigurationRead, ReloadRequested
 from unisono.engine.config.settings import KNET, AccessSettings, KnetSettings, TransportSettings
 from unisono.engine.ipc_interface import Service, ShutDown
 from unisono.engine.limits import ITERATIONS_PER_CLIENT_MAX
-from unisono.engine.link_state import LinkState
-from unisono.engine.ring_interface import Guarantee, Multicast
+from unisono.engine.ring_interface import Guarantee, LinkState, Multicast
 from unisono.engine.services import Role, ServiceManager, is_allowed
 from unisono.engine.services.cmap import Cmap
 from unisono.engine.services.service import ServiceContext
 from unisono.engine.wire.ipc import cfg as cfg_ipc
-from unisono.engine.wire.ipc import cfg_status, cmap
+from unisono.engine.wire.ipc import cfg as cfg_status
+from unisono.engine.wire.ipc import cmap
 from unisono.engine.wire.ipc.qb import decode_status, encode_request
 from unisono.engine.wire.service import cfg as wire
 from unisono.engine.wire.service import cmap as cmap_wire

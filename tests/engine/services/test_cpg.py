@@ -522,7 +522,7 @@ def test_iterations_are_limited_per_client() -> None:
 def test_iteration_entries_are_limited_per_user(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("unisono.engine.services.cpg.service.CPG_LISTED_PER_USER_MAX", 5)
+    monkeypatch.setattr("unisono.engine.services.cpg.CPG_LISTED_PER_USER_MAX", 5)
     bus = cluster(1)
     joined(bus, 1, 1)
     one, two = bus.libcpg(1), bus.libcpg(1)
@@ -579,7 +579,7 @@ def test_process_limit_applies_equally_on_all_nodes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     assert CPG_PROCESSES_MAX > 1_000
-    monkeypatch.setattr("unisono.engine.services.cpg.groups.CPG_PROCESSES_MAX", 3)
+    monkeypatch.setattr("unisono.engine.services.groups.CPG_PROCESSES_MAX", 3)
     bus = cluster(2)
     for pid in range(10, 20):
         payload = wire.encode_procjoin(b"g", pid, 1)

@@ -7,7 +7,7 @@ from tests.support.cases import in_one_test
 from unisono._base.ids import NodeId, Seq
 from unisono.engine.ipc_interface import NotifyAll
 from unisono.engine.ring_interface import Delivered
-from unisono.engine.services.cpg.service import Cpg
+from unisono.engine.services.cpg import Cpg
 from unisono.engine.wire.ipc import cpg as ipc
 from unisono.engine.wire.service import cpg as wire
 from unisono.engine.wire.service.header import GROUP_SERVICES

@@ -6,7 +6,7 @@ from tests.engine.services.bus import cluster
 from unisono._base.ids import NodeId, Pid
 from unisono.engine.limits import CPG_PROCESSES_MAX
 from unisono.engine.ring_interface import Multicast
-from unisono.engine.services.cpg.joinlists import Joinlists
+from unisono.engine.services.cpg import Joinlists
 from unisono.engine.wire.service import cpg as wire
 from unisono.engine.wire.service.cpg import Process
 from unisono.engine.wire.service.header import GROUP_SERVICES

@@ -9,8 +9,14 @@ from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
 from unisono._base.ids import NodeId, RingId, RingSeq, Seq
 from unisono.engine.config.settings import UST, SecureSettings
-from unisono.engine.keyring_interface import KeyringDelivered, KeyringRequested, KeyringView
-from unisono.engine.ring_interface import ConfigurationChanged, ConfigurationKind, Delivered
+from unisono.engine.ring_interface import (
+    ConfigurationChanged,
+    ConfigurationKind,
+    Delivered,
+    KeyringDelivered,
+    KeyringRequested,
+    KeyringView,
+)
 from unisono.engine.services import ServiceManager
 from unisono.engine.wire import stream_protocol as stream
 from unisono.engine.wire.service.extension import encode_keyring

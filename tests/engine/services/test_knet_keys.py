@@ -10,13 +10,13 @@ from unisono._base.config.directive import ValueType
 from unisono._base.errors import CsError
 from unisono._base.ids import MS
 from unisono._base.log_events import LogEvent
-from unisono.engine.config.changes import compare
-from unisono.engine.config.reload_interface import (
+from unisono.engine.config.changes import (
     ConfigurationRead,
     CryptoReloaded,
     CryptoStep,
     CryptoStepDue,
     ReloadRequested,
+    compare,
 )
 from unisono.engine.config.settings import (
     KNET,

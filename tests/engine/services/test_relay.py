@@ -8,9 +8,16 @@ import pytest
 from tests.engine.services.bus import StreamClient, cluster
 from unisono._base.errors import WireError
 from unisono._base.ids import ClientId, NodeId
-from unisono.engine.services.stream.relay import POLL_INTERVAL_NS, WINDOW_BYTES
+from unisono.engine.services.stream import POLL_INTERVAL_NS, WINDOW_BYTES
 from unisono.engine.wire import stream_protocol as stream
-from unisono.engine.wire.relay import DATA, DATAGRAM, FRAME, OFFER, PACKET, PAYLOAD_BYTES_MAX
+from unisono.engine.wire.stream_protocol import (
+    DATA,
+    DATAGRAM,
+    FRAME,
+    OFFER,
+    PACKET,
+    PAYLOAD_BYTES_MAX,
+)
 
 
 def frame(other: StreamClient, data: bytes) -> bytes:

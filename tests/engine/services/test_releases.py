@@ -10,8 +10,13 @@ from unisono._base.errors import CsError
 from unisono._base.ids import NO_RING, NodeId
 from unisono._base.levels import Levels
 from unisono._base.version import VERSION
-from unisono.engine.config.changes import FINGERPRINTED, Change, Changes, fingerprint
-from unisono.engine.config.reload_interface import ConfigurationRead
+from unisono.engine.config.changes import (
+    FINGERPRINTED,
+    Change,
+    Changes,
+    ConfigurationRead,
+    fingerprint,
+)
 from unisono.engine.config.settings import RingSettings
 from unisono.engine.services import ServiceManager
 from unisono.engine.wire import stream_protocol as stream

@@ -12,8 +12,14 @@ from unisono._base.errors import CsError, WireError
 from unisono._base.ids import NodeId
 from unisono._base.limits import RELOAD_REPORT_BYTES_MAX
 from unisono._base.log_events import LogEvent
-from unisono.engine.config.changes import Change, Changes, compare, fingerprint
-from unisono.engine.config.reload_interface import ConfigurationRead, ReloadRequested
+from unisono.engine.config.changes import (
+    Change,
+    Changes,
+    ConfigurationRead,
+    ReloadRequested,
+    compare,
+    fingerprint,
+)
 from unisono.engine.config.settings import QuorumSettings, Settings
 from unisono.engine.ipc_interface import ReopenLogs, Service
 from unisono.engine.limits import RELOAD_ATTEMPTS_MAX

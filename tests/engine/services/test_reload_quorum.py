@@ -20,8 +20,7 @@ from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND, NodeId
 from unisono.engine.config import ConfigErrors
-from unisono.engine.config.changes import compare, quorum_rules
-from unisono.engine.config.reload_interface import ConfigurationRead
+from unisono.engine.config.changes import ConfigurationRead, compare, quorum_rules
 from unisono.engine.config.settings import Settings
 from unisono.engine.ring_interface import Multicast
 from unisono.engine.services import ServiceManager

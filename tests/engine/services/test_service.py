@@ -7,9 +7,8 @@ from unisono._base.errors import CsError
 from unisono._base.ids import SECOND, Nanos, NodeId
 from unisono.engine.ring_interface import Delivered
 from unisono.engine.services import ServiceManager
-from unisono.engine.services.access import Role
 from unisono.engine.services.manager import SERVICES
-from unisono.engine.services.service import Connection, Handler, Service, ServiceContext
+from unisono.engine.services.service import Connection, Handler, Role, Service, ServiceContext
 from unisono.engine.wire.ipc.qb import decode_status, encode_request, encode_status
 from unisono.engine.wire.service.header import make_id
 

@@ -9,10 +9,8 @@ from tests.engine.services.test_cmap import EVERYTHING, MapClient, guest_of, not
 from unisono._base.config.directive import ValueType
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, Nanos, NodeId
-from unisono.engine.link_state import LinkState
-from unisono.engine.services.cmap import RingStatistics
-from unisono.engine.services.cmap.link_statistics import LinkStatistics
-from unisono.engine.services.cmap.statistics import INTERVAL_NS
+from unisono.engine.ring_interface import LinkState
+from unisono.engine.services.cmap_keys import INTERVAL_NS, LinkStatistics, RingStatistics
 from unisono.engine.wire.ipc import cmap
 from unisono.engine.wire.ipc.cmap import Map, Track
 from unisono.engine.wire.ipc.qb import decode_status

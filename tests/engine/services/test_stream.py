@@ -20,9 +20,9 @@ from unisono.engine.ring_interface import Guarantee, Multicast
 from unisono.engine.services.cpg import Cpg
 from unisono.engine.services.stream import Stream
 from unisono.engine.wire import stream_protocol as stream
-from unisono.engine.wire.batch import encode_batch
 from unisono.engine.wire.service import extension
 from unisono.engine.wire.service.header import GROUP_EXTENSION, GROUP_SERVICES
+from unisono.engine.wire.stream_protocol import encode_batch
 
 SendBatch = Callable[..., None]
 

@@ -23,7 +23,7 @@ from unisono.engine.ring_interface import (
 )
 from unisono.engine.totem import Start, Totem
 from unisono.engine.totem.ring_sequence import next_incarnation
-from unisono.engine.totem.wire.srp import RingMessage, decode
+from unisono.engine.totem.wire import RingMessage, decode
 
 SETTINGS = RingSettings(
     token_timeout_ns=1000 * MS,

@@ -8,9 +8,9 @@ import pytest
 from tests.engine.totem.ring import SETTINGS, Ring
 from unisono._base.errors import WireError
 from unisono._base.ids import MS, NodeId, RingId, RingSeq
-from unisono.engine.totem.slices import Slices
+from unisono.engine.totem import wire as srp
+from unisono.engine.totem.ordering import Slices
 from unisono.engine.totem.sort_queue import SortQueue
-from unisono.engine.totem.wire import srp
 
 ONE = NodeId(1)
 RING = RingId(ONE, RingSeq(4))

@@ -13,8 +13,8 @@ from tests.support.cases import examples, in_one_test, one_in
 from unisono._base.ids import NodeId
 from unisono.engine.ring_interface import Delivered, Guarantee, Multicast, SendAll, SubmitResult
 from unisono.engine.totem import Totem
-from unisono.engine.totem.totempg_send import packet_capacity
-from unisono.engine.totem.wire import srp
+from unisono.engine.totem import wire as srp
+from unisono.engine.totem.totempg import packet_capacity
 
 GROUP = b"g"
 LARGEST = packet_capacity(SETTINGS.net_mtu_bytes) - 2 - 4 - len(GROUP)

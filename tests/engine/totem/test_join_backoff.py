@@ -2,7 +2,7 @@
 
 from unisono._base.ids import SECOND, Nanos, NodeId
 from unisono._base.limits import NODES_MAX
-from unisono.engine.totem.join_backoff import DOUBLINGS_MAX, FREE_ATTEMPTS, JoinBackoff
+from unisono.engine.totem.joins import DOUBLINGS_MAX, FREE_ATTEMPTS, JoinBackoff
 
 RING = (NodeId(1), NodeId(2))
 OTHER = NodeId(9)

@@ -14,9 +14,8 @@ from unisono.engine.ipc_interface import KeysChanged
 from unisono.engine.net.links.events import Reconfigure
 from unisono.engine.ring_interface import LeaseReceived, NodeDown
 from unisono.engine.totem import ring
-from unisono.engine.totem.states import State
-from unisono.engine.totem.wire.lease import Kind, Lease, decode_lease, encode_lease
-from unisono.engine.totem.wire.srp import encode_commit
+from unisono.engine.totem.context import State
+from unisono.engine.totem.wire import Kind, Lease, decode_lease, encode_commit, encode_lease
 from unisono.testing.simulator import trace
 
 

@@ -37,13 +37,16 @@ from unisono.engine.ring_interface import (
     SyncFinished,
 )
 from unisono.engine.totem import TABLE, Input, Reconfigure, Start, State, Totem
-from unisono.engine.totem.acknowledgements import ACK_MEMBERS_MAX, ACK_TIMEOUT_NS
-from unisono.engine.totem.batching import BATCH_BYTES_MIN
+from unisono.engine.totem import wire as srp
 from unisono.engine.totem.leases import DELAYS_PER_TOKEN
 from unisono.engine.totem.recovery import Recovery
-from unisono.engine.totem.token_visit import REQUEST_AFTER_NS
-from unisono.engine.totem.wire import srp
-from unisono.engine.totem.wire.srp import (
+from unisono.engine.totem.token_visit import (
+    ACK_MEMBERS_MAX,
+    ACK_TIMEOUT_NS,
+    BATCH_BYTES_MIN,
+    REQUEST_AFTER_NS,
+)
+from unisono.engine.totem.wire import (
     Ack,
     CommitEntry,
     CommitToken,

@@ -18,7 +18,7 @@ from unisono.engine.ring_interface import NodeDown
 from unisono.engine.totem import ring
 from unisono.engine.totem.leases import Leases
 from unisono.engine.totem.ring import Ring
-from unisono.engine.totem.wire.srp import Join, encode_commit, encode_join
+from unisono.engine.totem.wire import Join, encode_commit, encode_join
 from unisono.testing.simulator.checkers import Liveness
 
 pytestmark = pytest.mark.long

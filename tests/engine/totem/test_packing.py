@@ -7,9 +7,8 @@ from hypothesis import strategies as st
 from unisono._base.errors import WireError
 from unisono._base.ids import NodeId
 from unisono.engine.limits import MULTICAST_BYTES_MAX, SEND_QUEUE_BYTES_MAX
-from unisono.engine.totem.totempg_assembly import Assembler
-from unisono.engine.totem.totempg_send import FRAGMENT_BYTES_MIN, SendQueue, packet_capacity
-from unisono.engine.totem.wire import pg
+from unisono.engine.totem import wire as pg
+from unisono.engine.totem.totempg import FRAGMENT_BYTES_MIN, Assembler, SendQueue, packet_capacity
 
 CAPACITY = packet_capacity(1500)
 ME = NodeId(1)

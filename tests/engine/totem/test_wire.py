@@ -13,7 +13,8 @@ from hypothesis import strategies as st
 from tests.support.cases import in_one_test, one_in
 from unisono._base.errors import WireError
 from unisono._base.ids import NodeId, RingId, RingSeq
-from unisono.engine.totem.wire import pg, srp
+from unisono.engine.totem import wire as pg
+from unisono.engine.totem import wire as srp
 
 VECTORS = Path(__file__).parents[2] / "vectors" / "totem"
 CAPTURES = sorted(p.name for p in VECTORS.glob("*.jsonl") if ".app." not in p.name)

@@ -11,7 +11,7 @@ import pytest
 from tests.fencing.core.test_evidence import ALL, Script, play
 from unisono._base.errors import UsageError
 from unisono._base.ids import NodeId
-from unisono.engine.services.votequorum.service import Votequorum
+from unisono.engine.services.votequorum import Votequorum
 from unisono.engine.wire.service.votequorum import Parameter
 from unisono.fencing.core.backend import Outcome
 from unisono.fencing.core.operations import Operation

@@ -1,7 +1,7 @@
 """Tests for the log event counters."""
 
 from unisono._base.log_events import Log, LogEvent
-from unisono.engine.daemon.counters import Counters
+from unisono.engine.daemon.client_statistics import Counters
 
 
 def test_snapshot_lists_only_events_that_occurred():

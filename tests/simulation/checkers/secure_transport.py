@@ -8,8 +8,7 @@ from struct import Struct
 from typing import Final
 
 from unisono._base.ids import NodeId
-from unisono.engine.net.ust.wire.handshake import ANSWER_BYTES, HELLO_BYTES
-from unisono.engine.net.ust.wire.header import HEADER_BYTES, MAGIC, PacketType
+from unisono.engine.net.ust.wire import ANSWER_BYTES, HEADER_BYTES, HELLO_BYTES, MAGIC, PacketType
 from unisono.testing.simulator.checkers.checker import Checker
 from unisono.testing.simulator.fabric import packet_type
 from unisono.testing.simulator.trace import (

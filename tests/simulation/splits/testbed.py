@@ -10,11 +10,11 @@ from tests.simulation.knet_node import KnetNode, KnetOptions
 from tests.simulation.splits.clients import QuorumIpc
 from tests.simulation.splits.plan import DEVICE, File, Plan
 from unisono._base.ids import SECOND, NodeId
-from unisono.engine.config.changes import compare
-from unisono.engine.config.reload_interface import (
+from unisono.engine.config.changes import (
     ConfigurationRead,
     ReadConfiguration,
     SettingsChanged,
+    compare,
 )
 from unisono.engine.config.settings import RingSettings, Settings
 from unisono.engine.daemon.node import DEPARTURE_SECONDS

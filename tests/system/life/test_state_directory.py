@@ -14,7 +14,7 @@ import pytest
 from tests.system.life.daemons import DaemonSetup, forked
 from tests.system.life.sandbox import READ_ONLY, REMOUNT, mount, run_in_sandbox, unmount
 from unisono._base.ids import NodeId
-from unisono.engine.daemon.ring_id_file import RING_SEQ_LAYOUT, RingIdFile, RingIdFileError
+from unisono.engine.daemon.state_files import RING_SEQ_LAYOUT, RingIdFile, RingIdFileError
 
 pytestmark = pytest.mark.root
 STATE = Path("/run/state")

@@ -12,8 +12,7 @@ from tests.simulation.checkers.secure_transport import (
 )
 from tests.testing.simulator.traces import R1, R2, boot, crash, entering, p, view
 from unisono._base.ids import NodeId
-from unisono.engine.net.ust.wire.handshake import ANSWER_BYTES, HELLO_BYTES
-from unisono.engine.net.ust.wire.header import Header, PacketType
+from unisono.engine.net.ust.wire import ANSWER_BYTES, HELLO_BYTES, Header, PacketType
 from unisono.testing.simulator.checkers import Checker
 from unisono.testing.simulator.trace import (
     Fact,

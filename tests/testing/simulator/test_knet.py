@@ -12,7 +12,7 @@ from tests.simulation.plan import KNET, SECURE, draw_plan
 from tests.simulation.report import explain
 from tests.simulation.run import Request, run_seed
 from unisono._base.ids import MS, SECOND, NodeId
-from unisono.engine.net.knet.key_slots import KeySlots
+from unisono.engine.net.knet.crypto import KeySlots
 from unisono.testing.simulator.checkers import ring_checkers
 from unisono.testing.simulator.cluster import ring_settings
 from unisono.testing.simulator.network import NetworkOptions

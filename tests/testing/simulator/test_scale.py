@@ -5,8 +5,8 @@ import pytest
 from tests.simulation.gray.cluster import GrayCluster, gray_cluster
 from tests.simulation.gray.deployment import Deployment
 from unisono._base.ids import MS, SECOND, NodeId
-from unisono.engine.config.failover import recommended_timeout_ns
 from unisono.engine.config.settings import KNET
+from unisono.engine.config.timers import recommended_timeout_ns
 from unisono.testing.simulator.checkers import Liveness
 
 pytestmark = pytest.mark.long

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from unisono._base.ids import MS, SECOND, NodeId, RingId, RingSeq
-from unisono.engine.totem.wire import srp
+from unisono.engine.totem import wire as srp
 from unisono.testing.simulator.network import (
     REPLAYS_MAX,
     DatagramKind,

@@ -5,7 +5,7 @@ import pytest
 from tests.simulation.datagram_crafting import alter
 from tests.simulation.script import COMMANDS, Script, ScriptError
 from unisono._base.ids import NO_RING
-from unisono.engine.totem.wire import srp
+from unisono.engine.totem import wire as srp
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from tests.simulation.plan import SECURE, Plan, Request, draw_plan
 from tests.simulation.run import run_plan, run_seed
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono.engine.net.ust.sender_keys import CIPHERS
-from unisono.engine.net.ust.wire.header import Header, PacketType
+from unisono.engine.net.ust.wire import Header, PacketType
 from unisono.testing.simulator import trace
 from unisono.testing.simulator.fabric import Fabric, packet_type
 from unisono.testing.simulator.html_report import Recorder

@@ -13,7 +13,7 @@ from socket import socket
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
-import unisono.engine.client.cmap_settings  # noqa: F401  an upgrade may replace it before its first use
+import unisono.engine.client.cmap_client  # noqa: F401  an upgrade may replace it before its first use
 from unisono._base.crypto import hmac_sha256
 from unisono._base.errors import ClusterError, ConfigError, CsError
 from unisono._base.limits import LOG_WINDOW_SECONDS

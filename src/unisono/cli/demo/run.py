@@ -25,7 +25,7 @@ from unisono.cli.demo.local_cluster import (
     member_status,
 )
 from unisono.engine.client.instance import INSTANCE_VARIABLE
-from unisono.engine.config.failover import recommended_timeout_ns
+from unisono.engine.config.timers import recommended_timeout_ns
 from unisono.store.client.url import URL_VARIABLE
 
 NODES_DEFAULT: Final = 3

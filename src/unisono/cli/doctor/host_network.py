@@ -13,8 +13,8 @@ from unisono._os.linux.interfaces import is_port_taken
 from unisono.cli.doctor import probes
 from unisono.cli.doctor.firewall import Firewall
 from unisono.cli.doctor.tools import ToolError, attempt, query
-from unisono.engine.incidents import Kind
 from unisono.engine.node_setup import network_namespace
+from unisono.engine.status import Kind
 
 if TYPE_CHECKING:
     from unisono.engine.status import Status, TransportStatus

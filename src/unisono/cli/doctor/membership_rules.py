@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from unisono.cli.doctor.evidence import RECOVERY_SECONDS, Evidence, Period, span
 from unisono.cli.doctor.report import Cause, Finding
-from unisono.engine.incidents import Kind
+from unisono.engine.status import Kind
 
 if TYPE_CHECKING:
     from unisono.engine.status import RingChangeStatus

@@ -13,7 +13,7 @@ from unisono.cli.doctor.firewall import Extent, Packet, Verdict
 from unisono.cli.doctor.host_network import HostNetwork, LocalLink
 from unisono.cli.doctor.report import Cause, Finding
 from unisono.cli.doctor.tools import attempt
-from unisono.engine.incidents import Kind
+from unisono.engine.status import Kind
 
 STRAY_PACKETS_MIN: Final = 2
 LISTED_SOURCES_MAX: Final = 4

@@ -22,8 +22,8 @@ from unisono.cli.doctor.evidence import LEAD_SECONDS, RECOVERY_SECONDS, Evidence
 from unisono.cli.doctor.host_network import HostNetwork
 from unisono.cli.doctor.network_rules import check_network
 from unisono.cli.doctor.report import Cause, Commands, Finding, Report, State
-from unisono.engine.config.quorum import DEFAULT_CLUSTER_NAMES
-from unisono.engine.incidents import Kind
+from unisono.engine.config.load import DEFAULT_CLUSTER_NAMES
+from unisono.engine.status import Kind
 
 if TYPE_CHECKING:
     from unisono.engine.status import Status

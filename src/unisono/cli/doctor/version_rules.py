@@ -8,7 +8,7 @@ from unisono.cli.doctor.link_rules import blame
 from unisono.cli.doctor.node_rules import claim_rejection
 from unisono.cli.doctor.report import Cause, Finding
 from unisono.cli.releases import describe_level, describe_releases, nodes_by_release
-from unisono.engine.incidents import Kind
+from unisono.engine.status import Kind
 
 
 def check_refused(evidence: Evidence) -> Iterator[Finding]:

@@ -17,7 +17,7 @@ from unisono.cli.rates import rates
 from unisono.cli.watch.snapshot import Daemon, Snapshot
 from unisono.cli.watch.store_panel import StorePanel
 from unisono.cli.watch.summary import summarize_status
-from unisono.engine.incidents import Kind
+from unisono.engine.status import Kind
 
 if TYPE_CHECKING:
     from unisono.engine.status import Status

@@ -1,12 +1,19 @@
 """A blocking client of CMAP, the daemon's key-value store (compare Corosync's lib/cmap.c)."""
 
+import re
+import socket
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Final, NamedTuple
 
 from unisono._base.config.directive import ValueType
-from unisono._base.errors import ClusterError, CsError
+from unisono._base.errors import ClusterError, CsError, UsageError
+from unisono._base.ids import default_host_name
 from unisono.engine.client.service import CALL_SECONDS_MAX, Service, check
-from unisono.engine.wire.ipc import cmap
+from unisono.engine.wire.ipc import cfg, cmap
+
+# -- Cmap client -----------------------------------------------------------------------------------
+
 
 TYPE_NAMES: Final = {
     "i8": ValueType.INT8,
@@ -128,3 +135,92 @@ class CmapClient(Service):
         """Yield the change notifications that have arrived, without blocking."""
         while (event := self.read_event()) is not None:
             yield self._decode(cmap.decode_notify, event)[1]
+
+
+# -- Nodelist --------------------------------------------------------------------------------------
+# Look-up of node names and addresses in a running daemon.
+#
+# See corosync_cfg_get_node_addrs in lib/cfg.c, and the nodelist keys in cmap_keys(7).
+
+
+def node_addresses(service: Service, node: int) -> list[str]:
+    """Ask the CFG service for the addresses of a node, in link order.
+
+    Raises:
+        ClusterError: If the request fails, for example because the node is unknown.
+    """
+
+    def decode(reply: memoryview) -> tuple[int, cfg.NodeAddrsReply]:
+        decoded = cfg.decode_get_node_addrs_reply(reply)
+        return decoded.error, decoded
+
+    reply = service.query(cfg.encode_get_node_addrs(node), decode)
+    return [socket.inet_ntop(reply.family, address) for address in reply.addresses]
+
+
+def node_name(keys: CmapClient, node: int) -> str | None:
+    """Return the name of a node in the nodelist, or None if it has no name."""
+    for key in keys.keys("nodelist.node."):
+        if key.endswith(".nodeid") and keys.number(key) == node:
+            return keys.text(key.removesuffix("nodeid") + "name")
+    return None
+
+
+def host_name(keys: CmapClient, node: int) -> str:
+    """Return the name by which fencing, the pair and AIS know a node."""
+    return node_name(keys, node) or default_host_name(node)
+
+
+# -- Cmap settings ---------------------------------------------------------------------------------
+# The cluster's settings, as a daemon that speaks only libqb reports them.
+
+
+_NODE_KEY: Final = re.compile(r"nodelist\.node\.(\d+)\.")
+
+
+def count_configured_nodes(instance: Path | None) -> int:
+    """Return the length of the node list, or else the expected votes. The call blocks.
+
+    The size of the current ring would not do: each partition would start a cluster of its own.
+    """
+    with CmapClient(None if instance is None else str(instance)) as cmap:
+        entries = {found[1] for key in cmap.keys("nodelist.") if (found := _NODE_KEY.match(key))}
+        count = len(entries) or cmap.number("quorum.expected_votes")
+    if not count:
+        raise UsageError(
+            "the daemon has no node list: pass the number of members as `voters` or --size"
+        )
+    return count
+
+
+def read_node_addresses(instance: str | None) -> dict[int, list[str]]:
+    """Return the ring addresses of each node in the node list, by node ID. The call blocks."""
+    with CmapClient(instance) as cmap:
+        addresses: dict[int, list[str]] = {}
+        for key in list(cmap.keys("nodelist.")):
+            if (found := _NODE_KEY.match(key)) and key.endswith("_addr"):
+                node, address = cmap.number(f"{found[0]}nodeid"), cmap.text(key)
+                if node and address:
+                    addresses.setdefault(node, []).append(address)
+        return addresses
+
+
+def read_host_names(instance: Path | None) -> dict[int, str]:
+    """Return the name of each node in the node list, by node ID. The call blocks."""
+    with CmapClient(None if instance is None else str(instance)) as cmap:
+        keys = [key for key in cmap.keys("nodelist.node.") if key.endswith(".nodeid")]
+        return {node: host_name(cmap, node) for node in map(cmap.number, keys) if node}
+
+
+def read_failure_detection_ms(instance: Path | None) -> int:
+    """Return the token timeout plus the consensus timeout, or 0 if unknown. The call blocks."""
+    with CmapClient(None if instance is None else str(instance)) as cmap:
+        return sum(
+            cmap.number(f"runtime.config.totem.{key}") or 0 for key in ("token", "consensus")
+        )
+
+
+def read_failover_timeout_ms(instance: Path | None) -> int:
+    """Return the failover timeout that is in force, or 0 if there is none. The call blocks."""
+    with CmapClient(None if instance is None else str(instance)) as cmap:
+        return cmap.number("runtime.config.totem.failover_timeout") or 0

@@ -14,7 +14,7 @@ atomic step: a sequence of plain assignments with at most one call, which comes 
 
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from enum import Enum
 from typing import ClassVar, Final, NamedTuple
@@ -31,18 +31,107 @@ from unisono._base.errors import (
 )
 from unisono._base.event import event
 from unisono._base.ids import Buffer, NodeId, Pid
-from unisono._base.limits import GROUP_NAME_BYTES_MAX, MESSAGE_BYTES_MAX
-from unisono.engine.client.commits import Commit, CommitTracker
-from unisono.engine.client.limits import (
-    CLIENT_INBOX_BYTES_MAX,
-    CLIENT_PENDING_QUERIES_MAX,
-    CLIENT_SENDERS_MAX,
-    CLIENT_UNREAD_SECONDS_MAX,
-)
+from unisono._base.limits import GROUP_NAME_BYTES_MAX, MESSAGE_BYTES_MAX, MIB
 from unisono.engine.values import REASONS, Batch, BatchEvent, Gap, GroupMember, Reason, Ring, View
 from unisono.engine.wire.announcement import Announcement
-from unisono.engine.wire.batch import count_batch, decode_batch, single_payload
-from unisono.engine.wire.stream_protocol import describe_mismatch
+from unisono.engine.wire.stream_protocol import (
+    count_batch,
+    decode_batch,
+    describe_mismatch,
+    single_payload,
+)
+
+# -- Commits ---------------------------------------------------------------------------------------
+# Tracking of the messages for which `Group.commit` is waiting.
+#
+# A connection receives its own messages in the order in which it sent them, so a counter is enough to
+# identify each one. Every waiter is notified exactly once, even if one thread is sending, another is
+# reading and a third detects a disconnect at the same time.
+
+
+class Commit:
+    """A pending commit, identified by the message's sequence number on its connection."""
+
+    __slots__ = ("is_settled", "number", "on_settled", "uncertainty")
+
+    def __init__(self, number: int) -> None:
+        self.number = number
+        self.is_settled = False
+        self.uncertainty = ""
+        """Once settled, why the outcome is unknown, or "" if the message is committed."""
+        self.on_settled: Callable[[], None] | None = None
+        """The waiter's callback, which is called at most once."""
+
+    def settle(self, uncertainty: str) -> None:
+        """Record the outcome and notify the waiter. Only the first call has an effect."""
+        if self.is_settled:
+            return
+        self.uncertainty = uncertainty
+        self.is_settled = True
+        if self.on_settled is not None:
+            self.on_settled()
+
+
+class CommitTracker:
+    """Counts the messages that a connection has sent and those delivered back to it."""
+
+    __slots__ = ("_failure", "_waiting", "delivered", "sent")
+
+    def __init__(self) -> None:
+        self.sent = 0
+        self.delivered = 0
+        self._waiting: deque[Commit] = deque()
+        """Pending commits in sending order. Only the reading thread removes entries."""
+        self._failure = ""
+        """The reason why no more messages will be delivered, or "" while the connection is alive.
+        """
+
+    def watch(self, number: int) -> Commit:
+        """Start tracking message `number`, which must not be lower than any pending one."""
+        commit = Commit(number)
+        self._waiting.append(commit)
+        # Checked after the append, so that a concurrent fail() cannot miss this commit.
+        if self._failure:
+            commit.settle(self._failure)
+        return commit
+
+    def settle(self, number: int, uncertainty: str) -> None:
+        """Settle all pending commits up to and including `number`. This is idempotent."""
+        waiting = self._waiting
+        while waiting and waiting[0].number <= number:
+            waiting[0].settle(uncertainty)
+            waiting.popleft()
+
+    def fail(self, reason: str) -> None:
+        """Settle all current and future commits with an unknown outcome."""
+        self._failure = self._failure or reason
+        for commit in self._waiting.copy():
+            commit.settle(reason)
+
+
+# -- Limits ----------------------------------------------------------------------------------------
+# Resource limits of the client library.
+
+
+# -- client library --------------------------------------------------------------------------------
+CLIENT_INBOX_BYTES_MAX: Final = 4 * MIB
+"""The size of a group's unread events above which the client stops reading its socket."""
+CLIENT_INBOX_BYTES_RESUME: Final = CLIENT_INBOX_BYTES_MAX * 15 // 16
+"""The size below which reading resumes. It is high so that the daemon does not see a stall."""
+CLIENT_UNREAD_SECONDS_MAX: Final = 30
+"""How long `send` waits while the inbox is full and the application is not reading it."""
+CLIENT_PENDING_QUERIES_MAX: Final = 1_024
+"""The maximum number of pending queries per connection."""
+CLIENT_SENDERS_MAX: Final = 4_096
+"""The maximum number of interned members per connection. The cache is cleared when full."""
+PARTIAL_MESSAGE_BYTES_MAX: Final = 64 * MIB
+"""The largest message reassembled from fragments. libcpg itself imposes no limit on senders."""
+PARTIAL_SENDERS_MAX: Final = 128
+"""The maximum number of messages being reassembled at once: one per CPG group member."""
+
+
+# -- Core ------------------------------------------------------------------------------------------
+
 
 _ENTRY_BYTES: Final = 64
 """The overhead that each inbox entry adds to its payload size for flow control."""

@@ -14,11 +14,19 @@ from unisono._base.errors import ClusterError, CsError, WireError
 from unisono._base.event import event
 from unisono._base.ids import Buffer, Pid
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX, CPG_ATOMIC_BYTES_MAX, MESSAGE_BYTES_MAX
-from unisono.engine.client.core import AddResult, Core, MemberEntry, State, as_bytes, too_big_error
-from unisono.engine.client.limits import PARTIAL_MESSAGE_BYTES_MAX, PARTIAL_SENDERS_MAX
+from unisono.engine.client.core import (
+    PARTIAL_MESSAGE_BYTES_MAX,
+    PARTIAL_SENDERS_MAX,
+    AddResult,
+    Core,
+    MemberEntry,
+    State,
+    as_bytes,
+    too_big_error,
+)
 from unisono.engine.values import Batch, GroupMember, Ring
 from unisono.engine.wire.ipc import cpg, qb
-from unisono.engine.wire.ipc.fragments import Assembler
+from unisono.engine.wire.ipc.cpg import Assembler
 
 _GUARANTEES: Final = {False: cpg.GUARANTEE_AGREED, True: cpg.GUARANTEE_SAFE}
 _REPLY_HEADER_BYTES: Final = qb.RESPONSE_HEADER.size

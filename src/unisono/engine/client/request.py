@@ -4,17 +4,19 @@ Each request uses its own blocking connection. If the daemon is still forming it
 waits for it. Every wait has a timeout, and a callback reports what a long wait is for.
 """
 
+import json
 import socket
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from unisono._base.errors import (
     ClusterError,
     ClusterTimeout,
     ConnectionLost,
+    CsError,
     WireError,
     error_from_code,
 )
@@ -24,6 +26,9 @@ from unisono.engine.client.core import cs_error, version_error
 from unisono.engine.client.discovery import connect_stream, stream_endpoint
 from unisono.engine.client.sync.retry import is_try_again, retry
 from unisono.engine.wire import stream_protocol
+
+# -- Request ---------------------------------------------------------------------------------------
+
 
 REQUEST_ID: Final = 1
 """The request ID. It is constant because each connection carries a single request."""
@@ -138,3 +143,49 @@ def _read_frames(
             raise ConnectionLost
         decoder.feed(chunk)
         yield from iter(decoder.next, None)
+
+
+# -- Keyring ---------------------------------------------------------------------------------------
+# The client side of the stream protocol's KEYRING request, which manages cluster keys.
+#
+# Key material is only sent to a daemon that runs as root or as the current user, and is never
+# displayed.
+
+
+class KeyringResponse(NamedTuple):
+    """A progress report or the final response. Progress reports have the error code OK."""
+
+    is_final: bool
+    error: CsError
+    body: dict[str, Any]
+
+
+def send_keyring_command(
+    directory: Path | None,
+    verb: stream_protocol.Verb,
+    argument: bytes = b"",
+    *,
+    force: bool = False,
+    seconds: float,
+) -> Iterator[KeyringResponse]:
+    """Send a keyring command, and yield the progress reports followed by the final response.
+
+    The daemon waits up to `seconds` for the other nodes. The exceptions are those of
+    `unisono.engine.client.request.call`.
+    """
+    request = stream_protocol.encode_keyring(
+        REQUEST_ID, verb, argument, force=force, timeout_ms=round(seconds * 1000)
+    )
+    for message in call(directory, request, seconds=seconds):
+        is_final = isinstance(message, stream_protocol.Answer)
+        error = (
+            cs_error(message.error) if isinstance(message, stream_protocol.Answer) else CsError.OK
+        )
+        yield KeyringResponse(is_final, error, _decode(message.body))
+
+
+def _decode(body: memoryview) -> dict[str, Any]:
+    try:
+        return dict(json.loads(bytes(body) or b"{}"))
+    except ValueError as error:
+        raise WireError(f"the daemon's response is not valid JSON: {error}") from error

@@ -17,9 +17,10 @@ from unisono._base.limits import BATCH_BYTES_MAX, CLIENT_UNSENT_BYTES_MAX, MESSA
 from unisono.engine.client.core import AddResult, Core, MemberEntry, State, as_bytes, too_big_error
 from unisono.engine.client.receive_buffer import ReceiveBuffer
 from unisono.engine.values import GroupMember, Ring
-from unisono.engine.wire import relay, stream_protocol
-from unisono.engine.wire.batch import (
-    HEADER_BYTES,
+from unisono.engine.wire import stream_protocol
+from unisono.engine.wire import stream_protocol as relay
+from unisono.engine.wire.stream_protocol import BATCH_HEADER_BYTES as HEADER_BYTES
+from unisono.engine.wire.stream_protocol import (
     WORD_BYTES,
     count_batch,
     encode_batch,

@@ -12,8 +12,7 @@ from typing import Any, Final
 from unisono._base.config.directive import U32_MAX
 from unisono._base.errors import ClusterError, CsError, UnisonoError
 from unisono._os.command import CommandParser
-from unisono.engine.client.cmap_client import CmapClient
-from unisono.engine.client.nodelist import node_addresses
+from unisono.engine.client.cmap_client import CmapClient, node_addresses
 from unisono.engine.client.service import (
     VOTE_SECONDS_MAX,
     Service,
@@ -29,7 +28,8 @@ from unisono.engine.commands.options import (
     print_json,
     tool_parser,
 )
-from unisono.engine.wire.ipc import cfg, cfg_status, qb
+from unisono.engine.wire.ipc import cfg, qb
+from unisono.engine.wire.ipc import cfg as cfg_status
 
 SHUTDOWN_ATTEMPTS_MAX: Final = 30
 KILL_REASON: Final = b"Killed by corosync-cfgtool"

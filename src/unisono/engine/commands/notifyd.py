@@ -19,8 +19,7 @@ from typing import Final, NoReturn
 from unisono._base.errors import ClusterError, UnisonoError, UsageError
 from unisono._os.command import CommandParser
 from unisono._os.linux.notify import Notifier
-from unisono.engine.client.cmap_client import CmapClient, Value
-from unisono.engine.client.nodelist import node_name
+from unisono.engine.client.cmap_client import CmapClient, Value, node_name
 from unisono.engine.client.service import Service, await_verdict, error_name
 from unisono.engine.commands.cmapctl import format_value
 from unisono.engine.commands.options import add_common_options, fail, print_json, tool_parser

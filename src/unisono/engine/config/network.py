@@ -11,9 +11,8 @@ from typing import Final
 from unisono._base.config.grammar import printable
 from unisono.engine.config.hosts import Resolver, parse_address, resolve_address
 from unisono.engine.config.key_map import Block, KeyMap
-from unisono.engine.config.links import check_interfaces, link_settings
-from unisono.engine.config.local import effective_ip_version
-from unisono.engine.config.nodes import NodeList
+from unisono.engine.config.links import TransportChoice, check_interfaces, link_settings
+from unisono.engine.config.nodes import NodeList, effective_ip_version
 from unisono.engine.config.security import (
     check_cluster_name,
     check_knet_crypto,
@@ -33,7 +32,6 @@ from unisono.engine.config.settings import (
     TransportSettings,
 )
 from unisono.engine.config.timers import token_ms
-from unisono.engine.config.transport_choice import TransportChoice
 from unisono.engine.wire.compression import MODELS, missing_package
 
 _BROADCAST: Final = "255.255.255.255"

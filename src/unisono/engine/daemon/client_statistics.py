@@ -12,10 +12,13 @@ from typing import Final, NamedTuple
 
 from unisono._base.config.directive import I32, STRING, U32, U64, ValueType
 from unisono._base.ids import ClientId
-from unisono.engine.ipc.clients import Clients
+from unisono._base.log_events import Log, LogEvent
 from unisono.engine.ipc.connection import Connection, QbConnection
-from unisono.engine.ipc.processes import process_name
-from unisono.engine.services.cmap.computed import Keys
+from unisono.engine.ipc.server import Clients, process_name
+from unisono.engine.services.cmap_keys import Keys
+
+# -- Client statistics -----------------------------------------------------------------------------
+
 
 PAUSES_KEPT: Final = 10
 """Number of pauses to keep (MAX_SCHEDMISS_EVENTS in Corosync)."""
@@ -104,3 +107,34 @@ class PauseStatistics:
     def clear(self) -> None:
         """Discard the recorded pauses."""
         self._pauses.clear()
+
+
+# -- Counters --------------------------------------------------------------------------------------
+# Per-event counters since the daemon started.
+
+
+class Counters:
+    """The number of occurrences of each log event, as shown by `unisono status`."""
+
+    __slots__ = ("_started", "counts")
+
+    def __init__(self) -> None:
+        self.counts = dict.fromkeys(LogEvent, 0)
+        """The count for each event. Hot paths increment it directly to save a call."""
+        self._started = time.monotonic()
+
+    def count(self, entry: Log) -> None:
+        self.counts[entry.event] += 1
+
+    def of(self, event: LogEvent) -> int:
+        """Return the number of occurrences of `event`."""
+        return self.counts[event]
+
+    @property
+    def uptime_seconds(self) -> float:
+        """Seconds since the counters were created."""
+        return time.monotonic() - self._started
+
+    def snapshot(self) -> dict[str, int]:
+        """Return the non-zero counts by lower-case event name, ordered by event number."""
+        return {event.name.lower(): count for event, count in sorted(self.counts.items()) if count}

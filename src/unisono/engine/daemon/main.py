@@ -6,6 +6,7 @@ start-up failure produces an error message and an exit status.
 """
 
 import argparse
+import ctypes
 import os
 import sys
 from collections.abc import Sequence
@@ -33,10 +34,9 @@ from unisono._os.linux.memory import disable_core_dumps
 from unisono.engine.config.load import LoadedConfig
 from unisono.engine.config.settings import KNET, UDP, UDPU, UST, TransportSettings
 from unisono.engine.daemon.node import EXIT_RING_ID_FILE, Node
-from unisono.engine.daemon.process_name import rename_process
-from unisono.engine.daemon.ring_id_file import RingIdFileError
 from unisono.engine.daemon.self_check import find_state_errors
-from unisono.engine.driver.config_files import (
+from unisono.engine.daemon.state_files import RingIdFileError
+from unisono.engine.driver.config_reloader import (
     Files,
     make_config_loader,
     read_configuration,
@@ -46,6 +46,38 @@ from unisono.engine.driver.config_files import (
 from unisono.engine.driver.start_checks import STATE_FILES, find_startup_errors
 from unisono.engine.node_setup import await_addresses
 from unisono.engine.services.service import EXIT_KILLED
+
+# -- Process name ----------------------------------------------------------------------------------
+# Renaming the running process, for programs that find it by name.
+#
+# killall and pgrep match the kernel's name for a process, whereas pidof and crmsh match the first
+# word of its command line. For a Python program, that word is the interpreter. See proc_pid_stat(5).
+
+
+_ARG_START_FIELD: Final = 48
+_FIRST_FIELD_AFTER_NAME: Final = 3
+
+
+def rename_process(name: str, arguments: Sequence[str]) -> None:
+    """Set the process's name and command line. Call this before starting any thread.
+
+    The command line is truncated to the length of the original one.
+
+    Raises:
+        OSError: If /proc is not available.
+    """
+    with open("/proc/self/comm", "wb") as comm:
+        comm.write(os.fsencode(name))
+    with open("/proc/self/stat", "rb") as stat:
+        fields = stat.read().rpartition(b")")[2].split()
+    start, end = map(int, fields[_ARG_START_FIELD - _FIRST_FIELD_AFTER_NAME :][:2])
+    if end > start:
+        line = b"\0".join(map(os.fsencode, (name, *arguments)))[: end - start - 1]
+        ctypes.memmove(start, line.ljust(end - start, b"\0"), end - start)  # Python has a copy
+
+
+# -- Main ------------------------------------------------------------------------------------------
+
 
 COROSYNC: Final = "corosync"
 EXIT_COROSYNC_CONFIG: Final = 8

@@ -16,15 +16,13 @@ from typing import TYPE_CHECKING, Final
 from unisono._base.config.grammar import ConfigErrors
 from unisono._base.errors import UnisonoError
 from unisono._daemon.instance import Instance
-from unisono.engine.config.changes import Changes, compare
-from unisono.engine.config.reload_interface import ReadConfiguration
+from unisono.engine.config.changes import Changes, ReadConfiguration, compare
 from unisono.engine.config.settings import Settings
-from unisono.engine.daemon.expected_votes_file import read_expected_votes
-from unisono.engine.daemon.ring_id_file import RingIdFile
+from unisono.engine.daemon.state_files import RingIdFile, read_expected_votes
 from unisono.engine.driver.config_reloader import Load
 from unisono.engine.driver.start_checks import StartErrors, find_path_errors
-from unisono.engine.incidents import Kind
 from unisono.engine.node_setup import find_storage_problems
+from unisono.engine.status import Kind
 
 if TYPE_CHECKING:
     from unisono.engine.status import SelfCheckStatus, TransportStatus

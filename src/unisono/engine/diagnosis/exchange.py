@@ -5,18 +5,295 @@ asks. Everything else is pulled while a client is reading the diagnosis, which a
 pushes. A healthy cluster that nobody is watching sends nothing.
 """
 
-from collections.abc import Callable, Iterable
+import re
+import struct
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
-from typing import Final
+from enum import IntEnum
+from typing import Final, NamedTuple
 
 from unisono._base.errors import WireError
-from unisono._base.ids import MS, Nanos, NodeId
-from unisono.engine.diagnosis import wire
-from unisono.engine.diagnosis.history import History, Incident, Subject, choose_victim
-from unisono.engine.diagnosis.log_rules import PRIVATE_DETAILS
-from unisono.engine.diagnosis.peer_reports import SHARED_INCIDENTS_MAX, PeerReports
-from unisono.engine.incidents import SELF_OBSERVED_KINDS, Kind
-from unisono.engine.net.links.events import SendControl, Topic
+from unisono._base.ids import MS, SECOND, Nanos, NodeId
+from unisono._base.limits import LINKS_MAX, NODES_MAX
+from unisono.engine.diagnosis.history import (
+    PRIVATE_DETAILS,
+    History,
+    Incident,
+    Subject,
+    choose_victim,
+)
+from unisono.engine.net.links.events import CONTROL_BYTES_MAX, SendControl, Topic
+from unisono.engine.status import SELF_OBSERVED_KINDS, Kind
+
+# -- Wire ------------------------------------------------------------------------------------------
+# The control messages with which nodes share their links and incidents.
+#
+# All integers are big-endian. A message starts with its type and the sender's incarnation, and
+# messages of unknown types are ignored. Times are sent as ages, so the clocks need not agree.
+
+
+DETAIL_BYTES_MAX: Final = 255
+_U32_MAX: Final = 0xFFFF_FFFF
+_ONGOING: Final = _U32_MAX
+_NO_LINK: Final = 0xFF
+_KIND: Final = re.compile(rb"[a-z_]{1,32}")
+_HEADER: Final = struct.Struct("!BI")
+_ROW: Final = struct.Struct("!BBqqIIIQ")
+_REQUEST: Final = struct.Struct("!q")
+_CELL: Final = struct.Struct("!IBBIBI")
+_INCIDENT: Final = struct.Struct("!IIIBIIIIIBB")
+_CELLS_PER_PART: Final = (CONTROL_BYTES_MAX - _HEADER.size - _ROW.size) // _CELL.size
+_PARTS_MAX: Final = NODES_MAX * LINKS_MAX // _CELLS_PER_PART + 1
+
+
+class _Type(IntEnum):
+    REQUEST = 1
+    ROW = 2
+    INCIDENTS = 3
+
+
+class Cell(NamedTuple):
+    """A node's measurements of one of its links."""
+
+    node: int
+    link: int
+    is_up: bool
+    is_one_way: bool
+    is_active: bool
+    latency_us: int
+    loss_percent: int
+    mtu: int
+
+
+class Summary(NamedTuple):
+    """What a node reports about itself. The pauses are those of the last minute."""
+
+    uptime_seconds: int
+    paused_ms: int
+    longest_pause_ms: int
+    config_version: int
+
+
+class Request(NamedTuple):
+    """A request for the recipient's row and incidents."""
+
+    sent_at: int
+    """The time on the sender's monotonic clock, which the row echoes."""
+
+
+class RowPart(NamedTuple):
+    """Part `part` of the `parts` into which a row of the link matrix is split."""
+
+    part: int
+    parts: int
+    requested_at: int
+    wall_ns: int
+    """The time on the sender's wall clock."""
+    summary: Summary
+    cells: list[Cell]
+
+
+def encode_request(incarnation: int, now: Nanos) -> bytes:
+    """Encode a `Request`."""
+    return _HEADER.pack(_Type.REQUEST, incarnation) + _REQUEST.pack(now)
+
+
+def encode_row(
+    incarnation: int, request: Request, wall_ns: int, summary: Summary, cells: Sequence[Cell]
+) -> Iterator[bytes]:
+    """Yield the messages that carry a row."""
+    starts = range(0, len(cells) or 1, _CELLS_PER_PART)
+    for part, start in enumerate(starts):
+        head = _HEADER.pack(_Type.ROW, incarnation) + _ROW.pack(
+            part, len(starts), request.sent_at, wall_ns, *summary
+        )
+        yield head + b"".join(map(_encode_cell, cells[start : start + _CELLS_PER_PART]))
+
+
+def encode_incidents(
+    incarnation: int, incidents: Iterable[Incident], now: Nanos
+) -> Iterator[bytes]:
+    """Yield the messages that carry `incidents`."""
+    message = header = _HEADER.pack(_Type.INCIDENTS, incarnation)
+    for incident in incidents:
+        record = _encode_incident(incident, now)
+        if len(message) + len(record) > CONTROL_BYTES_MAX:
+            yield message
+            message = header
+        message += record
+    if message != header:
+        yield message
+
+
+def decode(message: bytes, now: Nanos) -> tuple[int, Request | RowPart | list[Incident] | None]:
+    """Return the sender's incarnation and the content, which is None if its type is unknown.
+
+    Raises:
+        WireError: If the message is malformed.
+    """
+    try:
+        message_type, incarnation = _HEADER.unpack_from(message)
+        body = message[_HEADER.size :]
+        if message_type == _Type.REQUEST:
+            return incarnation, Request(*_REQUEST.unpack_from(body))
+        if message_type == _Type.ROW:
+            return incarnation, _decode_row(body)
+        if message_type == _Type.INCIDENTS:
+            return incarnation, list(_decode_incidents(body, now))
+    except struct.error as error:
+        raise WireError(f"truncated diagnosis message: {error}") from None
+    return incarnation, None
+
+
+def _u32(value: int) -> int:
+    return max(0, min(value, _U32_MAX - 1))
+
+
+def _encode_cell(cell: Cell) -> bytes:
+    flags = cell.is_up | cell.is_one_way << 1 | cell.is_active << 2
+    return _CELL.pack(
+        cell.node, cell.link, flags, _u32(cell.latency_us), cell.loss_percent, _u32(cell.mtu)
+    )
+
+
+def _decode_row(body: bytes) -> RowPart:
+    part, parts, requested_at, wall_ns, *summary = _ROW.unpack_from(body)
+    if not part < parts <= _PARTS_MAX:
+        raise WireError(f"invalid row part {part} of {parts} (maximum {_PARTS_MAX})")
+    cells = [
+        Cell(node, link, bool(flags & 1), bool(flags & 2), bool(flags & 4), latency, loss, mtu)
+        for node, link, flags, latency, loss, mtu in _CELL.iter_unpack(body[_ROW.size :])
+    ]
+    if any(cell.link >= LINKS_MAX or cell.loss_percent > 100 for cell in cells):
+        raise WireError("invalid link number or loss in a row")
+    return RowPart(part, parts, requested_at, wall_ns, Summary(*summary), cells)
+
+
+def _encode_incident(incident: Incident, now: Nanos) -> bytes:
+    kind, node, link = incident.subject
+    detail = incident.detail.encode(errors="replace")[:DETAIL_BYTES_MAX]
+    head = _INCIDENT.pack(
+        incident.number & _U32_MAX,
+        incident.revision & _U32_MAX,
+        node & _U32_MAX,
+        _NO_LINK if link is None else link,
+        _u32((now - incident.start) // MS),
+        _u32((now - incident.last) // MS),
+        _ONGOING if incident.end is None else _u32((now - incident.end) // MS),
+        _u32(incident.count),
+        _u32(incident.value),
+        len(kind),
+        len(detail),
+    )
+    return head + kind.encode() + detail
+
+
+def _decode_incidents(body: bytes, now: Nanos) -> Iterator[Incident]:
+    while body:
+        number, revision, node, link, start, last, end, count, value, kind_bytes, detail_bytes = (
+            _INCIDENT.unpack_from(body)
+        )
+        kind, detail = struct.unpack_from(f"{kind_bytes}s{detail_bytes}s", body, _INCIDENT.size)
+        body = body[_INCIDENT.size + kind_bytes + detail_bytes :]
+        is_ordered = start >= last and (end == _ONGOING or last >= end)
+        if not (_KIND.fullmatch(kind) and is_ordered and count):
+            raise WireError(f"invalid kind, times or count in incident {number}")
+        if LINKS_MAX <= link != _NO_LINK:
+            raise WireError(f"invalid link number {link} (maximum {LINKS_MAX - 1})")
+        yield Incident(
+            number,
+            Subject(kind.decode(), node, None if link == _NO_LINK else link),
+            now - start * MS,
+            now - last * MS,
+            None if end == _ONGOING else now - end * MS,
+            count,
+            value,
+            "".join(filter(str.isprintable, detail.decode(errors="ignore"))),
+            revision,
+        )
+
+
+# -- Peer reports ----------------------------------------------------------------------------------
+# What one peer has reported about its links and incidents.
+
+
+SHARED_INCIDENTS_MAX: Final = 48
+"""The number of incidents that a node sends on request, and that it keeps of each peer."""
+UNCONFIRMED_NS: Final = 60 * SECOND
+"""An ongoing incident has ended if the peer's answers have not included it for this long."""
+
+
+class PeerReports:
+    """The latest reports of one peer. Its incidents are kept when it restarts."""
+
+    __slots__ = ("_incarnation", "_incidents", "_parts", "answered_at", "clock_ahead_ns", "summary")
+
+    def __init__(self) -> None:
+        self._incarnation = 0
+        self._incidents: dict[tuple[int, int], tuple[Incident, Nanos]] = {}
+        """Each incident and when it was last received, by incarnation and number."""
+        self._parts: dict[int, tuple[list[Cell], Nanos]] = {}
+        self.summary: Summary | None = None
+        self.clock_ahead_ns = 0
+        """The smallest offset of the peer's wall clock that network delay cannot explain."""
+        self.answered_at: Nanos | None = None
+        """When this node last answered a request of the peer."""
+
+    @property
+    def cells(self) -> list[Cell]:
+        """The peer's row of the link matrix."""
+        return [cell for part in sorted(self._parts) for cell in self._parts[part][0]]
+
+    @property
+    def received_at(self) -> Nanos:
+        """When the oldest part of the row arrived. There must be a `summary`."""
+        return min(at for _, at in self._parts.values())
+
+    @property
+    def incidents(self) -> list[Incident]:
+        """The peer's incidents, with times on the local clock."""
+        return [incident for incident, _ in self._incidents.values()]
+
+    def on_row(self, incarnation: int, row: RowPart, now: Nanos, wall_ns: int) -> None:
+        """Store a part of the row, which a peer sends after its incidents."""
+        self._on_incarnation(incarnation)
+        self._parts = {part: item for part, item in self._parts.items() if part < row.parts}
+        self._parts[row.part] = row.cells, now
+        self.summary = row.summary
+        # Cristian's algorithm: the peer read its clock between our request and now.
+        earliest = wall_ns - max(0, now - row.requested_at)
+        self.clock_ahead_ns = row.wall_ns - min(max(row.wall_ns, earliest), wall_ns)
+        for incident, received_at in self._incidents.values():
+            if incident.end is None and now - received_at > UNCONFIRMED_NS:
+                incident.end = received_at
+
+    def on_incidents(self, incarnation: int, incidents: list[Incident], now: Nanos) -> None:
+        """Store new and changed incidents."""
+        self._on_incarnation(incarnation)
+        for incident in incidents:
+            known = self._incidents.get((incarnation, incident.number))
+            if known is not None and known[0].revision > incident.revision:
+                continue  # reordered
+            if known is not None:  # a time is late by the network delay, so the earliest is best
+                incident.start = min(incident.start, known[0].start)
+            self._incidents[incarnation, incident.number] = incident, now
+        while len(self._incidents) > SHARED_INCIDENTS_MAX:
+            victim = choose_victim(self.incidents)
+            self._incidents = {
+                key: item for key, item in self._incidents.items() if item[0] is not victim
+            }
+
+    def _on_incarnation(self, incarnation: int) -> None:
+        """End the incidents of the peer's previous process, if it has restarted."""
+        if incarnation != self._incarnation:
+            self._incarnation = incarnation
+            for incident, received_at in self._incidents.values():
+                if incident.end is None:
+                    incident.end = received_at
+
+
+# -- Exchange --------------------------------------------------------------------------------------
+
 
 ANSWER_INTERVAL_NS: Final = 200 * MS
 """The minimum time between two answers to the same peer."""
@@ -39,7 +316,7 @@ class Exchange:
         self,
         incarnation: int,
         history: History,
-        read_row: Callable[[Nanos], tuple[wire.Summary, list[wire.Cell]]],
+        read_row: Callable[[Nanos], tuple[Summary, list[Cell]]],
     ) -> None:
         self._incarnation = incarnation
         self._history = history
@@ -61,14 +338,14 @@ class Exchange:
         if self._request_at is None or now >= self._request_at:
             interval = REQUEST_INTERVAL_NS + len(self.peers) * REQUEST_INTERVAL_PER_PEER_NS
             self._request_at = now + interval
-            self._send(self.peers, [wire.encode_request(self._incarnation, now)])
+            self._send(self.peers, [encode_request(self._incarnation, now)])
 
     def push(self, nodes: Iterable[NodeId], incidents: list[Incident], now: Nanos) -> None:
         """Send incidents to `nodes`."""
         while len(incidents) > SHARED_INCIDENTS_MAX:
             incidents.remove(choose_victim(incidents))
         public = map(_without_private_detail, incidents)
-        self._send(nodes, list(wire.encode_incidents(self._incarnation, public, now)))
+        self._send(nodes, list(encode_incidents(self._incarnation, public, now)))
 
     def receive(self, node: NodeId, message: bytes, now: Nanos, wall_ns: int) -> None:
         """Process a control message."""
@@ -76,13 +353,13 @@ class Exchange:
         if peer is None:
             return
         try:
-            incarnation, content = wire.decode(message, now)
+            incarnation, content = decode(message, now)
         except WireError:
             self.malformed += 1
             return
-        if isinstance(content, wire.Request):
+        if isinstance(content, Request):
             self._answer(node, content, now, wall_ns)
-        elif isinstance(content, wire.RowPart):
+        elif isinstance(content, RowPart):
             peer.on_row(incarnation, content, now, wall_ns)
         elif content is not None:
             shared = [item for item in content if _may_report(node, item.subject)]
@@ -93,7 +370,7 @@ class Exchange:
         outbox, self._outbox = self._outbox, []
         return outbox
 
-    def _answer(self, node: NodeId, request: wire.Request, now: Nanos, wall_ns: int) -> None:
+    def _answer(self, node: NodeId, request: Request, now: Nanos, wall_ns: int) -> None:
         peer = self.peers[node]
         if peer.answered_at is not None and now - peer.answered_at < ANSWER_INTERVAL_NS:
             return
@@ -101,7 +378,7 @@ class Exchange:
         self.answers += 1
         shared = [item for item in self._history if item.subject.kind not in _LOCAL_KINDS]
         self.push([node], shared, now)
-        row = wire.encode_row(self._incarnation, request, wall_ns, *self._read_row(now))
+        row = encode_row(self._incarnation, request, wall_ns, *self._read_row(now))
         self._send([node], list(row))
 
     def _send(self, nodes: Iterable[NodeId], messages: list[bytes]) -> None:

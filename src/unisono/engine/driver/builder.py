@@ -5,6 +5,7 @@ specific to its host process: client servers, persistent state, logging and effe
 """
 
 import asyncio
+import os
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, replace
@@ -13,21 +14,58 @@ from typing import TYPE_CHECKING
 
 from unisono._base.ids import NodeId
 from unisono._base.log_events import Log, LogEvent
-from unisono.engine.config.reload_interface import ReadConfiguration
+from unisono.engine.config.changes import ReadConfiguration
 from unisono.engine.config.settings import NodeSettings, Settings
 from unisono.engine.core import NodeCore
 from unisono.engine.diagnosis import Reading
 from unisono.engine.driver.config_reloader import ConfigReloader, Load, no_config_file
-from unisono.engine.driver.driver import NodeDriver
-from unisono.engine.driver.local_clients import LocalClients
-from unisono.engine.driver.member_services import MemberServices
+from unisono.engine.driver.driver import LocalClients, NodeDriver
 from unisono.engine.driver.network import Network
 from unisono.engine.driver.observer_driver import ObserverDriver
-from unisono.engine.ipc.processes import process_name
+from unisono.engine.ipc.server import process_name
+from unisono.engine.services import ServiceManager
 from unisono.engine.totem import Totem
 
 if TYPE_CHECKING:
-    from unisono.engine.status import DaemonStatus
+    from unisono.engine.status import DaemonStatus, Status
+
+
+# -- Member services -------------------------------------------------------------------------------
+# The service manager, extended with the status of its host process.
+
+
+class MemberServices(ServiceManager):
+    """A service manager whose status report includes a section about the host process."""
+
+    __slots__ = ("_get_settings", "_get_status")
+
+    def __init__(
+        self,
+        settings: Settings,
+        get_settings: Callable[[], Settings],
+        get_status: "Callable[[], DaemonStatus]",
+        highest_expected: int = 0,
+    ) -> None:
+        """Create the services.
+
+        `get_settings` returns the current settings with the real node list, and `get_status` the
+        "daemon" section of the status report.
+        """
+        super().__init__(settings, owner=os.geteuid(), highest_expected=highest_expected)
+        self._get_settings = get_settings
+        self._get_status = get_status
+
+    def status(self) -> "Status":
+        """Return the JSON-serialisable report that `unisono status` displays."""
+        settings, status = self._get_settings(), super().status()
+        names = {str(node.node_id): node.label for node in settings.nodes}
+        if settings.transport.secure and settings.transport.secure.accepts_unlisted:
+            # The services of an embedded member count votes in a list of placeholders.
+            status["nodes"] = sorted(node.node_id for node in settings.nodes)
+        return {**status, "names": names, "daemon": self._get_status()}
+
+
+# -- Builder ---------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,12 +8,12 @@ be inconsistent. The counterpart in Corosync is exec/main.c.
 import asyncio
 import os
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final, cast
+from typing import Any, Final, Protocol, cast
 
 from unisono._base.ids import SECOND, Buffer, ClientId, Nanos, NodeId
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.core import NodeCore
-from unisono.engine.driver.local_clients import LocalClients
+from unisono.engine.ipc.server import Clients
 from unisono.engine.ipc_interface import (
     ClientBehind,
     ClientConnected,
@@ -33,7 +33,37 @@ from unisono.engine.ipc_interface import (
 from unisono.engine.net.links.events import DIRECT_PREFIX
 from unisono.engine.net.sockets.interface import Transport
 from unisono.engine.ring_interface import Discard, SendAll, SendTo
-from unisono.engine.totem.wire.srp import is_loaded_token
+from unisono.engine.totem.wire import is_loaded_token
+
+# -- Local clients ---------------------------------------------------------------------------------
+# The driver's transport-independent view of local clients.
+#
+# The counterpart in Corosync is exec/ipc_glue.c.
+
+
+class LocalClients(Protocol):
+    """The clients of one member, whether in other processes or in its own."""
+
+    @property
+    def clients(self) -> Clients:
+        """The table of connected clients."""
+        ...
+
+    def pause(self) -> None:
+        """Stop reading requests until `resume` is called."""
+        ...
+
+    def answer(self) -> None:
+        """Resume reading requests only for services that do not depend on the ring's state."""
+        ...
+
+    def resume(self) -> None:
+        """Resume reading all requests."""
+        ...
+
+
+# -- Driver ----------------------------------------------------------------------------------------
+
 
 YIELD_IDLE_NS: Final = 1_000_000
 """Idle time after which the driver yields to a woken client before it sends datagrams.

@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from unisono._base.ids import Nanos, NodeId
 from unisono._base.log_events import Log, LogEvent
-from unisono.engine.config.reload_interface import (
+from unisono.engine.config.changes import (
     ConfigurationRead,
     CryptoProposed,
     CryptoReloaded,
@@ -24,20 +24,20 @@ from unisono.engine.config.reload_interface import (
 from unisono.engine.config.settings import KnetSettings, Settings
 from unisono.engine.driver.config_reloader import ConfigReloader, Load
 from unisono.engine.driver.driver import NodeDriver
-from unisono.engine.net.knet.context import KnetContext
-from unisono.engine.net.knet.events import (
+from unisono.engine.net.knet.crypto import (
     CryptoDiffers,
     ExpectCrypto,
     FinishCrypto,
+    KnetContext,
+    PacketCrypto,
     PrepareCrypto,
     SwitchCrypto,
 )
 from unisono.engine.net.knet.machine import KnetTransport
-from unisono.engine.net.knet.packet_seal import PacketCrypto
 from unisono.engine.net.links.link_config import make_link_config
 from unisono.engine.net.sockets.linked import LinkedTransport
 from unisono.engine.ring_interface import NodeDown
-from unisono.engine.services.cmap.link_statistics import LinkStatistics
+from unisono.engine.services.cmap_keys import LinkStatistics
 
 
 class KnetNetwork:

@@ -11,19 +11,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING, get_args
 
 from unisono._base.log_events import Log
+from unisono.engine.config.changes import ReadConfiguration
 from unisono.engine.config.load import LoadedConfig
-from unisono.engine.config.reload_interface import ReadConfiguration
 from unisono.engine.config.settings import KnetSettings, Settings
 from unisono.engine.driver.config_reloader import Load
-from unisono.engine.driver.driver import NodeDriver
-from unisono.engine.driver.local_clients import LocalClients
+from unisono.engine.driver.driver import LocalClients, NodeDriver
 from unisono.engine.driver.peer_resolver import PeerResolver
-from unisono.engine.link_state import LinkStates
 from unisono.engine.net.links.events import ControlReceived, RingNotification, SendControl
 from unisono.engine.net.sockets.interface import Transport
-from unisono.engine.ring_interface import Exclude, LeaseReceived
-from unisono.engine.services.cmap.link_statistics import LinkStatistics
-from unisono.engine.services.cmap.statistics import Source
+from unisono.engine.ring_interface import Exclude, LeaseReceived, LinkStates
+from unisono.engine.services.cmap_keys import LinkStatistics, Source
 
 if TYPE_CHECKING:
     from unisono._base.control import DiskWriteStatus
@@ -112,7 +109,7 @@ class Network:
 
     def _open_transport(self, settings: Settings) -> Transport:
         if settings.transport.linked is None:
-            from unisono.engine.net.sockets.factory import open_transport
+            from unisono.engine.net.sockets.udp import open_transport
 
             return open_transport(
                 settings, self._driver.received, on_log=self._on_log, loop=self._loop

@@ -18,17 +18,15 @@ from unisono._base.ids import MS, NodeId
 from unisono._base.log_events import Log, LogEvent
 from unisono._os.wall_clock import wall_time
 from unisono.engine.config.settings import SecureSettings, Settings
-from unisono.engine.driver.driver import NodeDriver
+from unisono.engine.driver.driver import LocalClients, NodeDriver
 from unisono.engine.driver.key_files import derive_static_keys, load_authkeys, read_private_key
 from unisono.engine.driver.keyring_driver import KeyFiles, KeyringDriver, KeyStore
-from unisono.engine.driver.local_clients import LocalClients
-from unisono.engine.keyring_interface import KeyringDelivered, KeyringRequested, KeyringView
 from unisono.engine.net.sockets.linked import LinkedTransport
 from unisono.engine.net.sockets.secure_factory import SecureOwner, open_secure_transport
 from unisono.engine.net.ust.context import Context, Keyring
 from unisono.engine.net.ust.rotation import Rotation
 from unisono.engine.net.ust.sender_keys import CIPHERS
-from unisono.engine.ring_interface import NodeDown
+from unisono.engine.ring_interface import KeyringDelivered, KeyringRequested, KeyringView, NodeDown
 
 if TYPE_CHECKING:
     from unisono._base.control import DiskWriteStatus

@@ -6,23 +6,274 @@ libqb is struct qb_ipcs_connection in lib/ipcs.c.
 """
 
 import asyncio
+import os
+import re
+import resource
 import select
 import socket
+import stat
 from abc import ABC, abstractmethod
-from collections import deque
-from collections.abc import Sequence
+from collections import Counter, deque
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from pathlib import Path
 from typing import ClassVar, Final, Protocol
 
 from unisono._base.control import Credentials
 from unisono._base.errors import CsError, WireError
 from unisono._base.ids import Buffer, ClientId
-from unisono._base.log_events import LogEvent
-from unisono.engine.ipc.handler import Handler
+from unisono._base.limits import CLIENT_DESCRIPTORS_MAX, DESCRIPTORS_RESERVED
+from unisono._base.log_events import Log, LogEvent
+from unisono.engine.ipc.directory import SHARED_MEMORY
 from unisono.engine.ipc.shm_ring import Message
-from unisono.engine.ipc.zero_copy import ZeroCopyBuffers
-from unisono.engine.ipc_interface import CONTROL_SERVICES, ClientBehind, ClientRequest, Service
-from unisono.engine.limits import CLIENT_OUTPUT_BYTES_SLOW, CLIENTS_OUTPUT_BYTES_MAX
+from unisono.engine.ipc_interface import (
+    CONTROL_SERVICES,
+    ClientBehind,
+    ClientConnected,
+    ClientDisconnected,
+    ClientRequest,
+    DirectRequest,
+    Service,
+)
+from unisono.engine.limits import (
+    CLIENT_OUTPUT_BYTES_SLOW,
+    CLIENTS_OUTPUT_BYTES_MAX,
+    HANDSHAKES_PER_UID_MAX,
+    UNAUTHORIZED_HANDSHAKES_MAX,
+    ZERO_COPY_BUFFERS_MAX,
+)
 from unisono.engine.wire.ipc import cpg, qb
+from unisono.engine.wire.ipc.qb import encode_status
+
+# -- Handler ---------------------------------------------------------------------------------------
+# The interface between the IPC servers and their owner.
+#
+# It corresponds to libqb's struct qb_ipcs_service_handlers. Each `ClientConnected` is matched by one
+# `ClientDisconnected`.
+
+
+class Handler(Protocol):
+    """The owner of the servers, which admits clients and processes their requests."""
+
+    def admit(self, service: Service, credentials: Credentials) -> int:
+        """Return 0 to admit the client, or an errno (EAGAIN, EACCES, ENOSYS) to reject it."""
+        ...
+
+    def submit(
+        self,
+        request: ClientConnected
+        | ClientRequest
+        | DirectRequest
+        | ClientDisconnected
+        | ClientBehind,
+    ) -> None:
+        """Process one request. This may call back into the server for any client."""
+        ...
+
+    def submit_run(self, client: ClientId, messages: Iterable[memoryview]) -> int:
+        """Process any number of the leading requests at once, and return that number.
+
+        Their headers have not been validated. The server passes the other requests to `submit`.
+        """
+        ...
+
+    def end_batch(self) -> None:
+        """Signal that all requests from one read have been submitted."""
+        ...
+
+
+def ignore_log(_on_log: Log) -> None:
+    """Discard a log event."""
+
+
+# -- Budget ----------------------------------------------------------------------------------------
+# Accounting for the file descriptors that local clients consume.
+#
+# All servers of a daemon share one budget, which excludes the descriptors that the daemon needs for
+# itself. A user may hold at most as many descriptors as remain free, so greedy users always leave
+# room for the next one. Corosync has no equivalent.
+
+
+REFUSED: Final = -1
+"""Pseudo-uid charged for peers that will be rejected once their handshake completes."""
+
+
+class Handshake(Protocol):
+    """A peer that has connected but not yet completed its handshake."""
+
+    def abort(self) -> None:
+        """Close the peer's socket and call `remove_handshake`."""
+
+
+class DescriptorBudget:
+    """The file descriptors available to clients, and each user's share of them."""
+
+    __slots__ = ("_handshakes", "_held", "free", "limit")
+
+    def __init__(self, limit: int = CLIENT_DESCRIPTORS_MAX) -> None:
+        self.limit = limit
+        """Maximum number of descriptors for all clients combined."""
+        self.free = limit
+        self._held: Counter[int] = Counter()
+        self._handshakes: dict[int, dict[Handshake, None]] = {}
+
+    @classmethod
+    def for_process(cls) -> "DescriptorBudget":
+        """Create a budget from RLIMIT_NOFILE, less a reserve for the daemon itself."""
+        limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+        if limit == resource.RLIM_INFINITY:
+            return cls()
+        return cls(min(limit - min(DESCRIPTORS_RESERVED, limit // 2), CLIENT_DESCRIPTORS_MAX))
+
+    def can_acquire(self, uid: int, descriptors: int) -> bool:
+        """Return True if `uid` may acquire this many additional descriptors."""
+        return self._held[uid] + descriptors <= self.free - descriptors
+
+    def acquire(self, uid: int, descriptors: int) -> bool:
+        """Charge `descriptors` to `uid`, or return False if that would exceed its share."""
+        if not self.can_acquire(uid, descriptors):
+            return False
+        self._held[uid] += descriptors
+        self.free -= descriptors
+        return True
+
+    def release(self, uid: int, descriptors: int) -> None:
+        """Return descriptors charged to `uid` to the budget."""
+        self.free += descriptors
+        self._held[uid] -= descriptors
+        if not self._held[uid]:
+            del self._held[uid]
+
+    def add_handshake(self, handshake: Handshake, uid: int) -> bool:
+        """Register a pending handshake, or return False if `uid` has no descriptor left for it.
+
+        The user's oldest pending handshakes are aborted to make room, so that idle peers cannot
+        lock out new ones.
+        """
+        count_max, cost = _limits(uid)
+        while (waiting := self._handshakes.get(uid)) and (
+            len(waiting) >= count_max or not self.can_acquire(uid, cost)
+        ):
+            next(iter(waiting)).abort()
+        if not self.acquire(uid, cost):
+            return False
+        self._handshakes.setdefault(uid, {})[handshake] = None
+        return True
+
+    def remove_handshake(self, handshake: Handshake, uid: int) -> None:
+        """Unregister a handshake that has completed or been aborted."""
+        waiting = self._handshakes[uid]
+        del waiting[handshake]
+        if not waiting:
+            del self._handshakes[uid]
+        self.release(uid, _limits(uid)[1])
+
+
+def _limits(uid: int) -> tuple[int, int]:
+    """Return the maximum number of pending handshakes for `uid` and the cost of each."""
+    return (UNAUTHORIZED_HANDSHAKES_MAX, 0) if uid == REFUSED else (HANDSHAKES_PER_UID_MAX, 1)
+
+
+# -- Zero copy -------------------------------------------------------------------------------------
+# Support for libcpg's zero-copy buffers, which hold a message in a file until it is sent.
+#
+# This implements the CPG requests ZC_ALLOC, ZC_FREE and ZC_EXECUTE; see zcb_alloc in Corosync's
+# exec/cpg.c and cpg_zcb_alloc in lib/cpg.c. Corosync removed the feature after 3.1.10.
+#
+# Only a file directly in /dev/shm that has libcpg's name format and belongs to the client's user is
+# accepted. It is unlinked immediately, even if the request then fails. It is read rather than mapped,
+# so a client that truncates it merely gets an error. Buffer tokens are valid for one client only.
+
+
+_FILE: Final = re.compile(rf"{SHARED_MEMORY}/corosync_zerocopy-[A-Za-z0-9]{{6}}")
+_REPLY: Final = 0
+"""Message ID of the replies to ZC_ALLOC and ZC_FREE. libcpg ignores it."""
+_OPEN: Final = os.O_RDWR | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK
+
+
+class ZeroCopyBuffers:
+    """The zero-copy buffers of one client."""
+
+    __slots__ = ("_budget", "_files", "_uid")
+
+    def __init__(self, uid: int, budget: DescriptorBudget) -> None:
+        self._uid = uid
+        self._budget = budget
+        self._files: dict[int, int] = {}
+        """Open file descriptors by buffer token."""
+
+    def allocate(self, message: memoryview) -> bytes:
+        """Handle ZC_ALLOC and return the reply. Raises WireError if the request is malformed."""
+        map_bytes, path = cpg.decode_zc_alloc(message)
+        error = CsError.INVALID_PARAM
+        name = path.decode("ascii", "replace")
+        if _FILE.fullmatch(name):
+            with suppress(OSError):
+                error = self._claim_file(name, map_bytes)
+        return encode_status(_REPLY, error)
+
+    def _claim_file(self, path: str, map_bytes: int) -> CsError:
+        descriptor = os.open(path, _OPEN)
+        token = 0
+        try:
+            file_stat = os.fstat(descriptor)
+            if not stat.S_ISREG(file_stat.st_mode) or file_stat.st_uid != self._uid:
+                return CsError.ACCESS
+            Path(path).unlink()
+            if file_stat.st_size != map_bytes or map_bytes < cpg.ZC_MESSAGE_OFFSET:
+                return CsError.INVALID_PARAM
+            is_full = len(self._files) >= ZERO_COPY_BUFFERS_MAX
+            if is_full or not self._budget.acquire(self._uid, 1):
+                return CsError.NO_RESOURCES
+            token = int.from_bytes(os.urandom(8)) >> 1 | 1
+            self._files[token] = descriptor
+            os.pwrite(descriptor, token.to_bytes(8, "little"), cpg.ZC_TOKEN_OFFSET)
+            return CsError.OK
+        finally:
+            if token not in self._files:
+                os.close(descriptor)
+
+    def free(self, message: memoryview) -> bytes:
+        """Handle ZC_FREE and return the reply. Raises WireError if the request is malformed."""
+        is_known = self._close(cpg.decode_zc_free(message))
+        return encode_status(_REPLY, CsError.OK if is_known else CsError.NOT_EXIST)
+
+    def read(self, message: memoryview) -> bytes:
+        """Convert a ZC_EXECUTE request into one that contains the buffer's current message.
+
+        Raises:
+            WireError: If the buffer is unknown or its message is incomplete.
+        """
+        descriptor = self._files.get(cpg.decode_zc_execute(message))
+        if descriptor is None:
+            raise WireError("ZC_EXECUTE refers to an unknown zero-copy buffer")
+        header = os.pread(descriptor, cpg.MCAST_HEADER_BYTES, cpg.ZC_MESSAGE_OFFSET)
+        guarantee, payload_bytes = cpg.decode_zc_header(header)
+        offset = cpg.ZC_MESSAGE_OFFSET + cpg.MCAST_HEADER_BYTES
+        payload = os.pread(descriptor, payload_bytes, offset)
+        if len(payload) != payload_bytes:
+            raise WireError(
+                f"truncated zero-copy buffer: got {len(payload)} bytes, expected {payload_bytes}"
+            )
+        return cpg.encode_zc_send(payload, guarantee)
+
+    def close(self) -> None:
+        """Release all buffers."""
+        for token in list(self._files):
+            self._close(token)
+
+    def _close(self, token: int) -> bool:
+        descriptor = self._files.pop(token, None)
+        if descriptor is None:
+            return False
+        with suppress(OSError):
+            os.close(descriptor)
+        self._budget.release(self._uid, 1)
+        return True
+
+
+# -- Connection ------------------------------------------------------------------------------------
+
 
 COPIED_BYTES_MAX: Final = 16 * 1024
 """Size below which a backlogged message is copied out of its datagram.

@@ -25,7 +25,7 @@ from unisono.engine.ipc.directory import ConnectionDirectory, owner_of
 from unisono.engine.ipc.shm_ring import Consumer, Producer, Ring, RingBroken, create_ring
 from unisono.engine.limits import CLIENT_OUTPUT_BYTES_SLOW
 from unisono.engine.wire.ipc import qb
-from unisono.engine.wire.ipc.shm import FLOW_CRITICAL, FLOW_OPEN
+from unisono.engine.wire.ipc.qb import FLOW_CRITICAL, FLOW_OPEN
 
 REQUESTS_PER_BATCH_MAX: Final = 128
 """Maximum number of requests read from one client per event-loop iteration."""

@@ -26,7 +26,7 @@ from unisono.engine.ipc.server import Handshake, Server
 from unisono.engine.ipc_interface import ClientRequest
 from unisono.engine.limits import BUSY_READ_BYTES
 from unisono.engine.wire import stream_protocol
-from unisono.engine.wire.relay import DATAGRAM, KIND_OFFSET
+from unisono.engine.wire.stream_protocol import DATAGRAM, KIND_OFFSET
 
 FRAME: Final = Struct("<IBBH")
 """Frame header: total length, kind, flags and a zero field."""

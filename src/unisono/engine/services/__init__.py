@@ -9,7 +9,7 @@ To add a service, create a package with a subclass of `service.Service` and list
 `manager.SERVICES`. Corosync's counterparts are exec/{sync,cpg,votequorum,vsf_quorum,cmap,cfg}.c.
 """
 
-from unisono.engine.services.access import Role, is_allowed
 from unisono.engine.services.manager import ServiceManager
+from unisono.engine.services.service import Role, is_allowed
 
 __all__ = ["Role", "ServiceManager", "is_allowed"]

@@ -16,11 +16,7 @@ from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import MS, ClientId, Nanos, NodeId
 from unisono._base.limits import REPLICA_GROUP_PREFIX
 from unisono._base.log_events import LogEvent
-from unisono.engine.config.reload_interface import (
-    ConfigurationRead,
-    NamesResolvable,
-    ReloadRequested,
-)
+from unisono.engine.config.changes import ConfigurationRead, NamesResolvable, ReloadRequested
 from unisono.engine.config.settings import AccessSettings, Settings
 from unisono.engine.ipc_interface import (
     ClientConnected,
@@ -44,15 +40,12 @@ from unisono.engine.ring_interface import (
 )
 from unisono.engine.services.cfg import Cfg
 from unisono.engine.services.cmap import Cmap
-from unisono.engine.services.cpg import Cpg
-from unisono.engine.services.cpg.client import CpgClient
-from unisono.engine.services.cpg.member import LocalMember
-from unisono.engine.services.cpg.runs import encode_run
+from unisono.engine.services.cpg import Cpg, CpgClient, encode_run
+from unisono.engine.services.groups import LocalMember
 from unisono.engine.services.quorum import Quorum
 from unisono.engine.services.readers import Reader
 from unisono.engine.services.service import Connection, Effect, FastSend, Service, ServiceContext
-from unisono.engine.services.stream import Stream
-from unisono.engine.services.stream.relay import Relay
+from unisono.engine.services.stream import Relay, Stream
 from unisono.engine.services.sync import Sync
 from unisono.engine.services.votequorum import Votequorum
 from unisono.engine.wire.service import extension, header

@@ -8,6 +8,7 @@ This corresponds to struct corosync_service_engine in Corosync's include/corosyn
 """
 
 from collections.abc import Callable, Mapping
+from enum import Enum
 from struct import Struct
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, Protocol, TypeAlias, TypeVar
 
@@ -16,15 +17,15 @@ from unisono._base.errors import CsError
 from unisono._base.ids import NO_RING, Buffer, ClientId, Nanos, NodeId, RingId
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.agreement import Agreement
-from unisono.engine.config.changes import fingerprint
-from unisono.engine.config.reload_interface import (
+from unisono.engine.config.changes import (
     CryptoProposed,
     CryptoReloaded,
     CryptoStepDue,
     ReadConfiguration,
     SettingsChanged,
+    fingerprint,
 )
-from unisono.engine.config.settings import Failover, Settings
+from unisono.engine.config.settings import AccessSettings, Failover, Settings
 from unisono.engine.ipc_interface import (
     DirectEvent,
     Disconnect,
@@ -37,11 +38,13 @@ from unisono.engine.ipc_interface import (
     ShutDown,
     StoreExpectedVotes,
 )
-from unisono.engine.keyring_interface import KeyringDelivered, KeyringRequested, KeyringView
 from unisono.engine.quorum import Electorate
 from unisono.engine.ring_interface import (
     Delivered,
     Guarantee,
+    KeyringDelivered,
+    KeyringRequested,
+    KeyringView,
     LeasesRefused,
     Leave,
     Multicast,
@@ -49,7 +52,6 @@ from unisono.engine.ring_interface import (
     StoreVote,
     SyncFinished,
 )
-from unisono.engine.services.access import Role, is_allowed
 from unisono.engine.wire.announcement import COROSYNC_LEVEL, THIS_NODE
 from unisono.engine.wire.ipc.qb import REQUEST_HEADER, encode_status
 from unisono.engine.wire.service.extension import Hello, SettingsFingerprints
@@ -57,6 +59,44 @@ from unisono.engine.wire.service.header import GROUP_SERVICES
 
 if TYPE_CHECKING:
     from unisono.engine.status import Diagnosis, PauseCounts, Status
+
+
+# -- Access ----------------------------------------------------------------------------------------
+# Access control for local clients.
+#
+# Only the effective uid and gid are checked; supplementary groups are ignored. A grant applies to all
+# services. See cs_ipcs_connection_accept in Corosync's exec/ipc_glue.c.
+
+
+class Role(Enum):
+    """The privilege level that a request requires."""
+
+    READ = 1
+    """Permission to query state."""
+    WRITE = 2
+    """Permission to join groups, send messages and do what Corosync allows any connected client."""
+    ADMIN = 3
+    """Permission to change keys or settings, and to make the daemon write files."""
+
+
+def is_allowed(
+    credentials: Credentials, service: int, role: Role, access: AccessSettings, owner: int
+) -> bool:
+    """Return True if a client with these credentials holds `role`.
+
+    Root and `owner`, the daemon's effective uid, hold every role, since they could kill the daemon
+    anyway. Group 0 and the ids listed in uidgid rules hold READ and WRITE.
+    """
+    del service  # uidgid rules in corosync.conf(5) are not per service
+    if credentials.uid in (0, owner):
+        return True
+    if role is Role.ADMIN:
+        return False
+    return credentials.gid == 0 or credentials.uid in access.uids or credentials.gid in access.gids
+
+
+# -- Service ---------------------------------------------------------------------------------------
+
 
 Effect: TypeAlias = (
     Multicast

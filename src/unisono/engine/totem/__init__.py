@@ -10,8 +10,8 @@ effects remain before it passes in the next datagram. This package uses no socke
 randomness or logging.
 """
 
+from unisono.engine.totem.context import Input, State
 from unisono.engine.totem.machine import Reconfigure, Start, Totem
 from unisono.engine.totem.ring import TABLE
-from unisono.engine.totem.states import Input, State
 
 __all__ = ["TABLE", "Input", "Reconfigure", "Start", "State", "Totem"]

@@ -20,7 +20,7 @@ from unisono._base.ids import MS, SECOND, Nanos, seq_add, seq_less
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.limits import CARGO_BYTES_MAX, RTR_ENTRIES_MAX
 from unisono.engine.totem.sort_queue import SortQueue
-from unisono.engine.totem.wire.srp import Mcast, Token
+from unisono.engine.totem.wire import Mcast, Token
 
 SEGMENT_BYTES: Final = 1_300
 """The contents of a frame that fits in one Ethernet packet on every transport."""

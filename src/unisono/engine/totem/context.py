@@ -5,13 +5,113 @@ references to them.
 """
 
 from collections import deque
+from enum import Enum, IntEnum, unique
 from typing import Final
 
 from unisono._base.ids import NodeId
 from unisono.engine.config.settings import RingSettings
-from unisono.engine.totem.states import State
-from unisono.engine.totem.timers import NEVER, Timers
-from unisono.engine.totem.wire.srp import RingMessage
+from unisono.engine.totem.wire import RingMessage
+
+# -- States ----------------------------------------------------------------------------------------
+# The states and inputs of the membership protocol; `ring.TABLE` holds the transitions.
+#
+# A node is OPERATIONAL while it has a ring. Token loss, a foreign message or a join moves it to
+# GATHER, where joins are exchanged until all candidates propose the same set. The candidate with the
+# lowest ID then sends a commit token. A node enters COMMIT on the token's first rotation and RECOVERY
+# on the second, in which the old ring's messages are exchanged over the new ring. Once every member
+# has them, each becomes OPERATIONAL and delivers the missing messages, the transitional configuration
+# and the regular configuration. See Corosync's exec/totemsrp.c.
+
+
+class State(Enum):
+    """A state of the membership protocol."""
+
+    STARTING = "starting"
+    OPERATIONAL = "operational"
+    GATHER = "gather"
+    COMMIT = "commit"
+    RECOVERY = "recovery"
+    LEFT = "left"
+
+
+class Input(Enum):
+    """An event that can trigger a transition; discarded messages never become inputs."""
+
+    INTERFACE_UP = "interface up"
+    TOKEN_LOST = "token lost"
+    FOREIGN_MESSAGE = "foreign message"
+    JOIN_HEARD = "join received"
+    MEMBERSHIP_DIFFERS = "membership differs"
+    CONSENSUS_REACHED = "consensus reached"
+    CONSENSUS_TIMEOUT = "consensus timeout"
+    JOIN_TIMER = "join timer"
+    COMMIT_OFFERED = "commit token offered"
+    COMMIT_COMPLETE = "commit token complete"
+    COMMIT_RETURNED = "commit token returned"
+    RECOVERED = "recovered"
+    RECEIVE_FAILED = "failed to receive"
+    LEAVE_DUE = "leave due"
+    SYNC_OVERDUE = "sync timeout"
+    MEMBER_SILENT = "member silent"
+    RECOVERY_STUCK = "recovery stuck"
+    GATHER_ORDERED = "gather requested"
+
+
+# -- Timers ----------------------------------------------------------------------------------------
+# The ring's timers, kept as a list with one deadline per timer; `NEVER` means unset.
+
+
+NEVER: Final = 1 << 62
+
+
+@unique
+class Timer(IntEnum):
+    """A timer's index in the deadline list, which also breaks ties between equal deadlines."""
+
+    START = 0
+    JOIN = 1
+    CONSENSUS = 2
+    TOKEN = 3
+    RETRANSMIT = 4
+    HOLD = 5
+    MERGE = 6
+    TOKEN_REQUEST = 7
+    PAUSE_TICK = 8
+    LEAVE = 9
+    SEND_JOIN = 10
+    SYNC = 11
+    BATCH = 12
+    LEASE = 13
+    GATE = 14
+    NEW_TERMS = 15
+    PROGRESS = 16
+
+
+class Timers:
+    """The deadlines of all timers, in nanoseconds on the caller's clock."""
+
+    __slots__ = ("deadlines",)
+
+    def __init__(self) -> None:
+        self.deadlines: list[int] = [NEVER] * len(Timer)
+
+    def deadline(self) -> int | None:
+        """Return the earliest deadline, or None if no timer is set."""
+        earliest = min(self.deadlines)
+        return None if earliest == NEVER else earliest
+
+    def take_expired(self, now: int) -> Timer | None:
+        """Clear and return the earliest timer that is due at `now`, or return None."""
+        earliest = min(self.deadlines)
+        if earliest > now:
+            return None
+        index = self.deadlines.index(earliest)
+        self.deadlines[index] = NEVER
+        return Timer(index)
+
+
+# -- Context ---------------------------------------------------------------------------------------
+
 
 COUNTERS: Final = (
     "token_visits",

@@ -14,10 +14,8 @@ from unisono._base.ids import SEQ_MASK, NodeId, RingId, Seq, seq_add, seq_less
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.ring_interface import ConfigurationChanged, ConfigurationKind, Delivered
 from unisono.engine.totem.sort_queue import SortQueue
-from unisono.engine.totem.totempg_assembly import Assembler
-from unisono.engine.totem.wire.pg import decode_prefix
-from unisono.engine.totem.wire.single import decode_single
-from unisono.engine.totem.wire.srp import MCAST_HEADER_BYTES, Mcast
+from unisono.engine.totem.totempg import Assembler
+from unisono.engine.totem.wire import MCAST_HEADER_BYTES, Mcast, decode_prefix, decode_single
 
 
 class Delivery:

@@ -10,8 +10,7 @@ from typing import Final
 from unisono._base.ids import MS, Nanos
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.ring_interface import Discard
-from unisono.engine.totem.context import Context
-from unisono.engine.totem.timers import NEVER, Timer
+from unisono.engine.totem.context import NEVER, Context, Timer
 
 TICKS_PER_TOKEN_TIMEOUT: Final = 5
 

@@ -9,10 +9,9 @@ from typing import Final
 
 from unisono._base.ids import SECOND, Nanos
 from unisono.engine.ring_interface import DeadlineMissed
-from unisono.engine.totem.context import Context
-from unisono.engine.totem.timers import Timer
+from unisono.engine.totem.context import Context, Timer
 from unisono.engine.totem.token_visit import TokenVisit
-from unisono.engine.totem.wire.srp import Token
+from unisono.engine.totem.wire import Token
 
 DEADLINES_PER_TOKEN: Final = 5
 DEADLINES_PER_FAILOVER: Final = 3

@@ -21,7 +21,7 @@ from unisono._base.ids import (
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.totem.context import Context
 from unisono.engine.totem.sort_queue import SortQueue
-from unisono.engine.totem.wire.srp import (
+from unisono.engine.totem.wire import (
     MCAST_HEADER_BYTES,
     CommitEntry,
     CommitToken,

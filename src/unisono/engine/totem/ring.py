@@ -12,7 +12,7 @@ from typing import Final, TypeAlias
 from unisono._base.ids import MS, NO_NODE, NO_RING, Nanos, NodeId, RingId, RingSeq, seq_less
 from unisono._base.limits import NODES_MAX
 from unisono._base.log_events import Log, LogEvent
-from unisono.engine.limits import RING_SEQ_STEP_MAX, RING_SEQ_TRUSTED_MAX
+from unisono.engine.limits import RING_SEQ_STEP_MAX, RING_SEQ_TRUSTED_MAX, extra_nodes, stretch
 from unisono.engine.ring_interface import (
     ConfigurationKind,
     Exclude,
@@ -23,25 +23,21 @@ from unisono.engine.ring_interface import (
     SendTo,
     StoreRingSeq,
 )
-from unisono.engine.scaling import extra_nodes, stretch
-from unisono.engine.totem.context import Context
+from unisono.engine.totem.context import NEVER, Context, Input, State, Timer
 from unisono.engine.totem.delivery import Delivery
-from unisono.engine.totem.join_backoff import JoinBackoff
+from unisono.engine.totem.joins import JoinBackoff, Refusal, make_refusal, make_relay, parse_refusal
 from unisono.engine.totem.leases import Leases
 from unisono.engine.totem.pause import PauseDetector
 from unisono.engine.totem.progress import Progress
 from unisono.engine.totem.recovery import Recovery
-from unisono.engine.totem.refusals import Refusal, make_refusal, make_relay, parse_refusal
 from unisono.engine.totem.ring_sequence import RingSequence
 from unisono.engine.totem.sort_queue import SortQueue
-from unisono.engine.totem.states import Input, State
-from unisono.engine.totem.timers import NEVER, Timer
 from unisono.engine.totem.token_visit import TokenVisit
-from unisono.engine.totem.wire.lease import Lease
-from unisono.engine.totem.wire.srp import (
+from unisono.engine.totem.wire import (
     CommitEntry,
     CommitToken,
     Join,
+    Lease,
     MergeDetect,
     Token,
     encode_commit,

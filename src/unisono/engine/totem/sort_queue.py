@@ -7,7 +7,7 @@ recovery_sort_queue in Corosync's exec/totemsrp.c, and include/corosync/sq.h.
 
 from unisono._base.ids import SEQ_MASK, RingId, seq_add, seq_less, seq_min
 from unisono.engine.limits import STORED_MESSAGES_MAX
-from unisono.engine.totem.wire.srp import Mcast
+from unisono.engine.totem.wire import Mcast
 
 
 class SortQueue:

@@ -8,9 +8,12 @@ from typing import Any, TypeVar
 from unisono._base.errors import ClusterError, CsError
 from unisono._base.inline_calls import run_inline
 from unisono.engine.client.aio.node import Node
-from unisono.engine.client.cmap_client import CmapClient
-from unisono.engine.client.cmap_settings import read_node_addresses
-from unisono.engine.client.nodelist import node_addresses, node_name
+from unisono.engine.client.cmap_client import (
+    CmapClient,
+    node_addresses,
+    node_name,
+    read_node_addresses,
+)
 from unisono.engine.client.service import Service, ServiceError
 
 _Result = TypeVar("_Result")

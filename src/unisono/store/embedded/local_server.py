@@ -17,10 +17,9 @@ from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
 from unisono._base.log_events import Log, LogEvent
 from unisono._os.waiters import Waiters
 from unisono.engine.client.aio.direct import DirectConnection, DirectCore
-from unisono.engine.client.limits import CLIENT_INBOX_BYTES_MAX
-from unisono.engine.ipc.clients import Clients
-from unisono.engine.ipc.connection import Connection
-from unisono.engine.ipc.handler import Handler
+from unisono.engine.client.core import CLIENT_INBOX_BYTES_MAX
+from unisono.engine.ipc.connection import Connection, Handler
+from unisono.engine.ipc.server import Clients
 from unisono.engine.ipc.stream import StreamConnection, StreamHandshake
 from unisono.engine.ipc_interface import (
     ClientConnected,

@@ -17,11 +17,11 @@ from unisono._base.log_events import Log, LogEvent
 from unisono._base.version import VERSION
 from unisono._daemon.logs import failure_text
 from unisono._os import forks
-from unisono.engine.config.reload_interface import SettingsChanged
+from unisono.engine.config.changes import SettingsChanged
 from unisono.engine.config.settings import Settings
 from unisono.engine.driver.builder import build_node
 from unisono.engine.driver.observer_driver import ObserverDriver
-from unisono.engine.ipc.clients import Clients
+from unisono.engine.ipc.server import Clients
 from unisono.engine.ipc_interface import (
     DirectEvent,
     ReopenLogs,

@@ -15,13 +15,13 @@ from typing import Final
 from unisono._base.ids import NodeId
 from unisono.engine.config.settings import Settings
 from unisono.engine.net.links.events import PeerGone
-from unisono.engine.net.ust.events import (
+from unisono.engine.net.ust.context import (
     PeersReceived,
     SendRecord,
     SessionEstablished,
     UnlistedHello,
 )
-from unisono.engine.net.ust.wire.records import PEER_ADDRESSES_SENT, Peers
+from unisono.engine.net.ust.wire import PEER_ADDRESSES_SENT, Peers
 from unisono.store.embedded.addresses import Addresses, Peer
 from unisono.store.embedded.member import Member
 from unisono.store.embedded.names import NameResolver

@@ -10,10 +10,10 @@ from typing import Final
 from unisono._base.errors import UsageError
 from unisono._base.ids import MS, SECOND
 from unisono._base.limits import NODES_MAX
-from unisono.engine.config.failover import TIMEOUT_NS_MIN, recommended_timeout_ns
 from unisono.engine.config.load import load
 from unisono.engine.config.settings import Failover, RingSettings, Settings
-from unisono.engine.scaling import extra_nodes
+from unisono.engine.config.timers import TIMEOUT_NS_MIN, recommended_timeout_ns
+from unisono.engine.limits import extra_nodes
 from unisono.store.embedded.addresses import Addresses
 from unisono.store.embedded.peer_table import PeerTable
 

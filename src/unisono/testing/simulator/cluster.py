@@ -19,7 +19,7 @@ from unisono.engine.config.settings import (
     Settings,
     TransportSettings,
 )
-from unisono.engine.core.node_core import Services
+from unisono.engine.core import Services
 from unisono.engine.ring_interface import Guarantee, Multicast
 from unisono.testing.simulator import trace
 from unisono.testing.simulator.checkers import Checker, GroupIntegrity, Liveness, SelfDelivery

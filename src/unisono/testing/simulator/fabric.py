@@ -12,7 +12,7 @@ from random import Random
 from typing import Final, TypeAlias
 
 from unisono._base.ids import NodeId
-from unisono.engine.net.ust.wire.header import HEADER_BYTES, MAGIC, PacketType
+from unisono.engine.net.ust.wire import HEADER_BYTES, MAGIC, PacketType
 from unisono.testing.simulator.network import Link, LossFilter, Network, NetworkOptions
 from unisono.testing.simulator.scheduler import Scheduler
 

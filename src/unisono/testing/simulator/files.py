@@ -8,8 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from unisono._base.ids import MS
-from unisono.engine.config.changes import compare
-from unisono.engine.config.reload_interface import ConfigurationRead, ReadConfiguration
+from unisono.engine.config.changes import ConfigurationRead, ReadConfiguration, compare
 from unisono.engine.config.settings import RingSettings, Settings, TransportSettings
 
 READING_NS: Final = 3 * MS

@@ -12,8 +12,7 @@ from typing import Any, Final, get_args
 
 from unisono._base.ids import MS, NodeId
 from unisono.engine.config.settings import RingSettings, Settings
-from unisono.engine.core import run_effects
-from unisono.engine.core.node_core import Services
+from unisono.engine.core import Services, run_effects
 from unisono.engine.net.links.events import (
     ALL_NODES,
     Begin,

@@ -16,7 +16,7 @@ from random import Random
 from typing import Final, TypeAlias
 
 from unisono._base.ids import MS, NO_NODE, SECOND, NodeId
-from unisono.engine.totem.wire import srp
+from unisono.engine.totem import wire as srp
 from unisono.testing.simulator.scheduler import Scheduler
 
 IN_FLIGHT_PER_PAIR_MAX: Final = 4_096

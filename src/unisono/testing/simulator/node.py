@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
 from unisono._base.ids import MS, NO_RING, ClientId, Nanos, NodeId, RingId
 from unisono._base.log_events import Log, LogEvent
-from unisono.engine.config.reload_interface import (
+from unisono.engine.config.changes import (
     ConfigurationRead,
     CryptoProposed,
     CryptoReloaded,
@@ -22,8 +22,7 @@ from unisono.engine.config.reload_interface import (
     SettingsChanged,
 )
 from unisono.engine.config.settings import RingSettings, TransportSettings
-from unisono.engine.core import NodeCore
-from unisono.engine.core.node_core import FAST_PATH, FastPath, Services
+from unisono.engine.core import FAST_PATH, FastPath, NodeCore, Services
 from unisono.engine.ipc_interface import (
     ClientBehind,
     ClientDisconnected,

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from unisono._base.ids import NodeId, RingId
-from unisono.engine.totem.wire import srp
+from unisono.engine.totem import wire as srp
 
 U32: Final = 0xFFFF_FFFF
 

@@ -11,7 +11,7 @@ from typing import Final
 from unisono._base.errors import WireError
 from unisono._base.ids import NO_RING, Buffer, NodeId, RingId, RingSeq
 from unisono.engine.services import ServiceManager
-from unisono.engine.totem.wire import srp
+from unisono.engine.totem import wire as srp
 from unisono.engine.wire.service import votequorum
 from unisono.engine.wire.service.header import GROUP_SERVICES, GROUP_SYNC, ID
 from unisono.testing.simulator import trace

@@ -6,8 +6,8 @@ from typing import Final
 
 from unisono._base.ids import NodeId
 from unisono.engine.config.settings import RingSettings
-from unisono.engine.core.node_core import Services
-from unisono.engine.net.ust.wire.header import PacketType
+from unisono.engine.core import Services
+from unisono.engine.net.ust.wire import PacketType
 from unisono.testing.simulator.checkers import Checker
 from unisono.testing.simulator.fabric import packet_type
 from unisono.testing.simulator.linked_cluster import LinkedCluster

@@ -13,13 +13,18 @@ from typing import Any, Final
 
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 
-from unisono.engine.keyring_interface import KeyringView
 from unisono.engine.net.links.events import Paused
 from unisono.engine.net.links.link_config import LinkConfig
-from unisono.engine.net.ust.context import Context, Keyring
-from unisono.engine.net.ust.events import KeyReceived, KeysChanged, SessionEstablished
+from unisono.engine.net.ust.context import (
+    Context,
+    KeyReceived,
+    Keyring,
+    KeysChanged,
+    SessionEstablished,
+)
 from unisono.engine.net.ust.machine import SecureTransport
 from unisono.engine.net.ust.sender_keys import CIPHERS
+from unisono.engine.ring_interface import KeyringView
 from unisono.testing.simulator import trace
 from unisono.testing.simulator.linked_node import LinkedNode
 from unisono.testing.simulator.recording_cipher import RecordingCipher

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.cases import one_in
 from unisono._base.ids import NodeId
-from unisono.engine.net.health.cliques import clique_of
+from unisono.engine.net.health.selection import clique_of
 
 Pair = tuple[NodeId, NodeId]
 

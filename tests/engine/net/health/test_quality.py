@@ -1,7 +1,7 @@
 """Tests of the measurements that decide whether a peer is degraded."""
 
 from unisono._base.ids import MS, SECOND, Nanos
-from unisono.engine.net.health.quality import PINGS, PINGS_MIN, Quality
+from unisono.engine.net.health.peer import PINGS, PINGS_MIN, Quality
 from unisono.engine.net.health.reports import Verdict
 from unisono.engine.net.health.timing import Timing
 

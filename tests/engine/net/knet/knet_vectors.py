@@ -8,7 +8,7 @@ from typing import Any
 
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
-from unisono.engine.net.knet.packet_seal import CIPHERS, PacketCrypto
+from unisono.engine.net.knet.crypto import CIPHERS, PacketCrypto
 
 VECTORS = Path(__file__).parents[3] / "vectors" / "knet"
 CAPTURES = sorted(path.name for path in VECTORS.glob("*.jsonl"))

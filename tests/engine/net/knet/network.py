@@ -6,12 +6,10 @@ from typing import Any
 from tests.engine.net.links.network import LinkedNetwork
 from unisono._base.ids import MS, NodeId
 from unisono.engine.config.settings import LinkSettings
-from unisono.engine.net.knet.context import KnetContext
-from unisono.engine.net.knet.events import CryptoDiffers
+from unisono.engine.net.knet.crypto import CryptoDiffers, KnetContext, PacketCrypto
 from unisono.engine.net.knet.machine import KnetTransport
-from unisono.engine.net.knet.packet_seal import PacketCrypto
 from unisono.engine.net.links.link_config import Compression, LinkConfig
-from unisono.engine.services.cmap.link_statistics import LinkStatistics
+from unisono.engine.services.cmap_keys import LinkStatistics
 from unisono.engine.wire.announcement import THIS_NODE
 
 KEY = bytes(range(256))

@@ -6,7 +6,7 @@ from tests.engine.net.knet.network import CLEAR, SEALED, Network
 from tests.support.cases import in_one_test
 from unisono._base.ids import NodeId, RingId, RingSeq
 from unisono._base.log_events import LogEvent
-from unisono.engine.net.knet.wire.packets import (
+from unisono.engine.net.knet.wire import (
     Data,
     MtuReply,
     Packet,
@@ -15,7 +15,7 @@ from unisono.engine.net.knet.wire.packets import (
     encode_clock,
     encode_packet,
 )
-from unisono.engine.totem.wire.srp import Token, encode_token
+from unisono.engine.totem.wire import Token, encode_token
 
 ONE = NodeId(1)
 

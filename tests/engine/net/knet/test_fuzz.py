@@ -7,7 +7,7 @@ from tests.engine.net.knet.network import CLEAR, Network
 from tests.support.cases import examples
 from unisono._base.ids import NodeId
 from unisono.engine.limits import SECURE_PARTIAL_BYTES_MAX
-from unisono.engine.net.knet.wire.packets import Data, MtuProbe, MtuReply, Ping, encode_packet
+from unisono.engine.net.knet.wire import Data, MtuProbe, MtuReply, Ping, encode_packet
 
 HOST = st.sampled_from([NodeId(1), NodeId(1), NodeId(1), NodeId(3)])
 SEQ = st.one_of(st.integers(0, 65_535), st.integers(0, 5))

@@ -7,10 +7,9 @@ from tests.support.cases import in_one_test
 from unisono._base.errors import WireError
 from unisono._base.ids import NodeId
 from unisono.engine.limits import KNET_CRYPTO_SLOTS_MAX
-from unisono.engine.net.knet.key_slots import KeySlots
-from unisono.engine.net.knet.packet_seal import PacketCrypto, make_seal
-from unisono.engine.net.knet.wire.packets import Data, encode_packet
-from unisono.engine.net.links.datagram_batch import DatagramBatch
+from unisono.engine.net.knet.crypto import KeySlots, PacketCrypto, make_seal
+from unisono.engine.net.knet.wire import Data, encode_packet
+from unisono.engine.net.links.events import DatagramBatch
 
 A, B, C = (PacketCrypto("aes256", "sha256", bytes((number,)) * 128) for number in range(3))
 PACKET = encode_packet(Data(NodeId(1), 1, 0, True, 1, 0, b"data"))

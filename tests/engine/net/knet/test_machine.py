@@ -10,13 +10,20 @@ from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError
 from unisono._base.ids import MS, Nanos, NodeId, RingId, RingSeq
 from unisono._base.log_events import LogEvent
-from unisono.engine.net.knet.context import KnetContext
-from unisono.engine.net.knet.events import CryptoDiffers, FinishCrypto, PrepareCrypto, SwitchCrypto
+from unisono.engine.net.knet.crypto import (
+    HANDLE_KEYS,
+    LINK_KEYS,
+    CryptoDiffers,
+    FinishCrypto,
+    KnetContext,
+    PacketCrypto,
+    PrepareCrypto,
+    SwitchCrypto,
+    make_seal,
+)
+from unisono.engine.net.knet.host import AHEAD_MAX
 from unisono.engine.net.knet.machine import OLD_CRYPTO_TIMEOUT_NS, KnetTransport
-from unisono.engine.net.knet.message_window import AHEAD_MAX
-from unisono.engine.net.knet.packet_seal import PacketCrypto, make_seal
-from unisono.engine.net.knet.statistics import HANDLE_KEYS, LINK_KEYS
-from unisono.engine.net.knet.wire.packets import Data, Ping, decode_packet, encode_packet
+from unisono.engine.net.knet.wire import Data, Ping, decode_packet, encode_packet
 from unisono.engine.net.links.events import (
     FramesReceived,
     PathLimit,
@@ -27,9 +34,9 @@ from unisono.engine.net.links.events import (
     Unreachable,
 )
 from unisono.engine.net.links.link_config import LinkConfig
-from unisono.engine.net.ust.wire import header as ust
+from unisono.engine.net.ust import wire as ust
 from unisono.engine.ring_interface import RingInstalled, SendAll, SendTo
-from unisono.engine.totem.wire.srp import MergeDetect, encode_merge_detect
+from unisono.engine.totem.wire import MergeDetect, encode_merge_detect
 
 
 @pytest.mark.parametrize("count", [2, 3, pytest.param(8, marks=pytest.mark.long)])

@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 
 from tests.support.cases import examples
 from unisono._base.ids import MS, SECOND, Nanos
-from unisono.engine.net.knet.message_window import (
+from unisono.engine.net.knet.host import (
     AHEAD_MAX,
     PING_DELAY_NS_MAX,
     REORDER_NS,

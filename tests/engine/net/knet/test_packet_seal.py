@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 from tests.engine.net.knet.knet_vectors import reference_seal
 from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError, WireError
-from unisono.engine.net.knet.packet_seal import CIPHERS, HASHES, PacketCrypto, Seal, make_seal
-from unisono.engine.net.links.datagram_batch import DatagramBatch
+from unisono.engine.net.knet.crypto import CIPHERS, HASHES, PacketCrypto, Seal, make_seal
+from unisono.engine.net.links.events import DatagramBatch
 
 KEY = bytes(range(256))
 KINDS = [

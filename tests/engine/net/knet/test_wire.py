@@ -13,17 +13,18 @@ from tests.support.cases import in_one_test, one_in
 from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import NodeId
 from unisono._base.limits import KNET_MESSAGE_BYTES_MAX
-from unisono.engine.net.knet.packet_seal import PacketCrypto, Seal, make_seal
-from unisono.engine.net.knet.wire.fragments import count_consecutive, encode_message
-from unisono.engine.net.knet.wire.packets import (
+from unisono.engine.net.knet.crypto import PacketCrypto, Seal, make_seal
+from unisono.engine.net.knet.wire import (
     Data,
     MtuProbe,
     MtuReply,
     Packet,
     Ping,
+    count_consecutive,
     decode_clock,
     decode_packet,
     encode_clock,
+    encode_message,
     encode_packet,
 )
 from unisono.engine.wire.compression import MODELS, compress, decompress, missing_package

@@ -10,10 +10,10 @@ from unisono._base.ids import SECOND, Buffer, NodeId
 from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
 from unisono._base.log_events import Log
 from unisono.engine.config.settings import LinkSettings
-from unisono.engine.net.links.datagram_batch import DatagramBatch
 from unisono.engine.net.links.events import (
     Begin,
     ControlReceived,
+    DatagramBatch,
     FramesReceived,
     PathLimit,
     PeerGone,

@@ -9,7 +9,7 @@ from tests.engine.net.knet.network import Network as KnetNetwork
 from tests.engine.net.links.network import LinkedNetwork
 from tests.engine.net.ust.network import Network as SecureNetwork
 from unisono._base.ids import NodeId
-from unisono.engine.net.knet.wire.packets import Ping, encode_clock, encode_packet
+from unisono.engine.net.knet.wire import Ping, encode_clock, encode_packet
 from unisono.engine.net.links.events import CONTROL_BYTES_MAX, ControlReceived, SendControl, Topic
 
 

@@ -10,7 +10,7 @@ from unisono._base.ids import MS, NO_RING, SECOND, Nanos, NodeId, RingSeq
 from unisono._base.levels import Levels
 from unisono._base.version import VERSION
 from unisono.engine.limits import BAD_PACKET_LOG_LINES_MAX, BAD_PACKET_SOURCES_MAX
-from unisono.engine.net.knet.foreign_packets import classify_for_knet
+from unisono.engine.net.knet.machine import classify_for_knet
 from unisono.engine.net.links.rejected_packets import (
     LOG_INTERVAL_NS,
     STATUS_RETENTION_NS,
@@ -18,8 +18,8 @@ from unisono.engine.net.links.rejected_packets import (
     RejectedPackets,
     classify,
 )
-from unisono.engine.net.ust.wire.header import Header, PacketType
-from unisono.engine.totem.wire.srp import Join, MergeDetect, encode_join, encode_merge_detect
+from unisono.engine.net.ust.wire import Header, PacketType
+from unisono.engine.totem.wire import Join, MergeDetect, encode_join, encode_merge_detect
 from unisono.engine.wire.announcement import THIS_NODE, Announcement
 
 A = "10.0.0.3:5405"

@@ -8,9 +8,10 @@ from tests.engine.net.knet.network import Network as KnetNetwork
 from tests.engine.net.links.network import LinkedNetwork
 from tests.engine.net.ust.network import Network as SecureNetwork
 from unisono.engine.limits import PAYLOAD_BYTES_MIN
-from unisono.engine.net.ust.wire.header import HEADER_BYTES, TAG_BYTES
-from unisono.engine.net.ust.wire.records import (
+from unisono.engine.net.ust.wire import (
+    HEADER_BYTES,
     PEER_ADDRESSES_SENT,
+    TAG_BYTES,
     Peers,
     encode_records,
     rotate_records,

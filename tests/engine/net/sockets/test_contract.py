@@ -20,10 +20,9 @@ from unisono._base.ids import Buffer, NodeId
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.config.settings import UDP, UDPU, NodeSettings, Settings, TransportSettings
 from unisono.engine.limits import DATAGRAM_BYTES_MAX, GSO_BYTES_MAX, GSO_SEGMENTS_MAX
-from unisono.engine.net.sockets.factory import open_transport
+from unisono.engine.net.sockets.datagrams import Sources, make_batches
 from unisono.engine.net.sockets.interface import Transport
-from unisono.engine.net.sockets.reader import Sources
-from unisono.engine.net.sockets.sender import make_batches
+from unisono.engine.net.sockets.udp import open_transport
 
 PORT = 25405
 LOOPBACK = tuple(f"{LOOP}.0.{last}" for last in (1, 2, 3))

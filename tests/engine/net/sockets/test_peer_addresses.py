@@ -1,7 +1,7 @@
 """Tests for mapping peers to addresses, and to ports where they share an address."""
 
 from unisono._base.ids import NodeId
-from unisono.engine.net.sockets.peer_addresses import Endpoint, PeerAddresses
+from unisono.engine.net.sockets.datagrams import Endpoint, PeerAddresses
 
 LINK_PORT = 5405
 ONE, TWO, THREE = map(NodeId, (1, 2, 3))

@@ -5,8 +5,8 @@ import socket
 from functools import partial
 
 from unisono._base.ids import NodeId
-from unisono.engine.net.sockets.peer_addresses import Endpoint, PeerAddresses
-from unisono.engine.net.sockets.port_probe import PortCheck
+from unisono.engine.net.sockets.datagrams import Endpoint, PeerAddresses
+from unisono.engine.net.sockets.link import PortCheck
 
 LOCAL = "127.0.0.1"
 

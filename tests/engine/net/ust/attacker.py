@@ -17,24 +17,25 @@ from unisono._base.errors import WireError
 from unisono._base.ids import NodeId
 from unisono.engine.net.ust.cookies import is_first_mac
 from unisono.engine.net.ust.noise import Handshake, Secrets
-from unisono.engine.net.ust.wire.fragments import FRAGMENT_HEADER_BYTES, decode_fragment
-from unisono.engine.net.ust.wire.handshake import (
+from unisono.engine.net.ust.wire import (
+    FRAGMENT_HEADER_BYTES,
+    HEADER_BYTES,
     MAC_BYTES,
     Answer,
-    Payload,
-    decode_answer,
-    decode_hello,
-    decode_payload,
-)
-from unisono.engine.net.ust.wire.header import (
-    HEADER_BYTES,
     Flag,
     Header,
+    Key,
     PacketType,
+    Payload,
+    Record,
+    decode_answer,
+    decode_fragment,
     decode_header,
+    decode_hello,
+    decode_payload,
+    decode_records,
     encode_nonce,
 )
-from unisono.engine.net.ust.wire.records import Key, Record, decode_records
 
 KEY_BYTES = 32
 

@@ -7,8 +7,7 @@ from tests.engine.net.links.network import joined
 from unisono._base.ids import MS, Buffer, Nanos, NodeId
 from unisono.engine.net.ust.frames import FrameOpener, FrameSealer
 from unisono.engine.net.ust.sender_keys import CIPHERS, OwnKey, PeerKeys
-from unisono.engine.net.ust.wire.fragments import FRAGMENT_HEADER_BYTES
-from unisono.engine.net.ust.wire.header import HEADER_BYTES, Flag, decode_header
+from unisono.engine.net.ust.wire import FRAGMENT_HEADER_BYTES, HEADER_BYTES, Flag, decode_header
 
 SENDER = NodeId(3)
 READER = NodeId(99)

@@ -12,21 +12,20 @@ from unisono._base.errors import CsError
 from unisono._base.ids import SECOND, ClientId, Nanos, NodeId
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.core import run_effects
-from unisono.engine.keyring_interface import KeyringDelivered, KeyringRequested, KeyringView
 from unisono.engine.net.ust.authkeys import Authkey, Authkeys
-from unisono.engine.net.ust.context import Context, Keyring
-from unisono.engine.net.ust.events import KeyReceived, KeysChanged, SendRecord, SessionEstablished
-from unisono.engine.net.ust.keyring_messages import (
-    CommandResult,
-    Effect,
-    Progress,
-    Stored,
-    StoreKeys,
+from unisono.engine.net.ust.context import (
+    Context,
+    KeyReceived,
+    Keyring,
+    KeysChanged,
+    SendRecord,
+    SessionEstablished,
 )
+from unisono.engine.net.ust.member_keys import CommandResult, Effect, Progress, Stored, StoreKeys
 from unisono.engine.net.ust.rotation import Rotation
 from unisono.engine.net.ust.sender_keys import CIPHERS
-from unisono.engine.net.ust.wire.records import Rotate
-from unisono.engine.ring_interface import Multicast
+from unisono.engine.net.ust.wire import Rotate
+from unisono.engine.ring_interface import KeyringDelivered, KeyringRequested, KeyringView, Multicast
 from unisono.engine.wire.service.extension import HEADER_BYTES
 from unisono.engine.wire.stream_protocol import Verb
 

@@ -13,7 +13,7 @@ from unisono.engine.net.ust.cookies import (
     open_cookie,
     second_mac,
 )
-from unisono.engine.net.ust.wire.handshake import NO_MAC
+from unisono.engine.net.ust.wire import NO_MAC
 
 KEYS = derive(bytes(range(256)), "demo")
 OTHERS = derive(bytes(range(256)), "other")

@@ -17,32 +17,35 @@ from unisono._base.log_events import LogEvent
 from unisono.engine.limits import BAD_PACKET_LOG_LINES_MAX
 from unisono.engine.net.ust.cookies import CookieJar, open_cookie
 from unisono.engine.net.ust.noise import Handshake
-from unisono.engine.net.ust.wire.fragments import decode_fragment, encode_fragments
-from unisono.engine.net.ust.wire.handshake import (
+from unisono.engine.net.ust.wire import (
+    HEADER_BYTES,
     MAC_BYTES,
-    KeyGrant,
-    Payload,
-    decode_answer,
-    decode_cookie,
-    decode_hello,
-    decode_payload,
-    encode_answer,
-    encode_cookie,
-    encode_hello,
-    encode_payload,
-)
-from unisono.engine.net.ust.wire.header import HEADER_BYTES, Flag, Header, PacketType, decode_header
-from unisono.engine.net.ust.wire.records import (
     Bye,
     Corrupted,
+    Flag,
+    Header,
     Key,
     KeyAck,
+    KeyGrant,
     NeedKey,
+    PacketType,
     Pad,
+    Payload,
     Ping,
     Pong,
     Record,
+    decode_answer,
+    decode_cookie,
+    decode_fragment,
+    decode_header,
+    decode_hello,
+    decode_payload,
     decode_records,
+    encode_answer,
+    encode_cookie,
+    encode_fragments,
+    encode_hello,
+    encode_payload,
     encode_records,
     rotate_records,
 )

@@ -15,13 +15,7 @@ from unisono.engine.limits import PAYLOAD_BYTES_BASE, SECURE_PARTIAL_FRAMES_MAX
 from unisono.engine.net.links.assembly import REASSEMBLY_TIMEOUT_NS
 from unisono.engine.net.ust.frames import PER_FRAGMENT_NS
 from unisono.engine.net.ust.sender_keys import CIPHERS, OwnKey
-from unisono.engine.net.ust.wire.header import (
-    HEADER_BYTES,
-    TAG_BYTES,
-    Flag,
-    PacketType,
-    decode_header,
-)
+from unisono.engine.net.ust.wire import HEADER_BYTES, TAG_BYTES, Flag, PacketType, decode_header
 
 MAX_PAYLOADS = (PAYLOAD_BYTES_BASE, 1_452, 1_472, 8_972, 65_507)
 SEGMENTS_MAX = 64

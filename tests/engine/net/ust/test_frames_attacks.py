@@ -14,7 +14,7 @@ from unisono._base.ids import MS, Buffer, Nanos, NodeId
 from unisono.engine.limits import SECURE_PARTIAL_BYTES_MAX, SECURE_PARTIAL_FRAMES_MAX
 from unisono.engine.net.ust.frames import LOSS_AGE_NS
 from unisono.engine.net.ust.sender_keys import OwnKey
-from unisono.engine.net.ust.wire.header import HEADER_BYTES, Flag, Header, PacketType
+from unisono.engine.net.ust.wire import HEADER_BYTES, Flag, Header, PacketType
 
 LARGE = 9_000
 """The size of a frame with seven fragments."""

@@ -12,9 +12,9 @@ from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.log_events import LogEvent
 from unisono.engine.net.links.events import Paused, PeerGone, Reconfigure, Shutdown, Unreachable
 from unisono.engine.net.links.link_config import LinkConfig
-from unisono.engine.net.ust.key_epochs import LIFETIME_NS
 from unisono.engine.net.ust.noise import StaticKeys
-from unisono.engine.net.ust.wire.header import PacketType
+from unisono.engine.net.ust.sender_keys import LIFETIME_NS
+from unisono.engine.net.ust.wire import PacketType
 
 OTHER_KEYS = derive(bytes(reversed(range(256))), "demo")
 

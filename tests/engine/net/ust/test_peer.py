@@ -10,7 +10,7 @@ from unisono._base.crypto import ClusterKeys, derive
 from unisono._base.errors import WireError
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.log_events import Log, LogEvent
-from unisono.engine.net.ust.context import Context, Keyring
+from unisono.engine.net.ust.context import SESSION_RENEW_NS, Context, Keyring
 from unisono.engine.net.ust.cookies import CookieJar, first_mac
 from unisono.engine.net.ust.peer import (
     ALIVE_NS,
@@ -20,10 +20,15 @@ from unisono.engine.net.ust.peer import (
     Peer,
 )
 from unisono.engine.net.ust.sender_keys import CIPHERS, OwnKey
-from unisono.engine.net.ust.session import SESSION_RENEW_NS
-from unisono.engine.net.ust.wire.handshake import Cookie, decode_answer, decode_hello
-from unisono.engine.net.ust.wire.header import PacketType, decode_header
-from unisono.engine.net.ust.wire.records import Bye, Record
+from unisono.engine.net.ust.wire import (
+    Bye,
+    Cookie,
+    PacketType,
+    Record,
+    decode_answer,
+    decode_header,
+    decode_hello,
+)
 
 KEYS = derive(bytes(range(256)), "demo")
 CIPHER = CIPHERS["aes256"]

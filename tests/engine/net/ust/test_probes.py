@@ -3,9 +3,8 @@
 from tests.support.cases import in_one_test
 from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
 from unisono.engine.net.links.links import Probe
-from unisono.engine.net.ust.probes import padding, probe_records
-from unisono.engine.net.ust.wire.header import HEADER_BYTES, TAG_BYTES
-from unisono.engine.net.ust.wire.records import Ping, encode_records
+from unisono.engine.net.ust.channel import padding, probe_records
+from unisono.engine.net.ust.wire import HEADER_BYTES, TAG_BYTES, Ping, encode_records
 
 
 @in_one_test("size", [57, 58, 1_200, 1_472, 8_972, UDP_PAYLOAD_BYTES_MAX])

@@ -9,7 +9,7 @@ from tests.engine.net.ust.network import Network
 from unisono._base.ids import MS, NodeId
 from unisono.engine.net.links.events import Reconfigure
 from unisono.engine.net.links.link_config import LinkConfig
-from unisono.engine.net.ust.wire.header import PacketType
+from unisono.engine.net.ust.wire import PacketType
 
 
 def plan_for(network: Network, number: int, others: set[int], mode: str = "passive") -> Reconfigure:

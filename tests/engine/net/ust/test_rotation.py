@@ -7,17 +7,13 @@ from tests.support.cases import examples, in_one_test, one_in
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND, ClientId, Nanos, NodeId
 from unisono._base.log_events import LogEvent
-from unisono.engine.keyring_interface import KeyringDelivered, KeyringRequested, KeyringView
 from unisono.engine.net.ust.authkeys import Authkey, Authkeys
-from unisono.engine.net.ust.context import Context, Keyring
-from unisono.engine.net.ust.events import KeyReceived, SendRecord
-from unisono.engine.net.ust.key_transfer import KeyAssembly
-from unisono.engine.net.ust.keyring_messages import Effect, StoreKeys
-from unisono.engine.net.ust.member_keys import MemberKeys
-from unisono.engine.net.ust.rotation import Rotation
+from unisono.engine.net.ust.context import Context, KeyReceived, Keyring, SendRecord
+from unisono.engine.net.ust.member_keys import Effect, MemberKeys, StoreKeys
+from unisono.engine.net.ust.rotation import KeyAssembly, Rotation
 from unisono.engine.net.ust.sender_keys import CIPHERS
-from unisono.engine.net.ust.wire.records import Rotate, rotate_records
-from unisono.engine.ring_interface import Multicast
+from unisono.engine.net.ust.wire import Rotate, rotate_records
+from unisono.engine.ring_interface import KeyringDelivered, KeyringRequested, KeyringView, Multicast
 from unisono.engine.wire.service.extension import HEADER_BYTES
 from unisono.engine.wire.service.keyring import (
     KeyAction,

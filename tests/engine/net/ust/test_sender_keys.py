@@ -9,7 +9,7 @@ from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError
 from unisono._base.ids import Nanos, NodeId
 from unisono.engine.net.ust.sender_keys import CIPHERS, OwnKey, PeerKeys
-from unisono.engine.net.ust.wire.header import decode_header
+from unisono.engine.net.ust.wire import decode_header
 
 SENDER = NodeId(3)
 LINGER_NS = 10_000

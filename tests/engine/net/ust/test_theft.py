@@ -2,7 +2,7 @@
 
 from tests.engine.net.ust.attacker import Attacker
 from tests.engine.net.ust.network import KEYS, Network
-from unisono.engine.net.ust.wire.header import PacketType
+from unisono.engine.net.ust.wire import PacketType
 
 AUTHKEY = bytes(range(256))
 SECRET = b"the launch code is 00000000"

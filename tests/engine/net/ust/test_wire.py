@@ -9,8 +9,10 @@ from hypothesis import strategies as st
 from tests.support.cases import examples, in_one_test
 from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import NodeId
-from unisono.engine.net.ust.wire import fragments, handshake, records
-from unisono.engine.net.ust.wire.header import Flag, Header, PacketType, decode_header, encode_nonce
+from unisono.engine.net.ust import wire as fragments
+from unisono.engine.net.ust import wire as handshake
+from unisono.engine.net.ust import wire as records
+from unisono.engine.net.ust.wire import Flag, Header, PacketType, decode_header, encode_nonce
 from unisono.engine.wire.announcement import THIS_NODE
 
 U16, U32, U64 = (st.integers(0, (1 << bits) - 1) for bits in (16, 32, 64))

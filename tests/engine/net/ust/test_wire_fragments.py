@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from tests.support.cases import examples, in_one_test
 from unisono._base.errors import WireError
-from unisono.engine.net.links.datagram_batch import DatagramBatch
-from unisono.engine.net.ust.wire.fragments import (
+from unisono.engine.net.links.events import DatagramBatch
+from unisono.engine.net.ust.wire import (
     FRAGMENT_HEADER_BYTES,
     FRAGMENTS_MAX,
     count_consecutive,

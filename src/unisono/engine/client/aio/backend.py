@@ -27,11 +27,15 @@ from unisono.engine.client import qb_client
 from unisono.engine.client.aio.clock import now, sleep
 from unisono.engine.client.aio.direct import DirectConnection
 from unisono.engine.client.aio.stream import StreamConnection, wait_until_settled
-from unisono.engine.client.commits import Commit
-from unisono.engine.client.core import AddResult, State
+from unisono.engine.client.core import (
+    CLIENT_INBOX_BYTES_MAX,
+    CLIENT_INBOX_BYTES_RESUME,
+    AddResult,
+    Commit,
+    State,
+)
 from unisono.engine.client.cpg import CpgCore
 from unisono.engine.client.discovery import connect_stream
-from unisono.engine.client.limits import CLIENT_INBOX_BYTES_MAX, CLIENT_INBOX_BYTES_RESUME
 
 __all__ = ["Connection", "Lock", "now", "open_qb", "open_stream", "sleep"]
 

@@ -13,12 +13,10 @@ from unisono._os import forks
 from unisono._os.leaks import close_leaked
 from unisono._os.waiters import Waiters
 from unisono.engine.client.aio.stream import wait_until_settled
-from unisono.engine.client.commits import Commit
-from unisono.engine.client.core import Core, State
-from unisono.engine.client.limits import CLIENT_UNREAD_SECONDS_MAX
+from unisono.engine.client.core import CLIENT_UNREAD_SECONDS_MAX, Commit, Core, State
 from unisono.engine.client.stream import BatchingCore
 from unisono.engine.wire import stream_protocol as stream
-from unisono.engine.wire.batch import encode_batch
+from unisono.engine.wire.stream_protocol import encode_batch
 
 _T = TypeVar("_T")
 

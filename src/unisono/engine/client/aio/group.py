@@ -28,8 +28,7 @@ from unisono.engine.client.aio.relay import RelayChannel  # only with an event l
 from unisono.engine.client.aio.retry import retry
 from unisono.engine.client.aio.session import retry_while_busy
 from unisono.engine.client.aio.stream import DatagramReceiver  # only with an event loop
-from unisono.engine.client.commits import Commit
-from unisono.engine.client.core import AddResult, State
+from unisono.engine.client.core import AddResult, Commit, State
 from unisono.engine.values import (
     Batch,
     BatchEvent,

@@ -161,7 +161,7 @@ class Node:
         """Return the names in the node list, by node ID."""
         if run_inline.get():  # simulated nodes have the default names
             return {}
-        from unisono.engine.client.cmap_settings import read_host_names
+        from unisono.engine.client.cmap_client import read_host_names
 
         return await asyncio.to_thread(read_host_names, self._directory)
 
@@ -169,7 +169,7 @@ class Node:
         """Return the number of configured nodes."""
         if self.protocol != "qb" and (nodes := (await self.status())["nodes"]):
             return len(nodes)
-        from unisono.engine.client.cmap_settings import count_configured_nodes
+        from unisono.engine.client.cmap_client import count_configured_nodes
 
         return await asyncio.to_thread(count_configured_nodes, self._directory)
 
@@ -183,7 +183,7 @@ class Node:
         """Return the time after which the ring removes a silent node, or 0 if it is unknown."""
         if self.protocol != "qb":
             return int((await self.status()).get("failure_detection_ms", 0)) / 1_000
-        from unisono.engine.client.cmap_settings import read_failure_detection_ms
+        from unisono.engine.client.cmap_client import read_failure_detection_ms
 
         return await asyncio.to_thread(read_failure_detection_ms, self._directory) / 1_000
 
@@ -192,7 +192,7 @@ class Node:
         if self.protocol != "qb":
             timeout_ms = int((await self.status()).get("failover_timeout_ms", 0))
         else:
-            from unisono.engine.client.cmap_settings import read_failover_timeout_ms
+            from unisono.engine.client.cmap_client import read_failover_timeout_ms
 
             timeout_ms = await asyncio.to_thread(read_failover_timeout_ms, self._directory)
         return timeout_ms / 1_000 or await self._failure_detection_seconds()

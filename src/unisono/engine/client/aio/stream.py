@@ -14,12 +14,13 @@ from unisono._base.ids import Buffer
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
 from unisono._os.socket_driver import Socket, SocketDriver
 from unisono._os.waiters import resolve
-from unisono.engine.client.commits import Commit
-from unisono.engine.client.core import AddResult, Core
-from unisono.engine.client.limits import (
+from unisono.engine.client.core import (
     CLIENT_INBOX_BYTES_MAX,
     CLIENT_INBOX_BYTES_RESUME,
     CLIENT_UNREAD_SECONDS_MAX,
+    AddResult,
+    Commit,
+    Core,
 )
 from unisono.engine.client.stream import StreamCore
 

@@ -25,11 +25,16 @@ from unisono._base.ids import Buffer
 from unisono._os import forks
 from unisono._os.linux.endpoint import Endpoint
 from unisono.engine.client import qb_client
-from unisono.engine.client.commits import Commit
-from unisono.engine.client.core import AddResult, Core, State
+from unisono.engine.client.core import (
+    CLIENT_INBOX_BYTES_MAX,
+    CLIENT_UNREAD_SECONDS_MAX,
+    AddResult,
+    Commit,
+    Core,
+    State,
+)
 from unisono.engine.client.cpg import CpgCore
 from unisono.engine.client.discovery import connect_stream
-from unisono.engine.client.limits import CLIENT_INBOX_BYTES_MAX, CLIENT_UNREAD_SECONDS_MAX
 from unisono.engine.client.stream import StreamCore
 from unisono.engine.client.sync.clock import now, sleep
 from unisono.engine.client.sync.driver import SocketDriver

@@ -24,8 +24,7 @@ from unisono._base.errors import (
 )
 from unisono._base.ids import Buffer, RingId, to_seconds
 from unisono._os import forks
-from unisono.engine.client.commits import Commit
-from unisono.engine.client.core import AddResult, State
+from unisono.engine.client.core import AddResult, Commit, State
 from unisono.engine.client.sync.backend import Connection, Lock, now
 from unisono.engine.client.sync.retry import retry
 from unisono.engine.client.sync.session import retry_while_busy

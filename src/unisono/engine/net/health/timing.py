@@ -4,7 +4,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from unisono._base.ids import MS, SECOND, Nanos
-from unisono.engine.scaling import extra_nodes, stretch
+from unisono.engine.limits import extra_nodes, stretch
 
 NEVER: Final = Nanos(1 << 63)
 RETRY_NS: Final = 200 * MS

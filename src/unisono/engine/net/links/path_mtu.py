@@ -10,8 +10,7 @@ from typing import Final
 
 from unisono._base.ids import MS, SECOND, Nanos
 from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
-from unisono.engine.limits import PAYLOAD_BYTES_BASE, PAYLOAD_BYTES_MIN
-from unisono.engine.scaling import stretch
+from unisono.engine.limits import PAYLOAD_BYTES_BASE, PAYLOAD_BYTES_MIN, stretch
 
 STEP_BYTES: Final = 16
 """The resolution of the search. Its multiples include 1,472 and suit knet's cipher blocks."""

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final
 from unisono._base.ids import SECOND, Buffer, Nanos, NodeId
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.limits import BAD_PACKET_LOG_LINES_MAX, BAD_PACKET_SOURCES_MAX
-from unisono.engine.net.ust.wire import header as ust
-from unisono.engine.totem.wire import srp
+from unisono.engine.net.ust import wire as ust
+from unisono.engine.totem import wire as srp
 from unisono.engine.wire.announcement import RING_PROTOCOL, Announcement
 
 if TYPE_CHECKING:

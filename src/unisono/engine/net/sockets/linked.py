@@ -18,7 +18,6 @@ from unisono._base.log_events import Log, LogEvent
 from unisono._os.linux.sockets import SocketAddress
 from unisono.engine.config.settings import KNET, LinkSettings, NodeSettings, Settings
 from unisono.engine.limits import PAUSE_NS_MIN, ROUNDS_PER_ITERATION_MAX, ROUTE_CACHE_ENTRIES_MAX
-from unisono.engine.link_state import LinkStates
 from unisono.engine.net.links.events import (
     ALL_NODES,
     Begin,
@@ -34,11 +33,10 @@ from unisono.engine.net.links.events import (
     Unreachable,
 )
 from unisono.engine.net.links.link_config import make_link_config
+from unisono.engine.net.sockets.datagrams import Endpoint, Sender
 from unisono.engine.net.sockets.interface import OnLog, Receive, TransportCounters
 from unisono.engine.net.sockets.link import Link, Read
-from unisono.engine.net.sockets.peer_addresses import Endpoint
-from unisono.engine.net.sockets.sender import Sender
-from unisono.engine.ring_interface import Exclude, LeaseReceived, SendAll, SendTo
+from unisono.engine.ring_interface import Exclude, LeaseReceived, LinkStates, SendAll, SendTo
 
 if TYPE_CHECKING:
     from unisono.engine.status import TransportStatus

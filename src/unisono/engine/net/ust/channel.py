@@ -9,29 +9,58 @@ from typing import TYPE_CHECKING, Final
 from unisono._base.ids import MS, Buffer, Nanos, NodeId
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.config.settings import LinkSettings
-from unisono.engine.net.links.datagram_batch import DatagramBatch
-from unisono.engine.net.links.events import TOPICS, PeerGone, Topic, Transmit
-from unisono.engine.net.links.links import Links
-from unisono.engine.net.ust.context import Context
-from unisono.engine.net.ust.events import Effect, KeyReceived, PeersReceived, SessionEstablished
+from unisono.engine.net.links.events import TOPICS, DatagramBatch, PeerGone, Topic, Transmit
+from unisono.engine.net.links.links import Links, Probe
+from unisono.engine.net.ust.context import (
+    Context,
+    Effect,
+    KeyReceived,
+    PeersReceived,
+    Session,
+    SessionEstablished,
+)
 from unisono.engine.net.ust.frames import FrameOpener
 from unisono.engine.net.ust.peer import LinkScope, Peer
-from unisono.engine.net.ust.probes import probe_records
-from unisono.engine.net.ust.session import Session
-from unisono.engine.net.ust.wire.records import (
+from unisono.engine.net.ust.wire import (
+    HEADER_BYTES,
+    TAG_BYTES,
     Bye,
     Control,
     Corrupted,
     NeedKey,
+    Pad,
     Peers,
     Ping,
     Pong,
     Record,
     Rotate,
+    encode_records,
 )
 
 if TYPE_CHECKING:
     from unisono.engine.status import PeerStatus
+
+
+# -- Probes ----------------------------------------------------------------------------------------
+# Conversion of link probes into records of the secure transport.
+
+
+_PROBE_BYTES_MIN: Final = HEADER_BYTES + len(encode_records([Ping(0, 0), Pad(0)])) + TAG_BYTES
+
+
+def padding(size: int) -> int:
+    """Return the padding that makes a ping packet `size` bytes long; the minimum size is 57."""
+    return max(0, size - _PROBE_BYTES_MIN)
+
+
+def probe_records(probe: Probe) -> list[Record]:
+    """Return the records for a ping, padded to the probe's size if it has one."""
+    ping = Ping(probe.link, probe.time_ns)
+    return [ping, Pad(padding(probe.size))] if probe.size else [ping]
+
+
+# -- Channel ---------------------------------------------------------------------------------------
+
 
 CORRUPTION_REPORT_NS: Final = 20 * MS
 """The minimum interval between reports of corrupted frames."""

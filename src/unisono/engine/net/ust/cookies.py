@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from unisono._base.crypto import ClusterKeys, constant_time_equal, hmac_sha256
 from unisono._base.errors import WireError
 from unisono._base.ids import SECOND, Buffer, Nanos
-from unisono.engine.net.ust.wire.handshake import MAC_BYTES, NO_MAC, Cookie
+from unisono.engine.net.ust.wire import MAC_BYTES, NO_MAC, Cookie
 
 COOKIE_LIFETIME_NS: Final = 120 * SECOND
 """How long a secret is used to issue cookies; they stay valid for one further period."""

@@ -12,24 +12,22 @@ from typing import Final, TypeAlias
 from unisono._base.errors import WireError
 from unisono._base.ids import MS, SECOND, Buffer, Nanos, NodeId
 from unisono.engine.net.links.assembly import Assembly, Sizes
-from unisono.engine.net.links.datagram_batch import DatagramBatch
+from unisono.engine.net.links.events import DatagramBatch
 from unisono.engine.net.ust.context import Entropy
 from unisono.engine.net.ust.sender_keys import OwnKey, PeerKeys
-from unisono.engine.net.ust.wire.fragments import (
+from unisono.engine.net.ust.wire import (
     FRAGMENT_HEADER_BYTES,
-    Fragment,
-    count_consecutive,
-    decode_fragment,
-    encode_fragments,
-    join_fragments,
-)
-from unisono.engine.net.ust.wire.header import (
     HEADER_BYTES,
     TAG_BYTES,
     Flag,
+    Fragment,
     Header,
+    count_consecutive,
+    decode_fragment,
     decode_group,
     decode_header,
+    encode_fragments,
+    join_fragments,
 )
 
 PER_FRAGMENT_NS: Final = 60 * SECOND

@@ -11,15 +11,14 @@ from typing import TYPE_CHECKING, NamedTuple
 from unisono._base.ids import Buffer, Nanos, NodeId
 from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
 from unisono._base.log_events import Log, LogEvent
-from unisono.engine.link_state import LinkStates
 from unisono.engine.net.health.monitor import HealthMonitor, PingPeer
-from unisono.engine.net.links.datagram_batch import DatagramBatch
 from unisono.engine.net.links.events import (
     ALL_NODES,
     CONTROL_BYTES_MAX,
     DIRECT_PREFIX,
     Begin,
     ControlReceived,
+    DatagramBatch,
     FramesReceived,
     Path,
     PathLimit,
@@ -37,8 +36,8 @@ from unisono.engine.net.links.link_config import LinkConfig
 from unisono.engine.net.links.links import FRAME_UNIT_BYTES, Links
 from unisono.engine.net.links.rejected_packets import Reason
 from unisono.engine.net.ust.channel import Channel
-from unisono.engine.net.ust.context import Context
-from unisono.engine.net.ust.events import (
+from unisono.engine.net.ust.context import (
+    Context,
     Effect,
     KeysChanged,
     Request,
@@ -46,11 +45,10 @@ from unisono.engine.net.ust.events import (
     SessionEstablished,
 )
 from unisono.engine.net.ust.frames import SEAL_BYTES, FrameSealer
-from unisono.engine.net.ust.key_epochs import KeyEpochs
 from unisono.engine.net.ust.packet_input import Origin, PacketInput
-from unisono.engine.net.ust.sender_keys import OwnKey
-from unisono.engine.net.ust.wire.header import is_group
-from unisono.engine.ring_interface import LeaseReceived, SendAll, SendTo
+from unisono.engine.net.ust.sender_keys import KeyEpochs, OwnKey
+from unisono.engine.net.ust.wire import is_group
+from unisono.engine.ring_interface import LeaseReceived, LinkStates, SendAll, SendTo
 
 if TYPE_CHECKING:
     from unisono.engine.status import TransportStatus

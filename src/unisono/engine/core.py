@@ -1,0 +1,799 @@
+"""The sans-I/O core of a node: the ring, the services and back-pressure between them.
+
+The daemon, the simulator and the tests all drive the same `NodeCore`. It corresponds to Corosync's
+exec/main.c without the sockets.
+"""
+
+from collections import deque
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass
+from heapq import heappop, heappush
+from itertools import count
+from typing import Any, Final, Protocol
+
+from unisono._base.control import DumpReport
+from unisono._base.ids import MS, Buffer, ClientId, Nanos, NodeId
+from unisono._base.log_events import Log, LogEvent
+from unisono.engine.config.changes import ConfigurationRead, NamesResolvable, ReloadRequested
+from unisono.engine.ipc_interface import (
+    ClientBehind,
+    ClientConnected,
+    ClientDisconnected,
+    ClientRequest,
+    DirectRequest,
+    ExpectedVotesStored,
+    HoldClient,
+    KeysChanged,
+    PauseClients,
+    ReadersBehind,
+    ReleaseClient,
+    ResumeClients,
+    ResumeControlClients,
+    ShutDown,
+)
+from unisono.engine.limits import (
+    CLIENTS_QUEUED_BYTES_MAX,
+    REFUSED_MULTICASTS_MAX,
+    ROUNDS_PER_ITERATION_MAX,
+    SEND_QUEUE_BYTES_MAX,
+)
+from unisono.engine.quorum import Electorate
+from unisono.engine.ring_interface import (
+    ConfigurationChanged,
+    ConfigurationKind,
+    Delivered,
+    LeaseChanged,
+    LeasesRefused,
+    Leave,
+    Multicast,
+    ReformRing,
+    RingInstalled,
+    SendAll,
+    SubmitResult,
+    SyncFinished,
+)
+from unisono.engine.services.readers import BOUNDS, Bounds, Queue, Reader, Readers
+from unisono.engine.wire.service.header import GROUP_SERVICES
+
+# -- Effects ---------------------------------------------------------------------------------------
+# The loop that executes a state machine's effects.
+#
+# Effects run one at a time and in order; those that they cause run after the ones already drained.
+
+
+ROUNDS_MAX: Final = 100_000
+"""The most `drain` calls per run; more indicates a livelock between machine and driver."""
+
+
+def run_effects(
+    drain: Callable[[], list[Any]],
+    handle: Callable[[Any], object],
+    is_running: Callable[[], bool] = lambda: True,
+) -> None:
+    """Pass each effect to `handle` until none remain or `is_running` returns False."""
+    rounds = 0
+    while effects := drain():
+        rounds += 1
+        assert rounds < ROUNDS_MAX, (
+            f"effects still pending after {ROUNDS_MAX} rounds; next is {effects[0]}"
+        )
+        for effect in effects:
+            handle(effect)
+            if not is_running():
+                return
+
+
+# -- Fair queue ------------------------------------------------------------------------------------
+# The queue in which clients' messages take turns when the ring is busy.
+#
+# It implements start-time fair queueing (Goyal, Vin and Cheng, SIGCOMM 1996) with one flow per
+# client. Busy clients get equal shares in bytes, and a client that sends little goes first. A
+# client's join, messages and leave belong to the same flow, so they stay in order.
+
+
+MESSAGE_OVERHEAD_BYTES: Final = 64
+"""The fixed charge per message, which also bounds the number of empty messages."""
+_IDLE_FLOWS_MAX: Final = 1_024
+
+
+@dataclass(slots=True)
+class _Flow:
+    finish: int = 0
+    """The virtual time at which the client's latest message ends."""
+    bytes_waiting: int = 0
+    is_held: bool = False
+
+
+class FairQueue:
+    """The clients' unsent messages. A client is held while it has more than `client_bytes` here."""
+
+    __slots__ = (
+        "_arrivals", "_client_bytes", "_flows", "_heap", "_virtual_time", "bytes_waiting",
+        "effects",
+    )  # fmt: skip
+
+    def __init__(self, client_bytes: int) -> None:
+        self._client_bytes = client_bytes
+        self._flows: dict[int, _Flow] = {}
+        self._heap: list[tuple[int, int, Multicast]] = []
+        """The messages, ordered by virtual start time and then by arrival."""
+        self._arrivals = count()
+        self._virtual_time = 0
+        self.bytes_waiting = 0
+        self.effects: list[HoldClient | ReleaseClient] = []
+
+    def __len__(self) -> int:
+        return len(self._heap)
+
+    def push(self, request: Multicast) -> None:
+        """Queue a message behind the earlier ones of the same client."""
+        flow = self._flows.get(request.client) or self._add_flow(request.client)
+        size = len(request.payload) + MESSAGE_OVERHEAD_BYTES
+        start = max(flow.finish, self._virtual_time)
+        heappush(self._heap, (start, next(self._arrivals), request))
+        flow.finish = start + size
+        flow.bytes_waiting += size
+        self.bytes_waiting += size
+        if flow.bytes_waiting > self._client_bytes and not flow.is_held:
+            flow.is_held = True
+            self.effects.append(HoldClient(ClientId(request.client)))
+
+    def peek(self) -> Multicast:
+        """Return the message whose turn it is. The queue must not be empty."""
+        return self._heap[0][2]
+
+    def pop(self) -> Multicast:
+        """Remove and return the message whose turn it is."""
+        self._virtual_time, _, request = heappop(self._heap)
+        flow = self._flows[request.client]
+        size = len(request.payload) + MESSAGE_OVERHEAD_BYTES
+        flow.bytes_waiting -= size
+        self.bytes_waiting -= size
+        if flow.is_held and flow.bytes_waiting <= self._client_bytes // 2:
+            flow.is_held = False
+            self.effects.append(ReleaseClient(ClientId(request.client)))
+        if not self._heap:
+            self._flows.clear()
+        return request
+
+    def find_flooder(self) -> ClientId | None:
+        """Return the client with the most bytes waiting, if that is near its limit or above."""
+        flows = self._flows
+        client = max(flows, key=lambda key: flows[key].bytes_waiting, default=None)
+        if client is None or flows[client].bytes_waiting < self._client_bytes // 4:
+            return None
+        return ClientId(client)
+
+    def take_effects(self) -> list[HoldClient | ReleaseClient]:
+        """Remove and return the pending holds and releases, in order."""
+        effects, self.effects = self.effects, []
+        return effects
+
+    def _add_flow(self, client: int) -> _Flow:
+        # An empty flow remembers what its client has used, but clients come and go.
+        if len(self._flows) >= 2 * len(self._heap) + _IDLE_FLOWS_MAX:
+            self._flows = {key: flow for key, flow in self._flows.items() if flow.bytes_waiting}
+        flow = self._flows[client] = _Flow()
+        return flow
+
+
+# -- Membership log --------------------------------------------------------------------------------
+# Membership log lines, worded as in Corosync's memb_state_operational_enter (exec/totemsrp.c).
+
+
+def format_membership(event: ConfigurationChanged, left: Iterable[int]) -> str:
+    """Format a line such as `A new membership (1.c) was formed. Members joined: 2 left: 3`.
+
+    `event` is a regular configuration, and `left` comes from the transitional one before it.
+    """
+    joined, departed = _format_nodes(event.joined), _format_nodes(left)
+    text = f"A new membership ({event.ring}) was formed. Members"
+    return (
+        text + (f" joined:{joined}" if joined else "") + (f" left:{departed}" if departed else "")
+    )
+
+
+def parse_membership(text: str) -> tuple[tuple[int, ...], tuple[int, ...]]:
+    """Return the nodes that joined and those that left, given a line from `format_membership`."""
+    head, _, left = text.partition(" left:")
+    joined = head.partition(" joined:")[2]
+    return tuple(map(int, joined.split())), tuple(map(int, left.split()))
+
+
+def format_members(event: ConfigurationChanged) -> str:
+    """Format a line such as `Members[3]: 1 2 3`."""
+    return f"Members[{len(event.members)}]:{_format_nodes(event.members)}"
+
+
+def _format_nodes(nodes: Iterable[int]) -> str:
+    return "".join(f" {node}" for node in sorted(nodes))
+
+
+# -- Node core -------------------------------------------------------------------------------------
+# Connects one node's ring and services, and merges their effects into one ordered list.
+#
+# An accepted request is never lost. When the ring is busy, clients' messages wait in a fair queue and
+# only the clients with many waiting messages are held. The daemon's own messages bypass that queue;
+# if the ring refuses one, it is kept in order and all clients are paused.
+#
+# If this node's own message is deliverable immediately, its local delivery precedes its multicast.
+# It is sent first if it travels in the token, or if delivery must wait, as for a safe message or
+# after a gap. Clients can rely on neither order, and a crash between any two effects is safe.
+#
+# See deliver_fn and corosync_totem_stats in Corosync's exec/main.c, and the flow control in
+# exec/ipc_glue.c.
+
+
+QUEUE_CRITICAL: Final = 0.75
+"""The send queue level at which clients are paused (totempg's critical q_level)."""
+QUEUE_RESUME: Final = 0.6
+"""The send queue level below which clients are resumed. Clients alone never fill it this far."""
+SLOW_CLIENT_POLL_NS: Final = 5 * MS
+"""How often client output queues are polled while a lagging client is still reading."""
+STALLED_CLIENT_POLL_NS: Final = 1_000 * MS
+"""How often client output queues are polled when no group is waiting for a client."""
+_SERVICE_REQUESTS: Final = frozenset(
+    (
+        ClientRequest,
+        DirectRequest,
+        ClientConnected,
+        ClientDisconnected,
+        DumpReport,
+        ExpectedVotesStored,
+        KeysChanged,
+        ConfigurationRead,
+        NamesResolvable,
+        ReloadRequested,
+        ShutDown,
+        ReadersBehind,
+        Leave,
+    )
+)
+
+
+class Ring(Protocol):
+    """The ordering layer as `NodeCore` uses it: `Totem`, or a stub in tests."""
+
+    @property
+    def queue_level(self) -> float:
+        """The fill level of the send queue, from 0 to 1."""
+
+    def has_lease(self, now: Nanos, *, had_lease: bool | None) -> bool | None:
+        """Return whether this node may report quorum, or None while it finds out after a pause."""
+
+    def has_room(self, payload_bytes: int) -> bool:
+        """Return True if a `Multicast` of this size would be accepted now."""
+
+    def receive(self, datagram: Buffer, source: NodeId | None, now: Nanos) -> None:
+        """Process one datagram from the network."""
+
+    def submit(self, request: Any, now: Nanos) -> SubmitResult:
+        """Process a request. Only a `Multicast` can be refused."""
+
+    def try_submit_all(self, group: bytes, payloads: Sequence[Buffer], now: Nanos) -> bool:
+        """Queue several agreed messages, or queue none and return False."""
+
+    def try_fast_send(self, group: bytes, payload: Buffer, now: Nanos) -> list[Any] | None:
+        """Send an agreed message now and return its effects, or None if it must be queued."""
+
+    def try_fast_receive(
+        self, datagram: Buffer, source: NodeId | None, now: Nanos
+    ) -> Delivered | None:
+        """Deliver the next message directly, or return None if `receive` must be used."""
+
+    def expire(self, now: Nanos) -> None:
+        """Handle all timers that are due."""
+
+    def deadline(self) -> Nanos | None:
+        """Return when `expire` must be called next, or None."""
+
+    def drain(self, now: Nanos | None = None) -> list[Any]:
+        """Remove and return the pending effects, in order."""
+
+
+class FastPath:
+    """The policy for using the ring's fast paths; this default uses them whenever possible."""
+
+    def send(self, ring: Ring, request: Multicast, now: Nanos) -> list[Any] | None:
+        """Return the effects, local delivery first, or None if `request` must be submitted."""
+        return (
+            None if request.guarantee else ring.try_fast_send(request.group, request.payload, now)
+        )
+
+    def receive(
+        self, ring: Ring, datagram: Buffer, source: NodeId | None, now: Nanos
+    ) -> Delivered | None:
+        """Return the delivered message, or None if the datagram needs the general path."""
+        return ring.try_fast_receive(datagram, source, now)
+
+
+FAST_PATH: Final = FastPath()
+
+
+class Services(Protocol):
+    """The layer above the ring as `NodeCore` uses it: `ServiceManager`, or a stub in tests."""
+
+    @property
+    def accepting(self) -> bool:
+        """Whether client requests are being accepted."""
+
+    @property
+    def agreed(self) -> bool:
+        """Whether sync has completed for the current configuration."""
+
+    def reader(self, client: ClientId) -> Reader | None:
+        """Return what flow control needs to know about `client`, or None if it is gone."""
+
+    def receive(self, event: Any, now: Nanos) -> None:
+        """Process a message or configuration change from the ring."""
+
+    def receive_all(self, messages: list[Delivered], now: Nanos) -> None:
+        """Process consecutive messages from the ring, as `receive` would one by one."""
+
+    def submit(self, request: Any, now: Nanos) -> Any:
+        """Process a request from a client or from the daemon."""
+
+    def relay(
+        self, client: ClientId, message: memoryview, try_fast_send: Any, now: Nanos
+    ) -> list[Any] | None:
+        """Send a client's message on the fast path and return the effects, or return None."""
+
+    def encode_run(self, client: ClientId, messages: Iterable[memoryview]) -> list[bytes]:
+        """Return the ring messages for the leading requests that do nothing but multicast."""
+
+    def expire(self, now: Nanos) -> None:
+        """Handle all timers that are due."""
+
+    def deadline(self) -> Nanos | None:
+        """Return when `expire` must be called next, or None."""
+
+    def drain(self) -> list[Any]:
+        """Remove and return the pending effects, in order."""
+
+
+class NodeCore:
+    """One node's ring and services. The driver feeds it input and executes the drained effects."""
+
+    __slots__ = (
+        "_effects", "_fast_path", "_has_lease", "_has_more_work", "_has_pending_request",
+        "_has_ring_work", "_has_service_work", "_is_query_mode", "_left", "_observed", "_poll_at",
+        "_polled_at", "_queues", "_refused", "_refused_in_sync", "_ring", "_services",
+        "_share_level", "_view", "fair_queue", "has_synced", "paused", "readers",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        ring: Ring,
+        services: Services,
+        *,
+        queues: Callable[[], Collection[Queue]] = tuple,
+        bounds: Bounds = BOUNDS,
+        process_name: Callable[[int], str] = lambda _: "",
+        observed: Collection[type] = (),
+        fast_path: FastPath = FAST_PATH,
+    ) -> None:
+        """Connect `ring` and `services`.
+
+        Args:
+            ring: The ordering layer.
+            services: The layer that consumes ordered messages.
+            queues: Returns the output queue of each local client.
+            bounds: The limits on clients' unread output and unsent messages.
+            process_name: Returns the name of the process with a given pid, or "" if unknown.
+            observed: Types of internal events, such as `Delivered` or `Multicast`, that are also
+                emitted as effects.
+            fast_path: The fast path policy, which the simulator replaces.
+        """
+        self._ring = ring
+        self._services = services
+        self._queues = queues
+        self._fast_path = fast_path
+        self._observed = frozenset(observed)
+        self._effects: list[Any] = []
+        self._refused: deque[Multicast] = deque()
+        self._refused_in_sync: deque[Multicast] = deque()
+        self._has_ring_work = False
+        """Whether the ring may have pending effects."""
+        self._has_service_work = False
+        """Whether the services may have pending effects."""
+        self._has_pending_request = False
+        """Whether a request was submitted to the services since they were last drained."""
+        self._has_more_work = False
+        self._has_lease: bool | None = True
+        self._poll_at: Nanos | None = None
+        """When to poll the clients' output queues next."""
+        self._polled_at = -SLOW_CLIENT_POLL_NS
+        self._left: tuple[NodeId, ...] = ()
+        self._view: ConfigurationChanged | None = None
+        self.paused = True
+        """Whether reading from clients is paused, as it is until the first sync completes."""
+        self.has_synced = False
+        """Whether any sync has completed."""
+        self._is_query_mode = False
+        """Whether queries are still being answered while clients are paused."""
+        self._share_level = bounds.ring_share_bytes / SEND_QUEUE_BYTES_MAX
+        """The send queue level below which the ring is given more client messages."""
+        self.fair_queue = FairQueue(bounds.queued_bytes)
+        """The client messages that are waiting for their turn."""
+        self.readers = Readers(services.reader, process_name, bounds)
+        """Tracks how far local clients lag behind in reading their output."""
+
+    # -- driver interface --------------------------------------------------------------------------
+
+    def receive(self, datagram: Buffer, source: NodeId | None, now: Nanos) -> None:
+        """Process one datagram, which must not be modified afterwards."""
+        delivered = self._fast_path.receive(self._ring, datagram, source, now)
+        if delivered is None:
+            self._ring.receive(datagram, source, now)
+            self._has_ring_work = True
+        else:
+            self._deliver(delivered, now)
+
+    def submit(self, request: Any, now: Nanos) -> bool:
+        """Process a request, and return False if effects must be drained before the next one."""
+        event_type = type(request)
+        if event_type in _SERVICE_REQUESTS:
+            # After a freeze, a request can be read before any timer fires.
+            if self._has_lease is not False:
+                self._check_lease(now)
+            if (
+                self._has_pending_request
+            ):  # flush the previous request; only the last is left for `drain`
+                self._drain_services(now)
+            self._services.submit(request, now)
+            self._has_service_work = self._has_pending_request = True
+            return self._services.accepting and not self._refused and not self.fair_queue.effects
+        if event_type is Multicast:
+            self._submit_multicast(request, now)
+        elif (
+            event_type is ClientBehind
+            and request.is_slow
+            and not self.readers.is_behind(request.client)
+        ):
+            self._poll_readers(now)  # much more output may arrive before the next poll
+        elif event_type is ClientBehind:
+            due = Nanos(max(now, self._polled_at + SLOW_CLIENT_POLL_NS))
+            if self._poll_at is None or due < self._poll_at:
+                self._poll_at = due
+        else:
+            self._submit_to_ring(request, now)
+        return True
+
+    def relay(self, client: ClientId, message: memoryview, now: Nanos) -> bool:
+        """Try to send a client's single message on the fast path.
+
+        On success the message is ordered, and the next `drain` returns its local deliveries and
+        then its multicast. Otherwise return False; the caller must then use `submit`.
+        """
+        if (
+            self.paused
+            or self._has_service_work
+            or self._has_ring_work
+            or self._effects
+            or self._refused
+            or self.fair_queue.bytes_waiting
+            or self._has_more_work
+        ):
+            return False
+        effects = self._services.relay(client, message, self._ring.try_fast_send, now)
+        if effects is None:
+            return False
+        if self._observed:
+            self._emit_if_observed(Multicast(effects[0].group, effects[0].payload))
+            self._emit_if_observed(effects[0])
+        self._effects += effects[1:]
+        return True
+
+    def submit_run(self, client: ClientId, messages: Iterable[memoryview], now: Nanos) -> int:
+        """Queue a client's leading multicasts in one pass, and return how many were taken.
+
+        The caller must `submit` the other requests. None is taken if it could overtake an earlier
+        message, or if it would have to wait in the fair queue.
+        """
+        if (
+            self.paused
+            or self._has_service_work
+            or self._refused
+            or self.fair_queue.bytes_waiting
+            or self._ring.queue_level >= self._share_level
+        ):
+            return 0
+        payloads = self._services.encode_run(client, messages)
+        if not (payloads and self._ring.try_submit_all(GROUP_SERVICES, payloads, now)):
+            return 0
+        self._has_ring_work = True
+        if Multicast in self._observed:
+            self._effects += [Multicast(GROUP_SERVICES, data, client=client) for data in payloads]
+        return len(payloads)
+
+    def expire(self, now: Nanos) -> None:
+        """Handle all timers that are due."""
+        for machine in (self._ring, self._services):
+            due = machine.deadline()
+            if due is not None and due <= now:
+                machine.expire(now)
+        self._has_service_work = self._has_ring_work = True
+        if self._poll_at is not None and self._poll_at <= now:
+            self._poll_readers(now)
+
+    def deadline(self) -> Nanos | None:
+        """Return when `expire` must be called next: 0 for immediately, None for never."""
+        if self._has_more_work:
+            return Nanos(0)
+        due = self._ring.deadline()
+        for other in (self._services.deadline(), self._poll_at):
+            if other is not None and (due is None or other < due):
+                due = other
+        return due
+
+    def drain(self, now: Nanos) -> list[Any]:
+        """Exchange events between the ring and the services, then return the pending effects."""
+        if self._has_service_work:
+            self._drain_services(now, is_last=True)
+        if self._has_ring_work or self._has_service_work:
+            self._exchange_effects(now)
+        if self.paused or not self._services.accepting:
+            self._update_backpressure()
+        pending, self._effects = self._effects, []
+        return pending
+
+    def _exchange_effects(self, now: Nanos) -> None:
+        ring = self._ring
+        self._has_more_work = True
+        if self._has_lease is not False:
+            self._check_lease(now)
+        for _ in range(ROUNDS_PER_ITERATION_MAX):
+            if self._has_service_work:
+                self._drain_services(now, is_last=True)
+            effects = ring.drain(now)
+            if effects:
+                self._dispatch_ring_effects(effects, now)
+                continue
+            self._check_lease(now)  # only now do the services know the ring that it is for
+            if not self._has_service_work and not self._refill_ring(now):
+                self._has_more_work = self._has_ring_work = False
+                break
+        if self.fair_queue.effects:
+            self._effects += self.fair_queue.take_effects()
+        self._update_backpressure()
+
+    # -- status ------------------------------------------------------------------------------------
+
+    @property
+    def refused(self) -> int:
+        """The number of the daemon's own messages that are waiting for space in the send queue."""
+        return len(self._refused) + len(self._refused_in_sync)
+
+    @property
+    def waiting_bytes(self) -> int:
+        """The size of all messages that have not been submitted to the ring yet."""
+        refused = (*self._refused, *self._refused_in_sync)
+        return self.fair_queue.bytes_waiting + sum(len(item.payload) for item in refused)
+
+    # -- from the ring -----------------------------------------------------------------------------
+
+    def _submit_to_ring(self, request: Any, now: Nanos) -> None:
+        """Submit a request that the ring cannot refuse."""
+        self._ring.submit(request, now)
+        self._has_ring_work = True
+
+    def _check_lease(self, now: Nanos) -> None:
+        has_lease = self._ring.has_lease(now, had_lease=self._has_lease)
+        if has_lease is not self._has_lease:
+            self._has_lease = has_lease
+            self._notify_services(LeaseChanged(has_lease), now)
+
+    def _notify_services(self, event: LeaseChanged | LeasesRefused, now: Nanos) -> None:
+        self._emit_if_observed(event)
+        self._services.submit(event, now)
+        self._has_service_work = True
+
+    def _dispatch_ring_effects(self, effects: list[Any], now: Nanos) -> None:
+        pending = self._effects
+        messages: list[Delivered] = []
+        for effect in effects:
+            event_type = type(effect)
+            if event_type is Delivered:
+                messages.append(effect)
+                continue
+            if messages:
+                self._deliver_all(messages, now)
+                messages = []
+            if event_type is SendAll:
+                if (
+                    self._has_service_work
+                ):  # deliver locally first, so that clients run while we send
+                    self._drain_services(now)
+                pending.append(effect)
+            elif event_type is ConfigurationChanged:
+                self._install(effect, now)
+            elif event_type is LeasesRefused:
+                self._notify_services(effect, now)
+                pending.append(effect)
+            else:
+                pending.append(effect)
+        if messages:
+            self._deliver_all(messages, now)
+
+    def _deliver_all(self, messages: list[Delivered], now: Nanos) -> None:
+        if len(messages) == 1:
+            self._deliver(messages[0], now)
+            return
+        if Delivered in self._observed:
+            self._effects += messages
+        self._services.receive_all(messages, now)
+        self._has_service_work = True
+
+    def _deliver(self, message: Delivered, now: Nanos) -> None:
+        if self._observed:
+            self._emit_if_observed(message)
+        self._services.receive(message, now)
+        self._has_service_work = True
+
+    def _install(self, change: ConfigurationChanged, now: Nanos) -> None:
+        self._emit_if_observed(change)
+        if change.kind is ConfigurationKind.TRANSITIONAL:
+            self._left = change.left
+        else:
+            self._view = change
+            ring, text = change.ring, format_membership(change, self._left)
+            self._effects.append(Log(LogEvent.VIEW_INSTALLED, ring.rep, ring.seq, text))
+            self._effects.append(RingInstalled(ring, change.members))
+        self._services.receive(change, now)
+        self._check_lease(now)
+        self._has_service_work = True
+
+    # -- from the services -------------------------------------------------------------------------
+
+    def _drain_services(self, now: Nanos, *, is_last: bool = False) -> None:
+        """Dispatch the services' effects.
+
+        `is_last` means that no further message will follow that could share a datagram.
+        """
+        self._has_service_work = self._has_pending_request = False
+        pending = self._effects
+        effects = self._services.drain()
+        is_single = is_last and len(effects) == 1 and not self._refused
+        is_single = is_single and not self.fair_queue.bytes_waiting
+        for effect in effects:
+            event_type = type(effect)
+            if event_type is Multicast:
+                fast_effects = self._fast_path.send(self._ring, effect, now) if is_single else None
+                if fast_effects is None:
+                    self._submit_multicast(effect, now)
+                else:
+                    self._emit_if_observed(effect)
+                    self._dispatch_ring_effects(fast_effects, now)
+            elif event_type is SyncFinished:
+                self.has_synced = True
+                self._submit_to_ring(effect, now)
+                self._emit_if_observed(effect)
+                if self._view is not None:
+                    ring, text = effect.ring, format_members(self._view)
+                    pending.append(Log(LogEvent.MEMBERS_AGREED, ring.rep, ring.seq, text))
+            elif event_type is Leave:  # the services have finished leaving
+                self._leave(effect, now)
+            elif event_type is Electorate:
+                self._submit_to_ring(effect, now)
+                pending.append(effect)
+            elif event_type is ReformRing:
+                self._submit_to_ring(effect, now)
+            else:
+                pending.append(effect)
+
+    def _leave(self, request: Leave, now: Nanos) -> None:
+        """Submit the waiting client messages that fit, since a leaving ring accepts no more."""
+        if self._services.agreed:
+            self._submit_fair_share(1, now)
+        self._submit_to_ring(request, now)
+
+    def _emit_if_observed(self, effect: Any) -> None:
+        if type(effect) in self._observed:
+            self._effects.append(effect)
+
+    # -- back-pressure -----------------------------------------------------------------------------
+
+    def _submit_multicast(self, request: Multicast, now: Nanos) -> None:
+        """Submit a multicast to the ring, or queue it until the ring accepts it.
+
+        Messages refused before a configuration change wait until sync completes. Sync messages use
+        a separate queue, so that they are not blocked by them.
+        """
+        self._has_ring_work = True
+        if request.client:
+            if (
+                self.fair_queue.bytes_waiting
+                or self._ring.queue_level >= self._share_level
+                or not self._services.agreed
+                or self._ring.submit(request, now) is not SubmitResult.ACCEPTED
+            ):
+                self.fair_queue.push(request)
+            elif self._observed:
+                self._emit_if_observed(request)
+            return
+        queue = self._refused if self._services.agreed else self._refused_in_sync
+        if not queue and self._ring.submit(request, now) is SubmitResult.ACCEPTED:
+            if self._observed:
+                self._emit_if_observed(request)
+            return
+        # Clients are paused as soon as one message is queued, so reaching this limit is a bug.
+        assert len(queue) < REFUSED_MULTICASTS_MAX
+        queue.append(request)
+
+    def _refill_ring(self, now: Nanos) -> bool:
+        """Submit waiting multicasts, and return True if the ring accepted any."""
+        if self._refused_in_sync and self._retry_queue(self._refused_in_sync, now):
+            return True
+        if self._refused:
+            return self._services.agreed and self._retry_queue(self._refused, now)
+        return (
+            self.fair_queue.bytes_waiting > 0
+            and self._services.agreed
+            and self._submit_fair_share(self._share_level, now)
+        )
+
+    def _submit_fair_share(self, level: float, now: Nanos) -> bool:
+        """Fill the ring's send queue up to `level`, and return True if it accepted any message."""
+        ring, queue = self._ring, self.fair_queue
+        any_accepted = False
+        while queue.bytes_waiting and ring.queue_level < level:
+            request = queue.peek()
+            if not ring.has_room(len(request.payload)):
+                break
+            if ring.submit(request, now) is not SubmitResult.ACCEPTED:
+                break
+            self._emit_if_observed(queue.pop())
+            any_accepted = True
+        return any_accepted
+
+    def _retry_queue(self, queue: deque[Multicast], now: Nanos) -> bool:
+        ring = self._ring
+        any_accepted = False
+        while queue and ring.has_room(len(queue[0].payload)):
+            if ring.submit(queue[0], now) is not SubmitResult.ACCEPTED:
+                break
+            self._emit_if_observed(queue.popleft())
+            any_accepted = True
+        return any_accepted
+
+    def _update_backpressure(self) -> None:
+        """Pause or resume the clients according to the send queue level and the sync state."""
+        level = self._ring.queue_level
+        if (
+            not self._services.accepting
+            or self._refused
+            or level >= QUEUE_CRITICAL
+            or self.fair_queue.bytes_waiting > CLIENTS_QUEUED_BYTES_MAX
+        ):
+            if not self.paused:
+                self.paused = True
+                self._effects += (PauseClients(), Log(LogEvent.CLIENTS_PAUSED))
+        elif self.paused and level < QUEUE_RESUME:
+            self.paused = False
+            self._effects += (ResumeClients(), Log(LogEvent.CLIENTS_RESUMED))
+        if self.paused or self._is_query_mode:
+            self._update_query_mode(level)
+
+    def _update_query_mode(self, level: float) -> None:
+        """Keep answering queries during sync, unless messages are backed up."""
+        is_backed_up = self._refused or self._refused_in_sync or level >= QUEUE_RESUME
+        is_query_mode = self.paused and self.has_synced and not is_backed_up
+        if is_query_mode != self._is_query_mode:
+            self._is_query_mode = is_query_mode
+            if self.paused:
+                self._effects.append(ResumeControlClients() if is_query_mode else PauseClients())
+
+    def _poll_readers(self, now: Nanos) -> None:
+        """Poll the client output queues and apply back-pressure for lagging clients."""
+        self._polled_at = now
+        readers, queues = self.readers, self._queues()
+        lagging = readers.lagging
+        self._effects += readers.update(queues, now)
+        if readers.lagging != lagging:
+            self.submit(ReadersBehind(frozenset(readers.lagging)), now)
+        if readers.lagging:
+            self._poll_at = Nanos(now + SLOW_CLIENT_POLL_NS)
+        elif readers.has_open_incidents or any(item.output_bytes for item in queues):
+            self._poll_at = Nanos(now + STALLED_CLIENT_POLL_NS)
+        else:
+            self._poll_at = None

@@ -1,0 +1,760 @@
+"""Cluster-wide reload of the configuration.
+
+If all members run Unisono, a reload is atomic. One node proposes it (see `wire.service.reload`),
+and every member reads its file and multicasts a report. When the last report is delivered, each
+member applies the new settings, or leaves if they no longer list it. If any report amounts to a
+veto (see `reload_reports`), nothing changes anywhere. The requester receives every member's report.
+When a ring forms, the members compare fingerprints and either converge on the same settings or log
+which nodes differ.
+
+A setting that cannot change at run time keeps its value, and is listed as awaiting a restart.
+
+A partition can leave a member in doubt: it has voted for a file, and does not know whether the
+others have applied it. It then needs a quorum under both files, as in Raft's joint consensus
+(Ongaro and Ousterhout, USENIX ATC 2014, section 6).
+
+With Corosync members, its reload_config message is used instead (exec/cfg.c): each node reloads
+independently and failures are not reported to the others. The requester therefore checks its own
+file first, and a member that refuses a valid file also needs a quorum under both.
+
+The daemon reads the files, so that disk I/O never blocks the ring.
+"""
+
+from collections import Counter, deque
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from dataclasses import replace
+from typing import Any, Final, NamedTuple, TypeAlias
+from zlib import crc32
+
+from unisono._base.config.grammar import join_truncated
+from unisono._base.errors import CsError
+from unisono._base.ids import MS, NodeId
+from unisono._base.levels import clean_release
+from unisono._base.log_events import LogEvent
+from unisono._base.version import VERSION
+from unisono.engine.agreement import Agreement, select_version
+from unisono.engine.config.changes import (
+    Change,
+    Changes,
+    ConfigurationRead,
+    CryptoProposed,
+    CryptoReloaded,
+    CryptoStep,
+    ReadConfiguration,
+    SettingsChanged,
+    compare,
+    fingerprint,
+    quorum_rules,
+    schema_name,
+)
+from unisono.engine.config.settings import Settings
+from unisono.engine.ipc_interface import ShutDown
+from unisono.engine.limits import RELOAD_ATTEMPTS_MAX
+from unisono.engine.ring_interface import Delivered, Guarantee, Multicast
+from unisono.engine.services.config_version import log_older_versions
+from unisono.engine.services.service import ServiceContext
+from unisono.engine.services.votequorum import Votequorum
+from unisono.engine.wire.service import extension
+from unisono.engine.wire.service.cfg import encode_crypto_reconfig, encode_reload_config
+from unisono.engine.wire.service.header import GROUP_EXTENSION
+from unisono.engine.wire.service.reload import Report, decode_reload, encode_proposal, encode_report
+
+# -- Reload checks ---------------------------------------------------------------------------------
+# The reasons for which a node refuses a valid file.
+#
+# Each of them is a danger to quorum or communication. Corosync applies what it can and ignores the
+# rest, so this node also refuses on its behalf.
+
+
+_FIXED_IN_COROSYNC: Final = {
+    "quorum.auto_tie_breaker": ("quorum.auto_tie_breaker_node", "quorum.wait_for_all"),
+    "quorum.last_man_standing": ("quorum.last_man_standing_window", "quorum.wait_for_all"),
+}
+"""The options that let a minority be quorate, each with the keys that affect it.
+
+Corosync reads them only at start-up (votequorum_readconfig in exec/votequorum.c). Members that
+disagree on them can make both sides of a partition quorate.
+"""
+LOST_QUORUM: Final = (
+    "the file changes the quorum rules, and this partition lost quorum during the reload; reload "
+    "again when the other nodes are back, or when you are sure that they are down"
+)
+
+
+def hazard_problems(changes: Changes) -> Iterator[str]:
+    """Yield a message for each change that can neither be applied nor await a restart."""
+    for change, hazard in changes.refused.items():
+        yield (
+            f"{change.summary} is refused, because {hazard.value}; undo this change, or stop "
+            "unisonod on all nodes, then start it again"
+        )
+
+
+def corosync_problems(running: Settings, changes: Changes) -> Iterator[str]:
+    """Yield a message for each change of the quorum rules that Corosync would ignore."""
+    # Corosync does follow what the nodelist or two_node implies for these options.
+    before, after = running.keys, changes.settings.keys
+    fixed = {
+        key
+        for option, related in _FIXED_IN_COROSYNC.items()
+        if any(option in keys and keys[option].value for keys in (before, after))
+        for key in (option, *related)
+        if before.get(key) != after.get(key)
+    }
+    for change in changes.applied:
+        if schema_name(change.directive) in fixed:
+            yield (
+                f"{change.summary} would be ignored by the members that run Corosync, so two "
+                "partitions could be quorate; stop all nodes, then start them again"
+            )
+
+
+# -- Reload reports --------------------------------------------------------------------------------
+# The report that each member makes on a reload, and the decision that follows from all of them.
+#
+# The decision is a function of the reports alone, so every member reaches the same one. A reload is
+# vetoed unless all nodes that stay have a valid file, compute quorum alike, can still communicate and
+# know every setting that changes.
+
+
+_CRYPTO_SALT: Final = b"unisono/reload/knet"
+_CRYPTO_BYTES: Final = 8
+_LISTED_NODES_MAX: Final = 16
+_LISTED_PROBLEMS_MAX: Final = 3
+Reports: TypeAlias = Mapping[NodeId, Report]
+
+
+class Decision(NamedTuple):
+    """The result of a reload, which is applied only if there are no vetoes."""
+
+    vetoes: dict[NodeId, str]
+    """The reason for each veto, by the node whose file caused it."""
+    removed: frozenset[NodeId]
+    """The members that the new nodelist leaves out."""
+
+
+def make_report(
+    leader: NodeId, number: int, result: ConfigurationRead, members: Collection[NodeId]
+) -> Report:
+    """Build this node's report on reload `number` of node `leader`."""
+    body: dict[str, Any] = {
+        "applied": [],
+        "pending": [],
+        "problems": list(result.problems),
+        "is_unlisted": result.is_unlisted,
+        "unknown": list(result.unknown),
+        "release": VERSION,
+    }
+    if result.changes is not None:
+        settings = result.changes.settings
+        body |= {
+            "applied": [list(change) for change in result.changes.applied],
+            "pending": [list(change) for change in result.changes.pending],
+            "settings": fingerprint(result.changes.configured),
+            "crypto": _crypto_fingerprint(settings),
+            "votes": _votes_fingerprint(settings),
+            "votes_summary": _summarize_votes(settings),
+            "config_version": settings.config_version,
+            "removes": sorted(set(members) - {node.node_id for node in settings.nodes}),
+        }
+    return Report(leader, number, result.changes is not None, body)
+
+
+def decide(leader: NodeId, reports: Reports) -> Decision:
+    """Decide a reload from the reports of all members.
+
+    A node that is being removed has no veto if it consents, by having the new file, or if a
+    majority of the members does. One stale file therefore cannot remove the healthy nodes.
+    """
+    valid = {node: report for node, report in reports.items() if report.is_valid}
+    if not valid:
+        return Decision(dict(sorted(_invalid_files(reports))), frozenset())
+    reference = _select_reference(leader, valid)
+    votes = valid[reference].body["votes"]
+    removed = frozenset(reports).intersection(valid[reference].body["removes"])
+    consenting = {node for node, report in valid.items() if report.body["votes"] == votes}
+    consenting |= {node for node in removed if reports[node].body["is_unlisted"]}
+    leaving = removed if 2 * len(consenting) > len(reports) else removed & consenting
+    staying = {node: report for node, report in reports.items() if node not in leaving}
+    vetoes = (
+        *_unknown_settings(staying),
+        *_different_crypto(staying),
+        *_different_votes(staying, reference),
+        *_invalid_files(staying),
+    )
+    return Decision(dict(sorted(dict(vetoes).items())), removed)
+
+
+def may_remove(reports: Reports, node: NodeId) -> bool:
+    """Return True if any of the files reported so far leaves out `node`, which has reported."""
+    is_unlisted: bool = reports[node].body["is_unlisted"]
+    return is_unlisted or any(node in report.body["removes"] for report in reports.values())
+
+
+def may_succeed_elsewhere(reports: Reports, survivors: Collection[NodeId]) -> bool:
+    """Return True if the members that were cut off from `survivors` may have applied the reload."""
+    return reports.keys() >= set(survivors) and all(
+        report.is_valid or may_remove(reports, node) for node, report in reports.items()
+    )
+
+
+def _select_reference(leader: NodeId, valid: Reports) -> NodeId:
+    """Return the node whose file counts: the newest, else the most common, else the leader's."""
+    counts = Counter(report.body["votes"] for report in valid.values())
+
+    def rank(node: NodeId) -> tuple[int, int, bool, int]:
+        body = valid[node].body
+        return body["config_version"], counts[body["votes"]], node == leader, -node
+
+    return max(valid, key=rank)
+
+
+def _invalid_files(reports: Reports) -> Iterator[tuple[NodeId, str]]:
+    for node, report in reports.items():
+        if not report.is_valid:
+            problems = join_truncated(report.body["problems"], _LISTED_PROBLEMS_MAX)
+            yield node, f"invalid configuration: {problems or 'see the log of that node'}"
+
+
+def _unknown_settings(reports: Reports) -> Iterator[tuple[NodeId, str]]:
+    """Yield the nodes that would ignore a change which a later release on another node applies."""
+    changed = {
+        schema_name(directive)
+        for report in reports.values()
+        for directive, _, _ in report.body["applied"]
+    }
+    for node, report in reports.items():
+        if names := sorted(changed.intersection(report.body["unknown"])):
+            reason = (
+                f"its release {clean_release(report.body['release'])} does not have the setting "
+                f"{join_truncated(names, _LISTED_PROBLEMS_MAX)}; upgrade all nodes first"
+            )
+            yield node, reason
+
+
+def _different_votes(reports: Reports, reference: NodeId) -> Iterator[tuple[NodeId, str]]:
+    if reference not in reports:
+        return
+    expected = reports[reference].body
+    for node, report in reports.items():
+        if report.body["votes"] not in (0, expected["votes"]) and expected["votes"]:
+            reason = (
+                f"its file has {report.body['votes_summary']}, but the file of node {reference} "
+                f"has {expected['votes_summary']}; copy the same file to all nodes"
+            )
+            yield node, reason
+
+
+def _different_crypto(reports: Reports) -> Iterator[tuple[NodeId, str]]:
+    crypto = {node: value for node, report in reports.items() if (value := report.body["crypto"])}
+    most_common = max(sorted(crypto.values()), key=Counter(crypto.values()).__getitem__, default="")
+    reason = "knet crypto_cipher, crypto_hash or key would differ from the rest of the cluster"
+    return ((node, reason) for node, value in crypto.items() if value != most_common)
+
+
+def _votes_fingerprint(settings: Settings) -> int:
+    """Return a non-zero checksum of the reloadable settings that determine quorum."""
+    return crc32(repr(quorum_rules(settings)).encode()) or 1
+
+
+def _summarize_votes(settings: Settings) -> str:
+    """Describe the votes, as in `nodes 1, 2 (3 votes), 3 and 5 expected votes`."""
+    quorum = settings.quorum
+    nodes = [
+        str(node.node_id) if node.votes == 1 else f"{node.node_id} ({node.votes} votes)"
+        for node in sorted(settings.nodes, key=lambda node: node.node_id)
+    ]
+    options = ", two_node" * quorum.two_node + ", a quorum device" * bool(quorum.device_votes)
+    options += ", wait_for_all" * quorum.wait_for_all
+    if quorum.auto_tie_breaker:
+        breaker = quorum.auto_tie_breaker_node
+        words = [breaker] if isinstance(breaker, str) else [*map(str, breaker)]
+        options += f", auto_tie_breaker ({join_truncated(words, _LISTED_NODES_MAX)})"
+    if quorum.last_man_standing:
+        options += f", last_man_standing ({quorum.last_man_standing_window_ns // MS} ms)"
+    listed = join_truncated(nodes, _LISTED_NODES_MAX)
+    return f"nodes {listed}{options} and {quorum.expected_votes} expected votes"
+
+
+def _crypto_fingerprint(settings: Settings) -> str:
+    """Return a digest of the knet crypto settings, or "" if the transport is not knet."""
+    knet = settings.transport.knet
+    if knet is None:
+        return ""
+    from unisono._base.crypto import hmac_sha256  # needs `cryptography`, as knet does
+
+    return hmac_sha256(_CRYPTO_SALT, repr(knet.crypto).encode())[:_CRYPTO_BYTES].hex()
+
+
+# -- Reload ----------------------------------------------------------------------------------------
+
+
+UNCOORDINATED_READS_MAX: Final = 2
+_ERROR_LENGTH_MAX: Final = 1000
+"""The characters of `Reload.error`, which must fit in a CMAP value."""
+_NO_DECISION: Final = Decision({}, frozenset())
+ReloadCallback: TypeAlias = Callable[[CsError, dict[str, Any]], None]
+"""A callback that receives a reload's result (OK, INVALID_PARAM or TRY_AGAIN) and node reports."""
+
+
+class _OpenProposal(Agreement[Report]):
+    """A proposed reload. Only `ticket` and `changes` differ between members."""
+
+    __slots__ = ("changes", "number", "ticket")
+
+    def __init__(self, members: tuple[NodeId, ...], number: int, ticket: int) -> None:
+        super().__init__(members)
+        self.number = number
+        self.ticket = ticket
+        """The id of the local configuration read for this proposal."""
+        self.changes: Changes | None = None
+        """The result of the local read, or None if it is pending or the file is invalid."""
+
+
+class _ReloadRequest:
+    """A reload that was requested on this node."""
+
+    __slots__ = ("attempts", "callbacks", "check_ticket", "number", "reports", "was_quorate")
+
+    def __init__(self, callbacks: list[ReloadCallback], *, was_quorate: bool) -> None:
+        self.was_quorate = was_quorate
+        self.check_ticket = 0
+        """The id of the pending read that precedes a reload with Corosync members, or 0."""
+        self.callbacks = callbacks
+        self.number = 0
+        """The proposal number, or 0 while the request waits for synchronisation to finish."""
+        self.reports: dict[NodeId, Report] = {}
+        self.attempts = 1
+
+    @property
+    def unchanged(self) -> str:
+        """What a refusal guarantees. An interrupted attempt may have succeeded elsewhere."""
+        return "nothing was changed " + ("on any node" if self.attempts == 1 else "by the retry")
+
+
+class _Write(NamedTuple):
+    """A write to the CMAP keys that back settings. A value of None deletes the key."""
+
+    values: dict[str, str | None]
+    callback: Callable[[CsError], None]
+
+
+class Reload:
+    """The coordinator of the reloads that this node proposes or takes part in."""
+
+    __slots__ = (
+        "_callbacks", "_context", "_in_doubt", "_number", "_overrides", "_proposals", "_request",
+        "_ticket", "_uncoordinated_reads", "_write_ticket", "_writes", "differing", "error",
+        "_voters", "_configured", "pending",
+    )  # fmt: skip
+
+    def __init__(self, context: ServiceContext) -> None:
+        self._context = context
+        self._callbacks: list[ReloadCallback] = []
+        """The callbacks that wait for the next reload to start."""
+        self._request: _ReloadRequest | None = None
+        self._number = 0
+        self._proposals: dict[NodeId, _OpenProposal] = {}
+        """The open proposals, by proposing node."""
+        self._in_doubt: Changes | None = None
+        """Changes validated before the ring broke, which other members may already have applied."""
+        self._voters: frozenset[NodeId] = frozenset()
+        """The members that must meet again to settle an interrupted change of the quorum rules."""
+        self.error = ""
+        """Why the last reload was refused, or "" if it was applied."""
+        self.pending: tuple[Change, ...] = ()
+        """The changes of the last applied reload that await a restart."""
+        self._configured = context.settings
+        """The running settings, with the values from the file for `pending`."""
+        self._ticket = 0
+        self._uncoordinated_reads: set[int] = set()
+        """The tickets of reads triggered by Corosync's reload_config, which produce no report."""
+        self._overrides: dict[str, str | None] = {}
+        """The values that clients have set since the last reload. They override the file."""
+        self._writes: deque[_Write] = deque()
+        """The pending key writes, at most one per client. They are processed one at a time."""
+        self._write_ticket = 0
+        """The read ticket of the write in progress, or 0."""
+        self.differing: list[NodeId] = []
+        """The members whose settings differed from the rest at the last comparison."""
+
+    # -- local requests ----------------------------------------------------------------------------
+
+    @property
+    def is_in_progress(self) -> bool:
+        """Whether a reload has been requested or is reading a file."""
+        return bool(self._request or self._proposals or self._uncoordinated_reads)
+
+    @property
+    def has_started(self) -> bool:
+        """Whether a reload has been attempted since the daemon started."""
+        return bool(self._ticket or self._request)
+
+    def start(self, callback: ReloadCallback) -> None:
+        """Start a reload, or queue one if a reload is already running.
+
+        The request cannot share a running reload, because the files may have changed since that one
+        read them.
+        """
+        self._callbacks.append(callback)
+        self._propose()
+
+    def _propose(self) -> None:
+        """Propose the pending request, unless the services are still synchronising."""
+        if not self._context.is_synced:
+            return
+        if self._request is None and self._callbacks:
+            self._request = _ReloadRequest(self._callbacks, was_quorate=self._context.is_quorate)
+            self._callbacks = []
+        request = self._request
+        if request is None or request.number:
+            return
+        self._number += 1
+        request.number = self._number
+        if self._context.all_unisono:
+            self._multicast(encode_proposal(request.number))
+        else:
+            request.check_ticket = self._request_read()
+
+    def _retry(self, request: _ReloadRequest) -> None:
+        """Retry a proposal that a membership change or a concurrent reload has invalidated."""
+        request.number = request.check_ticket = 0
+        request.attempts += 1
+        if request.attempts > RELOAD_ATTEMPTS_MAX:
+            self._finish(
+                request,
+                CsError.TRY_AGAIN,
+                f"gave up after {RELOAD_ATTEMPTS_MAX} attempts, each interrupted by a membership "
+                "change or another reload",
+            )
+        else:
+            self._propose()
+
+    def _finish(
+        self, request: _ReloadRequest, error: CsError, text: str, decision: Decision = _NO_DECISION
+    ) -> None:
+        self._request = None
+        nodes = {node: report.body for node, report in sorted(request.reports.items())}
+        outcome = {
+            "is_applied": error is CsError.OK,
+            "text": text,
+            "nodes": nodes,
+            "vetoes": decision.vetoes,
+            "removed": [] if decision.vetoes else sorted(decision.removed),
+        }
+        for callback in request.callbacks:
+            callback(error, outcome)
+        self._propose()
+
+    # -- key writes --------------------------------------------------------------------------------
+
+    def write(self, name: str, text: str | None, callback: Callable[[CsError], None]) -> None:
+        """Override a setting on this node until the next reload.
+
+        A `text` of None selects the default. The value is validated as if it were in the
+        configuration file. If it is invalid, the callback receives INVALID_PARAM and the reason is
+        logged.
+        """
+        self._writes.append(_Write({name: text}, callback))
+        self._write_next()
+
+    def resolve_names(self) -> None:
+        """Derive the running settings again, to add the addresses that have become available."""
+        if all(write.values for write in self._writes):
+            self._writes.append(_Write({}, lambda _error: None))
+            self._write_next()
+
+    def _write_next(self) -> None:
+        if self._writes and not self._write_ticket:
+            self._write_ticket = self._request_read(self._overrides | self._writes[0].values)
+
+    def _finish_write(self, result: ConfigurationRead) -> None:
+        values, callback = self._writes.popleft()
+        self._write_ticket = 0
+        if result.changes is None:
+            callback(CsError.INVALID_PARAM)
+        else:
+            if values or result.changes.applied:
+                self._apply(result.changes, self._overrides | values)
+            callback(CsError.OK)
+        self._write_next()
+
+    # -- membership changes ------------------------------------------------------------------------
+
+    def on_membership_change(self, survivors: frozenset[NodeId]) -> None:
+        """Abandon all proposals of the previous membership, and retry this node's own."""
+        valid = [item for item in self._proposals.values() if item.changes is not None]
+        if valid:
+            self._in_doubt = max(valid, key=lambda item: len(item.reports)).changes
+            self._update_fingerprints()
+        for proposal in self._proposals.values():
+            if may_succeed_elsewhere(proposal.reports, survivors | {self._context.node_id}):
+                self._doubt(proposal)
+        self._proposals.clear()
+        if self._request is not None and self._request.number:
+            self._retry(self._request)
+
+    def _doubt(self, proposal: _OpenProposal) -> None:
+        context = self._context
+        self._voters |= frozenset(proposal.members)
+        if proposal.changes is None or may_remove(proposal.reports, context.node_id):
+            self._require_joint_quorum(replace(context.settings, nodes=()))
+        else:
+            self._require_joint_quorum(proposal.changes.settings)
+
+    def _require_joint_quorum(self, settings: Settings) -> None:
+        if self._changes_quorum(settings):
+            self._context.find(Votequorum).require_joint_quorum(settings)
+
+    def _changes_quorum(self, settings: Settings) -> bool:
+        return quorum_rules(settings) != quorum_rules(self._context.settings)
+
+    def resume(self) -> None:
+        """Reconcile settings after synchronisation, then propose any pending reload."""
+        context = self._context
+        self.differing = []
+        if context.all_unisono:
+            active = self._compare(
+                {node: hello.settings for node, hello in context.hellos.reports.items()}
+            )
+            own = context.settings_held
+            if self._in_doubt is not None and own.active != active and own.next == active:
+                self._apply(self._in_doubt)
+        if self._voters and self._voters.issubset(context.members):
+            self._voters = frozenset()
+            context.find(Votequorum).require_joint_quorum(None)
+        self._propose()
+
+    def _compare(self, fingerprints: Mapping[NodeId, extension.SettingsFingerprints]) -> int:
+        """Return the prevailing fingerprint, and log the members that differ from it."""
+        active: int = select_version(fingerprints.values())
+        self.differing = sorted(
+            node for node, value in fingerprints.items() if active not in (value.active, value.next)
+        )
+        if self.differing:
+            self._context.on_log(
+                LogEvent.SETTINGS_DIFFER,
+                self.differing[0],
+                len(self.differing),
+                ", ".join(map(str, self.differing)),
+            )
+        return active
+
+    # -- messages ----------------------------------------------------------------------------------
+
+    def on_extension(self, event: Delivered) -> None:
+        """Handle a reload proposal or report, raising WireError if it is malformed."""
+        origin, message = event.origin, decode_reload(extension.decode_body(event.payload))
+        if isinstance(message, Report):
+            proposal = self._proposals.get(message.leader)
+            if proposal is not None and proposal.number == message.number:
+                if proposal.report(origin, message) and proposal.is_complete:
+                    self._decide(message.leader, proposal)
+        else:
+            self._context.on_log(LogEvent.RELOAD_ORDERED, origin)
+            members, ticket = self._context.members, self._request_read()
+            self._proposals[origin] = _OpenProposal(members, message.number, ticket)
+
+    def _decide(self, leader: NodeId, proposal: _OpenProposal) -> None:
+        """Apply or drop a proposal after its last report. Every member decides the same way."""
+        del self._proposals[leader]
+        request, node_id = self._request, self._context.node_id
+        is_own = leader == node_id and request is not None and request.number == proposal.number
+        if is_own and request is not None:
+            request.reports = proposal.reports
+        decision = decide(leader, proposal.reports)
+        if decision.vetoes:
+            for node, reason in decision.vetoes.items():
+                self._context.on_log(LogEvent.RELOAD_VETOED, node, leader, reason)
+            self._context.on_log(LogEvent.RELOAD_DROPPED, leader)
+            self._set_error(f"node {node}: {reason}" for node, reason in decision.vetoes.items())
+            if is_own and request is not None:
+                nodes = ", ".join(f"node {node}" for node in decision.vetoes)
+                text = f"vetoed by {nodes}; {request.unchanged}"
+                self._finish(request, CsError.INVALID_PARAM, text, decision)
+            return
+        # Concurrent proposals may have read older files, so they have to start over.
+        is_superseded = node_id in self._proposals
+        self._proposals.clear()
+        if node_id in decision.removed:
+            self._leave()
+        elif proposal.changes is not None:
+            self._apply(proposal.changes, is_fresh=True)
+            self._compare_reports(proposal.reports, decision.removed)
+        if is_own and request is not None:
+            self._finish(request, CsError.OK, "", decision)
+        elif is_superseded and request is not None:
+            request.was_quorate &= self._context.is_quorate  # no partition is to blame
+            self._retry(request)
+
+    def _compare_reports(self, reports: Reports, removed: frozenset[NodeId]) -> None:
+        """Log the members whose files differ in ways that do not justify a veto."""
+        bodies = {node: report.body for node, report in reports.items() if node not in removed}
+        self._compare(
+            {
+                node: extension.SettingsFingerprints(body["settings"])
+                for node, body in bodies.items()
+            }
+        )
+        log_older_versions(
+            self._context, {node: body["config_version"] for node, body in bodies.items()}
+        )
+
+    def _leave(self) -> None:
+        reason = "this node has been removed from the nodelist: leaving the cluster"
+        self._context.effects.append(ShutDown(reason=reason, clean=True, status=0))
+
+    def on_reload_config(self, origin: NodeId) -> None:
+        """Handle Corosync's reload_config by reloading this node independently."""
+        self._context.on_log(LogEvent.RELOAD_ORDERED, origin)
+        self._context.find(Votequorum).on_reload_ordered()
+        # A running read may have missed the change, but a queued read will see it.
+        if len(self._uncoordinated_reads) < UNCOORDINATED_READS_MAX:
+            self._uncoordinated_reads.add(self._request_read())
+
+    def _multicast(self, body: bytes) -> None:
+        # Use safe delivery, so that no member acts on a report that others may never receive.
+        message = Multicast(GROUP_EXTENSION, extension.encode_reload(body), Guarantee.SAFE)
+        self._context.effects.append(message)
+
+    # -- reading and applying ----------------------------------------------------------------------
+
+    def _request_read(self, overrides: dict[str, str | None] | None = None) -> int:
+        """Ask the daemon to read the configuration, and return the ticket of the request.
+
+        If `overrides` is given, it is applied to the running settings instead.
+        """
+        self._ticket += 1
+        running = None if overrides is None else self._context.settings
+        self._context.effects.append(ReadConfiguration(self._ticket, overrides or {}, running))
+        return self._ticket
+
+    def on_configuration_read(self, result: ConfigurationRead) -> None:
+        """Handle the result of a configuration read."""
+        ticket, request = result.ticket, self._request
+        if ticket == self._write_ticket:
+            self._finish_write(self._check(result, is_write=True))
+        elif request is not None and ticket == request.check_ticket:
+            self._order_uncoordinated(request, self._check(result, request))
+        elif ticket in self._uncoordinated_reads:
+            self._uncoordinated_reads.remove(ticket)
+            self._reload_uncoordinated(result)
+        # Any other read was superseded by a membership change or a newer proposal.
+        for leader, proposal in list(self._proposals.items()):
+            if proposal.ticket == ticket:
+                is_own = leader == self._context.node_id
+                self._vote(leader, proposal, self._check(result, request if is_own else None))
+
+    def _check(
+        self,
+        result: ConfigurationRead,
+        request: _ReloadRequest | None = None,
+        *,
+        is_write: bool = False,
+    ) -> ConfigurationRead:
+        """Turn `result` into a refusal if it would be dangerous to apply, and log any problems."""
+        context, changes = self._context, result.changes
+        if changes is not None:
+            problems = list(hazard_problems(changes))
+            if not (is_write or context.all_unisono):
+                problems += corosync_problems(context.settings, changes)
+            has_lost_quorum = request is not None and request.was_quorate and not context.is_quorate
+            if has_lost_quorum and self._changes_quorum(changes.settings):
+                problems.append(LOST_QUORUM)
+            if problems:
+                result = replace(result, changes=None, problems=tuple(problems))
+        # Whether a nodelist without this node is an error depends on the files of the others.
+        for problem in () if result.is_unlisted and not is_write else result.problems:
+            context.on_log(LogEvent.CONFIGURATION_REFUSED, text=problem)
+        return result
+
+    def _set_error(self, reasons: Iterable[str]) -> None:
+        # A peer's report may contain any character, but a CMAP string cannot.
+        lines = ("".join(filter(str.isprintable, reason)) for reason in reasons)
+        self.error = "\n".join(lines)[:_ERROR_LENGTH_MAX]
+
+    def _vote(self, leader: NodeId, proposal: _OpenProposal, result: ConfigurationRead) -> None:
+        if result.changes and (knet := result.changes.settings.transport.knet):
+            self._context.effects.append(CryptoProposed(knet))
+        proposal.changes = result.changes
+        report = make_report(leader, proposal.number, result, proposal.members)
+        self._multicast(encode_report(report))
+
+    def _order_uncoordinated(self, request: _ReloadRequest, result: ConfigurationRead) -> None:
+        """Tell the members of a mixed ring to reload, unless this node would refuse its file."""
+        request.check_ticket = 0
+        if result.changes is not None or result.is_unlisted:
+            self._context.multicast(encode_reload_config(self._context.node_id))
+        else:
+            self._set_error(result.problems)
+            self._finish_uncoordinated(request, result, request.unchanged)
+
+    def _reload_uncoordinated(self, read: ConfigurationRead) -> None:
+        result = self._check(read)
+        if result.changes is not None:
+            self._apply(result.changes, is_fresh=True)
+        elif result.is_unlisted:
+            self._leave()
+        else:
+            self._set_error(result.problems)
+            if read.changes is not None:  # Corosync applies the votes of such a file
+                self._require_joint_quorum(read.changes.settings)
+        request = self._request
+        if request and request.number and not (request.check_ticket or self._context.all_unisono):
+            text = (
+                "some members run Corosync or an incompatible release, so each node has reloaded "
+                "on its own; see the other nodes' logs for their results"
+            )
+            self._finish_uncoordinated(request, result, text)
+
+    def _finish_uncoordinated(
+        self, request: _ReloadRequest, result: ConfigurationRead, text: str
+    ) -> None:
+        """Complete a local request in a mixed ring, where only this node's result is known."""
+        node_id = self._context.node_id
+        request.reports = {node_id: make_report(node_id, request.number, result, ())}
+        valid = result.changes is not None or result.is_unlisted
+        removed = frozenset((node_id,) if result.is_unlisted else ())
+        self._finish(
+            request, CsError.OK if valid else CsError.INVALID_PARAM, text, Decision({}, removed)
+        )
+
+    def _apply(
+        self,
+        changes: Changes,
+        overrides: dict[str, str | None] | None = None,
+        *,
+        is_fresh: bool = False,
+    ) -> None:
+        """Apply `changes`. `is_fresh` tells whether they come from a file that was just read."""
+        # Recompute the difference: a client may have changed settings since the read.
+        changes = compare(self._context.settings, changes.configured)
+        previous, knet = self._context.settings.transport.knet, changes.settings.transport.knet
+        self._context.settings = changes.settings
+        self.pending, self._configured = changes.pending, changes.configured
+        self._overrides = overrides or {}
+        if overrides is None:  # a reload, not a key write
+            self._in_doubt, self._voters, self.error = None, frozenset(), ""
+            for service in self._context.services:
+                service.discard_overrides()
+            for change in changes.pending:
+                self._context.on_log(LogEvent.RESTART_PENDING, text=change.summary)
+        self._update_fingerprints()
+        for service in self._context.services:
+            service.reconfigure()
+        self._context.effects.append(SettingsChanged(changes))
+        # The transport may have adopted a newer key, which only the current file may replace.
+        if previous and knet and (is_fresh or previous.crypto != knet.crypto):
+            self._context.effects.append(CryptoReloaded(knet))
+            self._context.multicast(encode_crypto_reconfig(CryptoStep.SWITCH), Guarantee.SAFE)
+        if self._write_ticket:  # that read used the old overrides, so repeat it
+            self._write_ticket = 0
+            self._write_next()
+
+    def _update_fingerprints(self) -> None:
+        """Update the settings fingerprints that are announced when the next ring forms."""
+        fingerprints = self._context.settings_held
+        active = fingerprint(self._configured)
+        previous = fingerprints.active if active != fingerprints.active else fingerprints.previous
+        in_doubt = fingerprint(self._in_doubt.configured) if self._in_doubt is not None else 0
+        self._context.settings_held = extension.SettingsFingerprints(active, in_doubt, previous)

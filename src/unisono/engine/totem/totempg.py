@@ -1,0 +1,282 @@
+"""The send queue, which packs and fragments messages when the token arrives.
+
+Corosync packs at submission instead (mcast_msg in exec/totempg.c). Here a message stays queued
+until its last fragment is packed, so that it can be resent in full on the next ring. This module
+knows nothing about rings or sequence numbers.
+"""
+
+from collections import deque
+from collections.abc import Sequence
+from typing import Final
+
+from unisono._base.ids import Buffer, NodeId
+from unisono.engine.limits import MULTICAST_BYTES_MAX, SEND_QUEUE_BYTES_MAX
+from unisono.engine.totem.wire import (
+    LENGTH_BYTES,
+    MCAST_HEADER_BYTES,
+    PACKET_HEADER_BYTES,
+    PART_BYTES_MAX,
+    decode_packet,
+    encode_packet_header,
+    encode_prefix,
+)
+
+# -- Totempg send ----------------------------------------------------------------------------------
+
+
+FRAGMENT_NUMBER_MAX: Final = 255
+FRAGMENT_BYTES_MIN: Final = 512
+"""A first fragment smaller than this is not worth the cost of reassembly."""
+MESSAGE_OVERHEAD_BYTES: Final = 64
+"""The fixed charge per queued message, which also bounds the number of empty messages."""
+
+
+def packet_capacity(net_mtu_bytes: int) -> int:
+    """Return the bytes available in one packet for parts and their lengths.
+
+    Space is reserved for two mcast headers, so that the packet still fits when recovery
+    encapsulates it (net_mtu in Corosync's exec/totemsrp.c).
+    """
+    return net_mtu_bytes - 2 * MCAST_HEADER_BYTES - PACKET_HEADER_BYTES
+
+
+class Packet:
+    """A packet to send, as buffers to concatenate, with the messages that it completes."""
+
+    __slots__ = ("complete", "buffers", "safe")
+
+    def __init__(
+        self, buffers: list[Buffer], *, safe: bool, complete: list[tuple[bytes, Buffer]]
+    ) -> None:
+        self.buffers = buffers
+        self.safe = safe
+        self.complete = complete
+
+
+class _QueuedMessage:
+    __slots__ = ("group", "length", "payload", "prefix", "safe")
+
+    def __init__(self, group: bytes, prefix: bytes, payload: Buffer, safe: bool) -> None:
+        self.group = group
+        self.prefix = prefix
+        self.payload = payload
+        self.length = len(prefix) + len(payload)
+        self.safe = safe
+
+    def slice(self, start: int, end: int) -> list[Buffer]:
+        """Return the buffers that make up bytes `start` to `end` of prefix plus payload."""
+        prefix_length = len(self.prefix)
+        payload = self.payload
+        if start >= prefix_length:
+            if start == prefix_length and end == self.length:
+                return [payload]
+            return [memoryview(payload)[start - prefix_length : end - prefix_length]]
+        return [self.prefix[start:end], memoryview(payload)[: max(0, end - prefix_length)]]
+
+
+class SendQueue:
+    """A FIFO queue of messages that are waiting for the token, bounded in bytes."""
+
+    __slots__ = (
+        "_capacity", "_fragment", "_messages", "_must_resend", "_offset", "_prefixes",
+        "bytes_waiting", "is_dense", "part_bytes_max",
+    )  # fmt: skip
+
+    def __init__(self, capacity: int) -> None:
+        self._capacity = capacity
+        self.part_bytes_max = min(capacity - LENGTH_BYTES, PART_BYTES_MAX)
+        """The size of the largest message, including its group prefix, that fits in one packet."""
+        self._messages: deque[_QueuedMessage] = deque()
+        self._offset = 0
+        self._fragment = 0
+        self._must_resend = False
+        self._prefixes: dict[bytes, bytes] = {}
+        self.bytes_waiting = 0
+        self.is_dense = False
+        """Whether to fill packets completely; only Unisono members read past an orphan fragment."""
+
+    def __len__(self) -> int:
+        return len(self._messages)
+
+    @property
+    def packets(self) -> int:
+        """The approximate number of queued packets, as counted in the token's backlog."""
+        return -(-self.bytes_waiting // self._capacity)
+
+    def has_room(self, payload_bytes: int) -> bool:
+        """Return True if a message of this size fits. An empty queue accepts any size."""
+        charge = payload_bytes + MESSAGE_OVERHEAD_BYTES
+        return not self._messages or self.bytes_waiting + charge <= SEND_QUEUE_BYTES_MAX
+
+    def push(self, group: bytes, payload: Buffer, *, safe: bool) -> None:
+        """Queue a message. The payload must not be modified afterwards."""
+        prefix = self._prefixes.get(group) or self._new_prefix(group)
+        self._messages.append(_QueuedMessage(group, prefix, payload, safe))
+        self.bytes_waiting += len(payload) + MESSAGE_OVERHEAD_BYTES
+
+    def try_push_all(self, group: bytes, payloads: Sequence[Buffer]) -> bool:
+        """Queue agreed messages and return True, or queue none if they do not all fit."""
+        charge = sum(map(len, payloads)) + len(payloads) * MESSAGE_OVERHEAD_BYTES
+        if charge > min(SEND_QUEUE_BYTES_MAX - self.bytes_waiting, MULTICAST_BYTES_MAX):
+            return False
+        prefix = self._prefixes.get(group) or self._new_prefix(group)
+        self._messages += [_QueuedMessage(group, prefix, payload, False) for payload in payloads]
+        self.bytes_waiting += charge
+        return True
+
+    def _new_prefix(self, group: bytes) -> bytes:
+        prefix = self._prefixes[group] = encode_prefix(group)
+        return prefix
+
+    def restart_partial(self) -> None:
+        """Restart the partially sent message from its first byte."""
+        self._offset = 0
+        self._fragment = 0
+        self._must_resend = False
+
+    def repeat_partial(self) -> None:
+        """Finish the partially sent message, which receivers will drop, and then resend it in full.
+
+        Members discard the first fragments along with the old ring, but Corosync members still wait
+        for the last one and accept nothing else until it arrives.
+        """
+        self._must_resend = self._offset > 0
+
+    def append_from(self, other: "SendQueue") -> None:
+        """Move all messages from `other` to the end of this queue, restarting a partial one."""
+        self._messages += other._messages
+        self.bytes_waiting += other.bytes_waiting
+        other._messages.clear()
+        other.bytes_waiting = 0
+        other.restart_partial()
+
+    def next_packet(self, bytes_max: int = SEND_QUEUE_BYTES_MAX) -> Packet | None:
+        """Build the next packet, of up to `bytes_max`, or return None if the queue is empty.
+
+        Unless `is_dense` is set, we pack as Corosync does. A message that fits in one packet is not
+        fragmented even if it exceeds `bytes_max`, and a last fragment is sent alone, because a new
+        member that missed the first fragment drops the whole packet.
+        """
+        waiting = self._messages
+        if not waiting:
+            return None
+        space = min(bytes_max, self._capacity)
+        if not self.is_dense and waiting[0].length <= self.part_bytes_max:
+            space = max(space, waiting[0].length + LENGTH_BYTES)
+        continuation = self._fragment
+        fragmented = 0
+        safe = False
+        lengths: list[int] = []
+        buffers: list[Buffer] = []
+        complete: list[tuple[bytes, Buffer]] = []
+        while waiting:
+            message = waiting[0]
+            offset = self._offset
+            remaining = message.length - offset
+            if remaining + LENGTH_BYTES <= space and remaining <= PART_BYTES_MAX:
+                end = message.length
+                if not self._must_resend:
+                    waiting.popleft()
+                    self.bytes_waiting -= len(message.payload) + MESSAGE_OVERHEAD_BYTES
+                    complete.append((message.group, message.payload))
+                if offset:
+                    self.restart_partial()
+            elif lengths and self._should_start_packet(remaining, space):
+                break
+            else:
+                end = offset + min(space - LENGTH_BYTES, PART_BYTES_MAX)
+                fragmented = self._fragment = self._fragment % FRAGMENT_NUMBER_MAX + 1
+                self._offset = end
+            safe = safe or message.safe
+            lengths.append(end - offset)
+            if end - offset == message.length:
+                buffers += message.prefix, message.payload
+            else:
+                buffers += message.slice(offset, end)
+            space -= end - offset + LENGTH_BYTES
+            if fragmented or (continuation and not self.is_dense):
+                break
+        header = encode_packet_header(fragmented, continuation, lengths)
+        return Packet([header, *buffers], safe=safe, complete=complete)
+
+    def _should_start_packet(self, remaining: int, space: int) -> bool:
+        """Return True if a message that exceeds the remaining `space` should start a new packet."""
+        if self.is_dense:
+            return space <= FRAGMENT_BYTES_MIN
+        return remaining + LENGTH_BYTES <= self._capacity or space <= LENGTH_BYTES
+
+
+# -- Totempg assembly ------------------------------------------------------------------------------
+# Reassembly of fragmented totempg messages.
+#
+# Each origin has at most one incomplete message, of bounded size. See assembly and throw_away_mode in
+# Corosync's exec/totempg.c.
+
+
+class _PartialMessage:
+    __slots__ = ("bytes_held", "fragment", "fragments")
+
+    def __init__(self) -> None:
+        self.fragment = 0
+        self.fragments: list[memoryview] = []
+        self.bytes_held = 0
+
+
+class Assembler:
+    """Reassembly buffers for all origins. Sync and regular traffic use separate instances."""
+
+    __slots__ = ("orphans", "partial")
+
+    def __init__(self) -> None:
+        self.partial: dict[NodeId, _PartialMessage] = {}
+        self.orphans = 0
+        """The number of fragments dropped because the rest of their message was not received."""
+
+    def accept(self, origin: NodeId, body: memoryview) -> list[memoryview]:
+        """Add the body of an mcast and return the messages that it completes.
+
+        A new member may receive the tail of a message that began before it joined. Such fragments
+        are dropped and counted.
+
+        Raises:
+            WireError: If the packet is malformed.
+        """
+        fragmented, continuation, parts = decode_packet(body)
+        partial = self.partial.pop(origin, None)
+        if continuation:
+            if partial is None or partial.fragment != continuation:
+                self.orphans += 1
+                partial = None
+                if len(parts) == 1:
+                    # Keep nothing, so that any further fragment is treated as an orphan too.
+                    return []
+                del parts[0]
+            elif len(parts) > 1 or not fragmented:
+                fragments = [*partial.fragments, parts[0]]
+                parts[0] = memoryview(b"".join(fragments))
+                partial = None
+        elif partial is not None:
+            self.orphans += 1
+            partial = None
+        if fragmented:
+            self._store_fragment(origin, partial or _PartialMessage(), fragmented, parts.pop())
+        return parts
+
+    def _store_fragment(
+        self, origin: NodeId, partial: _PartialMessage, fragment: int, data: memoryview
+    ) -> None:
+        partial.bytes_held += len(data)
+        if partial.bytes_held > MULTICAST_BYTES_MAX:
+            self.orphans += 1
+            return
+        partial.fragment = fragment
+        partial.fragments.append(data)
+        self.partial[origin] = partial
+
+    def discard(self, origin: NodeId) -> None:
+        """Discard the incomplete message from `origin`, if any."""
+        self.partial.pop(origin, None)
+
+    def clear(self) -> None:
+        """Discard all incomplete messages."""
+        self.partial.clear()

@@ -1,0 +1,752 @@
+"""Wire formats of the single ring protocol and of the totempg packets inside it.
+
+This is version 3 as Corosync 3 sends it over udp and udpu, little-endian only (exec/totemsrp.c,
+exec/totempg.c). Every count is checked against the datagram's length before it is used.
+"""
+
+from collections.abc import Callable, Sequence
+from enum import IntEnum
+from struct import Struct
+from typing import Final, NamedTuple, TypeAlias
+
+from unisono._base.errors import WireError
+from unisono._base.event import event
+from unisono._base.ids import NO_RING, Buffer, NodeId, RingId, RingSeq
+from unisono._base.limits import NODES_MAX
+from unisono.engine.limits import DATAGRAM_BYTES_MAX, RTR_ENTRIES_MAX, TOKEN_BYTES_MAX
+
+# -- Lease -----------------------------------------------------------------------------------------
+# The messages that renew and end quorum leases. They travel outside the ring.
+
+
+_LAYOUT: Final = Struct(">BQqQ")
+
+
+class Kind(IntEnum):
+    """The type of a lease message. The values are part of the wire format."""
+
+    REQUEST = 1
+    GRANT = 2
+    RECALL = 3
+    """The sender is waiting for the receiver to give up quorum."""
+    RELEASE = 4
+    """The sender has told its clients that ring `ring_seq` has no quorum."""
+
+
+class Lease(NamedTuple):
+    """A lease message. A grant repeats the fields of the request, but may shorten the term."""
+
+    kind: Kind
+    ring_seq: int = 0
+    requested_at: int = 0
+    """The time of the request, on the requester's clock."""
+    term_ns: int = 0
+
+
+def encode_lease(message: Lease) -> bytes:
+    return _LAYOUT.pack(*message)
+
+
+def decode_lease(payload: bytes) -> Lease:
+    """Decode a lease message, or raise `WireError`."""
+    if len(payload) != _LAYOUT.size or not min(Kind) <= payload[0] <= max(Kind):
+        raise WireError(
+            f"invalid lease message of {len(payload)} bytes: expected {_LAYOUT.size} bytes and a "
+            "known type"
+        )
+    kind, *fields = _LAYOUT.unpack(payload)
+    return Lease(Kind(kind), *fields)
+
+
+# -- Pg --------------------------------------------------------------------------------------------
+# The totempg packet in an mcast body, and the group prefix of each message.
+#
+# The header is struct totempg_mcast from Corosync's exec/totempg.c: version, type, fragmented,
+# continuation, msg_count and msg_len[]. A packet is rejected unless its parts add up exactly to its
+# length.
+
+
+PACKET_LAYOUT: Final = Struct("<HHBBH")
+assert PACKET_LAYOUT.size == 8
+PACKET_HEADER_BYTES: Final = PACKET_LAYOUT.size
+LENGTH_BYTES: Final = 2
+PART_BYTES_MAX: Final = 0xFFFF
+_U16: Final = Struct("<H")
+_PREFIX_ONE: Final = Struct("<HH")
+_LENGTHS: Final = [Struct(f"<{n}H") for n in range(64)]
+
+
+def encode_packet_header(fragmented: int, continuation: int, lengths: list[int]) -> bytes:
+    """Encode the 8-byte packet header followed by the length of each part."""
+    count = len(lengths)
+    table = _LENGTHS[count] if count < len(_LENGTHS) else Struct(f"<{count}H")
+    return PACKET_LAYOUT.pack(0, 0, fragmented, continuation, count) + table.pack(*lengths)
+
+
+def decode_packet(body: memoryview) -> tuple[int, int, list[memoryview]]:
+    """Decode an mcast body into (fragmented, continuation, parts), or raise `WireError`."""
+    size = len(body)
+    if size < PACKET_HEADER_BYTES:
+        raise WireError(f"packet too short: {size} bytes, expected at least {PACKET_HEADER_BYTES}")
+    version, message_type, fragmented, continuation, count = PACKET_LAYOUT.unpack_from(body)
+    if version != 0 or message_type != 0:
+        raise WireError(
+            f"unsupported packet version {version} or type {message_type}: expected 0 for both"
+        )
+    start = PACKET_HEADER_BYTES + LENGTH_BYTES * count
+    if start > size:
+        raise WireError(
+            f"packet too short for {count} part lengths: {size} bytes, expected at least {start}"
+        )
+    if count == 1:
+        if _U16.unpack_from(body, PACKET_HEADER_BYTES)[0] != size - start:
+            raise WireError(
+                f"part length does not match the {size - start} bytes remaining in the packet"
+            )
+        return fragmented, continuation, [body[start:]]
+    table = _LENGTHS[count] if count < len(_LENGTHS) else Struct(f"<{count}H")
+    parts = []
+    for length in table.unpack_from(body, PACKET_HEADER_BYTES):
+        end = start + length
+        parts.append(body[start:end])
+        start = end
+    if start != size or not count:
+        raise WireError(
+            f"invalid packet: {count} parts end at byte {start}, expected at least one part "
+            f"ending at byte {size}"
+        )
+    return fragmented, continuation, parts
+
+
+def encode_prefix(group: bytes) -> bytes:
+    """Encode the prefix of a message for one group: the count 1, the name's length and the name."""
+    return _PREFIX_ONE.pack(1, len(group)) + group
+
+
+def decode_prefix(message: Buffer) -> tuple[list[bytes], int]:
+    """Return a message's destination groups and payload offset, or raise `WireError`."""
+    size = len(message)
+    if size < LENGTH_BYTES:
+        raise WireError(
+            f"message too short for a group prefix: {size} bytes, expected at least {LENGTH_BYTES}"
+        )
+    count = _U16.unpack_from(message)[0]
+    start = LENGTH_BYTES + LENGTH_BYTES * count
+    if start > size:
+        raise WireError(
+            f"message too short for {count} group names: {size} bytes, expected at least {start}"
+        )
+    groups = []
+    table_offset = LENGTH_BYTES
+    for _ in range(count):
+        end = start + _U16.unpack_from(message, table_offset)[0]
+        if end > size:
+            raise WireError(f"group name ends at byte {end}, beyond the {size}-byte message")
+        groups.append(bytes(message[start:end]))
+        start = end
+        table_offset += LENGTH_BYTES
+    return groups, start
+
+
+# -- Srp -------------------------------------------------------------------------------------------
+# Encoding and decoding of the Totem single ring protocol's messages.
+#
+# Corosync defines orf_token, mcast, memb_merge_detect, memb_join, memb_commit_token and
+# token_hold_cancel (exec/totemsrp.c, exec/totem.h); acknowledgements, slices and cargo are our
+# extensions. All are packed and little-endian. Big-endian senders are rejected, since mixed rings
+# never worked.
+
+
+MAGIC: Final = 0xC070
+MAGIC_SWAPPED: Final = 0x70C0
+VERSION: Final = 3
+
+TYPE_OFFSET: Final = 3
+TYPE_TOKEN: Final = 0
+TYPE_MCAST: Final = 1
+TYPE_MERGE_DETECT: Final = 2
+TYPE_JOIN: Final = 3
+TYPE_COMMIT: Final = 4
+TYPE_HOLD_CANCEL: Final = 5
+TYPE_ACK: Final = 6
+"""The acknowledgement's message type, which is never used on rings with Corosync members."""
+TYPE_SLICE: Final = 7
+SLICE_BYTES: Final = 1_300
+SLICES_MAX: Final = DATAGRAM_BYTES_MAX // SLICE_BYTES + 1
+
+SAFE_WITH_ACKS: Final = 2
+"""The guarantee value of a safe message whose sender requests acknowledgements."""
+
+ENCAPSULATED: Final = 1
+PLAIN: Final = 2
+LOADED: Final = 3
+"""The encapsulation value of a token that is followed by mcasts, each preceded by its length."""
+_LOADED_TOKEN: Final = bytes((TYPE_TOKEN, LOADED))
+CARGO_LENGTH_LAYOUT: Final = Struct("<H")
+
+_HEADER_FORMAT: Final = "<HBBBII"
+HEADER_LAYOUT: Final = Struct(_HEADER_FORMAT)
+assert HEADER_LAYOUT.size == 13
+_TARGET_LAYOUT: Final = Struct("<H7xI")
+"""The magic number and target fields of the common header."""
+assert _TARGET_LAYOUT.size == HEADER_LAYOUT.size
+TOKEN_LAYOUT: Final = Struct(_HEADER_FORMAT + "IIIIIQIIIi")
+assert TOKEN_LAYOUT.size == 57
+RTR_LAYOUT: Final = Struct("<IQI")
+assert RTR_LAYOUT.size == 16
+MCAST_LAYOUT: Final = Struct(_HEADER_FORMAT + "IIIIQII")
+assert MCAST_LAYOUT.size == 45
+MCAST_HEADER_BYTES: Final = MCAST_LAYOUT.size
+JOIN_LAYOUT: Final = Struct(_HEADER_FORMAT + "IIIQ")
+assert JOIN_LAYOUT.size == 33
+MERGE_DETECT_LAYOUT: Final = Struct(_HEADER_FORMAT + "IIQ")
+assert MERGE_DETECT_LAYOUT.size == 29
+HOLD_CANCEL_LAYOUT: Final = Struct(_HEADER_FORMAT + "IQ")
+assert HOLD_CANCEL_LAYOUT.size == 25
+ACK_LAYOUT: Final = Struct(_HEADER_FORMAT + "IQI")
+assert ACK_LAYOUT.size == 29
+SLICE_LAYOUT: Final = Struct(_HEADER_FORMAT + "IQIBB")
+assert SLICE_LAYOUT.size == 31
+COMMIT_LAYOUT: Final = Struct(_HEADER_FORMAT + "IIQIII")
+assert COMMIT_LAYOUT.size == 41
+COMMIT_ENTRY_LAYOUT: Final = Struct("<IQIII")
+assert COMMIT_ENTRY_LAYOUT.size == 24
+_FAILOVER_LAYOUT: Final = Struct("<4sI")
+_FAILOVER_TAG: Final = b"LEAS"  # codespell:ignore
+
+
+@event
+class Rtr:
+    """A request to retransmit message `seq` of `ring`."""
+
+    ring: RingId
+    seq: int
+
+
+@event
+class Token:
+    """The regular token (orf_token), which its holder updates in place."""
+
+    sender: NodeId
+    ring: RingId
+    seq: int
+    token_seq: int
+    aru: int
+    aru_addr: NodeId
+    backlog: int
+    fcc: int
+    retrans_flg: int
+    rtr: list[Rtr]
+    target: int = 0
+    cargo: "Sequence[Mcast]" = ()
+    """The ring's latest messages, if they travel with the token instead of being multicast."""
+
+
+@event
+class Mcast:
+    """A multicast message.
+
+    `datagram` is the complete datagram, whose body starts at byte 45. On the sending node,
+    `complete` lists the (group, payload) of each message that ends in this packet.
+    """
+
+    origin: NodeId
+    system_from: NodeId
+    seq: int
+    this_seqno: int
+    ring: RingId
+    guarantee: int
+    encapsulated: bool
+    datagram: Buffer
+    complete: list[tuple[bytes, Buffer]] | None = None
+    node_id: int = 0
+    target: int = 0
+
+
+@event
+class MergeDetect:
+    """The representative's announcement that `ring` exists."""
+
+    system_from: NodeId
+    ring: RingId
+    sender: NodeId = NodeId(0)
+    target: int = 0
+
+
+@event
+class Join:
+    """A membership proposal, or a leave announcement if the header's node ID is 0."""
+
+    system_from: NodeId
+    proc: list[NodeId]
+    failed: list[NodeId]
+    ring_seq: RingSeq
+    leave: bool = False
+    target: int = 0
+
+
+@event
+class CommitEntry:
+    """One member's state on its previous ring; all zeros until that member fills it in."""
+
+    ring: RingId
+    aru: int
+    high_delivered: int
+    received_flg: int
+
+
+@event
+class CommitToken:
+    """The token that forms `ring`, visiting the members of `addr` in ascending order."""
+
+    sender: NodeId
+    token_seq: int
+    ring: RingId
+    retrans_flg: int
+    memb_index: int
+    addr: list[NodeId]
+    entries: list[CommitEntry]
+    target: int = 0
+    failover_ms: int | None = None
+    """The failover timeout for which all members so far will hold leases, or 0.
+
+    It follows the entries, so a member that does not know it drops it when it forwards the token.
+    It is then None, which shows before recovery that the ring's level is below 2.
+    """
+
+
+@event
+class HoldCancel:
+    """A member's request that the token be released, because it has something to send."""
+
+    ring: RingId
+    sender: NodeId = NodeId(0)
+    target: int = 0
+
+
+@event
+class Ack:
+    """A member's acknowledgement of all messages up to `seq`."""
+
+    ring: RingId
+    sender: NodeId
+    seq: int
+    target: int = 0
+
+
+@event
+class Slice:
+    """Part `index` of `count` of the retransmitted datagram of message `seq`."""
+
+    ring: RingId
+    seq: int
+    index: int
+    count: int
+    data: bytes
+
+
+RingMessage: TypeAlias = Token | Mcast | MergeDetect | Join | CommitToken | HoldCancel | Ack | Slice
+
+
+def target_of(datagram: Buffer) -> int:
+    """Return a datagram's target node, or 0 for all. Corosync sets it only over knet."""
+    if len(datagram) < HEADER_LAYOUT.size:
+        return 0
+    magic, target = _TARGET_LAYOUT.unpack_from(datagram)
+    return target if magic == MAGIC else 0
+
+
+def is_loaded_token(datagram: bytes) -> bool:
+    """Return True if a datagram's header is that of a token with cargo."""
+    return datagram.startswith(_LOADED_TOKEN, TYPE_OFFSET)
+
+
+def decode(datagram: Buffer, ring: RingId = NO_RING) -> RingMessage:
+    """Decode a UDP payload, ignoring trailing bytes as Corosync does.
+
+    A multicast or token of the expected `ring` refers to that same object, so that the caller can
+    compare by identity.
+
+    Raises:
+        WireError: If the datagram is not a well-formed message of protocol version 3.
+    """
+    if len(datagram) < HEADER_LAYOUT.size:
+        raise WireError(
+            f"datagram too short: {len(datagram)} bytes, expected at least {HEADER_LAYOUT.size}"
+        )
+    magic, version, message_type, _encapsulated, _node, _target = HEADER_LAYOUT.unpack_from(
+        datagram
+    )
+    if magic != MAGIC:
+        description = (
+            "big-endian byte order" if magic == MAGIC_SWAPPED else f"magic number {magic:#06x}"
+        )
+        raise WireError(f"unsupported {description}: expected little-endian magic {MAGIC:#06x}")
+    if version != VERSION:
+        raise WireError(f"unsupported protocol version {version}: expected {VERSION}")
+    if message_type == TYPE_MCAST:
+        return decode_mcast(datagram, ring)
+    if message_type == TYPE_TOKEN:
+        return _decode_token(datagram, ring)
+    try:
+        decoder = _DECODERS[message_type]
+    except KeyError:
+        raise WireError(
+            f"unknown message type {message_type}: expected 0 to {TYPE_SLICE}"
+        ) from None
+    return decoder(datagram)
+
+
+def _check_length(datagram: Buffer, size: int, description: str) -> None:
+    if len(datagram) < size:
+        raise WireError(f"truncated {description}: {len(datagram)} bytes, expected at least {size}")
+
+
+def decode_mcast(datagram: Buffer, ring: RingId) -> Mcast:
+    """Decode an mcast as `decode` does, and raise `WireError` for any other message."""
+    if len(datagram) < MCAST_HEADER_BYTES:
+        raise WireError(
+            f"truncated mcast: {len(datagram)} bytes, expected at least {MCAST_HEADER_BYTES}"
+        )
+    (
+        magic,
+        version,
+        message_type,
+        encapsulated,
+        origin,
+        target,
+        system_from,
+        seq,
+        this_seqno,
+        rep,
+        ring_seq,
+        node_id,
+        guarantee,
+    ) = MCAST_LAYOUT.unpack_from(datagram)
+    if magic != MAGIC or version != VERSION or message_type != TYPE_MCAST:
+        raise WireError(f"expected an mcast, got a header starting with {datagram[:4].hex()}")
+    if encapsulated != PLAIN and encapsulated != ENCAPSULATED:
+        raise WireError(
+            f"invalid mcast encapsulation {encapsulated}: expected {ENCAPSULATED} or {PLAIN}"
+        )
+    if ring_seq != ring.seq or rep != ring.rep:
+        ring = RingId(rep, ring_seq)
+    return Mcast(
+        origin,
+        system_from,
+        seq,
+        this_seqno,
+        ring,
+        guarantee,
+        encapsulated == ENCAPSULATED,
+        datagram,
+        None,
+        node_id,
+        target,
+    )
+
+
+def _decode_token(datagram: Buffer, ring: RingId) -> Token:
+    if not TOKEN_LAYOUT.size <= len(datagram) <= TOKEN_BYTES_MAX:
+        _check_length(datagram, TOKEN_LAYOUT.size, "token")
+        raise WireError(f"token too large: {len(datagram)} bytes (maximum {TOKEN_BYTES_MAX})")
+    (
+        _, _, _, encapsulated, sender, target, seq, token_seq, aru, aru_addr, rep, ring_seq,
+        backlog, fcc, retrans_flg, entries,
+    ) = TOKEN_LAYOUT.unpack_from(datagram)  # fmt: skip
+    if ring_seq != ring.seq or rep != ring.rep:
+        ring = RingId(rep, ring_seq)
+    rtr = _decode_requests(datagram, entries) if entries else []
+    end = TOKEN_LAYOUT.size + entries * RTR_LAYOUT.size
+    cargo = _decode_cargo(datagram, end, ring) if encapsulated == LOADED else ()
+    return Token(
+        sender, ring, seq, token_seq, aru, aru_addr, backlog, fcc, retrans_flg, rtr, target, cargo
+    )
+
+
+def _decode_requests(datagram: Buffer, entries: int) -> list[Rtr]:
+    if not 0 <= entries <= RTR_ENTRIES_MAX:
+        raise WireError(
+            f"invalid number of retransmit requests in token: {entries}, expected 0 to "
+            f"{RTR_ENTRIES_MAX}"
+        )
+    end = TOKEN_LAYOUT.size + entries * RTR_LAYOUT.size
+    _check_length(datagram, end, "token with retransmit requests")
+    requests = RTR_LAYOUT.iter_unpack(memoryview(datagram)[TOKEN_LAYOUT.size : end])
+    return [Rtr(RingId(r, s), q) for r, s, q in requests]
+
+
+def _decode_cargo(datagram: Buffer, offset: int, ring: RingId) -> list[Mcast]:
+    cargo = []
+    size = len(datagram)
+    while (start := offset + CARGO_LENGTH_LAYOUT.size) <= size:
+        offset = start + CARGO_LENGTH_LAYOUT.unpack_from(datagram, offset)[0]
+        message = decode_mcast(datagram[start:offset], ring)
+        if message.ring is not ring:
+            raise WireError(f"token of ring {ring} carries a message of ring {message.ring}")
+        cargo.append(message)
+    if offset != size:
+        raise WireError(f"cargo ends at byte {offset}, but the token has {size} bytes")
+    return cargo
+
+
+def _decode_merge_detect(datagram: Buffer) -> MergeDetect:
+    _check_length(datagram, MERGE_DETECT_LAYOUT.size, "merge detect")
+    *_head, sender, target, system_from, rep, seq = MERGE_DETECT_LAYOUT.unpack_from(datagram)
+    return MergeDetect(system_from, RingId(rep, seq), sender, target)
+
+
+def _decode_hold_cancel(datagram: Buffer) -> HoldCancel:
+    _check_length(datagram, HOLD_CANCEL_LAYOUT.size, "hold cancel")
+    *_head, sender, target, rep, seq = HOLD_CANCEL_LAYOUT.unpack_from(datagram)
+    return HoldCancel(RingId(rep, seq), sender, target)
+
+
+def _decode_ack(datagram: Buffer) -> Ack:
+    _check_length(datagram, ACK_LAYOUT.size, "receipt")
+    _, _, _, _, sender, target, rep, ring_seq, seq = ACK_LAYOUT.unpack_from(datagram)
+    return Ack(RingId(rep, ring_seq), sender, seq, target)
+
+
+def _decode_slice(datagram: Buffer) -> Slice:
+    _check_length(datagram, SLICE_LAYOUT.size, "slice")
+    *_head, rep, ring_seq, seq, index, count = SLICE_LAYOUT.unpack_from(datagram)
+    data = bytes(datagram[SLICE_LAYOUT.size :])
+    if not index < count <= SLICES_MAX or len(data) > SLICE_BYTES:
+        raise WireError(
+            f"invalid slice {index} of {count} with {len(data)} bytes: expected at most "
+            f"{SLICES_MAX} slices of {SLICE_BYTES} bytes"
+        )
+    return Slice(RingId(rep, ring_seq), seq, index, count, data)
+
+
+def _decode_join(datagram: Buffer) -> Join:
+    _check_length(datagram, JOIN_LAYOUT.size, "join")
+    *_head, sender, target, system_from, proc_count, failed_count, ring_seq = (
+        JOIN_LAYOUT.unpack_from(datagram)
+    )
+    if proc_count > NODES_MAX or failed_count > NODES_MAX:
+        raise WireError(
+            f"too many nodes in join: {proc_count} proposed and {failed_count} failed (maximum "
+            f"{NODES_MAX} each)"
+        )
+    _check_length(
+        datagram, JOIN_LAYOUT.size + 4 * (proc_count + failed_count), "join with node lists"
+    )
+    nodes = Struct(f"<{proc_count + failed_count}I").unpack_from(datagram, JOIN_LAYOUT.size)
+    return Join(
+        system_from,
+        list(nodes[:proc_count]),
+        list(nodes[proc_count:]),
+        ring_seq,
+        sender == 0,
+        target,
+    )
+
+
+def _decode_commit(datagram: Buffer) -> CommitToken:
+    _check_length(datagram, COMMIT_LAYOUT.size, "commit token")
+    *_head, sender, target, token_seq, rep, ring_seq, retrans, index, count = (
+        COMMIT_LAYOUT.unpack_from(datagram)
+    )
+    if not 0 < count <= NODES_MAX or index > count:
+        raise WireError(
+            f"invalid commit token with {count} members and index {index}: expected 1 to "
+            f"{NODES_MAX} members and an index no larger than that"
+        )
+    start = COMMIT_LAYOUT.size + 4 * count
+    end = start + COMMIT_ENTRY_LAYOUT.size * count
+    _check_length(datagram, end, "commit token with member list")
+    addr = list(Struct(f"<{count}I").unpack_from(datagram, COMMIT_LAYOUT.size))
+    entries = [
+        CommitEntry(RingId(r, s), aru, high, flag)
+        for r, s, aru, high, flag in COMMIT_ENTRY_LAYOUT.iter_unpack(
+            memoryview(datagram)[start:end]
+        )
+    ]
+    tag, offer_ms = b"", 0
+    if len(datagram) >= end + _FAILOVER_LAYOUT.size:
+        tag, offer_ms = _FAILOVER_LAYOUT.unpack_from(datagram, end)
+    ring, failover_ms = RingId(rep, ring_seq), offer_ms if tag == _FAILOVER_TAG else None
+    return CommitToken(sender, token_seq, ring, retrans, index, addr, entries, target, failover_ms)
+
+
+_DECODERS: Final[dict[int, Callable[[Buffer], RingMessage]]] = {
+    TYPE_MERGE_DETECT: _decode_merge_detect,
+    TYPE_JOIN: _decode_join,
+    TYPE_COMMIT: _decode_commit,
+    TYPE_HOLD_CANCEL: _decode_hold_cancel,
+    TYPE_ACK: _decode_ack,
+    TYPE_SLICE: _decode_slice,
+}
+
+
+def encode_token(token: Token) -> bytes:
+    """Encode a token as 57 bytes plus 16 per retransmit request, followed by its cargo."""
+    ring = token.ring
+    head = TOKEN_LAYOUT.pack(
+        MAGIC,
+        VERSION,
+        TYPE_TOKEN,
+        LOADED if token.cargo else 0,
+        token.sender,
+        token.target,
+        token.seq,
+        token.token_seq,
+        token.aru,
+        token.aru_addr,
+        ring.rep,
+        ring.seq,
+        token.backlog,
+        token.fcc,
+        token.retrans_flg,
+        len(token.rtr),
+    )
+    parts: list[Buffer] = [head]
+    for request in token.rtr:
+        parts.append(RTR_LAYOUT.pack(*request.ring, request.seq))
+    for message in token.cargo:
+        parts += CARGO_LENGTH_LAYOUT.pack(len(message.datagram)), message.datagram
+    return b"".join(parts)
+
+
+def encode_mcast_header(message: Mcast) -> bytes:
+    """Encode the 45-byte header of an mcast."""
+    return MCAST_LAYOUT.pack(
+        MAGIC,
+        VERSION,
+        TYPE_MCAST,
+        ENCAPSULATED if message.encapsulated else PLAIN,
+        message.origin,
+        message.target,
+        message.system_from,
+        message.seq,
+        message.this_seqno,
+        *message.ring,
+        message.node_id,
+        message.guarantee,
+    )
+
+
+def encode_merge_detect(message: MergeDetect) -> bytes:
+    """Encode a merge detect as 29 bytes, with `sender` as the header's node ID."""
+    return MERGE_DETECT_LAYOUT.pack(
+        MAGIC,
+        VERSION,
+        TYPE_MERGE_DETECT,
+        0,
+        message.sender,
+        message.target,
+        message.system_from,
+        *message.ring,
+    )
+
+
+def encode_hold_cancel(message: HoldCancel) -> bytes:
+    """Encode a hold cancel as 25 bytes."""
+    return HOLD_CANCEL_LAYOUT.pack(
+        MAGIC, VERSION, TYPE_HOLD_CANCEL, 0, message.sender, message.target, *message.ring
+    )
+
+
+def encode_ack(message: Ack) -> bytes:
+    """Encode an acknowledgement as 29 bytes."""
+    return ACK_LAYOUT.pack(
+        MAGIC,
+        VERSION,
+        TYPE_ACK,
+        0,
+        message.sender,
+        message.target,
+        *message.ring,
+        message.seq,
+    )
+
+
+def encode_slices(message: Mcast, sender: NodeId) -> list[bytes]:
+    """Cut a message's datagram into slices, at the same offsets on every member."""
+    head = MAGIC, VERSION, TYPE_SLICE, 0, sender, 0, *message.ring, message.seq
+    starts = range(0, len(message.datagram), SLICE_BYTES)
+    return [
+        SLICE_LAYOUT.pack(*head, index, len(starts)) + message.datagram[start : start + SLICE_BYTES]
+        for index, start in enumerate(starts)
+    ]
+
+
+def encode_join(join: Join) -> bytes:
+    """Encode a join as 33 bytes plus 4 per listed node. A leave has node ID 0 in its header."""
+    head = JOIN_LAYOUT.pack(
+        MAGIC,
+        VERSION,
+        TYPE_JOIN,
+        0,
+        0 if join.leave else join.system_from,
+        join.target,
+        join.system_from,
+        len(join.proc),
+        len(join.failed),
+        join.ring_seq,
+    )
+    nodes = [*join.proc, *join.failed]
+    return head + Struct(f"<{len(nodes)}I").pack(*nodes)
+
+
+def encode_commit(commit: CommitToken) -> bytes:
+    """Encode a commit token as 41 bytes plus 28 per member, and 8 for a failover timeout."""
+    count = len(commit.addr)
+    head = COMMIT_LAYOUT.pack(
+        MAGIC,
+        VERSION,
+        TYPE_COMMIT,
+        0,
+        commit.sender,
+        commit.target,
+        commit.token_seq,
+        *commit.ring,
+        commit.retrans_flg,
+        commit.memb_index,
+        count,
+    )
+    entries = b"".join(
+        COMMIT_ENTRY_LAYOUT.pack(e.ring.rep, e.ring.seq, e.aru, e.high_delivered, e.received_flg)
+        for e in commit.entries
+    )
+    if commit.failover_ms is not None:
+        entries += _FAILOVER_LAYOUT.pack(_FAILOVER_TAG, commit.failover_ms)
+    return head + Struct(f"<{count}I").pack(*commit.addr) + entries
+
+
+# -- Single ----------------------------------------------------------------------------------------
+# A combined layout for a datagram that holds one complete message for one group.
+#
+# Most datagrams on a lightly loaded ring have this form. The bytes are identical to those that `srp`
+# and `pg` produce together.
+
+
+SINGLE_LAYOUT: Final = Struct("<5sIIIIIIQII8sHHH")
+"""The header, which is followed by the group name and the payload.
+
+Its fields are `MCAST_START`, origin, target, system_from, seq, this_seqno, the ring ID (two
+fields), node_id, guarantee, `ONE_PART`, the part's length, the group count 1 and the group name's
+length.
+"""
+SINGLE_HEADER_BYTES: Final = SINGLE_LAYOUT.size
+PART_START: Final = MCAST_HEADER_BYTES + PACKET_LAYOUT.size + LENGTH_BYTES
+assert SINGLE_HEADER_BYTES == PART_START + 2 * LENGTH_BYTES
+PREFIX_BYTES: Final = SINGLE_HEADER_BYTES - PART_START
+
+MCAST_START: Final = Struct("<HBBB").pack(MAGIC, VERSION, TYPE_MCAST, PLAIN)
+ONE_PART: Final = PACKET_LAYOUT.pack(0, 0, 0, 0, 1)
+_BODY_LAYOUT: Final = Struct("<8sHHH")
+
+
+def decode_single(datagram: Buffer) -> tuple[bytes, memoryview] | None:
+    """Return the group and payload of an mcast, or None unless it has this form and is valid."""
+    size = len(datagram)
+    if size < SINGLE_HEADER_BYTES:
+        return None
+    packet, length, groups, name_bytes = _BODY_LAYOUT.unpack_from(datagram, MCAST_HEADER_BYTES)
+    name_end = SINGLE_HEADER_BYTES + name_bytes
+    if packet != ONE_PART or groups != 1 or length != size - PART_START or name_end > size:
+        return None
+    return bytes(datagram[SINGLE_HEADER_BYTES:name_end]), memoryview(datagram)[name_end:]
