@@ -22,7 +22,7 @@ from unisono.fencing.daemon.hypervisors.hypervisor import HypervisorError
 from unisono.fencing.daemon.hypervisors.qemu_processes import explain_impostor
 from unisono.fencing.daemon.hypervisors.qmp import Qmp
 from unisono.fencing.paths import fenced_control_path, fenced_endpoint
-from unisono.replication.admin.control_socket import SOCKET_NAME, admin_endpoint
+from unisono.replication.admin import SOCKET_NAME, admin_endpoint
 
 pytestmark = [pytest.mark.root, pytest.mark.long]
 

@@ -19,17 +19,19 @@ from unisono.replication.protocol.log import Participant, ViewRecord
 from unisono.replication.protocol.messages import Takeover
 from unisono.replication.protocol.pair import Pair, Setup
 from unisono.replication.protocol.settings import ReplicaSettings
-from unisono.replication.takeover import command, pair_monitor, pair_setup, source_watch
+from unisono.replication.takeover import command
 from unisono.replication.takeover import evidence as fencing_evidence
-from unisono.replication.takeover.pair_setup import (
+from unisono.replication.takeover import pair as pair_monitor
+from unisono.replication.takeover import pair as pair_setup
+from unisono.replication.takeover import sources as source_watch
+from unisono.replication.takeover.pair import (
     CONFIRMED,
     WATCHED,
     FencingReport,
     PairSettings,
     ReportFile,
 )
-from unisono.replication.takeover.source_watch import loop_time
-from unisono.replication.takeover.sources import Command, Host
+from unisono.replication.takeover.sources import Command, Host, loop_time
 
 Keys = dict[str, int | str]
 RING: Keys = {

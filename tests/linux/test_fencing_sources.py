@@ -11,16 +11,18 @@ import pytest
 from unisono._base.errors import ConfigError
 from unisono._base.ids import SECOND
 from unisono._os import wall_clock
-from unisono.replication.takeover import source_watch, sources
+from unisono.replication.takeover import sources
+from unisono.replication.takeover import sources as source_watch
 from unisono.replication.takeover.evidence import Evidence, Reading
-from unisono.replication.takeover.source_watch import Ledgers, SourceWatch
 from unisono.replication.takeover.sources import (
     Command,
     FenceAgents,
     Host,
+    Ledgers,
     NotInUse,
     Pacemaker,
     Source,
+    SourceWatch,
     make_sources,
     read_fence_agents,
 )

@@ -12,8 +12,7 @@ from unisono.ais.services.context import Context
 from unisono.ais.services.evt import Channels
 from unisono.ais.services.lck import Resources
 from unisono.ais.services.state import Snapshot, State
-from unisono.replication.sealed.proven_members import ProvenMembers
-from unisono.replication.sealed.sealed_members import SealedMembers
+from unisono.replication.sealed.members import ProvenMembers, SealedMembers
 
 AIS: Final = (
     Mutant(

@@ -5,7 +5,9 @@ from typing import Final
 
 from tests.mutants.mutant import Mutant
 from tests.simulation.replication import pair_scenarios as scenarios
-from unisono.replication.protocol import reconfiguration, refill, view_change
+from unisono.replication.protocol import planning as reconfiguration
+from unisono.replication.protocol import view_change
+from unisono.replication.protocol import view_change as refill
 from unisono.replication.protocol.local_state import LocalState
 from unisono.replication.protocol.pair import Pair
 from unisono.replication.protocol.replica import ReplicaCore

@@ -3,21 +3,15 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
-from unisono.replication.protocol import (
-    bootstrap,
-    configuration,
-    local_state,
-    planning,
-    reconfiguration,
-    refill,
-    view_change,
-)
+from unisono.replication.protocol import configuration, local_state, planning, view_change
+from unisono.replication.protocol import planning as reconfiguration
+from unisono.replication.protocol import view_change as bootstrap
+from unisono.replication.protocol import view_change as refill
 from unisono.replication.protocol.client import Client
 from unisono.replication.protocol.configuration import Configuration
 from unisono.replication.protocol.executor import Executor
 from unisono.replication.protocol.local_state import LocalState
-from unisono.replication.protocol.normal_operation import ActiveView, Backup, Primary
-from unisono.replication.protocol.read_index import ReadIndex
+from unisono.replication.protocol.normal_operation import ActiveView, Backup, Primary, ReadIndex
 from unisono.replication.protocol.replica import ReplicaCore
 from unisono.replication.protocol.transfer import Donation, Fetch
 

@@ -3,10 +3,10 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
+from unisono.replication.protocol.client import Window
 from unisono.replication.protocol.local_state import LocalState
 from unisono.replication.protocol.normal_operation import ActiveView, Primary
 from unisono.replication.protocol.replica import ReplicaCore
-from unisono.replication.protocol.window import Window
 from unisono.store.server.renewals import Renewals
 
 SLOW_MEMBERS: Final = {

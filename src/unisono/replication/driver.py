@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 from collections import deque
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
@@ -27,7 +28,6 @@ from unisono._os.wall_clock import wall_time
 from unisono.engine.values import Batch, BatchEvent, Gap, Reason, Ring, View
 from unisono.replication.envelope import SEALED_HELLO, unwrap, wrap
 from unisono.replication.events import Synced, Waiting, Watch
-from unisono.replication.host_names import HostNames
 from unisono.replication.interfaces import GroupProvider, OrderedGroup, Store
 from unisono.replication.latency import LatencyMeter
 from unisono.replication.limits import READS_MAX
@@ -37,13 +37,108 @@ from unisono.replication.protocol.client import CommitCallback
 from unisono.replication.protocol.configuration import Authority, ProcessId
 from unisono.replication.protocol.executor import StateMachine
 from unisono.replication.protocol.log import Position, ViewRecord
-from unisono.replication.protocol.negotiation import check_level
 from unisono.replication.protocol.pair import BOTH_WROTE, Setup
+from unisono.replication.protocol.planning import check_level
 from unisono.replication.protocol.replica import Established, Mismatch, ReplicaCore
 from unisono.replication.protocol.settings import BATCH_SECONDS, TICK_SECONDS, ReplicaSettings
 from unisono.replication.protocol.storage import Contents, Metadata, Transaction
 from unisono.replication.protocol.view_change import MERGEABLE_CLUSTER
-from unisono.replication.survey import SURVEY, Survey
+
+# -- Host names ------------------------------------------------------------------------------------
+# The names by which operators know the replicas on a daemon's ring.
+#
+# The log calls such a replica `node` followed by its node ID, so that renaming a host affects neither
+# its vote nor which replica may take its place. Names are translated on their way to and from people.
+
+
+_STORED_NAME: Final = re.compile(r"\bnode\d+\b")
+_FORMER: Final = "former-"
+"""Marks a node that has left the node list, if another has been given its name."""
+
+
+class HostNames:
+    """The names in the node list. Without any, nothing is translated."""
+
+    def __init__(self, names: Mapping[int, str]) -> None:
+        self.nodes = {*names}
+        # With two hosts of one name, a command could take the wrong one's vote.
+        is_unique = len({*names.values()}) == len(names)
+        self._shown = {f"node{node}": name for node, name in names.items() if is_unique}
+        self._stored = {name: stored for stored, name in self._shown.items()}
+
+    def show(self, text: str) -> str:
+        """Replace the stored names in a text of the protocol. This is not idempotent."""
+        return _STORED_NAME.sub(self._replace, text)
+
+    def _replace(self, match: re.Match[str]) -> str:
+        name = match[0]
+        return self._shown.get(name) or (_FORMER + name if name in self._stored else name)
+
+    def find_stored(self, name: str) -> str:
+        """Return the stored name that `show` turns into `name`."""
+        return self._stored.get(name) or (name.removeprefix(_FORMER) if self._stored else name)
+
+
+# -- Survey ----------------------------------------------------------------------------------------
+# A request to every replica in the group, for local facts that do not belong in the log.
+
+
+SURVEY: Final = b"\xc0survey"
+"""The start of a message. A nonce follows, and in a response also a report, which is not empty."""
+_NONCE_BYTES: Final = 8
+_HEAD_BYTES: Final = len(SURVEY) + _NONCE_BYTES
+
+
+class Survey:
+    """Sends requests, and responds to the latest request of each replica."""
+
+    def __init__(
+        self, list_members: Callable[[], Collection[ProcessId]], on_output: Callable[[], object]
+    ) -> None:
+        self.report: Callable[[], Awaitable[bytes]] | None = None
+        """Returns this replica's report."""
+        self.output: dict[ProcessId | None, bytes] = {}
+        """The messages to multicast: the response for each replica, and this one's request."""
+        self._list_members, self._on_output = list_members, on_output
+        self._requests: dict[ProcessId, bytes] = {}
+        self._responder: asyncio.Task[None] | None = None
+        self._lock, self._is_complete = asyncio.Lock(), asyncio.Event()
+        self._head = b""
+        self._reports: dict[ProcessId, bytes] = {}
+
+    async def ask(self, seconds: float) -> dict[ProcessId, bytes]:
+        """Return the report of each replica in the group, which is empty if it is late."""
+        async with self._lock:
+            self._head = self.output[None] = SURVEY + random_bytes(_NONCE_BYTES)
+            self._reports = dict.fromkeys(self._list_members(), b"")
+            self._is_complete.clear()
+            self._on_output()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(seconds):
+                    await self._is_complete.wait()
+            return self._reports
+
+    def receive(self, message: bytes, sender: ProcessId) -> None:
+        """Handle a message that starts with `SURVEY`."""
+        head, report = message[:_HEAD_BYTES], message[_HEAD_BYTES:]
+        if not report and self.report is not None:
+            self._requests[sender] = head
+            if self._responder is None or self._responder.done():
+                self._responder = asyncio.create_task(self._respond(self.report))
+        elif head == self._head and sender in self._reports:
+            self._reports[sender] = report
+            if all(self._reports.values()):
+                self._is_complete.set()
+
+    async def _respond(self, create_report: Callable[[], Awaitable[bytes]]) -> None:
+        report = await create_report()
+        self.output |= {sender: head + report for sender, head in self._requests.items()}
+        self._requests.clear()
+        self._on_output()
+
+
+# -- Driver ----------------------------------------------------------------------------------------
+
 
 LOG: Final = logging.getLogger("unisono")
 CLOSE_SECONDS_MAX: Final = 30.0
@@ -655,7 +750,7 @@ class ReplicaDriver:
                 self.pair.setup = Setup(Authority.NONE)
 
     async def _monitor_pair(self, instance: Path | None) -> None:
-        from unisono.replication.takeover.pair_monitor import PairMonitor
+        from unisono.replication.takeover.pair import PairMonitor
 
         await PairMonitor(instance, self).run()
 

@@ -14,7 +14,7 @@ from unisono.engine.values import BatchEvent, GroupMember
 from unisono.replication.protocol.client import CommitCallback
 from unisono.replication.protocol.configuration import ProcessId
 from unisono.replication.protocol.pair import Pair
-from unisono.replication.protocol.space import Space
+from unisono.replication.protocol.settings import Space
 from unisono.replication.protocol.storage import Contents, Transaction, Volume
 
 DIRECT_BYTES_MAX: Final = 60_000

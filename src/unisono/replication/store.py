@@ -14,7 +14,7 @@ from unisono._base.errors import StorageError
 from unisono._base.inline_calls import run_inline
 from unisono._os import forks, native
 from unisono.replication.interfaces import FilesLost, Loader, Store
-from unisono.replication.protocol.space import Space
+from unisono.replication.protocol.settings import Space
 from unisono.replication.protocol.storage import Contents, Transaction, Volume
 from unisono.replication.storage.layout import LogFiles
 from unisono.replication.storage.log_store import FILE_CHECK_SECONDS, LogStore

@@ -17,19 +17,19 @@ from typing import Final
 from unisono._base.errors import StorageError
 from unisono.replication.interfaces import Loader, Store
 from unisono.replication.protocol.log import LogEntry
-from unisono.replication.protocol.snapshot import SnapshotHeader
-from unisono.replication.protocol.space import Space
+from unisono.replication.protocol.settings import Space
 from unisono.replication.protocol.storage import (
     AppendEntries,
     Contents,
     InstallSnapshot,
     Metadata,
+    SnapshotHeader,
     StageChunk,
     Transaction,
     Volume,
 )
-from unisono.replication.storage.database import PAGE_BYTES
 from unisono.replication.storage.layout import LogFiles
+from unisono.replication.storage.records import PAGE_BYTES
 from unisono.replication.store import UnsyncedStore
 from unisono.testing.process import VIRTUAL_ROOT, ProcessState
 

@@ -14,8 +14,7 @@ from tests.support.ordered_group import Member, OrderedGroup
 from unisono._base.errors import WireError
 from unisono._base.version import VERSION
 from unisono.ais.wire.versions import GROUP_PROTOCOL, LEVELS, PeerVersion
-from unisono.replication.sealed.proven_members import ProvenView
-from unisono.replication.sealed.sealed_members import SealedMembers
+from unisono.replication.sealed.members import ProvenView, SealedMembers
 
 ATTACKER_NODE = 4
 

@@ -32,8 +32,8 @@ from unisono.ais.wire.records import encode
 from unisono.ais.wire.versions import CLIENT_LEVELS, GROUP_PROTOCOL, LEVELS, PeerVersion
 from unisono.replication.protocol.log import LogEntry, ViewRecord
 from unisono.replication.protocol.messages import Message
-from unisono.replication.protocol.snapshot import SnapshotHeader
-from unisono.replication.sealed.sealed_members import SealedMembers
+from unisono.replication.protocol.storage import SnapshotHeader
+from unisono.replication.sealed.members import SealedMembers
 from unisono.replication.storage.records import Manifest
 
 GOLDEN = Path(__file__).with_name("golden")

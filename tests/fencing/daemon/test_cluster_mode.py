@@ -44,7 +44,8 @@ from unisono.fencing.paths import fenced_control_path
 from unisono.fencing.wire.protocol import OFF
 from unisono.replication.protocol.configuration import Authority
 from unisono.replication.protocol.log import ORIGIN, make_entry
-from unisono.replication.takeover import pair_setup, source_watch
+from unisono.replication.takeover import pair as pair_setup
+from unisono.replication.takeover import sources as source_watch
 from unisono.replication.takeover.evidence import Reading
 from unisono.replication.takeover.sources import Host
 

@@ -30,13 +30,14 @@ from tests.replicated.support.simulated_members import Members
 from unisono import Counter, Dict, Put, Queue, Set, admin
 from unisono.admin import StoreStatus
 from unisono.replication import envelope
-from unisono.replication.admin.control_socket import ADMIN_LEVELS
+from unisono.replication.admin import ADMIN_LEVELS
 from unisono.replication.levels import LEVELS
 from unisono.replication.protocol import messages, replica
 from unisono.replication.protocol.log import LogEntry, decode_view_record
-from unisono.replication.protocol.snapshot import SnapshotHeader
+from unisono.replication.protocol.storage import SnapshotHeader
 from unisono.replication.protocol.transfer import Trailer
-from unisono.replication.storage import database, records
+from unisono.replication.storage import records
+from unisono.replication.storage import records as database
 from unisono.replication.storage.maintenance import read_log
 from unisono.store.state import catalog as catalog_module
 from unisono.store.state import operations

@@ -13,7 +13,7 @@ from tests.replicated.server.admin.fleet import Fleet, simulate
 from tests.replicated.support.simulated_members import Members
 from unisono import ClusterError, Counter, CsError, StorageError, UsageError, admin
 from unisono._base.levels import Levels
-from unisono.replication.admin.reconfiguration import propose
+from unisono.replication.admin import propose
 from unisono.replication.protocol.configuration import Reconfiguration
 from unisono.replication.protocol.settings import ReplicaSettings
 from unisono.replication.storage import maintenance, records

@@ -15,7 +15,7 @@ from tests.replicated.support.lab import CLIENT, NAME, Members, Requests, restor
 from tests.support import forked
 from unisono import Dict
 from unisono._base.limits import KIB, MIB
-from unisono.replication.protocol.snapshot import RecordAssembler, cut_into_chunks
+from unisono.replication.protocol.storage import RecordAssembler, cut_into_chunks
 from unisono.store import limits
 from unisono.store.server.key_watches import read_changes
 from unisono.store.state import heap, object_table, tables

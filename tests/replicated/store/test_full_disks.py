@@ -17,8 +17,7 @@ from tests.mutants.mutant import Mutant
 from tests.replicated.support.simulated_members import Members
 from unisono._base.limits import KIB, MIB
 from unisono.replication.protocol.local_state import WriteQueue
-from unisono.replication.protocol.settings import ReplicaSettings, Tuning
-from unisono.replication.protocol.space import Space
+from unisono.replication.protocol.settings import ReplicaSettings, Space, Tuning
 from unisono.replication.protocol.storage import AppendEntries, StageChunk, Transaction, Volume
 from unisono.store.server import capacity, member
 from unisono.store.state import watch_history

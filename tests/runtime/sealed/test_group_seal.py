@@ -3,7 +3,7 @@
 import pytest
 
 from unisono._base.errors import WireError
-from unisono.replication.sealed.group_seal import OVERHEAD_BYTES, GroupSeal
+from unisono.replication.sealed.members import OVERHEAD_BYTES, GroupSeal
 
 ANN, BOB = (1, 100), (2, 100)
 TODAY, TOMORROW = b"today", b"tomorrow"

@@ -5,7 +5,7 @@ from typing import Any
 
 from tests.support.cases import in_one_test
 from unisono.replication.limits import SEALED_NONCES_MAX
-from unisono.replication.sealed.proven_members import ProvenMembers, ProvenView, phase_id
+from unisono.replication.sealed.members import ProvenMembers, ProvenView, phase_id
 
 Member = tuple[int, int]
 A, B, C, X = (1, 1), (2, 1), (3, 1), (4, 666)

@@ -6,8 +6,7 @@ from random import Random
 import pytest
 
 from unisono._base.errors import WireError
-from unisono.replication.sealed.group_seal import GroupSeal, Process
-from unisono.replication.sealed.sealed_members import SealedMembers
+from unisono.replication.sealed.members import GroupSeal, Process, SealedMembers
 
 A, B, SPY = (1, 1), (2, 2), (3, 3)
 Members = dict[Process, SealedMembers]

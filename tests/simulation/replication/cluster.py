@@ -24,7 +24,6 @@ from unisono.replication.protocol.configuration import ProcessId, Reconfiguratio
 from unisono.replication.protocol.local_state import LocalState
 from unisono.replication.protocol.messages import MEMBER_ID_BYTES
 from unisono.replication.protocol.settings import ReplicaSettings
-from unisono.replication.protocol.snapshot import cut_into_chunks
 from unisono.replication.protocol.storage import (
     Change,
     Contents,
@@ -32,6 +31,7 @@ from unisono.replication.protocol.storage import (
     Metadata,
     StageChunk,
     Transaction,
+    cut_into_chunks,
 )
 from unisono.testing.simulator.scheduler import Scheduler
 

@@ -8,12 +8,12 @@ from tests.simulation.replication.plan import Action
 from unisono.replication.protocol.configuration import Configuration, Voter
 from unisono.replication.protocol.log import ORIGIN, LogEntry, ViewRecord, make_entry
 from unisono.replication.protocol.messages import MEMBER_ID_BYTES
-from unisono.replication.protocol.snapshot import SnapshotHeader
 from unisono.replication.protocol.storage import (
     AppendEntries,
     Change,
     Contents,
     Metadata,
+    SnapshotHeader,
     StageChunk,
     Transaction,
 )

@@ -6,13 +6,7 @@ from functools import partial
 from pathlib import Path
 
 from unisono._base.inline_calls import run_inline
-from unisono.replication.admin.control_socket import (
-    AIS_LOG_NAME,
-    LOG,
-    NO_OBJECTS,
-    LogAdmin,
-    serve_admin,
-)
+from unisono.replication.admin import AIS_LOG_NAME, LOG, NO_OBJECTS, LogAdmin, serve_admin
 from unisono.replication.driver import ReplicaDriver
 
 __all__ = ["AIS_LOG_NAME", "serve_admin_socket"]

@@ -13,7 +13,7 @@ from unisono._base.limits import CONFIG_BYTES_MAX
 from unisono._daemon.host import SystemResolver, warn_of_untrusted
 from unisono.ais.services.configuration import load
 from unisono.ais.services.settings import DaemonSettings
-from unisono.replication.sealed.keys import read_group_keys
+from unisono.replication.sealed.group import read_group_keys
 
 DEFAULT_FILE: Final = "/etc/unisono-aisd.conf"
 

@@ -20,9 +20,7 @@ from unisono.engine.client.aio.node import Node
 from unisono.engine.client.quorum_watch import QuorumWatch
 from unisono.engine.values import Batch, Ring
 from unisono.replication.sealed.group import SealedGroup, SealedNode, describe_exclusion
-from unisono.replication.sealed.group_seal import Process
-from unisono.replication.sealed.proven_members import ProvenView
-from unisono.replication.sealed.sealed_members import SealedMembers
+from unisono.replication.sealed.members import Process, ProvenView, SealedMembers
 
 PURPOSE: Final = b"unisono-aisd group protocol %d" % GROUP_PROTOCOL
 BOOT_TIME: Final = Struct("<q")

@@ -16,7 +16,7 @@ from unisono.cli.admin.arguments import EXIT_UNAVAILABLE, parser
 from unisono.cli.admin.requests import download, reach_member, request
 from unisono.cli.admin.terminal import confirm, progress_bar
 from unisono.cli.admin.text import format_members, format_objects, format_status, format_value
-from unisono.replication.admin.control_socket import NO_OBJECTS
+from unisono.replication.admin import NO_OBJECTS
 from unisono.replication.status import StoreStatus
 from unisono.replication.storage.backup_file import save_backup
 from unisono.replication.storage.records import storage_errors

@@ -10,7 +10,7 @@ from msgspec import ValidationError, convert, to_builtins
 
 from unisono._base.errors import UsageError, WireError
 from unisono._os.linux.control_client import NotRunning, send_request
-from unisono.replication.admin.control_socket import ADMIN_LEVELS, admin_endpoint
+from unisono.replication.admin import ADMIN_LEVELS, admin_endpoint
 from unisono.store.commands.client_command import connect_blocking, has_location
 
 RESPONSE_MARGIN_SECONDS: Final = 5.0

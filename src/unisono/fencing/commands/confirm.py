@@ -90,9 +90,7 @@ def _ask_daemon(command: str, directory: Path | None, host: str) -> tuple[str, C
 
 def _ask_pair(instance: Path | None, host: str) -> tuple[str, Callable[[], str]]:
     """Return the consequences for the replicas, and a function that brings them about."""
-    from unisono.replication.takeover import (
-        pair_setup,  # the other actions need not load the replicated log
-    )
+    from unisono.replication.takeover import pair as pair_setup
 
     try:
         settings = pair_setup.read_pair_settings(instance)

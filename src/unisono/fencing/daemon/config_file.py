@@ -34,7 +34,7 @@ from unisono.fencing.core.settings import (
 )
 from unisono.fencing.daemon.host_keys import HostKeys
 from unisono.fencing.wire.protocol import KEY_BYTES_MAX
-from unisono.replication.sealed.keys import read_group_keys
+from unisono.replication.sealed.group import read_group_keys
 from unisono.replication.takeover.sources import Command, find_agents_file, read_fence_agents
 
 LIBVIRT_MISSING: Final = (

@@ -20,8 +20,7 @@ from unisono.fencing.core.operations import ConfirmationEnded, HostFenced
 from unisono.fencing.core.records import HostRecord
 from unisono.fencing.daemon.host_group import HostGroup
 from unisono.replication.takeover.evidence import NEVER, Evidence, Ledger
-from unisono.replication.takeover.source_watch import SourceWatch, loop_time
-from unisono.replication.takeover.sources import Host, Source
+from unisono.replication.takeover.sources import Host, Source, SourceWatch, loop_time
 
 CHECK_SECONDS: Final = 2.0
 """Interval between probes of the lost and the confirmed hosts."""

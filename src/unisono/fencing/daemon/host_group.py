@@ -59,7 +59,7 @@ from unisono.replication.interface import (
     Waiting,
     create_driver,
 )
-from unisono.replication.takeover.source_watch import loop_time
+from unisono.replication.takeover.sources import loop_time
 
 HEARTBEAT_INTERVAL_SECONDS: Final = 1.0
 """Interval between heartbeats; see `unisono.fencing.core.heartbeats`."""

@@ -22,7 +22,7 @@ from unisono.fencing.core.cluster import Cluster
 from unisono.fencing.core.heartbeats import Life
 from unisono.fencing.core.records import Records, parse_table
 from unisono.fencing.core.tenure import Tenure
-from unisono.replication.takeover.source_watch import Ledgers
+from unisono.replication.takeover.sources import Ledgers
 
 FILE_NAME: Final = "owners.json"
 COPY_NAME: Final = "owners-copy.json"

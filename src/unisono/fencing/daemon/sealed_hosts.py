@@ -12,9 +12,7 @@ from unisono.engine.values import Batch, Ring, View
 from unisono.fencing.daemon.host_keys import HostKeys
 from unisono.fencing.daemon.ring_barrier import MARKER, RingBarrier
 from unisono.replication.sealed.group import SealedGroup, SealedNode, describe_exclusion
-from unisono.replication.sealed.group_seal import Process
-from unisono.replication.sealed.proven_members import ProvenView
-from unisono.replication.sealed.sealed_members import SealedMembers
+from unisono.replication.sealed.members import Process, ProvenView, SealedMembers
 
 PURPOSE: Final = b"unisono-fenced group "
 """Followed by the group's name, this separates its keys from all other uses of the key file."""

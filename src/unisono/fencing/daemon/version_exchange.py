@@ -20,9 +20,7 @@ from unisono.fencing.core.versions import HostVersion, Roster
 from unisono.fencing.daemon.guest_keys import GuestKeys
 from unisono.fencing.daemon.sealed_hosts import HostsGroup, SealedHosts
 from unisono.replication.limits import SEALED_AUTH_TIMEOUT_SECONDS
-from unisono.replication.sealed.group_seal import Process
-from unisono.replication.sealed.proven_members import ProvenView
-from unisono.replication.sealed.sealed_members import SealedMembers
+from unisono.replication.sealed.members import Process, ProvenView, SealedMembers
 
 GROUP_SUFFIX: Final = b"/versions"
 PREFIX_BYTES_MAX: Final = 100

@@ -12,7 +12,7 @@ from unisono.replication.protocol.log import (
     ViewRecord,
     decode_view_record,
 )
-from unisono.replication.protocol.snapshot import ClientRow, SnapshotHeader
+from unisono.replication.protocol.storage import ClientRow, SnapshotHeader
 
 
 class SnapshotReceiver(Protocol):

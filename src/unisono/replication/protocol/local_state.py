@@ -24,24 +24,21 @@ from unisono.replication.protocol.log import (
     follows,
 )
 from unisono.replication.protocol.messages import MEMBER_ID_BYTES
-from unisono.replication.protocol.negotiation import check_level
 from unisono.replication.protocol.pair import BOTH_WROTE
-from unisono.replication.protocol.settings import ReplicaSettings, Tuning
-from unisono.replication.protocol.snapshot import (
-    ClientRow,
-    RecordAssembler,
-    SnapshotHeader,
-    cut_into_chunks,
-)
-from unisono.replication.protocol.space import Space
+from unisono.replication.protocol.planning import check_level
+from unisono.replication.protocol.settings import ReplicaSettings, Space, Tuning
 from unisono.replication.protocol.storage import (
     AppendEntries,
     Change,
+    ClientRow,
     Contents,
     InstallSnapshot,
     Metadata,
+    RecordAssembler,
+    SnapshotHeader,
     StageChunk,
     Transaction,
+    cut_into_chunks,
 )
 
 RESERVED_VIEWS: Final = 16

@@ -28,8 +28,10 @@ from collections import deque
 from dataclasses import dataclass
 from typing import Final
 
+from unisono._base.errors import CommitUnknown
 from unisono._base.limits import KIB
-from unisono.replication.protocol.client import OPERATION_BYTES_MAX
+from unisono.replication.limits import READ_ROUNDS_MAX
+from unisono.replication.protocol.client import OPERATION_BYTES_MAX, CommitCallback, Window
 from unisono.replication.protocol.configuration import Configuration, ProcessId, is_quorum
 from unisono.replication.protocol.local_state import LocalState
 from unisono.replication.protocol.log import ENTRY_OVERHEAD_BYTES, LogEntry, follows, make_entry
@@ -41,10 +43,13 @@ from unisono.replication.protocol.messages import (
     PrepareOk,
     Request,
     StartView,
+    ViewOk,
     ViewStarted,
     encode_message,
 )
-from unisono.replication.protocol.window import Window
+
+# -- Normal operation ------------------------------------------------------------------------------
+
 
 _PAIR: Final = 2
 _DEFERRED_BYTES_MAX: Final = 64 * KIB
@@ -499,3 +504,131 @@ class Backup:
         # It may itself be waiting for others, so give it something that it can answer.
         outbox.append(((self._view.primary,), encode_message(CheckView(self._view.id, 0)), False))
         return {self._view.primary}
+
+
+# -- Read index ------------------------------------------------------------------------------------
+# Linearizable reads that need no log entry, no disk write and no clock.
+#
+# This is the read-only protocol of Ongaro, "Consensus: Bridging Theory and Practice" (2014), section
+# 6.4. The reader collects the confirmations itself, so a read takes one round trip at any replica.
+# It may use the local state once two things have happened since it began:
+#
+# 1. The primary has named an index that covers all commits of the view, and the replica has executed
+#    the log up to there.
+# 2. A majority has confirmed that it is still in the view. No later view had started then, since that
+#    needs reports from a majority, and a replica leaves its view before it reports.
+
+
+ROUNDS_PER_CHOICE: Final = 32
+"""How often all voters are asked, in case another has become the quickest."""
+
+
+@dataclass(slots=True)
+class _Round:
+    number: int
+    callbacks: list[CommitCallback]
+    confirmed_by: set[ProcessId]
+    index: int | None
+    is_old: bool = False
+
+
+class ReadIndex:
+    """The reads of one replica that are waiting for confirmation."""
+
+    def __init__(self) -> None:
+        self.unsent: list[CommitCallback] = []
+        self.rounds: deque[_Round] = deque()
+        self._number = 0
+        self._peers: tuple[ProcessId, ...] | None = None
+        """The voters to ask: those that answered first when all were last asked."""
+
+    def submit(self, callback: CommitCallback) -> None:
+        """Queue a read for the next round."""
+        self.unsent.append(callback)
+
+    def start_round(
+        self, view: ActiveView, me: ProcessId, index: int | None, outbox: list[Addressed]
+    ) -> None:
+        """Ask for one confirmation of all queued reads. Only the primary knows their `index`."""
+        if len(self.rounds) < READ_ROUNDS_MAX:
+            self._number += 1
+            if self._number % ROUNDS_PER_CHOICE == 0:
+                self._peers = None
+            # A spare may still be in a view that the voters have left, so it proves nothing.
+            voters = {me} if me in view.confirmers else set()
+            self.rounds.append(_Round(self._number, self.unsent, voters, index))
+            self.unsent = []
+            self._ask(view, me, outbox)
+
+    def _ask(self, view: ActiveView, me: ProcessId, outbox: list[Addressed]) -> None:
+        peers = self._peers
+        if peers is None:
+            is_primary_enough = (
+                len({me, view.primary} & {*view.confirmers}) >= view.confirmations_needed
+            )
+            candidates = (view.primary,) if is_primary_enough else view.confirmers
+            peers = tuple(each for each in candidates if each != me)
+        if peers:
+            outbox.append((peers, encode_message(CheckView(view.id, self._number)), False))
+
+    def on_view_ok(
+        self, message: ViewOk, sender: ProcessId, view: ActiveView, me: ProcessId
+    ) -> None:
+        """Count a confirmation, which also holds for all earlier rounds."""
+        if sender not in view.confirmers:
+            return
+        for each in self.rounds:
+            if each.number > message.round:  # a new view may have begun since it was confirmed
+                break
+            each.confirmed_by.add(sender)
+            # Only the primary knows of every commit. A backup's index could allow a stale read.
+            if each.index is None and sender == view.primary:
+                each.index = message.index
+            if (
+                self._peers is None
+                and len(first := each.confirmed_by | {view.primary}) == view.confirmations_needed
+            ):
+                self._peers = tuple(sorted(first - {me}))
+
+    def finish(self, view: ActiveView, executed: int) -> int:
+        """Complete the rounds that are confirmed and executed, and return their number."""
+        rounds, count = self.rounds, 0
+        while rounds:
+            first = rounds[0]
+            if (
+                len(first.confirmed_by) < view.confirmations_needed
+                or first.index is None
+                or first.index > executed
+            ):
+                break
+            count += 1
+            for callback in rounds.popleft().callbacks:
+                callback(None)
+        return count
+
+    def tick(self, view: ActiveView, me: ProcessId, outbox: list[Addressed]) -> set[ProcessId]:
+        """Ask again, and more widely, if a round has been unconfirmed for a whole tick.
+
+        Return the participants without which it cannot be confirmed.
+        """
+        for each in self.rounds:
+            if len(each.confirmed_by) < view.confirmations_needed or each.index is None:
+                if each.is_old:
+                    self._peers = None
+                    self._ask(view, me, outbox)
+                each.is_old = True
+                return {*view.confirmers} - each.confirmed_by if view.needs_all else set()
+        return set()
+
+    def restart(self) -> None:
+        """Keep the unfinished reads for the next view, whose commits their indexes would miss."""
+        self.unsent[:0] = [callback for each in self.rounds for callback in each.callbacks]
+        self.rounds.clear()
+        self._peers = None
+
+    def abandon(self) -> None:
+        """Fail all reads."""
+        self.restart()
+        callbacks, self.unsent = self.unsent, []
+        for callback in callbacks:
+            callback(CommitUnknown("the replica stopped before the read was confirmed"))

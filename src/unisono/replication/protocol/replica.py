@@ -11,7 +11,6 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from unisono._base.errors import StorageError, WireError
 from unisono._base.levels import Levels, describe_mismatch
-from unisono.replication.protocol.catch_up import CatchUp, is_busy
 from unisono.replication.protocol.client import Client
 from unisono.replication.protocol.configuration import (
     Authority,
@@ -48,16 +47,19 @@ from unisono.replication.protocol.messages import (
     encode_message,
     find_foreign_version,
 )
-from unisono.replication.protocol.negotiation import find_incompatible
-from unisono.replication.protocol.normal_operation import ActiveView, Backup, Primary
+from unisono.replication.protocol.normal_operation import ActiveView, Backup, Primary, ReadIndex
 from unisono.replication.protocol.pair import Pair, is_sole
-from unisono.replication.protocol.peer_timer import PeerTimer
-from unisono.replication.protocol.planning import Blocked, Proposal, is_foreign, select_kin
-from unisono.replication.protocol.read_index import ReadIndex
+from unisono.replication.protocol.planning import (
+    Blocked,
+    Proposal,
+    find_incompatible,
+    is_foreign,
+    select_kin,
+)
 from unisono.replication.protocol.rivals import Rival, describe_stranger
-from unisono.replication.protocol.settings import ReplicaSettings
+from unisono.replication.protocol.settings import PeerTimer, ReplicaSettings
 from unisono.replication.protocol.storage import Transaction
-from unisono.replication.protocol.transfer import Donations, Fetch, Trailer
+from unisono.replication.protocol.transfer import CatchUp, Donations, Fetch, Trailer, is_busy
 from unisono.replication.protocol.view_change import ViewChange
 
 PROMPT_BYTES_MAX: Final = 4_096

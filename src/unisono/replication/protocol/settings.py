@@ -1,12 +1,15 @@
 """The parameters of a replica."""
 
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from unisono._base.levels import Levels
 from unisono._base.limits import KIB, MIB
 from unisono._base.version import VERSION
 from unisono.replication.levels import DEFAULT_LEVEL
+
+# -- Settings --------------------------------------------------------------------------------------
+
 
 TICK_SECONDS: Final = 0.1
 """The interval between calls to `ReplicaCore.tick`.
@@ -68,3 +71,85 @@ class ReplicaSettings:
     levels: Levels = _DEFAULT_LEVELS
     """The format levels of the state machine. One that has its own versioning keeps the default."""
     release: str = VERSION
+
+
+# -- Peer timer ------------------------------------------------------------------------------------
+# Measurement of how long peers have been silent while the group was working.
+#
+# Elapsed time is no evidence against a peer, because a ring that has lost its token delays everyone.
+# A waiting replica therefore multicasts a probe on each tick, and stops counting until that probe has
+# been delivered. Compare local health awareness in Dadgar et al., "Lifeguard".
+
+
+class PeerTimer:
+    """A tick counter that pauses while the replica's own probe is in flight."""
+
+    def __init__(self, timeout_ticks: int) -> None:
+        self._timeout_ticks = timeout_ticks
+        self.reset()
+
+    @property
+    def has_expired(self) -> bool:
+        """Whether the peers have had the full timeout in which to respond."""
+        return self._ticks >= self._timeout_ticks
+
+    def reset(self) -> None:
+        """Start a new wait."""
+        self._ticks = 0
+        self._is_probe_in_flight = False
+
+    def tick(self) -> bool:
+        """Count a tick, and return True if the caller must send a probe."""
+        if self._is_probe_in_flight or self.has_expired:
+            return False
+        self._ticks += 1
+        # The first tick can follow the start of a wait immediately, even in a healthy cluster.
+        self._is_probe_in_flight = self._ticks > 1 and not self.has_expired
+        return self._is_probe_in_flight
+
+    def on_probe(self) -> None:
+        """Resume counting, because the group has delivered the probe."""
+        self._is_probe_in_flight = False
+
+
+# -- Space -----------------------------------------------------------------------------------------
+# How a replica divides the room on its volume. Decision 34 derives the proportions.
+
+
+_TRANSACTION_SHARE: Final = 16
+_WINDOWS_MIN: Final = 3
+"""A transaction must hold several windows of entries, or a healthy disk would seem to lag."""
+
+
+class Space(NamedTuple):
+    """Room on a volume. A transaction takes its size twice: in the WAL, and in its place."""
+
+    data_bytes: int
+    """For the snapshot, the log and the next snapshot."""
+    transaction_bytes: int
+    """For the entries of one transaction."""
+
+    @classmethod
+    def within(cls, room_bytes: int, tuning: Tuning) -> "Space":
+        """Divide the room that a store has."""
+        transaction_bytes = _limit_transaction(room_bytes, tuning)
+        return cls(room_bytes - 2 * transaction_bytes, transaction_bytes)
+
+    @classmethod
+    def needed_for(cls, state_bytes: int, stored_bytes: int, tuning: Tuning) -> "Space":
+        """Return the room in which a state that does not grow can be overwritten forever."""
+        log_bytes = state_bytes // 4 + tuning.window_bytes
+        data_bytes = max(stored_bytes, state_bytes) + log_bytes + state_bytes
+        room_bytes = data_bytes * _TRANSACTION_SHARE // (_TRANSACTION_SHARE - 2)
+        return cls(data_bytes, _limit_transaction(room_bytes, tuning))
+
+    def find_log_limit(self, state_bytes: int, snapshot_bytes: int, tuning: Tuning) -> int:
+        """Return the size of the log that still leaves room for the next snapshot."""
+        spare_bytes = self.data_bytes - snapshot_bytes - state_bytes
+        # On a volume that is too small in any case, each write would otherwise take a checkpoint.
+        return max(spare_bytes, state_bytes // 8, tuning.window_bytes)
+
+
+def _limit_transaction(room_bytes: int, tuning: Tuning) -> int:
+    share = max(room_bytes // _TRANSACTION_SHARE, _WINDOWS_MIN * tuning.window_bytes)
+    return min(share, tuning.backlog_bytes_max)

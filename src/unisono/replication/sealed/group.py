@@ -16,16 +16,19 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Self
 
-from unisono._base.errors import ClusterError, UsageError, WireError
+from unisono._base.crypto import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN
+from unisono._base.errors import ClusterError, ConfigError, UsageError, WireError
 from unisono._base.ids import NodeId, Pid
+from unisono._os.linux.key_file import MissingKeyFile, next_path, previous_path, read_key_file
 from unisono.engine.client.aio.group import Group
 from unisono.engine.client.aio.node import Node
 from unisono.engine.client.aio.stream import DatagramReceiver
 from unisono.engine.values import Batch, BatchEvent, Gap, GroupMember, Reason, Ring, View
 from unisono.replication.limits import SEALED_AUTH_TIMEOUT_SECONDS
-from unisono.replication.sealed.group_seal import Process
-from unisono.replication.sealed.proven_members import ProvenView
-from unisono.replication.sealed.sealed_members import SealedMembers
+from unisono.replication.sealed.members import Process, ProvenView, SealedMembers
+
+# -- Group -----------------------------------------------------------------------------------------
+
 
 HALVINGS_MAX: Final = 6
 """How often the authentication timeout can be halved. The minimum of 16 ms fits a few messages."""
@@ -281,3 +284,32 @@ def _raise_error(task: "asyncio.Task[None]") -> None:
     """Re-raise a task's unexpected exception, so that the event loop reports it."""
     if not task.cancelled() and (error := task.exception()) is not None:
         raise error
+
+
+# -- Keys ------------------------------------------------------------------------------------------
+# Reads the keys of a sealed group.
+
+
+def read_group_keys(path: Path) -> tuple[bytes, ...]:
+    """Return the current key, followed by the next or previous one during a rotation.
+
+    Raises:
+        ConfigError: If the key is missing, or a file is invalid or accessible to other users.
+    """
+    try:
+        keys = [_read_key(path)]
+    except MissingKeyFile as error:
+        hint = f"copy it from another node, or generate it with `unisono auth keygen -k {path}`"
+        raise ConfigError(f"{error}: {hint}") from error
+    for other in (next_path(path), previous_path(path)):
+        with suppress(MissingKeyFile):
+            keys.append(_read_key(other))
+    return tuple(keys)
+
+
+def _read_key(path: Path) -> bytes:
+    secret = read_key_file(path, AUTHKEY_BYTES_MAX)
+    if not AUTHKEY_BYTES_MIN <= len(secret) <= AUTHKEY_BYTES_MAX:
+        allowed = f"expected {AUTHKEY_BYTES_MIN} to {AUTHKEY_BYTES_MAX}"
+        raise ConfigError(f"key file {path} has {len(secret)} bytes: {allowed}")
+    return secret

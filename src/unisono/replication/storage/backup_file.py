@@ -14,12 +14,11 @@ from msgspec import msgpack
 from unisono._base.errors import StorageError
 from unisono._os.linux.files import sync_directory, sync_file, unknown_format
 from unisono.replication.protocol.log import LogEntry
-from unisono.replication.protocol.snapshot import SnapshotHeader
-from unisono.replication.protocol.storage import Contents, Metadata
-from unisono.replication.storage.database import SQLITE_MAGIC
+from unisono.replication.protocol.storage import Contents, Metadata, SnapshotHeader
 from unisono.replication.storage.layout import read_start
 from unisono.replication.storage.records import (
     FORMAT_VERSION,
+    SQLITE_MAGIC,
     Progress,
     check_version,
     cut_into_batches,

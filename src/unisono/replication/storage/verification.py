@@ -6,38 +6,113 @@ Consensus-Based Storage"). An error that says nothing about the data, such as a 
 is raised instead.
 """
 
+import fcntl
+import os
 import sqlite3
+import struct
 from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import Final, TypeVar
+from pathlib import Path
+from typing import Final, NamedTuple, TypeVar
 
 from msgspec import DecodeError
 
 from unisono._base.errors import StorageError
-from unisono._os.linux.files import unknown_format
+from unisono._base.limits import KIB
+from unisono._os.linux.files import sync_file, unknown_format, write_atomically
 from unisono.replication.protocol.log import ORIGIN, LogEntry, Position, follows
-from unisono.replication.protocol.snapshot import SnapshotHeader
-from unisono.replication.protocol.storage import Contents
-from unisono.replication.storage.database import (
+from unisono.replication.protocol.storage import Contents, SnapshotHeader
+from unisono.replication.storage.journal import JournalImage
+from unisono.replication.storage.layout import ExclusiveLock, LogFiles, exists, read_start
+from unisono.replication.storage.records import (
     APPLICATION_ID,
     SCHEMA,
     SQLITE_MAGIC,
     TABLES,
     WAL_FORMAT,
-)
-from unisono.replication.storage.journal import JournalImage
-from unisono.replication.storage.layout import LogFiles, exists, read_start
-from unisono.replication.storage.records import (
     Extent,
+    FileId,
     Manifest,
     check_version,
     decode_entries,
     decode_header,
     find_latest,
+    seal,
     storage_errors,
 )
-from unisono.replication.storage.witness import Witness
+
+# -- Witness ---------------------------------------------------------------------------------------
+# The witness file, which reveals that a database has been rolled back or copied.
+#
+# SQLite silently ignores its write-ahead log from the first bad frame onwards, and opens a database
+# whose log is missing as an older state. Neither that nor the loss of the journal's end can be told
+# from a crash without outside evidence.
+#
+# Each manifest is therefore also written to the witness *after* it is durable. The witness is then a
+# lower bound, which stays valid if its own update is lost or torn, and so needs no fsync.
+
+
+SLOT_BYTES: Final = 4 * KIB
+"""Updates alternate between two slots in separate blocks, so a torn write spares the other one."""
+_LONG_BYTES: Final = struct.calcsize("l")
+_FS_IOC_GETVERSION: Final = 0x8000_7601 | _LONG_BYTES << 16
+
+
+class Witness(NamedTuple):
+    """The contents of a witness file."""
+
+    file_id: FileId
+    manifest: Manifest | None
+    """The latest manifest, or None if neither slot is intact."""
+
+
+def read_witness(path: Path) -> Witness | None:
+    """Read a witness file, or return None if it does not exist."""
+    try:
+        with path.open("rb") as file:
+            slots = file.read(SLOT_BYTES), file.read(SLOT_BYTES)
+            return Witness(_identify(file.fileno()), find_latest(slots, path))
+    except FileNotFoundError:
+        return None
+
+
+def create_witness(path: Path, manifest: Manifest) -> None:
+    """Durably create a witness file at its full size, so that updates need no more space."""
+    slot = seal(manifest).ljust(SLOT_BYTES, b"\0")
+    write_atomically(path, 2 * slot, mode=0o600, single_writer=True)
+
+
+def _identify(descriptor: int) -> FileId:
+    try:
+        result = fcntl.ioctl(descriptor, _FS_IOC_GETVERSION, bytes(_LONG_BYTES))
+        (generation,) = struct.unpack_from("I", result)
+    except OSError:
+        generation = None
+    return FileId(os.fstat(descriptor).st_ino, generation)
+
+
+class WitnessWriter(ExclusiveLock):
+    """An open witness file, whose lock also keeps other writers away from the log."""
+
+    def __init__(self, path: Path) -> None:
+        super().__init__(path, os.O_RDWR | os.O_NOFOLLOW)  # root may be working for another user
+        self.file_id = _identify(self.descriptor)
+        self._updates = 0
+
+    def update(self, sealed: bytes, *, is_last: bool = False) -> None:
+        """Record a manifest that is already durable. `is_last` leaves no earlier one."""
+        if self._updates and not is_last:
+            os.pwrite(self.descriptor, sealed, self._updates % 2 * SLOT_BYTES)
+        else:
+            # Durably replace both slots, which may be those of an empty or a foreign store.
+            os.pwrite(self.descriptor, 2 * sealed.ljust(SLOT_BYTES, b"\0"), 0)
+            sync_file(self.descriptor)
+        self._updates += 1
+
+
+# -- Verification ----------------------------------------------------------------------------------
+
 
 _T = TypeVar("_T")
 _DAMAGE_CODES: Final = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR}

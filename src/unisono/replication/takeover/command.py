@@ -16,7 +16,7 @@ from unisono.engine.client.instance import find_instance
 from unisono.engine.client.quorum_watch import QuorumWatch
 from unisono.replication.protocol.configuration import Authority
 from unisono.replication.takeover.evidence import NEVER
-from unisono.replication.takeover.pair_setup import (
+from unisono.replication.takeover.pair import (
     LOG,
     WATCHED,
     FencingReport,
@@ -24,12 +24,13 @@ from unisono.replication.takeover.pair_setup import (
     ReportFile,
     read_pair_settings,
 )
-from unisono.replication.takeover.source_watch import SourceWatch, loop_time
 from unisono.replication.takeover.sources import (
     FENCE_AGENTS_FILE,
     Host,
     Source,
+    SourceWatch,
     find_agents_file,
+    loop_time,
     make_sources,
     read_fence_agents,
 )

@@ -11,8 +11,7 @@ from unisono.replication.driver import LOG
 from unisono.replication.envelope import SEALED_HELLO
 from unisono.replication.interfaces import OrderedGroup
 from unisono.replication.sealed.group import SealedGroup, SealedNode, describe_exclusion
-from unisono.replication.sealed.group_seal import Process
-from unisono.replication.sealed.sealed_members import SealedMembers
+from unisono.replication.sealed.members import Process, SealedMembers
 from unisono.store.server.keyring import Keyring
 
 PURPOSE: Final = b"unisono member group "

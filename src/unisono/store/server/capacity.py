@@ -12,7 +12,7 @@ from unisono._base.limits import MIB
 from unisono._os.linux.memory import read_memory_limit, read_resident_bytes
 from unisono.replication.driver import LOG, ReplicaDriver
 from unisono.replication.interfaces import Store
-from unisono.replication.protocol.space import Space
+from unisono.replication.protocol.settings import Space
 from unisono.replication.protocol.storage import Volume
 from unisono.replication.status import StoreStatus
 from unisono.store.state.capacities import describe_shortage

@@ -25,7 +25,7 @@ from unisono._base.holds import FAILURE_DETECTION_SECONDS, PAIR_DECISION_SECONDS
 from unisono._base.inline_calls import run_inline
 from unisono._base.limits import GROUP_NAME_BYTES_MAX, REPLICA_GROUP_PREFIX
 from unisono._os import forks
-from unisono.replication.admin.control_socket import serve_admin
+from unisono.replication.admin import serve_admin
 from unisono.replication.driver import LOG, ReplicaDriver
 from unisono.replication.events import Synced
 from unisono.replication.interfaces import MemberHost, Store

@@ -16,7 +16,7 @@ from msgspec import Struct, msgpack
 
 from unisono._base.errors import WireError
 from unisono._base.limits import KIB
-from unisono.replication.protocol.snapshot import LastInChunk
+from unisono.replication.protocol.storage import LastInChunk
 from unisono.store import limits
 from unisono.store.state.collection_types import CounterState, SetState
 from unisono.store.state.commands import ImageLoader, ObjectState

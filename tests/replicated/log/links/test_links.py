@@ -8,14 +8,16 @@ from tests.replicated.log.links.world import PID, World
 from unisono._base.errors import UsageError
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono._base.limits import KIB, MIB
-from unisono.replication.links import endpoint, relay
-from unisono.replication.links.link import EARLY_SEGMENTS_MAX, Inbound
-from unisono.replication.links.wire import (
+from unisono.replication import links as endpoint
+from unisono.replication import links as relay
+from unisono.replication.links import (
     BACKLOG_BYTES_MAX,
     DATA,
+    EARLY_SEGMENTS_MAX,
     HEADER,
     HEADER_BYTES,
     MESSAGE_BYTES_MAX,
+    Inbound,
 )
 
 ONE, TWO = NodeId(1), NodeId(2)

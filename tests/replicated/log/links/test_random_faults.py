@@ -5,9 +5,7 @@ import pytest
 from tests.mutants.mutant import Mutant
 from tests.replicated.log.links.world import Process, World
 from unisono._base.ids import MS, SECOND, NodeId
-from unisono.replication.links.endpoint import Links
-from unisono.replication.links.link import Inbound, Link, Outbound
-from unisono.replication.links.wire import HEADER_BYTES
+from unisono.replication.links import HEADER_BYTES, Inbound, Link, Links, Outbound
 
 SEEDS = range(25)
 SIZES = (4, 5, 30, 100, 1_094, 1_095, 3_000, 11_258, 40_000, 150_000)

@@ -21,7 +21,6 @@ from tests.replicated.log.protocol.builders import (
 )
 from unisono._base.errors import CommitUnknown, StorageError, WireError
 from unisono.replication.limits import SESSIONS_MAX
-from unisono.replication.protocol.catch_up import CatchUp, is_busy
 from unisono.replication.protocol.client import Client
 from unisono.replication.protocol.executor import Executor
 from unisono.replication.protocol.local_state import COMMIT_DELAY_TICKS, RESERVED_VIEWS, LocalState
@@ -33,11 +32,16 @@ from unisono.replication.protocol.log import (
     make_entry,
 )
 from unisono.replication.protocol.messages import GetState, NewState, Part, Request, StartView
-from unisono.replication.protocol.settings import Tuning
-from unisono.replication.protocol.snapshot import ClientRow, RecordAssembler, cut_into_chunks
-from unisono.replication.protocol.space import Space
-from unisono.replication.protocol.storage import AppendEntries, Contents, InstallSnapshot
-from unisono.replication.protocol.transfer import Donation, Fetch
+from unisono.replication.protocol.settings import Space, Tuning
+from unisono.replication.protocol.storage import (
+    AppendEntries,
+    ClientRow,
+    Contents,
+    InstallSnapshot,
+    RecordAssembler,
+    cut_into_chunks,
+)
+from unisono.replication.protocol.transfer import CatchUp, Donation, Fetch, is_busy
 from unisono.testing.simulated_disk import VirtualLog
 
 

@@ -7,13 +7,13 @@ from tempfile import TemporaryDirectory
 
 from unisono.replication.protocol.configuration import Configuration, Voter
 from unisono.replication.protocol.log import ORIGIN, LogEntry, Position, ViewRecord, make_entry
-from unisono.replication.protocol.snapshot import SnapshotHeader
 from unisono.replication.protocol.storage import (
     AppendEntries,
     Change,
     Contents,
     InstallSnapshot,
     Metadata,
+    SnapshotHeader,
     StageChunk,
     Transaction,
 )

@@ -27,11 +27,10 @@ from tests.replicated.log.storage.model import (
 from unisono._base.errors import StorageError
 from unisono.replication.protocol.storage import Contents
 from unisono.replication.storage import journal, log_store
-from unisono.replication.storage.database import PAGE_BYTES
 from unisono.replication.storage.layout import SET_ASIDE_MAX, LogFiles
 from unisono.replication.storage.maintenance import read_log
-from unisono.replication.storage.records import FileId
-from unisono.replication.storage.witness import SLOT_BYTES
+from unisono.replication.storage.records import PAGE_BYTES, FileId
+from unisono.replication.storage.verification import SLOT_BYTES
 
 Create = Callable[[Path], Model]
 

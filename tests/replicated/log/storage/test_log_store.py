@@ -31,10 +31,10 @@ from unisono._base.errors import StorageError
 from unisono._base.limits import KIB, MIB
 from unisono.replication.protocol.storage import Transaction
 from unisono.replication.storage import log_store, records
-from unisono.replication.storage.database import PAGE_BYTES
 from unisono.replication.storage.layout import LogFiles
 from unisono.replication.storage.log_store import LogStore
 from unisono.replication.storage.maintenance import read_log
+from unisono.replication.storage.records import PAGE_BYTES
 from unisono.replication.store import open_store
 
 DATA = st.lists(st.sampled_from([b"", b"a", b"b" * 5_000]), min_size=1, max_size=4)

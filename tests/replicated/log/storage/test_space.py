@@ -13,7 +13,7 @@ import pytest
 from tests.replicated.log.storage.model import NAME, Model, load, opened
 from unisono._base.errors import StorageError
 from unisono._base.limits import KIB, MIB
-from unisono.replication.protocol.space import Space
+from unisono.replication.protocol.settings import Space
 from unisono.replication.protocol.storage import Contents
 from unisono.replication.storage import log_store
 from unisono.replication.storage.layout import LogFiles

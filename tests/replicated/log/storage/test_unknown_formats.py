@@ -24,7 +24,8 @@ from tests.support.file_tree import read_tree
 from unisono._base.errors import StorageError
 from unisono.replication.levels import LEVELS
 from unisono.replication.protocol.storage import Change, Contents, StageChunk, Transaction
-from unisono.replication.storage import backup_file, database, records
+from unisono.replication.storage import backup_file, records
+from unisono.replication.storage import records as database
 from unisono.replication.storage.maintenance import backup, force_new_cluster, read_log, restore
 from unisono.replication.store import open_store
 

@@ -10,7 +10,7 @@ import unisono
 from tests.replicated.server.admin.fleet import Fleet, grow_and_shrink, simulate
 from unisono import Unavailable, UsageError
 from unisono.admin import Admin
-from unisono.replication.admin.reconfiguration import _check_candidate
+from unisono.replication.admin import _check_candidate
 from unisono.testing import Cluster, Process
 
 

@@ -20,8 +20,14 @@ from unisono._os.linux import control_server
 from unisono._os.linux.control_client import ControlError, NotRunning, read_response, send_request
 from unisono._os.linux.control_server import CONNECTIONS_MAX, OWNER, ControlServer
 from unisono._os.linux.endpoint import shorten_path
-from unisono.replication.admin.backup import DOWNLOADS_MAX, PART_BYTES, Downloads
-from unisono.replication.admin.control_socket import SOCKET_NAME, admin_endpoint, serve_admin
+from unisono.replication.admin import (
+    DOWNLOADS_MAX,
+    PART_BYTES,
+    SOCKET_NAME,
+    Downloads,
+    admin_endpoint,
+    serve_admin,
+)
 
 ECHO = json.dumps({**make_header(), "command": "echo", "text": "x"}).encode()
 

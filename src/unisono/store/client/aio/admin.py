@@ -519,7 +519,7 @@ class Admin:
     async def _call_locally(
         self, method: str, arguments: tuple[object, ...], work: Callable[[StoreAdmin], Any]
     ) -> Any:
-        from unisono.replication.admin.control_socket import REQUESTS, AdminRequest, describe_call
+        from unisono.replication.admin import REQUESTS, AdminRequest, describe_call
         from unisono.store.server.clients import EMBEDDED_NAME
 
         def start(member: Any) -> Any:

@@ -12,9 +12,16 @@ from typing import Any
 
 from unisono._base.errors import CommitUnknown, UsageError
 from unisono._base.levels import clean_release
-from unisono.replication.admin.control_socket import TIMEOUT_SECONDS, LogAdmin
-from unisono.replication.admin.reconfiguration import RETRY_SECONDS, propose
-from unisono.replication.admin.waiting import catch_up, observe, time_limit, wait_until
+from unisono.replication.admin import (
+    RETRY_SECONDS,
+    TIMEOUT_SECONDS,
+    LogAdmin,
+    catch_up,
+    observe,
+    propose,
+    time_limit,
+    wait_until,
+)
 from unisono.replication.driver import ReplicaDriver
 from unisono.replication.protocol.configuration import Reconfiguration
 from unisono.replication.status import StoreStatus, describe_cluster

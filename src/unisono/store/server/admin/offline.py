@@ -8,10 +8,10 @@ from typing import Any, Literal, TypeAlias, cast
 
 from unisono._base.errors import StorageError, UsageError, WireError
 from unisono._base.limits import REPLICA_GROUP_PREFIX
-from unisono.replication.admin.control_socket import AIS_LOG_NAME, NO_OBJECTS
+from unisono.replication.admin import AIS_LOG_NAME, NO_OBJECTS
 from unisono.replication.levels import LEVELS
 from unisono.replication.protocol.executor import StateMachine
-from unisono.replication.protocol.negotiation import check_level
+from unisono.replication.protocol.planning import check_level
 from unisono.replication.status import StoreMember, StoreStatus
 from unisono.replication.storage import maintenance
 from unisono.replication.storage.backup_file import NamedLog

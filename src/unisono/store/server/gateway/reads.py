@@ -16,7 +16,7 @@ from unisono._base.errors import (
     UsageError,
     WireError,
 )
-from unisono.replication.admin.control_socket import describe_call
+from unisono.replication.admin import describe_call
 from unisono.store.limits import RESULT_BYTES_MAX
 from unisono.store.server.changes import Waiters, complete
 from unisono.store.server.gateway import limits

@@ -8,7 +8,7 @@ from __future__ import annotations
 from msgspec import msgpack
 
 from unisono._base.errors import ClusterTimeout, PermissionDenied, Unavailable
-from unisono.replication.admin.control_socket import REQUESTS, describe_call, parse_request
+from unisono.replication.admin import REQUESTS, describe_call, parse_request
 from unisono.store.server.queries import Need, Query, answers
 
 

@@ -15,7 +15,7 @@ from msgspec import msgpack
 
 from unisono._base.errors import UsageError
 from unisono._os.wall_clock import wall_time
-from unisono.replication.admin.waiting import observe, wait_until
+from unisono.replication.admin import observe, wait_until
 from unisono.replication.driver import ReplicaDriver
 from unisono.replication.status import StoreStatus, describe_cluster
 from unisono.store.server.admin.overview import (

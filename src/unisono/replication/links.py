@@ -1,53 +1,288 @@
-"""The protocol between two processes: one stream in each direction, over two paths.
+"""Reliable FIFO messages between two processes of a group, outside the ring's total order.
 
-Sessions: each end picks a nonce when it sees the other join, and announces it through the group,
-which neither reorders nor replays. A packet is valid for one pair of nonces only. A new nonce means
-that the peer has lost its state, so both streams start again.
-
-Paths: a link starts out through the group, and uses datagrams once a probe has made the round trip.
-If the stream then stalls, it probes through the group. A reply shows that the path has failed, and
-the link falls back. Without a reply the peer is hung, and sending the data again would not help.
-Offsets are common to both paths, so the order survives each switch.
-
-Streams: `Outbound` keeps each byte until the peer has it, and `Inbound` orders the segments and
-cuts them into messages. A segment is lost if a later datagram has arrived and it has not (RACK, RFC
-8985). A timeout alone never causes a retransmission, so a slow or hung peer is sent nothing twice.
-
-Acknowledgements: every packet carries one. The sender of a segment says how long it may be delayed,
-as in QUIC's acknowledgement frequency extension, and sends a probe when it is overdue (RFC 9002).
-On a reliable path, the reports that end an exchange ask for none, since the next exchange reveals
-their loss (compare Birrell and Nelson, "Implementing Remote Procedure Calls").
+`link` has the protocol, and `congestion` its window and timeouts. They do no I/O, and
+take the time in microseconds. `endpoint` connects them to the event loop.
 """
 
+import asyncio
 from bisect import bisect_right
 from collections import Counter, deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from heapq import heappop, heappush
+from itertools import count
 from operator import itemgetter
+from struct import Struct
 from typing import Final, TypeAlias
 
-from unisono._base.errors import WireError
+from unisono._base.errors import UsageError, WireError
 from unisono._base.limits import KIB, MIB
-from unisono.replication.links.congestion import ACK_DELAY_US_MAX, WINDOW_BYTES_MIN, Congestion
-from unisono.replication.links.wire import (
-    ACK,
-    BACKLOG_BYTES_MAX,
-    DATA,
-    HEADER,
-    HEADER_BYTES,
-    HELLO,
-    LENGTH,
-    LENGTH_BYTES,
-    MESSAGE_BYTES_MAX,
-    NO_ACK,
-    PROBE,
-    RANGE,
-    RANGES_MAX,
-    Data,
-    decode_ranges,
-)
+from unisono._os.entropy import random_bytes
+from unisono.replication.interfaces import DIRECT_BYTES_MAX, DirectProvider, OrderedGroup
 from unisono.replication.protocol.configuration import ProcessId
+
+# -- Wire ------------------------------------------------------------------------------------------
+# The packets of a link, which travel as datagrams or inside the group's multicasts.
+#
+# Each direction of a link is a stream of length-prefixed messages. A packet is a header and a body:
+#
+#     kind       one of the constants below
+#     session    derived from the nonces of both ends
+#     offset     the position of the body in the stream
+#     received   the length of the opposite stream that has arrived without a gap
+#     stamp      the sender's clock, made strictly increasing, so that it also numbers the packets
+#     echo       the highest stamp that the sender has seen in a datagram
+#     held       the time since it saw that stamp
+#     ack_delay  how long the acknowledgement may wait for other traffic
+#
+# A multicast has one body, and one header for each recipient.
+
+
+MARKER: Final = 0xC1
+"""The first byte of a multicast. MessagePack, which encodes all other messages, never uses it."""
+MESSAGE_BYTES_MAX: Final = 4 * MIB
+BACKLOG_BYTES_MAX: Final = 16 * MIB
+"""The most that a sender keeps for one peer, and hence the most that can follow a gap."""
+
+DATA: Final = 1
+ACK: Final = 2
+"""In a datagram, its body lists the ranges that have arrived after a gap (RFC 2018)."""
+PROBE: Final = 3
+"""Asks for an immediate ACK on the same path, which echoes its stamp."""
+HELLO: Final = 4
+"""Has the sender's nonce, the recipient's if known, and 1 if the sender has a direct channel."""
+
+HEADER: Final = Struct("<BQQQQQQI")
+NO_ACK: Final = 0xFFFF_FFFF
+"""The delay of a segment that needs no acknowledgement of its own."""
+HEADER_BYTES: Final = HEADER.size
+LENGTH: Final = Struct("<I")
+LENGTH_BYTES: Final = LENGTH.size
+RANGE: Final = Struct("<QQ")
+RANGES_MAX: Final = 64
+_PREFIX: Final = Struct("<BH")
+_RECIPIENT: Final = Struct(f"<II{HEADER_BYTES}s")
+
+Data: TypeAlias = bytes | memoryview
+
+
+def decode_ranges(body: Data) -> list[tuple[int, int]]:
+    """Return the start and end of each range in an ACK. Raises WireError."""
+    if len(body) % RANGE.size or len(body) > RANGES_MAX * RANGE.size:
+        raise WireError(f"invalid length of a list of ranges: {len(body)} bytes")
+    return list(RANGE.iter_unpack(body))
+
+
+def encode_multicast(headers: Mapping[ProcessId, bytes], body: bytes) -> bytes:
+    """Return the multicast that carries `body` to each process in `headers`."""
+    recipients = [_RECIPIENT.pack(*process, header) for process, header in headers.items()]
+    return b"".join((_PREFIX.pack(MARKER, len(headers)), *recipients, body))
+
+
+def decode_multicast(message: Data, me: ProcessId) -> tuple[bytes, Data] | None:
+    """Return the header and body for `me`, or None if it is not a recipient. Raises WireError."""
+    end = _PREFIX.size + int.from_bytes(message[1 : _PREFIX.size], "little") * _RECIPIENT.size
+    if len(message) < end:
+        raise WireError(f"truncated multicast: {len(message)} bytes, expected at least {end}")
+    for node, pid, header in _RECIPIENT.iter_unpack(message[_PREFIX.size : end]):
+        if (node, pid) == me:
+            return header, message[end:]
+    return None
+
+
+# -- Congestion ------------------------------------------------------------------------------------
+# The round-trip time and the congestion window of a direct path.
+#
+# The token and the heartbeats wait in the same queues as these datagrams, so the window must not grow
+# until a queue overflows. As in LEDBAT (RFC 6817), it shrinks once the queueing delay exceeds a
+# target. Otherwise it follows RFC 9002, with the proportional increase of Kelly's Scalable TCP.
+#
+# The decrease is proportional to the delay, as in Swift (Kumar et al., SIGCOMM 2020). When a line
+# slows down, a fixed factor would need many long round trips, during which a view change would stall.
+#
+# A busy event loop adds delay too, and a smaller window would only starve it. The two differ in that
+# a bottleneck spreads the acknowledgements out, whereas a busy loop aggregates them (compare BBR).
+
+
+SEGMENT_BYTES_MIN: Final = 1_100
+"""The size of a segment that fits in one packet on nearly every path."""
+SEGMENTS_PER_WINDOW: Final = 4
+"""Large segments are cheap, but are lost with any of their fragments. They follow the window."""
+WINDOW_BYTES_MIN: Final = SEGMENTS_PER_WINDOW * SEGMENT_BYTES_MIN
+WINDOW_BYTES_INITIAL: Final = 44 * KIB
+WINDOW_BYTES_MAX: Final = 2 * MIB
+BUFFERED_BYTES_MAX: Final = 240 * KIB
+"""The window without any distance. It leaves room for the token in Linux's default buffer limit."""
+BYTES_PER_US_MAX: Final = 50
+"""The rate for which the window may grow with the distance."""
+QUEUEING_US_MAX: Final = 25_000
+BASE_PERIOD_US: Final = 10_000_000
+"""The base delay is the minimum over two such periods, so that it follows a change of route."""
+GRANULARITY_US: Final = 2_000
+ROUND_TRIP_US_MAX: Final = 2_000_000
+ACK_DELAY_US_MIN: Final = 20_000
+ACK_DELAY_US_MAX: Final = 400_000
+ACK_DELAY_ROUND_TRIPS: Final = 4
+"""A client's next request, which carries the acknowledgement, follows within this many."""
+LOSSY_US: Final = 2_000_000
+"""How long after a loss acknowledgements are prompt, so that the next loss is noticed sooner."""
+RELIABLE_US: Final = 60_000_000
+"""How long a path must have lost nothing before reports ask for no acknowledgement."""
+SAMPLE_INTERVAL_US: Final = 10_000
+"""The time between samples from piggybacked acknowledgements. All others are sampled."""
+
+
+class Congestion:
+    """The estimates for one direction of a link."""
+
+    __slots__ = (
+        "_base_us", "_is_slow_start", "_latest_us", "_lost_at", "_next_base_us", "_period_end",
+        "_reduced_at", "_smoothed_us", "_variation_us", "ack_delay_us", "segment_bytes",
+        "timeout_us", "window", "reliable_at", "sample_at",
+        "_aggregated_until", "_train_at", "_train_bytes",
+    )  # fmt: skip
+
+    def __init__(self) -> None:
+        self.window = WINDOW_BYTES_INITIAL
+        self.segment_bytes = WINDOW_BYTES_INITIAL // SEGMENTS_PER_WINDOW
+        self.timeout_us = GRANULARITY_US
+        """The time after which an immediate acknowledgement is overdue."""
+        self.ack_delay_us = ACK_DELAY_US_MIN
+        """How long the peer may delay an acknowledgement while the window has room."""
+        self.reliable_at = 0
+        """The time from which the path counts as reliable."""
+        self._smoothed_us = self._variation_us = self._latest_us = 0
+        self._base_us = self._next_base_us = ROUND_TRIP_US_MAX
+        self._period_end = self._reduced_at = self.sample_at = 0
+        self._lost_at = -LOSSY_US
+        self._aggregated_until = self._train_at = self._train_bytes = 0
+        self._is_slow_start = True
+
+    @property
+    def reordering_us(self) -> int:
+        """The age at which an overtaken segment counts as lost (RFC 9002, 6.1.2)."""
+        return max(self._smoothed_us, self._latest_us) * 9 // 8 + GRANULARITY_US // 2
+
+    def measure(self, sample_us: int, now: int) -> None:
+        """Add a round-trip time, as in RFC 6298."""
+        if not 0 < sample_us <= ROUND_TRIP_US_MAX:
+            return
+        self._latest_us, self.sample_at = sample_us, now + SAMPLE_INTERVAL_US
+        smoothed = self._smoothed_us or sample_us
+        self._variation_us += (abs(sample_us - smoothed) - self._variation_us) >> 2
+        self._smoothed_us = smoothed = smoothed + ((sample_us - smoothed) >> 3)
+        self.timeout_us = smoothed + 4 * self._variation_us + GRANULARITY_US
+        if now >= self._lost_at + LOSSY_US:
+            delay = ACK_DELAY_US_MIN + ACK_DELAY_ROUND_TRIPS * smoothed
+            self.ack_delay_us = min(delay, ACK_DELAY_US_MAX)
+        if now >= self._period_end:
+            self._period_end = now + BASE_PERIOD_US
+            self._base_us, self._next_base_us = self._next_base_us, ROUND_TRIP_US_MAX
+        if sample_us < self._next_base_us:
+            self._base_us, self._next_base_us = min(self._base_us, sample_us), sample_us
+
+    def on_delivered(self, size: int, urgent_size: int, sent_at: int, now: int) -> None:
+        """Adapt to an acknowledgement for `size` bytes that were sent while the window was in use.
+
+        The peer was asked to acknowledge `urgent_size` of them without delay.
+        """
+        if sent_at <= self._reduced_at:
+            return
+        if now - self._train_at > GRANULARITY_US:
+            self._train_at, self._train_bytes = now, 0
+        self._train_bytes += urgent_size
+        if 3 * self._train_bytes > self.window:
+            self._aggregated_until = now + 2 * (self._latest_us + QUEUEING_US_MAX)
+        if self._is_queue_standing(now):
+            self._reduce(now)
+        elif self._queueing_us(now) <= QUEUEING_US_MAX // 2:
+            growth = max(size // 16, size * SEGMENT_BYTES_MIN // self.window)
+            self._resize(self.window + (size if self._is_slow_start else growth))
+
+    def on_lost(self, sent_at: int, now: int) -> None:
+        """Shrink the window, at most once per round trip."""
+        self._lost_at, self.ack_delay_us, self.reliable_at = now, GRANULARITY_US, now + RELIABLE_US
+        if sent_at > self._reduced_at:
+            self._reduce(now)
+
+    def _queueing_us(self, now: int) -> int:
+        return 0 if now < self._aggregated_until else self._latest_us - self._base_us
+
+    def _is_queue_standing(self, now: int) -> bool:
+        return min(self._queueing_us(now), self._smoothed_us - self._base_us) > QUEUEING_US_MAX
+
+    def _reduce(self, now: int) -> None:
+        self._reduced_at, self._is_slow_start = now, False
+        window = self.window * 2 // 3
+        if self._is_queue_standing(now):
+            window = min(window, self.window * (self._base_us + QUEUEING_US_MAX) // self._latest_us)
+        self._resize(window)
+
+    def _resize(self, window: int) -> None:
+        limit = min(BUFFERED_BYTES_MAX + self._base_us * BYTES_PER_US_MAX, WINDOW_BYTES_MAX)
+        self.window = window = max(WINDOW_BYTES_MIN, min(window, limit))
+        self.segment_bytes = min(window // SEGMENTS_PER_WINDOW, DIRECT_BYTES_MAX - HEADER_BYTES)
+
+
+# -- Relay -----------------------------------------------------------------------------------------
+# The packets that wait to be multicast. A body for several peers is sent only once.
+
+
+BYTES_MAX: Final = 64 * MIB
+MULTICASTS_MAX: Final = 65_536
+
+
+class Relay:
+    """A bounded queue that keeps the packets for each peer in order."""
+
+    def __init__(self) -> None:
+        self.multicasts: list[tuple[dict[ProcessId, bytes], bytes]] = []
+        self._last_by_body: dict[bytes, int] = {}
+        self._last_by_peer: dict[ProcessId, int] = {}
+        self._bytes = 0
+
+    def add(self, peer: ProcessId, header: bytes, body: bytes) -> None:
+        """Queue a packet. If the queue is full it is dropped, and its link will send it again."""
+        index = self._last_by_body.get(body, -1)
+        if index <= self._last_by_peer.get(peer, -1):
+            if self._bytes >= BYTES_MAX or len(self.multicasts) >= MULTICASTS_MAX:
+                return
+            index = self._last_by_body[body] = len(self.multicasts)
+            self.multicasts.append(({}, body))
+            self._bytes += len(body)
+        self._last_by_peer[peer] = index
+        self.multicasts[index][0][peer] = header
+
+    def take(self) -> list[bytes]:
+        """Remove and return the multicasts."""
+        multicasts, self.multicasts, self._bytes = self.multicasts, [], 0
+        self._last_by_body.clear()
+        self._last_by_peer.clear()
+        return [encode_multicast(headers, body) for headers, body in multicasts]
+
+
+# -- Link ------------------------------------------------------------------------------------------
+# The protocol between two processes: one stream in each direction, over two paths.
+#
+# Sessions: each end picks a nonce when it sees the other join, and announces it through the group,
+# which neither reorders nor replays. A packet is valid for one pair of nonces only. A new nonce means
+# that the peer has lost its state, so both streams start again.
+#
+# Paths: a link starts out through the group, and uses datagrams once a probe has made the round trip.
+# If the stream then stalls, it probes through the group. A reply shows that the path has failed, and
+# the link falls back. Without a reply the peer is hung, and sending the data again would not help.
+# Offsets are common to both paths, so the order survives each switch.
+#
+# Streams: `Outbound` keeps each byte until the peer has it, and `Inbound` orders the segments and
+# cuts them into messages. A segment is lost if a later datagram has arrived and it has not (RACK, RFC
+# 8985). A timeout alone never causes a retransmission, so a slow or hung peer is sent nothing twice.
+#
+# Acknowledgements: every packet carries one. The sender of a segment says how long it may be delayed,
+# as in QUIC's acknowledgement frequency extension, and sends a probe when it is overdue (RFC 9002).
+# On a reliable path, the reports that end an exchange ask for none, since the next exchange reveals
+# their loss (compare Birrell and Nelson, "Implementing Remote Procedure Calls").
+
 
 FLIGHT_SEGMENTS_MAX: Final = 256
 """The limit for small datagrams, each of which takes about a kilobyte of a socket's buffer."""
@@ -576,3 +811,224 @@ class Link:
         if waited_us < STALL_US:
             return outbound.progress_at + wait_us
         return self._group_probed_at + min(waited_us, GROUP_PROBE_US_MAX)
+
+
+# -- Endpoint --------------------------------------------------------------------------------------
+# The links of one process, connected to its direct channel, its group and one timer.
+
+
+BACKLOG_MESSAGES_MAX: Final = 65_536
+COALESCING_US: Final = 20_000
+"""Deadlines this near are recomputed together, because traffic has made most of them obsolete."""
+_SECOND_US: Final = 1e6
+
+
+class Links:
+    """Sends messages to other members of a group, each at most once and in order.
+
+    None is lost while both processes see each other in the group, unless one of them falls
+    `BACKLOG_BYTES_MAX` or `BACKLOG_MESSAGES_MAX` behind. Their link then starts again, empty.
+    """
+
+    def __init__(
+        self,
+        *,
+        deliver: Callable[[Data, ProcessId], object],
+        on_delivered: Callable[[], object],
+        on_multicasts: Callable[[], object],
+        counters: Counter[str],
+    ) -> None:
+        """Create the links in the running loop.
+
+        Args:
+            deliver: Called with each message and its sender.
+            on_delivered: Called after a batch of datagrams that completed any messages.
+            on_multicasts: Called when `take_multicasts` has something to return.
+            counters: Receives the counts of losses, fallbacks and invalid input.
+        """
+        self._deliver = deliver
+        self._on_delivered = on_delivered
+        self._on_multicasts = on_multicasts
+        self._counters = counters
+        self._loop = asyncio.get_running_loop()
+        self._relay = Relay()
+        self._outputs = Outputs(self._add_multicast, counters)
+        self._nonces = count(int.from_bytes(random_bytes(8)) // 2 + 1)
+        self._me: ProcessId = (0, 0)
+        self._links: dict[ProcessId, Link] = {}
+        self._has_delivered = False
+        self._now = 0
+        self._deadline = self._armed_at = NEVER
+        self._timer: asyncio.TimerHandle | None = None
+
+    @contextmanager
+    def open(self, node: object, group: OrderedGroup, name: str | bytes) -> Iterator[None]:
+        """Use the direct channel of the node or the joined group, if any, during the block."""
+        channel = None
+        scope = name.encode() if isinstance(name, str) else name
+        for provider in (node, group):
+            if channel is None and isinstance(provider, DirectProvider):
+                channel = provider._open_direct(scope, group.me, self)
+        self._outputs.send = None if channel is None else channel.send
+        try:
+            yield
+        finally:
+            self.on_members(self._me, ())
+            self._outputs.send = None
+            self._deadline = NEVER
+            self._arm()
+            if channel is not None:
+                channel.close()
+
+    def on_members(self, me: ProcessId, members: Iterable[ProcessId]) -> None:
+        """Follow the group. Call this whenever it has changed or may have lost messages."""
+        self._now = round(self._loop.time() * _SECOND_US)
+        known = self._links if me == self._me else {}
+        self._me = me
+        self._links = {
+            peer: known.get(peer) or self._create_link(peer) for peer in members if peer != me
+        }
+        if not self._links:
+            self._relay.take()
+        for link in self._links.values():
+            link.announce(self._now)
+
+    def _create_link(self, peer: ProcessId) -> Link:
+        return Link(peer, next(self._nonces), self._outputs, self._now)
+
+    def _restart(self, peer: ProcessId) -> None:
+        self._counters["link_restarts"] += 1
+        self._links[peer] = self._create_link(peer)
+        self._links[peer].announce(self._now)
+
+    # -- sending -----------------------------------------------------------------------------------
+
+    def send(self, messages: Iterable[tuple[Sequence[ProcessId], bytes, bool]]) -> None:
+        """Send each message to those of its recipients that are in the group.
+
+        The third element marks a report. If one is lost, it may be sent again only after the next
+        ordinary message to the same peer.
+
+        Raises:
+            UsageError: If a message exceeds `MESSAGE_BYTES_MAX`.
+        """
+        self._now = now = round(self._loop.time() * _SECOND_US)
+        used: dict[ProcessId, Link] = {}
+        for recipients, message, is_report in messages:
+            if len(message) > MESSAGE_BYTES_MAX:
+                raise UsageError(f"message too long: {len(message)} (maximum {MESSAGE_BYTES_MAX})")
+            framed = LENGTH.pack(len(message)) + message
+            for peer in recipients:
+                if link := self._links.get(peer):
+                    used[peer] = link
+                    link.outbound.queue.append(framed)
+                    link.outbound.length += len(framed)
+                    if not is_report:
+                        link.outbound.demand(now)
+                    if not link.is_direct:  # without packing, its recipients share one multicast
+                        link.flush(now)
+        for peer, link in used.items():
+            link.flush(now)
+            self._deadline = min(self._deadline, link.deadline)
+            outbound = link.outbound
+            if (
+                outbound.length - outbound.acknowledged > BACKLOG_BYTES_MAX
+                or len(outbound.queue) + len(outbound.relayed) > BACKLOG_MESSAGES_MAX
+            ):
+                self._restart(peer)
+        if self._deadline < self._armed_at:
+            self._arm()
+
+    def poll_transfers(self) -> list[ProcessId]:
+        """Return the peers to or from which a large message has advanced since the last call."""
+        return [peer for peer, link in self._links.items() if link.poll_transfer()]
+
+    def attract_token(self) -> None:
+        """Queue a multicast for nobody, since an idle ring keeps its token at the last sender."""
+        if any(link.is_direct for link in self._links.values()) and not self._relay.multicasts:
+            self._relay.multicasts.append(({}, b""))
+            self._on_multicasts()
+
+    def take_multicasts(self) -> list[bytes]:
+        """Remove and return the messages for the group, which must be multicast in order."""
+        return self._relay.take() if self._relay.multicasts else []
+
+    def _add_multicast(self, peer: ProcessId, header: bytes, body: bytes) -> None:
+        self._relay.add(peer, header, body)
+        self._on_multicasts()
+
+    # -- receiving ---------------------------------------------------------------------------------
+
+    def receive_multicast(self, message: Data, sender: ProcessId) -> None:
+        """Process a message from the group that starts with `MARKER`, without `on_delivered`."""
+        link = self._links.get(sender)
+        self._now = round(self._loop.time() * _SECOND_US)
+        try:
+            packet = decode_multicast(message, self._me)
+            if link is None or packet is None:
+                return
+            messages = link.receive_relayed(*packet, self._now)
+        except (WireError, CorruptStream) as error:
+            self._on_malformed(error, sender)
+            return
+        link.expire(self._now)
+        self._deadline = min(self._deadline, link.deadline)
+        if self._deadline < self._armed_at:
+            self._arm()
+        for each in messages:
+            self._deliver(each, sender)
+
+    def on_datagram(self, datagram: Data, sender: ProcessId) -> None:
+        """Process a datagram from the direct channel."""
+        link = self._links.get(sender)
+        if link is None:
+            self._counters["stale_datagrams"] += 1
+            return
+        self._now = round(self._loop.time() * _SECOND_US)
+        try:
+            messages = link.receive(datagram, self._now)
+        except (WireError, CorruptStream) as error:
+            self._on_malformed(error, sender)
+            return
+        self._deadline = min(self._deadline, link.deadline)
+        for message in messages:
+            self._has_delivered = True
+            self._deliver(message, sender)
+
+    def on_batch_end(self) -> None:
+        """Let the consumer reply, and then send the urgent acknowledgements that remain."""
+        if self._has_delivered:
+            self._has_delivered = False
+            self._on_delivered()
+        if self._deadline <= self._now:
+            self._expire()
+        elif self._deadline < self._armed_at:
+            self._arm()
+
+    def _on_malformed(self, error: Exception, sender: ProcessId) -> None:
+        self._counters["malformed_messages"] += 1
+        if isinstance(error, CorruptStream):
+            self._restart(sender)
+
+    # -- the timer ---------------------------------------------------------------------------------
+
+    def _on_timer(self) -> None:
+        self._timer, self._armed_at = None, NEVER
+        self._expire()
+
+    def _expire(self) -> None:
+        self._now = now = round(self._loop.time() * _SECOND_US)
+        self._deadline = NEVER
+        for link in self._links.values():
+            if link.deadline <= now + COALESCING_US:
+                link.expire(now)
+            self._deadline = min(self._deadline, link.deadline)
+        if self._deadline < self._armed_at:
+            self._arm()
+
+    def _arm(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer, self._armed_at = None, self._deadline
+        if self._deadline != NEVER:
+            self._timer = self._loop.call_at(self._deadline / _SECOND_US, self._on_timer)
