@@ -15,8 +15,7 @@ from bench.ring import BENCH_DIR, ROOT
 from tests.interop.attacker import inside
 from tests.interop.netns import Network
 from tests.interop.secure_lab import AUTHKEY
-from unisono.store.embedded.addresses import Peer
-from unisono.store.embedded.peer_table import node_id_of
+from unisono.store.embedded.peer_table import Peer, node_id_of
 
 LOAD: Final = (sys.executable, BENCH_DIR / "failover_load.py")
 MEMBER_PORT: Final = 17400

@@ -42,9 +42,8 @@ if TYPE_CHECKING:
     from unisono.store.client.aio.job_queue import Queue
     from unisono.store.client.aio.lease import Lease
     from unisono.store.client.aio.locks import Lock
-    from unisono.store.client.deadlines import timeout
-    from unisono.store.client.entries import Entry, KeyEvent, Put
-    from unisono.store.client.job import Job
+    from unisono.store.client.entries import Entry, Job, KeyEvent, Put
+    from unisono.store.client.fences import timeout
     from unisono.store.embedded.api import embedded
 else:
     __getattr__, __dir__ = lazy_exports(
@@ -89,9 +88,8 @@ else:
             "unisono.store.client.aio.lease": ("Lease",),
             "unisono.store.client.aio.locks": ("Lock",),
             "unisono.store.client.aio.job_queue": ("Queue",),
-            "unisono.store.client.deadlines": ("timeout",),
-            "unisono.store.client.job": ("Job",),
-            "unisono.store.client.entries": ("Entry", "KeyEvent", "Put"),
+            "unisono.store.client.fences": ("timeout",),
+            "unisono.store.client.entries": ("Job", "Entry", "KeyEvent", "Put"),
             "unisono.sam": (),
         },
     )

@@ -17,13 +17,13 @@ if TYPE_CHECKING:
     )
     from unisono.store.server.admin.overview import MemoryQuota
     from unisono.store.state.catalog import ObjectInfo
-    from unisono.store.wire.lock_info import LockHolder, LockInfo
+    from unisono.store.wire.payloads import LockHolder, LockInfo
 else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
         {
             "unisono.store.client.aio.admin": ("Admin",),
-            "unisono.store.wire.lock_info": ("LockHolder", "LockInfo"),
+            "unisono.store.wire.payloads": ("LockHolder", "LockInfo"),
             "unisono.replication.status": ("StoreMember", "StoreStatus", "StoreWait"),
             "unisono.store.server.admin.offline": (
                 "StoreReport",

@@ -31,9 +31,8 @@ if TYPE_CHECKING:
     )
     from unisono.engine.client.sync.group import Group
     from unisono.engine.values import Batch, Gap, GroupMember, Message, Reason, Ring, View
-    from unisono.store.client.deadlines import timeout
-    from unisono.store.client.entries import Entry, KeyEvent, Put
-    from unisono.store.client.job import Job
+    from unisono.store.client.entries import Entry, Job, KeyEvent, Put
+    from unisono.store.client.fences import timeout
     from unisono.store.client.sync.cluster import Cluster
     from unisono.store.client.sync.collection_types import Counter, Set
     from unisono.store.client.sync.connect import connect
@@ -75,14 +74,13 @@ else:
             "unisono.store.client.sync.connect": ("connect",),
             "unisono.engine.client.sync.group": ("Group",),
             "unisono.store.embedded.blocking_api": ("embedded",),
-            "unisono.store.client.deadlines": ("timeout",),
-            "unisono.store.client.job": ("Job",),
+            "unisono.store.client.fences": ("timeout",),
+            "unisono.store.client.entries": ("Job", "Entry", "KeyEvent", "Put"),
             "unisono.store.client.sync.collection_types": ("Counter", "Set"),
             "unisono.store.client.sync.dictionary": ("Dict",),
             "unisono.store.client.sync.lease": ("Lease",),
             "unisono.store.client.sync.locks": ("Lock",),
             "unisono.store.client.sync.job_queue": ("Queue",),
-            "unisono.store.client.entries": ("Entry", "KeyEvent", "Put"),
         },
     )
 

@@ -23,7 +23,7 @@ from tests.support import forked
 from unisono._base.holds import CLOCK_RATE_RATIO_MAX
 from unisono.cli.demo.local_cluster import Daemon, await_members, make_daemons
 from unisono.cli.main import main
-from unisono.store.commands.lock.locked_command import KILL_MARGIN_SECONDS
+from unisono.store.commands.lock.holder import KILL_MARGIN_SECONDS
 
 Start: TypeAlias = Callable[..., "subprocess.Popen[str]"]
 Node: TypeAlias = tuple[str, ...]

@@ -23,8 +23,7 @@ from unisono._os.command import EXIT_REFUSED, EXIT_USAGE
 from unisono.replication.protocol.replica import ReplicaCore
 from unisono.replication.storage import records
 from unisono.store.commands.member.command import parse
-from unisono.store.commands.member.health import Health
-from unisono.store.commands.member.service import choose_data_dir
+from unisono.store.commands.member.service import Health, choose_data_dir
 from unisono.testing import Cluster
 
 KEY = "0123456789abcdef" * 4

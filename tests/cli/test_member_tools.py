@@ -14,8 +14,7 @@ from tests.cli.member_process import command, member
 from tests.engine.embedded.cluster import unique_addresses
 from tests.sam.trees import wait_until
 from unisono import Dict, admin, blocking
-from unisono.store.commands.member.health import Health
-from unisono.store.commands.member.output import _Formatter
+from unisono.store.commands.member.service import Health, _Formatter
 from unisono.store.embedded.loop_monitor import LoopMonitor
 
 

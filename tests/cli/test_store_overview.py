@@ -23,7 +23,7 @@ from unisono.replication.latency import LatencyMeter
 from unisono.replication.protocol.pair import BOTH_WROTE
 from unisono.replication.status import StoreWait
 from unisono.store import limits
-from unisono.store.commands.member.health import Health
+from unisono.store.commands.member.service import Health
 from unisono.store.metrics import WAIT_KINDS
 from unisono.store.server.admin.overview import ClientSummary, Overview
 from unisono.store.server.queries import monitoring

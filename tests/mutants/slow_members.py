@@ -7,7 +7,7 @@ from unisono.replication.protocol.client import Window
 from unisono.replication.protocol.local_state import LocalState
 from unisono.replication.protocol.normal_operation import ActiveView, Primary
 from unisono.replication.protocol.replica import ReplicaCore
-from unisono.store.server.renewals import Renewals
+from unisono.store.server.lease_expiry import Renewals
 
 SLOW_MEMBERS: Final = {
     Mutant(

@@ -9,8 +9,7 @@ from tests.mutants.mutant import Mutant
 from unisono.store.state.catalog import Catalog
 from unisono.store.state.job_queue import JobIndexes
 from unisono.store.state.leases import LeaseTable
-from unisono.store.state.lock_records import LockQueue
-from unisono.store.state.lock_table import LockTable
+from unisono.store.state.lock_table import LockQueue, LockTable
 from unisono.store.state.object_table import ObjectTable
 from unisono.store.state.tables import Table
 from unisono.store.state.timers import Timers

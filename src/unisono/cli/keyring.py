@@ -28,7 +28,7 @@ from unisono.store.commands.client_command import (
 from unisono.store.wire.addresses import UNIX
 
 if TYPE_CHECKING:
-    from unisono.store.server.admin.key_rotation import KeyCensus
+    from unisono.store.server.admin.live import KeyCensus
 
 T = TypeVar("T")
 ROLES: Final = "active", "next", "previous"
@@ -188,7 +188,7 @@ def _run_on_member(
 ) -> tuple[KeyringResponse, Iterator[str]]:
     from msgspec import to_builtins
 
-    from unisono.store.server.admin.key_rotation import KeyCensus
+    from unisono.store.server.admin.live import KeyCensus
 
     if verb is Verb.SHOW:
         census = _ask(options, "keys", (), KeyCensus)

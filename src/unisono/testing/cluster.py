@@ -37,11 +37,10 @@ from unisono.replication.driver import core_factory
 from unisono.replication.interfaces import Store
 from unisono.replication.storage.layout import LogFiles
 from unisono.replication.store import UnsyncedStore, store_factory
-from unisono.store.client.deadlines import context_without_deadline
+from unisono.store.client.fences import context_without_deadline
 from unisono.store.client.remote.dial import dialer
 from unisono.store.client.url import MEMBER_RUN_DIR
-from unisono.store.embedded.running_member import MemberSpec, starter
-from unisono.store.embedded.settings import parse_failover
+from unisono.store.embedded.running_member import MemberSpec, parse_failover, starter
 from unisono.store.server.gateway.listeners import listener
 from unisono.store.wire.addresses import UNIX
 from unisono.testing.checked_replica import CheckedReplica

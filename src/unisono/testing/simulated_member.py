@@ -11,7 +11,7 @@ from unisono._base.errors import ConnectionLost, UsageError
 from unisono._base.ids import NodeId
 from unisono.engine.client.aio.stream import StreamConnection
 from unisono.engine.ring_interface import StoreVote
-from unisono.store.embedded.direct import DirectChannels
+from unisono.store.embedded.member import DirectChannels
 from unisono.store.embedded.running_member import MemberSpec
 from unisono.testing.process import ProcessState
 from unisono.testing.simulator.linked_node import LinkedNode

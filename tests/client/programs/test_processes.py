@@ -13,8 +13,8 @@ import pytest
 
 from unisono import UsageError
 from unisono.blocking import Counter, Dict
-from unisono.store.embedded import loop_thread
-from unisono.store.embedded.loop_thread import LoopThread
+from unisono.store.embedded import blocking_api as loop_thread
+from unisono.store.embedded.blocking_api import LoopThread
 from unisono.testing import Store
 
 

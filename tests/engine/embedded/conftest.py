@@ -9,9 +9,10 @@ from unisono._base.ids import MS, SECOND
 from unisono.engine.config.settings import Settings
 from unisono.engine.net.links import link
 from unisono.engine.net.ust import peer
-from unisono.store.embedded import membership, running_member
-from unisono.store.embedded import settings as embedded_settings
-from unisono.store.embedded.settings import make_settings
+from unisono.store.embedded import running_member
+from unisono.store.embedded import running_member as embedded_settings
+from unisono.store.embedded import running_member as membership
+from unisono.store.embedded.running_member import make_settings
 
 
 @pytest.fixture(autouse=True)

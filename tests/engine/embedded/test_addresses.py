@@ -6,9 +6,14 @@ import unisono
 from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError
 from unisono._os.linux.sockets import source_address_for
-from unisono.store.embedded import addresses, names
-from unisono.store.embedded.addresses import Peer, find_local_address, parse_peers
-from unisono.store.embedded.names import replace_loopback_addresses
+from unisono.store.embedded import peer_table as addresses
+from unisono.store.embedded import peer_table as names
+from unisono.store.embedded.peer_table import (
+    Peer,
+    find_local_address,
+    parse_peers,
+    replace_loopback_addresses,
+)
 
 HERE, THERE = Peer("127.0.0.1", 7000), Peer("192.0.2.1", 7000)
 

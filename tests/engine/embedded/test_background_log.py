@@ -4,8 +4,8 @@ import logging
 import threading
 from contextvars import ContextVar
 
-from unisono.store.embedded import background_log
-from unisono.store.embedded.background_log import BackgroundLog
+from unisono.store.embedded import member_log as background_log
+from unisono.store.embedded.member_log import BackgroundLog
 
 request: ContextVar[str] = ContextVar("request", default="")
 

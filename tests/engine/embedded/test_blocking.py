@@ -14,7 +14,7 @@ from unisono import blocking
 from unisono._base.errors import ConnectionLost, LeaseLost, UsageError
 from unisono.blocking import Counter, Dict, Queue
 from unisono.cli.demo.local_cluster import await_members, make_daemons
-from unisono.store.embedded.loop_thread import _FairLock
+from unisono.store.embedded.blocking_api import _FairLock
 
 SECONDS_MAX = 60
 

@@ -10,9 +10,9 @@ import unisono
 from tests.engine.embedded.cluster import unique_addresses
 from unisono import Counter
 from unisono._base.errors import ConfigError
-from unisono.store.embedded import names, running_member
-from unisono.store.embedded.addresses import NotResolved, Peer
-from unisono.store.embedded.peer_table import PeerTable
+from unisono.store.embedded import peer_table as names
+from unisono.store.embedded import running_member
+from unisono.store.embedded.peer_table import NotResolved, Peer, PeerTable
 
 KEY = "0123456789abcdef" * 4
 

@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from unisono._base.errors import CsError, error_from_code
-from unisono.store.embedded import daemon_vote
+from unisono.store.embedded import server as daemon_vote
 
 
 async def test_refused_vote_is_repeated_until_root_allows_it(

@@ -16,7 +16,8 @@ from unisono._base.ids import SECOND, NodeId
 from unisono.engine.config.settings import Settings
 from unisono.engine.core import NodeCore
 from unisono.replication.links import Links
-from unisono.store.embedded import direct, running_member
+from unisono.store.embedded import member as direct
+from unisono.store.embedded import running_member
 
 
 async def open_counters(nodes: Sequence[unisono.Cluster]) -> list[Counter]:

@@ -27,7 +27,8 @@ from unisono.engine.diagnosis import Observer
 from unisono.engine.net.ust.context import PeersReceived
 from unisono.engine.net.ust.wire import Peers
 from unisono.engine.values import Reason
-from unisono.store.embedded import membership, names
+from unisono.store.embedded import peer_table as names
+from unisono.store.embedded import running_member as membership
 from unisono.store.embedded.node import EmbeddedNode
 from unisono.store.embedded.peer_table import PeerTable
 from unisono.store.embedded.running_member import _MemberHandle

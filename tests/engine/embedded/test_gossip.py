@@ -6,8 +6,7 @@ import pytest
 
 from tests.support.cases import one_in
 from unisono._base.ids import NodeId
-from unisono.store.embedded.addresses import Peer
-from unisono.store.embedded.peer_table import EXPIRY_SECONDS, PeerTable, node_id_of
+from unisono.store.embedded.peer_table import EXPIRY_SECONDS, Peer, PeerTable, node_id_of
 
 SIZE = 5
 JOIN = Peer("10.0.0.1", 7000)

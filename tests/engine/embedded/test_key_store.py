@@ -10,7 +10,7 @@ from unisono._os.linux import key_file
 from unisono._os.linux.files import write_atomically
 from unisono.engine.net.ust.authkeys import Authkey, Authkeys
 from unisono.replication.store import open_store
-from unisono.store.embedded.key_store import MemberKeyStore
+from unisono.store.embedded.running_member import MemberKeyStore
 from unisono.store.server.keyring import Keyring
 
 OLD, NEW, OTHER = (Authkey.from_bytes(bytes([number]) * 128, "") for number in range(3))

@@ -8,12 +8,10 @@ import pytest
 from tests.engine.embedded.test_peer_table import OTHERS, SEED, make_members
 from unisono._base.ids import MS, NodeId
 from unisono.engine.config.timers import recommended_timeout_ns
-from unisono.store.embedded import membership
+from unisono.store.embedded import running_member as membership
 from unisono.store.embedded.member import Member
-from unisono.store.embedded.membership import PeerTracker
-from unisono.store.embedded.names import NameResolver
-from unisono.store.embedded.peer_table import node_id_of
-from unisono.store.embedded.settings import make_settings
+from unisono.store.embedded.peer_table import NameResolver, node_id_of
+from unisono.store.embedded.running_member import PeerTracker, make_settings
 
 
 class FormingMember:

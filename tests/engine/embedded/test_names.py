@@ -5,9 +5,8 @@ import threading
 
 import pytest
 
-from unisono.store.embedded import names
-from unisono.store.embedded.addresses import Peer
-from unisono.store.embedded.names import NameResolver
+from unisono.store.embedded import peer_table as names
+from unisono.store.embedded.peer_table import NameResolver, Peer
 
 PEER = Peer("hangs.test", 7001)
 

@@ -4,8 +4,13 @@ import pytest
 
 from unisono._base.errors import UsageError
 from unisono._base.limits import NODES_MAX
-from unisono.store.embedded.addresses import Peer
-from unisono.store.embedded.peer_table import EXPIRY_SECONDS, MISSING_MAX, PeerTable, node_id_of
+from unisono.store.embedded.peer_table import (
+    EXPIRY_SECONDS,
+    MISSING_MAX,
+    Peer,
+    PeerTable,
+    node_id_of,
+)
 
 OWN, SEED = Peer("127.0.0.1", 7000), Peer("10.0.0.1", 7000)
 OTHERS = [Peer(f"10.0.0.{host}", 7000) for host in (2, 3, 4)]

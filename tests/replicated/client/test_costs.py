@@ -11,7 +11,7 @@ from unittest.mock import Mock
 
 from tests.replicated.client.test_calls import Site, simulated
 from unisono import Queue, blocking
-from unisono.store.server.gateway.pipe import open_pipe
+from unisono.store.server.gateway.server import open_pipe
 from unisono.store.wire import messages
 
 

@@ -10,8 +10,8 @@ import pytest
 import unisono
 from tests.replicated.support.lab import Members, open_items, read_all, run_alone, simulate
 from unisono import Dict, Unavailable, UsageError
-from unisono.store.client.aio.key_mirror import DictMirror
-from unisono.store.server import key_watches
+from unisono.store.client.aio.dictionary import DictMirror
+from unisono.store.server import watches as key_watches
 from unisono.store.state import tables
 from unisono.testing import Store
 
@@ -127,7 +127,7 @@ def test_each_lock_needs_a_catch_up() -> None:
 
 
 def test_blocking_mirror_catches_up_inside_a_lock(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("unisono.store.client.sync.key_mirror.spawn", lambda *_: None)
+    monkeypatch.setattr("unisono.store.client.sync.dictionary.spawn", lambda *_: None)
     with Store() as store, store.connect_blocking() as cluster:
         items = cluster.open("items", Dict)
         with items.mirror(max_staleness=math.inf) as local:

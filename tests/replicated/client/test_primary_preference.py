@@ -8,7 +8,7 @@ import pytest
 import unisono
 from tests.replicated.support.simulated_members import Members
 from unisono.store.client.remote import channel
-from unisono.store.client.remote.scout import FIRST_SEARCH_ANSWERS, SEARCH_ANSWERS_MIN
+from unisono.store.client.remote.core import FIRST_SEARCH_ANSWERS, SEARCH_ANSWERS_MIN
 from unisono.store.server.gateway.connection import Connection
 from unisono.testing import Cluster
 

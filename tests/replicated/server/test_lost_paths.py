@@ -13,7 +13,7 @@ import unisono
 from tests.replicated.server.gateway.test_authentication import HOST, Site, visit
 from unisono._base.errors import ConfigError, StorageError
 from unisono.replication import store
-from unisono.store.server.gateway import local_socket
+from unisono.store.server.gateway import listeners as local_socket
 
 
 @pytest.fixture(autouse=True)

@@ -8,7 +8,9 @@ from typing import Any
 import pytest
 
 from tests.replicated.support.lab import NAME, Requests, list_events, restore
-from unisono.store.state import sorted_list, tables, timers, watch_history
+from unisono.store.state import dictionary as watch_history
+from unisono.store.state import tables, timers
+from unisono.store.state import tables as sorted_list
 from unisono.store.state.catalog import Catalog
 from unisono.store.state.dictionary import DictState
 from unisono.store.state.operations import Tick

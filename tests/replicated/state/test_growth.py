@@ -17,7 +17,7 @@ from unisono import Dict
 from unisono._base.limits import KIB, MIB
 from unisono.replication.protocol.storage import RecordAssembler, cut_into_chunks
 from unisono.store import limits
-from unisono.store.server.key_watches import read_changes
+from unisono.store.server.watches import read_changes
 from unisono.store.state import heap, object_table, tables
 from unisono.store.state.catalog import Catalog
 from unisono.store.state.operations import Delete, Evict, Expire, SetQuota, Tick

@@ -9,7 +9,8 @@ from tests.mutants.mutant import Mutant
 from tests.replicated.state.queue_model import QueueModel
 from unisono.replication.levels import LEVELS
 from unisono.store import limits
-from unisono.store.state import job_queue, sorted_list
+from unisono.store.state import job_queue
+from unisono.store.state import tables as sorted_list
 from unisono.store.state.commands import CommandContext
 from unisono.store.state.job_queue import JobIndexes, QueueState
 from unisono.store.state.leases import LeaseTable

@@ -10,8 +10,7 @@ from unisono import QuotaExceeded, UnisonoError, UsageError
 from unisono.store import limits
 from unisono.store.state.effects import Effect, Wake
 from unisono.store.state.leases import LeaseTable
-from unisono.store.state.lock_records import TICKET_BYTES
-from unisono.store.state.lock_table import KIND, LockTable, decode_rows
+from unisono.store.state.lock_table import KIND, TICKET_BYTES, LockTable, decode_rows
 from unisono.store.wire import messages
 
 ONE, TWO, THREE = LEASES = 1, 2, 3

@@ -19,8 +19,9 @@ from unisono._base.limits import KIB, MIB
 from unisono.replication.protocol.local_state import WriteQueue
 from unisono.replication.protocol.settings import ReplicaSettings, Space, Tuning
 from unisono.replication.protocol.storage import AppendEntries, StageChunk, Transaction, Volume
-from unisono.store.server import capacity, member
-from unisono.store.state import watch_history
+from unisono.store.server import member
+from unisono.store.server import member as capacity
+from unisono.store.state import dictionary as watch_history
 from unisono.store.state.catalog import Catalog
 from unisono.testing import Cluster, simulated_disk
 

@@ -20,8 +20,9 @@ from tests.replicated.support.lab import (
     simulate,
 )
 from unisono import Compacted, Dict, LeaseLost, Put, QuotaExceeded, blocking
-from unisono.store.server import key_watches
-from unisono.store.state import dictionary, tables, timers, watch_history
+from unisono.store.server import watches as key_watches
+from unisono.store.state import dictionary, tables, timers
+from unisono.store.state import dictionary as watch_history
 from unisono.testing import Store
 
 

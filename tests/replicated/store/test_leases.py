@@ -29,8 +29,7 @@ from unisono.store import limits
 from unisono.store.client.keeper import Keeper
 from unisono.store.server import lease_expiry
 from unisono.store.server.member import choose_lease
-from unisono.store.state.lock_records import LockQueue, Ticket
-from unisono.store.state.lock_table import LockTable
+from unisono.store.state.lock_table import LockQueue, LockTable, Ticket
 
 GRACE = 3.0
 

@@ -16,8 +16,8 @@ import pytest
 import unisono
 from unisono import CommitUnknown, Job, LeaseLost, Queue, QuotaExceeded, Unavailable, UsageError
 from unisono.store import limits
-from unisono.store.client.aio.reservation import Consumer
-from unisono.store.server.idle_consumers import OFFER_SECONDS
+from unisono.store.client.aio.job_queue import Consumer
+from unisono.store.server.watches import OFFER_SECONDS
 from unisono.store.state.catalog import Catalog
 from unisono.testing import Cluster, Process
 

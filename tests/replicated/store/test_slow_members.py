@@ -23,7 +23,7 @@ from unisono._base.ids import NodeId
 from unisono._base.limits import KIB, MIB
 from unisono.replication.protocol.settings import ReplicaSettings, Tuning
 from unisono.store.server import member
-from unisono.store.server.renewals import _RenewalRequest
+from unisono.store.server.lease_expiry import _RenewalRequest
 
 VALUE_BYTES: Final = 50_000
 VALUES_PER_ROUND: Final = 40

@@ -20,10 +20,9 @@ from unisono.replication.protocol.client import CommitCallback
 from unisono.replication.protocol.configuration import TOKEN_GAP
 from unisono.replication.protocol.log import LogEntry
 from unisono.store.client.aio.route import Route
-from unisono.store.client.destination import Destination
+from unisono.store.client.url import Destination
 from unisono.store.server.clients import Principal
-from unisono.store.server.gateway.pipe import PipeEnd
-from unisono.store.server.gateway.server import Gateway
+from unisono.store.server.gateway.server import Gateway, PipeEnd
 from unisono.store.server.keyring import Keyring
 from unisono.store.server.member import LEASE_SECONDS, Member, MemberSettings
 from unisono.store.wire.permissions import UNRESTRICTED

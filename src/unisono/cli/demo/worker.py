@@ -17,8 +17,7 @@ from typing import Final
 import unisono
 from unisono.cli.demo.source import Item, read_items
 from unisono.cli.demo.store import Report, Store, digest_items, encode_item
-from unisono.store.embedded.addresses import parse_peers
-from unisono.store.embedded.peer_table import node_id_of
+from unisono.store.embedded.peer_table import node_id_of, parse_peers
 
 GROUP: Final = "unisono-demo"
 REPORT_INTERVAL_SECONDS: Final = 0.05

@@ -11,7 +11,7 @@ from celery import current_task
 from unisono import blocking
 from unisono.contrib._chunks import LargeValues
 from unisono.contrib._common import find_connection, to_url
-from unisono.store.client.deadlines import seconds_left
+from unisono.store.client.fences import seconds_left
 
 T = TypeVar("T")
 

@@ -7,15 +7,27 @@ it. So do the transports of a web server, which is why it cannot simply stay the
 
 from __future__ import annotations
 
+import sys
 import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from contextvars import Context, ContextVar
-from typing import Final
+from contextvars import Context, ContextVar, copy_context
+from datetime import timedelta
+from functools import partial
+from math import inf
+from typing import Any, Final, TypeVar
 
 from msgspec import Struct
 
 from unisono._base.errors import UsageError
+from unisono._base.ids import to_seconds
+from unisono._os.lease_host import lease_host
+from unisono.store import limits
+from unisono.store.wire.messages import NAME_BYTES_MAX
+from unisono.store.wire.values import encode_value
+
+# -- Fences ----------------------------------------------------------------------------------------
+
 
 TOKEN_MAX: Final = 2**63 - 1
 
@@ -160,3 +172,180 @@ def unfenced() -> Iterator[None]:
         yield
     finally:
         _suspended.set(previous)
+
+
+# -- Exit watch ------------------------------------------------------------------------------------
+# Clean-up for a `with` statement whose `__exit__` is aborted before its first line.
+#
+# Python may run a signal handler on entering any function, where no `try` catches its exception
+# (PEP 419). But the statement holds the only reference to the bound `__exit__`, and drops it however
+# it ends. A weak reference reports that.
+
+
+_Class = TypeVar("_Class", bound=type[Any])
+
+
+class _Exit:
+    """A method that records where it was last looked up."""
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        self._function = function
+
+    def __get__(self, manager: Any, _owner: object = None) -> Callable[..., Any]:
+        if manager is None:
+            return self._function
+        bound = partial(self._function, manager)  # a bound method would be dropped before the call
+        frame = sys._getframe(1)
+        manager._last_exit = (id(frame), frame.f_lineno), weakref.ref(bound)
+        return bound
+
+
+def watched_exit(cls: _Class) -> _Class:
+    """Prepare a class for `watch_exit`, if it is a blocking context manager."""
+    if hasattr(cls, "__exit__"):
+        cls.__exit__, cls._last_exit = _Exit(cls.__exit__), (None, None)
+    return cls
+
+
+def watch_exit(manager: Any, callback: Callable[[Any], object]) -> object:
+    """Run `callback` when the `with` statement ends, unless the result has been dropped by then.
+
+    Call this directly from `__enter__`. It does nothing unless a `with` statement has called that.
+    """
+    (location, reference), frame = manager._last_exit, sys._getframe(1).f_back
+    if frame is None or location != (id(frame), frame.f_lineno) or (bound := reference()) is None:
+        return None
+    return weakref.ref(bound, callback)
+
+
+# -- Lock checks -----------------------------------------------------------------------------------
+# The validation of the arguments of locks and barriers.
+
+
+KIND: Final = "locks"
+
+
+def check_name(name: object) -> str:
+    """Return `name` as a plain string. Raises UsageError if it is not a valid name."""
+    if not isinstance(name, str):
+        raise UsageError(f"name must be a string, got {name!r}")
+    try:
+        size = len(name.encode())
+    except UnicodeEncodeError:
+        raise UsageError(f"name must be valid Unicode, got {name!r}") from None
+    if size > NAME_BYTES_MAX:
+        raise UsageError(f"name too long: {size} bytes (maximum {NAME_BYTES_MAX})")
+    return str.__str__(name)
+
+
+def check_count(argument: str, count: object) -> int:
+    """Return a number of permits or parties. Raises UsageError if it is out of range."""
+    if not (isinstance(count, int) and 1 <= count <= limits.PERMITS_MAX):
+        raise UsageError(f"{argument} must be from 1 to {limits.PERMITS_MAX}, got {count!r}")
+    return int(count)
+
+
+def check_seconds(argument: str, value: object, *, may_be_zero: bool = True) -> float | None:
+    """Return a duration or None. Raises UsageError if it is neither."""
+    if value is None:
+        return None
+    value = to_seconds(value)
+    if isinstance(value, int | float) and (value > 0 or (may_be_zero and value == 0)):
+        return min(value, limits.TTL_SECONDS_MAX)
+    sign = "non-negative" if may_be_zero else "positive"
+    raise UsageError(f"{argument} must be a {sign} number of seconds or None, got {value!r}")
+
+
+def check_value(value: object) -> bytes:
+    """Encode a holder's value. Raises UsageError if that is impossible or it is too large."""
+    data, size_max = encode_value(value), limits.LOCK_VALUE_BYTES_MAX
+    if len(data) > size_max:
+        raise UsageError(f"value too large: {len(data)} bytes (maximum {size_max})")
+    return data
+
+
+# -- Deadlines -------------------------------------------------------------------------------------
+# The deadline that a block sets for the calls in it.
+
+
+class _Scope:
+    """A `timeout` block. A task that outlives the block is no longer bound by it."""
+
+    def __init__(self, deadline: float, outer: "_Scope | None") -> None:
+        self.deadline: float | None = deadline
+        self.outer = outer
+
+
+_scope: Final[ContextVar[_Scope | None]] = ContextVar("unisono_deadline", default=None)
+current_scope: Final = _scope.get
+"""Returns None outside of all `timeout` blocks, without running any Python code."""
+
+
+@contextmanager
+def timeout(seconds: float | timedelta | None) -> Iterator[None]:
+    """Give the calls in a `with` block one deadline, in place of the connection's timeout.
+
+    The deadline also applies to calls that otherwise wait indefinitely, such as acquiring a lock.
+    It does not apply to groups. In nested blocks the earliest deadline wins.
+
+    Args:
+        seconds: The time limit for the whole block, in seconds. None lets calls wait indefinitely.
+
+    Raises:
+        Unavailable: From a call that runs out of time and has certainly had no effect.
+        CommitUnknown: From a write that runs out of time after it was sent.
+        UsageError: If `seconds` is not a number.
+
+    Example:
+        >>> try:
+        ...     with unisono.timeout(0.5):
+        ...         await cluster.barrier("nobody else", 2).wait()
+        ... except unisono.Unavailable:
+        ...     print("timed out")
+        timed out
+    """
+    seconds = to_seconds(seconds)
+    if seconds is not None and not is_duration(seconds, -inf):
+        raise UsageError(f"invalid timeout {seconds!r}: expected a number of seconds, or None")
+    outer = _scope.get()
+    while outer is not None and outer.deadline is None:
+        outer = outer.outer
+    scope = _Scope(inf if seconds is None else lease_host.get().now() + seconds, outer)
+    _scope.set(scope)
+    try:
+        yield
+    finally:
+        scope.deadline = None
+        _scope.set(outer)
+
+
+def is_duration(value: object, low: float, high: float = inf) -> bool:
+    """Return True if `value` is a number of seconds above `low` and up to `high`."""
+    return isinstance(value, int | float) and type(value) is not bool and low < value <= high
+
+
+def current_deadline() -> float | None:
+    """Return the deadline of the enclosing blocks on the lease clock, or None outside of any."""
+    scope, deadline = _scope.get(), None
+    while scope is not None:
+        if scope.deadline is not None and (deadline is None or scope.deadline < deadline):
+            deadline = scope.deadline
+        scope = scope.outer
+    return deadline
+
+
+def seconds_left(seconds: float | None = None) -> float | None:
+    """Return `seconds`, or less if an enclosing block ends sooner. None means no limit."""
+    deadline = current_deadline()
+    if deadline is None or deadline == inf:
+        return seconds
+    left = max(deadline - lease_host.get().now(), 0.0)
+    return left if seconds is None else min(left, seconds)
+
+
+def context_without_deadline() -> Context:
+    """Return a copy of the calling context, without its deadline and its fences."""
+    context = copy_context()
+    context.run(_scope.set, None)
+    context.run(clear)
+    return context

@@ -5,11 +5,13 @@ exist or which processes run: two programs on a host would then reach different 
 when they started, and both could hold the same lock.
 """
 
+from __future__ import annotations
+
 import os
 import shlex
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypedDict
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypedDict
 from urllib.parse import quote, unquote
 
 from unisono._base.errors import UsageError
@@ -17,6 +19,13 @@ from unisono._os.trusted_path import find_own_directory
 from unisono.engine.client.instance import find_instance
 from unisono.store.client.member_options import DEFAULT_NAMESPACE, parse_member_options
 from unisono.store.wire.addresses import UNIX, parse_address
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
+
+
+# -- Url -------------------------------------------------------------------------------------------
+
 
 URL_VARIABLE: Final = "UNISONO_URL"
 TEST_URL_VARIABLE: Final = "UNISONO_TEST_URL"
@@ -189,3 +198,51 @@ def _parse_options(query: str, given: Mapping[str, Any], *, is_daemon: bool) -> 
 def _invalid(url: object) -> UsageError:
     expected = "tls://HOST:PORT,...[/NAMESPACE], unix:PATH or daemon:[INSTANCE]"
     return UsageError(f"invalid URL {url!r}: expected {expected}")
+
+
+# -- Destination -----------------------------------------------------------------------------------
+# The settings from which both APIs create a session.
+
+
+TIMEOUT_SECONDS: Final = 10.0
+
+
+class Destination(NamedTuple):
+    """The members that `url` names, or else the one in this process."""
+
+    timeout: float | None
+    lease: float | None
+    url: Url | None = None
+    credentials: str | os.PathLike[str] | SSLContext | None = None
+
+    @property
+    def is_embedded(self) -> bool:
+        """Whether the member runs in this process."""
+        return self.url is None
+
+    @property
+    def addresses(self) -> tuple[str, ...]:
+        """The addresses to dial. That of an embedded member only appears in messages."""
+        return self.url.addresses if self.url else ("the member in this process",)
+
+    @property
+    def session_options(self) -> dict[str, Any]:
+        """The keyword arguments of a `Session`."""
+        options: dict[str, Any] = {"timeout": self.timeout, "lease": self.lease}
+        if self.url:
+            options |= {"namespace": self.url.namespace, "advice": self.url.advise()}
+        return options
+
+    @property
+    def label(self) -> str:
+        """How messages refer to the members."""
+        return ", ".join(self.addresses)
+
+    def explain_missing_member(self) -> str:
+        """Return why a call that needs a running member in this process fails."""
+        if self.is_embedded:
+            return "the embedded member is not running: use it inside its `with` or `async with`"
+        return (
+            f"this call needs embedded(), but the process is a client of {self.label}: use "
+            "`unisono admin` or the options of `unisono member` instead"
+        )

@@ -20,7 +20,7 @@ from unisono.store.server.certificates import (
     read_identity,
     read_permissions,
 )
-from unisono.store.server.gateway.access import name_serial, read_revoked, revoked_path
+from unisono.store.server.gateway.listeners import name_serial, read_revoked, revoked_path
 from unisono.store.wire.permissions import LEVELS, READ_WRITE, Permissions
 
 DAYS_DEFAULT: Final = 365

@@ -9,8 +9,8 @@ from datetime import timedelta
 from unisono._base.errors import UsageError
 from unisono._base.ids import to_seconds
 from unisono.store.client.aio.cluster import Cluster
-from unisono.store.client.destination import TIMEOUT_SECONDS, Destination
 from unisono.store.client.member_options import DEFAULT_NAMESPACE
+from unisono.store.client.url import TIMEOUT_SECONDS, Destination
 from unisono.store.embedded.route import EmbeddedRoute
 from unisono.store.embedded.server import Server
 

@@ -19,7 +19,7 @@ from unisono._os import forks
 from unisono._os.socket_driver import Socket, WatchedSocket
 from unisono.engine.client.aio.node import Node
 from unisono.store.client.aio.route import Route
-from unisono.store.client.destination import Destination
+from unisono.store.client.url import Destination
 from unisono.store.embedded.preload import METRICS_MODULES, preload
 from unisono.store.embedded.server import Server
 from unisono.store.server.clients import ServeOptions

@@ -6,24 +6,24 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from pathlib import Path
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, Final, Self
 
 from unisono._base.errors import ClusterError, CsError, UsageError
 from unisono._os.linux.key_file import choose_key
 from unisono.engine.client.aio.node import Node
-from unisono.store.client.destination import TIMEOUT_SECONDS
+from unisono.engine.client.core import Core
+from unisono.engine.client.stream import BatchingCore
 from unisono.store.client.member_options import DEFAULT_NAMESPACE, parse_member_options
-from unisono.store.client.url import DAEMON, Url, resolve_url
-from unisono.store.embedded.daemon_vote import DaemonVote
+from unisono.store.client.url import DAEMON, TIMEOUT_SECONDS, Url, resolve_url
 from unisono.store.embedded.node import EmbeddedNode
 from unisono.store.embedded.peer_table import PeerTable
 from unisono.store.embedded.preload import GATEWAY_MODULES, MEMBER_MODULES, RING_MODULES, preload
-from unisono.store.embedded.running_member import MemberSpec
-from unisono.store.embedded.settings import parse_failover
+from unisono.store.embedded.running_member import MemberSpec, parse_failover
 from unisono.store.server.clients import ServeOptions
 from unisono.store.server.keyring import Keyring
 
@@ -31,6 +31,55 @@ if TYPE_CHECKING:
     from unisono.replication.interfaces import MemberHost
     from unisono.store.server.gateway.server import Gateway
     from unisono.store.server.member import Member
+
+
+# -- Daemon vote -----------------------------------------------------------------------------------
+# Tells `unisonod` whether the member beside it can vote, so that its ring keeps a quorum.
+
+
+LOG: Final = logging.getLogger("unisono")
+RETRY_SECONDS: Final = 1.0
+
+
+class DaemonVote:
+    """Sends the latest vote on the node's connection. The daemon forgets it when that closes."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._quorum = 0
+        self._is_due = asyncio.Event()
+
+    def report(self, quorum: int) -> None:
+        """Have `ReplicaCore.voting_quorum` sent."""
+        self._quorum = quorum
+        self._is_due.set()
+
+    async def run(self) -> None:
+        """Send each change until cancelled. Repeat a refused one, since root may yet allow it."""
+        is_refused = False
+        while await self._is_due.wait():
+            self._is_due.clear()
+            try:
+                await self._node._query(self._request)
+                is_refused = False
+            except ClusterError as error:
+                if error.code is CsError.ACCESS and not is_refused:
+                    is_refused = True
+                    LOG.warning(
+                        "The daemon ignores this member when it chooses the nodes of its ring: if "
+                        "totem.failover_timeout is set, run `unisono member --daemon --admit USER` "
+                        "as root"
+                    )
+                if error.code is not CsError.NOT_SUPPORTED:
+                    await asyncio.sleep(RETRY_SECONDS)
+                    self._is_due.set()
+
+    def _request(self, core: Core) -> int:
+        assert isinstance(core, BatchingCore)
+        return core.request_vote(self._quorum)
+
+
+# -- Server ----------------------------------------------------------------------------------------
 
 
 class Server:

@@ -24,8 +24,7 @@ from unisono._base.errors import QuotaExceeded, UsageError
 from unisono.store import limits
 from unisono.store.state.commands import ObjectState, command, query
 from unisono.store.state.leases import LeaseTable
-from unisono.store.state.sorted_list import SortedList
-from unisono.store.state.tables import NUMBER_BYTES, NumberTable
+from unisono.store.state.tables import NUMBER_BYTES, NumberTable, SortedList
 from unisono.store.state.timers import DUE, TIMER_COLUMNS, Timer, Timers
 from unisono.store.wire.keys import validate_number, validate_ttl
 from unisono.store.wire.values import decode_for_display

@@ -26,9 +26,9 @@ from unisono.store.client.aio.session import Session
 from unisono.store.client.remote import channel, dial
 from unisono.store.commands import credentials
 from unisono.store.server import keyring as member_keyring
-from unisono.store.server.admin import key_rotation
+from unisono.store.server.admin import live as key_rotation
 from unisono.store.server.certificates import NEVER, Authority
-from unisono.store.server.gateway import limits
+from unisono.store.server.gateway import budget as limits
 from unisono.store.wire.permissions import UNRESTRICTED
 
 NEW = KEY[::-1]

@@ -32,9 +32,11 @@ from unisono.store.client.keeper import Keeper
 from unisono.store.client.remote import dial
 from unisono.store.commands import credentials as command
 from unisono.store.server.certificates import NEVER, Authority
-from unisono.store.server.gateway import access, limits, listeners, server
+from unisono.store.server.gateway import budget as limits
+from unisono.store.server.gateway import listeners, server
+from unisono.store.server.gateway import listeners as access
 from unisono.store.server.gateway.budget import Budget
-from unisono.store.server.gateway.handshakes import Handshakes, _Handshake
+from unisono.store.server.gateway.listeners import Handshakes, _Handshake
 from unisono.store.server.gateway.server import Gateway
 from unisono.store.wire import tls
 

@@ -19,8 +19,9 @@ from unisono._base.ids import Pid
 from unisono.store.commands import credentials as command
 from unisono.store.server.certificates import NEVER, Authority, read_permissions
 from unisono.store.server.clients import EMBEDDED_NAME, name_certificate
-from unisono.store.server.gateway import connection, listeners, reads, writes
-from unisono.store.server.gateway.access import UnixAccounts
+from unisono.store.server.gateway import connection, listeners, writes
+from unisono.store.server.gateway import connection as reads
+from unisono.store.server.gateway.listeners import UnixAccounts
 from unisono.store.state.operations import Evict
 from unisono.store.wire import tls
 from unisono.store.wire.permissions import READ_WRITE, UNRESTRICTED, Permissions, parse_uris

@@ -15,7 +15,8 @@ from unisono._base.errors import WireError
 from unisono.store import limits as _limits
 from unisono.store.limits import COMMANDS_PER_BATCH_MAX
 from unisono.store.server import queries
-from unisono.store.server.gateway import limits, writes
+from unisono.store.server.gateway import budget as limits
+from unisono.store.server.gateway import writes
 from unisono.store.server.gateway.server import Gateway
 from unisono.store.server.queries import Need
 from unisono.store.state import collection_types

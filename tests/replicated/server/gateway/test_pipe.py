@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 import unisono
-from unisono.store.server.gateway.pipe import UNREAD_WRITES_MAX, open_pipe
+from unisono.store.server.gateway.server import UNREAD_WRITES_MAX, open_pipe
 
 
 async def test_pipe_applies_back_pressure_and_delivers_everything_before_the_end() -> None:

@@ -8,7 +8,7 @@ import pytest
 import unisono
 from tests.replicated.support.real_members import members
 from unisono import Counter
-from unisono.store.server.gateway.reads import Reads
+from unisono.store.server.gateway.connection import Reads
 
 
 async def test_read_sees_the_last_write_and_adds_no_log_entry(tmp_path: Path) -> None:

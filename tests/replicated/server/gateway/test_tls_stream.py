@@ -9,7 +9,7 @@ import pytest
 
 from tests.replicated.server.gateway.test_authentication import KEY, Site
 from tests.support.allocations import allocating_less_than
-from unisono.store.server.gateway.access import create_member_context
+from unisono.store.server.gateway.listeners import create_member_context
 from unisono.store.wire import tls
 
 Pair = tuple[tls.TlsStream, tls.TlsStream]

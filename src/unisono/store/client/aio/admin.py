@@ -20,8 +20,8 @@ from unisono._base.errors import (
     UsageError,
 )
 from unisono._base.ids import to_seconds
-from unisono.store.client.aio.lock_admin import break_lock, list_locks
-from unisono.store.client.deadlines import seconds_left
+from unisono.store.client.aio.locks import break_lock, list_locks
+from unisono.store.client.fences import seconds_left
 from unisono.store.server.clients import ServeOptions
 from unisono.store.wire.addresses import UNIX
 
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from unisono.store.server.admin.live import StoreAdmin
     from unisono.store.server.admin.overview import MemoryQuota, Overview
     from unisono.store.state.catalog import ObjectInfo
-    from unisono.store.wire.lock_info import LockInfo
+    from unisono.store.wire.payloads import LockInfo
 
 T = TypeVar("T")
 

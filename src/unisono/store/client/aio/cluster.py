@@ -10,10 +10,9 @@ from unisono._base.errors import UsageError
 from unisono._base.ids import to_seconds
 from unisono.store.client import fences
 from unisono.store.client.aio.admin import Admin
-from unisono.store.client.aio.barriers import Barrier
 from unisono.store.client.aio.handles import create_handle
 from unisono.store.client.aio.lease import Lease, grant_lease
-from unisono.store.client.aio.locks import Lock, fenced
+from unisono.store.client.aio.locks import Barrier, Lock, fenced
 
 if TYPE_CHECKING:
     from unisono.engine.client.aio.group import Group

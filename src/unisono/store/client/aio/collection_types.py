@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Generic
 
-from unisono.store.client.aio.key_watch import Scan
+from unisono.store.client.aio.dictionary import Scan
 from unisono.store.client.aio.primitives import Call
 from unisono.store.client.remote.requests import Destination, encode_name
 from unisono.store.wire.values import K, create_codecs

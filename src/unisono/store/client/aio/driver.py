@@ -27,12 +27,18 @@ from unisono._base.holds import RENEWALS_PER_LEASE
 from unisono._os import forks, leaks, native
 from unisono._os.socket_driver import Socket, WatchedSocket
 from unisono.store.client.aio.primitives import Call, CommandFuture, Deferred, LoopWaiter
-from unisono.store.client.deadlines import context_without_deadline
+from unisono.store.client.fences import context_without_deadline
 from unisono.store.client.remote.channel import Channel
 from unisono.store.client.remote.dial import Dial, Dialer, PlainStream, Steps, Wait, dialer
-from unisono.store.client.remote.driver import TIMER_SECONDS_MIN, BaseDriver, T, Ts
+from unisono.store.client.remote.driver import (
+    READ_BYTES,
+    TIMER_SECONDS_MIN,
+    BaseDriver,
+    PolledTransport,
+    T,
+    Ts,
+)
 from unisono.store.client.remote.requests import ClientQuery, Command, Condition
-from unisono.store.client.remote.transport import READ_BYTES, PolledTransport
 
 STANDBY_POLL_SECONDS: Final = 0.05
 LATENESS_SECONDS_MAX: Final = 0.5

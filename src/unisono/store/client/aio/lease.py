@@ -16,7 +16,7 @@ from unisono._base.holds import (
     LeaseState,
 )
 from unisono.store.client.aio.session import Session
-from unisono.store.client.deadlines import is_duration, seconds_left
+from unisono.store.client.fences import is_duration, seconds_left
 from unisono.store.client.remote.requests import CLOSED
 from unisono.store.limits import TTL_SECONDS_MAX
 

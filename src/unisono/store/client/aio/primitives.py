@@ -16,7 +16,7 @@ from msgspec import Struct
 
 from unisono._os import native
 from unisono._os.loss_guard import LossGuard, call_on
-from unisono.store.client.deadlines import context_without_deadline
+from unisono.store.client.fences import context_without_deadline
 
 __all__ = ["IS_BLOCKING", "Call", "Event", "LossGuard", "current_owner", "defer", "sleep", "spawn"]
 

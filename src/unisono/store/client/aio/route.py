@@ -12,8 +12,8 @@ from unisono.store.client.aio.session import Session
 
 if TYPE_CHECKING:
     from unisono.engine.client.aio.node import Node
-    from unisono.store.client.destination import Destination
     from unisono.store.client.remote.dial import Dial
+    from unisono.store.client.url import Destination
     from unisono.store.server.clients import ServeOptions
     from unisono.store.server.member import Member
 

@@ -16,7 +16,7 @@ from unisono._os import forks
 from unisono.store.client import fences
 from unisono.store.client.aio.driver import Driver
 from unisono.store.client.aio.primitives import Call, Event, current_owner
-from unisono.store.client.deadlines import current_deadline, current_scope, is_duration
+from unisono.store.client.fences import current_deadline, current_scope, is_duration
 from unisono.store.client.remote.core import ClientTimer
 from unisono.store.client.remote.requests import (
     CLOSED,

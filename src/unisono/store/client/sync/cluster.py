@@ -11,10 +11,9 @@ from unisono._base.errors import UsageError
 from unisono._base.ids import to_seconds
 from unisono.store.client import fences
 from unisono.store.client.sync.admin import Admin
-from unisono.store.client.sync.barriers import Barrier
 from unisono.store.client.sync.handles import create_handle
 from unisono.store.client.sync.lease import Lease, grant_lease
-from unisono.store.client.sync.locks import Lock, fenced
+from unisono.store.client.sync.locks import Barrier, Lock, fenced
 
 if TYPE_CHECKING:
     from unisono.engine.client.sync.group import Group

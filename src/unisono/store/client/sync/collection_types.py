@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Generic
 
 from unisono.store.client.remote.requests import Destination, encode_name
-from unisono.store.client.sync.key_watch import Scan
+from unisono.store.client.sync.dictionary import Scan
 from unisono.store.wire.values import K, create_codecs
 
 if TYPE_CHECKING:

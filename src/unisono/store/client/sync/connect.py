@@ -8,10 +8,15 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Unpack
 
 from unisono._base.ids import to_seconds
-from unisono.store.client.destination import TIMEOUT_SECONDS, Destination
 from unisono.store.client.sync.cluster import Cluster
 from unisono.store.client.sync.route import Route
-from unisono.store.client.url import CREDENTIALS_VARIABLE, Options, resolve_url
+from unisono.store.client.url import (
+    CREDENTIALS_VARIABLE,
+    TIMEOUT_SECONDS,
+    Destination,
+    Options,
+    resolve_url,
+)
 
 if TYPE_CHECKING:
     from ssl import SSLContext

@@ -26,12 +26,11 @@ from msgspec import Struct
 from unisono._base.errors import UsageError
 from unisono._base.limits import KIB
 from unisono._os import forks, native
-from unisono.store.client.deadlines import timeout
+from unisono.store.client.fences import timeout
 from unisono.store.client.remote.channel import TICK_SECONDS, Channel
 from unisono.store.client.remote.dial import Wait
-from unisono.store.client.remote.driver import BaseDriver, T, Ts
+from unisono.store.client.remote.driver import READ_BYTES, BaseDriver, PolledTransport, T, Ts
 from unisono.store.client.remote.requests import ClientQuery, Command, Condition
-from unisono.store.client.remote.transport import READ_BYTES, PolledTransport
 
 WAIT_SECONDS_MAX: Final = 1.0
 """How soon a waiter notices that its wake-up was lost to a signal handler's exception."""

@@ -12,7 +12,7 @@ from unisono.store.client.sync.session import Session
 
 if TYPE_CHECKING:
     from unisono.engine.client.sync.node import Node
-    from unisono.store.client.destination import Destination
+    from unisono.store.client.url import Destination
     from unisono.store.server.clients import ServeOptions
     from unisono.store.server.member import Member
 

@@ -15,7 +15,7 @@ from unisono._base.errors import LeaseLost, Unavailable, UnisonoError, UsageErro
 from unisono._base.holds import Hold, LeaseState
 from unisono._os import forks
 from unisono.store.client import fences
-from unisono.store.client.deadlines import current_deadline, current_scope, is_duration
+from unisono.store.client.fences import current_deadline, current_scope, is_duration
 from unisono.store.client.remote.core import ClientTimer
 from unisono.store.client.remote.requests import (
     CLOSED,

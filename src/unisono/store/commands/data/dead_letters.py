@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from unisono._os.command import CommandParser
 from unisono.store.client.aio.job_queue import Queue
-from unisono.store.client.job import Job
+from unisono.store.client.entries import Job
 from unisono.store.commands.client_command import STATUSES, Call, add_connection, run_client
 from unisono.store.commands.data import common
 from unisono.store.limits import JOB_PAGE_ROWS

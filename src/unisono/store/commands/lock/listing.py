@@ -10,7 +10,7 @@ from unisono._os.command import CommandParser, printable, report_error
 from unisono.store.commands import client_command
 
 if TYPE_CHECKING:
-    from unisono.store.wire.lock_info import LockHolder, LockInfo
+    from unisono.store.wire.payloads import LockHolder, LockInfo
 
 EXIT_NOT_HELD: Final = 1
 

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 from msgspec import Struct
 
 from unisono._base.errors import UsageError
-from unisono.store.server.changes import Release, release_all
+from unisono.store.server.watches import Release, release_all
 from unisono.store.wire.permissions import show_name
 
 if TYPE_CHECKING:

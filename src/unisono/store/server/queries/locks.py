@@ -14,8 +14,7 @@ from unisono.store import limits
 from unisono.store.server.queries import Need, Query, answers
 from unisono.store.state.catalog import Catalog
 from unisono.store.state.leases import ENDED
-from unisono.store.state.lock_records import Key, LockQueue, Ticket
-from unisono.store.state.lock_table import KIND
+from unisono.store.state.lock_table import KIND, Key, LockQueue, Ticket
 
 
 @answers(KIND, "grant", needs=Need.WRITE)

@@ -30,7 +30,7 @@ from unisono.store.server.member import Member
 from unisono.store.server.queries import Need, Query, answers
 from unisono.store.server.queries.locks import describe_holders, list_readable
 from unisono.store.state.job_queue import JobCounts
-from unisono.store.wire.lock_info import LockHolder
+from unisono.store.wire.payloads import LockHolder
 
 ROWS_MAX: Final = 100
 HOLDERS_MAX: Final = 8

@@ -7,13 +7,12 @@ from typing import Any
 
 from unisono._base.errors import UsageError
 from unisono.store.limits import QUEUES_PER_WAIT_MAX
-from unisono.store.server.idle_consumers import IdleConsumers
-from unisono.store.server.key_watches import Watches, read_changes
 from unisono.store.server.queries import Need, Query, answers
+from unisono.store.server.watches import IdleConsumers, Watches, read_changes
 from unisono.store.state.commands import QuerySpec
+from unisono.store.state.dictionary import FIRST_REVISION, WatchHistory
 from unisono.store.state.job_queue import READY
 from unisono.store.state.object_table import BUILTIN_TYPES
-from unisono.store.state.watch_history import FIRST_REVISION, WatchHistory
 from unisono.store.wire.keys import check_prefix, validate_number
 
 

@@ -1,0 +1,278 @@
+"""The long polls that are waiting for the catalog to change."""
+
+import asyncio
+from collections import Counter, OrderedDict
+from collections.abc import Awaitable, Callable, Hashable
+from contextlib import suppress
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from unisono._base.errors import UsageError
+from unisono.store.limits import KEY_PAGE_BYTES, KEYS_PER_PAGE_MAX, WATCH_HISTORY_BYTES_MIN
+from unisono.store.state.dictionary import RawEvent, WatchHistory
+from unisono.store.state.job_queue import READY, JobIndexes, QueueState
+from unisono.store.wire.keys import measure_key
+
+# -- Changes ---------------------------------------------------------------------------------------
+
+
+Waiters: TypeAlias = OrderedDict[asyncio.Future[bool], None]
+Release: TypeAlias = Callable[[Waiters], object]
+"""Completes one client's waiters. It may take its time, since a client can have thousands."""
+
+
+def complete(waiter: asyncio.Future[bool], has_changed: bool = True) -> None:
+    """End a wait, unless it has already ended."""
+    if not waiter.done():
+        waiter.set_result(has_changed)
+
+
+def release_all(waiters: Waiters) -> None:
+    """Complete waiters immediately."""
+    for waiter in waiters:
+        complete(waiter)
+
+
+class Changes:
+    """Waiters by topic. The topic of an object is its name."""
+
+    def __init__(self) -> None:
+        self._topics: dict[Hashable, dict[Release, Waiters]] = {}
+
+    def has_waiters(self) -> bool:
+        """Return True if any topic is being waited for."""
+        return bool(self._topics)
+
+    async def wait(
+        self, topic: Hashable, seconds: float | None = None, release: Release = release_all
+    ) -> bool:
+        """Wait until `topic` is woken. Return False if `seconds` pass first."""
+        loop = asyncio.get_running_loop()
+        waiter: asyncio.Future[bool] = loop.create_future()
+        timer = None if seconds is None else loop.call_later(seconds, complete, waiter, False)
+        parties = self._topics.setdefault(topic, {})
+        waiters = parties.setdefault(release, OrderedDict())
+        waiters[waiter] = None
+        try:
+            return await waiter
+        finally:
+            if timer is not None:
+                timer.cancel()
+            waiters.pop(waiter, None)
+            if not waiters and self._topics.get(topic) is parties:
+                del parties[release]
+                if not parties:
+                    del self._topics[topic]
+
+    def wake(self, topic: Hashable) -> None:
+        """End the waits for `topic`, or all waits if it is None."""
+        if topic is None:
+            for each in [*self._topics]:
+                self.wake(each)
+        elif parties := self._topics.pop(topic, None):
+            for release, waiters in parties.items():
+                release(waiters)
+
+
+# -- Key watches -----------------------------------------------------------------------------------
+# The member's side of `Dict.watch`.
+#
+# A watch is only a position in the replicated history, which the client sends with each request.
+# Requests that have reached the end wait in a table of prefixes. A change then costs one look-up per
+# length of prefix, and wakes only the requests that it concerns.
+#
+# While other keys change, a waiting request is answered now and then without events, like a progress
+# notification of etcd. Its position is thus still in the history if the client has to reconnect.
+
+
+PROGRESS_REPORTS_PER_HISTORY: Final = 8
+LOOKUPS_PER_TURN: Final = 20_000
+_GROUP_LOOKUPS: Final = 50
+"""The number of look-ups that take as long as decoding a small group of events."""
+
+
+class Page(NamedTuple):
+    """Some events, and the position that follows them."""
+
+    events: list[list[Any]]
+    after: int
+    """The last revision that has been reported completely."""
+    skip: int
+    """How many events of the next revision have been reported, if it takes several pages."""
+    is_current: bool
+
+
+def read_changes(history: WatchHistory, prefix: str, after: int, skip: int) -> Page:
+    """Return the events that follow a position. Raises Compacted."""
+    history.require(after)
+    events: list[RawEvent] = []
+    size = 0
+    while after < history.revision and size < KEY_PAGE_BYTES and len(events) < KEYS_PER_PAGE_MAX:
+        group = history.read_group(after)
+        selected = group.select(prefix, after)[skip:]
+        if group.first == group.last and (count := _count_fitting(selected)) < len(selected):
+            if not events:
+                events, after, skip = selected[:count], group.first - 1, skip + count
+            break
+        events += selected
+        after, skip, size = group.last, 0, size + group.size
+    return Page([*map(list, events)], after, skip, after == history.revision)
+
+
+def _count_fitting(events: list[RawEvent]) -> int:
+    size = 0
+    for count, (_, key, value, _) in enumerate(events, 1):
+        if (size := size + measure_key(key) + len(value or b"")) >= KEY_PAGE_BYTES:
+            return count
+    return len(events)
+
+
+class Watches:
+    """The waiting requests of one `Dict`. It exists only as long as there are any."""
+
+    def __init__(
+        self,
+        find: Callable[[], WatchHistory],
+        changed: Callable[[], Awaitable[object]],
+        on_idle: Callable[[], object],
+    ) -> None:
+        self._find, self._changed, self._on_idle = find, changed, on_idle
+        self._revision = find().revision
+        """The revision up to which the events have been compared with the prefixes."""
+        self._waiting: dict[str, dict[asyncio.Future[int], None]] = {}
+        self._lengths = Counter[int]()
+        self._unreported_bytes = 0
+        self._lookups = 0
+        self._task = asyncio.create_task(self._follow(), name="unisono key watches")
+
+    async def wait(self, prefix: str, seconds: float | None) -> int:
+        """Return a revision up to which there has been no new event for `prefix`, or 0."""
+        if prefix not in self._waiting:
+            self._waiting[prefix] = {}
+            self._lengths[len(prefix)] += 1
+        future, futures = asyncio.Future[int](), self._waiting[prefix]
+        futures[future] = None
+        try:
+            await asyncio.wait([future], timeout=seconds)
+            return future.result() if future.done() else self._revision
+        finally:
+            if not future.done():
+                del futures[future]
+                if not futures:
+                    self._wake(prefix)
+
+    async def _follow(self) -> None:
+        with suppress(UsageError):  # the name has been given to an object of another type
+            while self._waiting and not (history := self._find()).is_compacted(self._revision):
+                if self._revision != history.revision:
+                    await self._compare_group(history)
+                elif self._unreported_bytes and not history.size_bytes:
+                    self._wake_all()  # the clients' positions have just left the history
+                else:
+                    await self._changed()
+        self._revision = 0
+        self._wake_all()
+
+    async def _compare_group(self, history: WatchHistory) -> None:
+        group = history.read_group(self._revision)
+        self._lookups += _GROUP_LOOKUPS
+        for key in (*group.removed, *group.keys):
+            text = key if type(key) is str else ""
+            for length in [*self._lengths]:
+                if text[:length] in self._waiting:
+                    self._wake(text[:length])
+            self._lookups += len(self._lengths)
+            if self._lookups >= LOOKUPS_PER_TURN:
+                self._lookups = 0
+                await asyncio.sleep(0)
+        self._revision = group.last
+        self._unreported_bytes += group.size
+        kept = max(history.size_bytes, WATCH_HISTORY_BYTES_MIN)
+        if self._unreported_bytes >= kept // PROGRESS_REPORTS_PER_HISTORY:
+            self._wake_all()
+
+    def _wake_all(self) -> None:
+        for prefix in [*self._waiting]:
+            self._wake(prefix)
+
+    def _wake(self, prefix: str) -> None:
+        for future in self._waiting.pop(prefix):
+            future.set_result(self._revision)
+        self._lengths[len(prefix)] -= 1
+        if not self._lengths[len(prefix)]:
+            del self._lengths[len(prefix)]
+        if not self._waiting:
+            self._on_idle()
+            self._task.cancel()
+
+
+# -- Idle consumers --------------------------------------------------------------------------------
+# The consumers of one `Queue` that wait for a job at this member.
+#
+# Every consumer that is woken writes to the log, so each ready job wakes only one: the one that has
+# waited longest. That consumer may have frozen. While the job stays ready, each further offer
+# therefore goes to twice as many.
+#
+# A consumer of several queues waits in the list of each, and the first offer ends its wait.
+
+
+OFFER_SECONDS: Final = 0.1
+"""How long other consumers stay asleep while those that were woken have not reserved the job."""
+
+
+class _Offer(NamedTuple):
+    """When a job is offered next, and to how many consumers."""
+
+    due: float = 0.0
+    width: int = 1
+
+
+class IdleConsumers:
+    """A first-in, first-out list, and one task that follows the queue on behalf of all of it."""
+
+    def __init__(
+        self,
+        find: Callable[[], QueueState],
+        changed: Callable[[float | None], Awaitable[object]],
+        on_empty: Callable[[], object],
+    ) -> None:
+        self._find, self._changed, self._on_empty = find, changed, on_empty
+        self._loop = asyncio.get_running_loop()
+        self._waiters: OrderedDict[asyncio.Future[int], int] = OrderedDict()
+        self._offers: dict[int, _Offer] = {}
+        self._task = self._loop.create_task(self._follow())
+
+    def add(self, waiter: asyncio.Future[int], result: int) -> None:
+        """Complete `waiter` with `result` once a job is offered to it."""
+        self._waiters[waiter] = result
+
+    def remove(self, waiter: asyncio.Future[int]) -> None:
+        """Undo `add`. This is idempotent."""
+        if self._waiters.pop(waiter, None) is not None and not self._waiters:
+            self._task.cancel()
+            self._on_empty()
+
+    def _wake(self, count: int) -> None:
+        while count and self._waiters:
+            waiter, result = next(iter(self._waiters.items()))
+            if not waiter.done():  # the offer would be lost on one that another queue has woken
+                waiter.set_result(result)
+                count -= 1
+            self.remove(waiter)
+
+    async def _follow(self) -> None:
+        try:
+            while True:
+                self._offer_jobs(self._find().indexes)
+                await self._changed(OFFER_SECONDS if self._offers else None)
+        except UsageError:  # the name now has another type, which each consumer's write reports
+            self._wake(len(self._waiters))
+
+    def _offer_jobs(self, indexes: JobIndexes) -> None:
+        earlier, self._offers, now = self._offers, {}, self._loop.time()
+        for job in indexes.list_jobs(READY):
+            if not self._waiters:
+                break
+            offer = self._offers[job] = earlier.get(job, _Offer())
+            if offer.due <= now:
+                self._offers[job] = _Offer(now + OFFER_SECONDS, 2 * offer.width)
+                self._wake(offer.width)
