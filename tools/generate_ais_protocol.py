@@ -10,7 +10,8 @@ from types import NoneType
 from typing import Any, get_args, get_origin, get_type_hints
 
 from tools.pages import REFERENCE, finish
-from unisono.ais.wire import ckpt, clm, evt, identity, lck, msg
+from unisono.ais.wire import ckpt, clm, evt, lck, msg
+from unisono.ais.wire import objects as identity
 from unisono.ais.wire.messages import MESSAGES
 from unisono.ais.wire.objects import Response
 from unisono.ais.wire.stream import FrameKind, Goodbye, Hello, Welcome

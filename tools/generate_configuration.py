@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 
 from tools.pages import REFERENCE, finish
 from unisono._base.config.directive import Directive, Hazard, SectionSchema, Status
-from unisono.ais.services.schema import SECTIONS as AIS_SECTIONS
+from unisono.ais.services.configuration import SECTIONS as AIS_SECTIONS
 from unisono.engine.config.schema import SECTIONS
 from unisono.fencing.core.schema import SECTIONS as FENCING_SECTIONS
 

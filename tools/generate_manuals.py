@@ -18,7 +18,7 @@ from tools.pages import ROOT, finish
 from unisono._base.config.directive import SectionSchema, Status
 from unisono._os.command import CommandParser
 from unisono.ais.daemon import main as aisd
-from unisono.ais.services.schema import SECTIONS as AIS_SECTIONS
+from unisono.ais.services.configuration import SECTIONS as AIS_SECTIONS
 from unisono.cli.main import COMMANDS, TOOLS, list_commands
 from unisono.engine.config.schema import SECTIONS
 from unisono.engine.daemon import main as daemon

@@ -9,9 +9,8 @@ import pytest
 from tests.ais.client.threaded import ThreadedCluster, in_thread
 from tests.support.cases import in_one_test
 from unisono import ais
-from unisono.ais.commands import audit
-from unisono.ais.commands.audit import parse_line
-from unisono.ais.commands.command import run
+from unisono.ais.commands import command as audit
+from unisono.ais.commands.command import parse_line, run
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from tests.support.descriptors import descriptors_left
-from unisono.ais.daemon.peer import Peer, describe_peer, is_running, maps_all_uids
+from unisono.ais.daemon.admission import Peer, describe_peer, is_running, maps_all_uids
 
 CLIENT = """
 import os, socket, sys

@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from unisono.ais import blocking, sa
     from unisono.ais.client.aio.checkpoints import Checkpoint
     from unisono.ais.client.aio.events import Channel, Subscription
+    from unisono.ais.client.aio.link import Notices
     from unisono.ais.client.aio.locks import Lock, LockRefused, Resource
-    from unisono.ais.client.aio.notices import Notices
     from unisono.ais.client.aio.queues import Group, Message, Queue
     from unisono.ais.client.aio.session import Session, connect
     from unisono.ais.client.aio.timers import Timer
@@ -27,17 +27,6 @@ if TYPE_CHECKING:
     from unisono.ais.wire.ckpt import CheckpointAttributes, Part, Range
     from unisono.ais.wire.clm import Change, ClusterNode, ClusterView
     from unisono.ais.wire.evt import Event, Filter, FilterKind
-    from unisono.ais.wire.identity import (
-        ALL_RIGHTS,
-        EVERYBODY,
-        EVERYBODY_RECEIVES,
-        EVERYBODY_SENDS,
-        SAME_CREDENTIALS,
-        Entry,
-        Principal,
-        Right,
-        for_group,
-    )
     from unisono.ais.wire.lck import LockStatus, LockWanted
     from unisono.ais.wire.msg import (
         GroupChange,
@@ -46,7 +35,18 @@ if TYPE_CHECKING:
         QueueAttributes,
         Replied,
     )
-    from unisono.ais.wire.objects import Kind
+    from unisono.ais.wire.objects import (
+        ALL_RIGHTS,
+        EVERYBODY,
+        EVERYBODY_RECEIVES,
+        EVERYBODY_SENDS,
+        SAME_CREDENTIALS,
+        Entry,
+        Kind,
+        Principal,
+        Right,
+        for_group,
+    )
 else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
@@ -55,7 +55,7 @@ else:
             "unisono.ais.client.aio.checkpoints": ("Checkpoint",),
             "unisono.ais.client.aio.events": ("Channel", "Subscription"),
             "unisono.ais.client.aio.locks": ("Lock", "LockRefused", "Resource"),
-            "unisono.ais.client.aio.notices": ("Notices",),
+            "unisono.ais.client.aio.link": ("Notices",),
             "unisono.ais.client.aio.queues": ("Group", "Message", "Queue"),
             "unisono.ais.client.aio.session": ("Session", "connect"),
             "unisono.ais.client.aio.timers": ("Timer",),
@@ -66,7 +66,7 @@ else:
             "unisono.ais.wire.ckpt": ("CheckpointAttributes", "Part", "Range"),
             "unisono.ais.wire.clm": ("Change", "ClusterNode", "ClusterView"),
             "unisono.ais.wire.evt": ("Event", "Filter", "FilterKind"),
-            "unisono.ais.wire.identity": (
+            "unisono.ais.wire.objects": (
                 "ALL_RIGHTS",
                 "EVERYBODY",
                 "EVERYBODY_RECEIVES",
@@ -76,6 +76,7 @@ else:
                 "Principal",
                 "Right",
                 "for_group",
+                "Kind",
             ),
             "unisono.ais.wire.lck": ("LockStatus", "LockWanted"),
             "unisono.ais.wire.msg": (
@@ -85,7 +86,6 @@ else:
                 "QueueAttributes",
                 "Replied",
             ),
-            "unisono.ais.wire.objects": ("Kind",),
         },
     )
 

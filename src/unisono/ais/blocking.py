@@ -11,8 +11,8 @@ from unisono._base.lazy import lazy_exports
 if TYPE_CHECKING:
     from unisono.ais.client.sync.checkpoints import Checkpoint
     from unisono.ais.client.sync.events import Channel, Subscription
+    from unisono.ais.client.sync.link import Notices
     from unisono.ais.client.sync.locks import Lock, LockRefused, Resource
-    from unisono.ais.client.sync.notices import Notices
     from unisono.ais.client.sync.queues import Group, Message, Queue
     from unisono.ais.client.sync.session import Session, connect
     from unisono.ais.client.sync.timers import Timer
@@ -23,7 +23,7 @@ else:
             "unisono.ais.client.sync.checkpoints": ("Checkpoint",),
             "unisono.ais.client.sync.events": ("Channel", "Subscription"),
             "unisono.ais.client.sync.locks": ("Lock", "LockRefused", "Resource"),
-            "unisono.ais.client.sync.notices": ("Notices",),
+            "unisono.ais.client.sync.link": ("Notices",),
             "unisono.ais.client.sync.queues": ("Group", "Message", "Queue"),
             "unisono.ais.client.sync.session": ("Session", "connect"),
             "unisono.ais.client.sync.timers": ("Timer",),

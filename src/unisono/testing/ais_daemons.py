@@ -20,7 +20,7 @@ from unisono.ais.daemon.host import Host
 from unisono.ais.daemon.service import AisService
 from unisono.ais.services.configuration import load
 from unisono.ais.wire.clm import UNKNOWN_TIME, ClusterNode
-from unisono.ais.wire.identity import Principal
+from unisono.ais.wire.objects import Principal
 from unisono.testing.local_socket import LocalSocket, connect
 from unisono.testing.process import Process, ProcessState
 from unisono.testing.simulated_socket import Direction

@@ -9,7 +9,7 @@ from tests.ais.client.threaded import in_thread
 from unisono import ClusterError, ais
 from unisono._base.errors import CsError
 from unisono.ais import sa
-from unisono.ais.client.inbox import Inbox
+from unisono.ais.client.handle_table import Inbox
 from unisono.ais.limits import AIS_NOTIFICATIONS_UNREAD_MAX
 from unisono.ais.wire.ckpt import CreationFlag, SectionsChanged, SetActiveReplica
 

@@ -11,12 +11,11 @@ from tests.ais.client.simulated import AisCluster, holding, simulated, until
 from tests.ais.client.threaded import in_thread
 from unisono import ais
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
-from unisono.ais.client.inbox import Inbox
+from unisono.ais.client.handle_table import Inbox
 from unisono.ais.limits import AIS_DELIVERY_QUEUE_EVENTS_MAX, AIS_RETAINED_EVENTS_PER_USER_MAX
 from unisono.ais.wire.evt import Event, EventDelivered
-from unisono.ais.wire.identity import Principal
 from unisono.ais.wire.msg import Get, OpenQueue, QueueFlag
-from unisono.ais.wire.objects import Kind
+from unisono.ais.wire.objects import Kind, Principal
 
 KEPT = ais.QUEUE._replace(is_persistent=True)
 

@@ -16,10 +16,9 @@ from unisono.ais.limits import AIS_REQUESTS_PER_CONNECTION_MAX
 from unisono.ais.sa.service import find_service
 from unisono.ais.wire.ckpt import CheckpointAttributes, OpenCheckpoint
 from unisono.ais.wire.evt import OpenChannel
-from unisono.ais.wire.identity import ALL_RIGHTS, Entry
 from unisono.ais.wire.lck import LockStatus, OpenResource
 from unisono.ais.wire.msg import CreateGroup, GroupPolicy, InsertQueue, OpenQueue, QueueAttributes
-from unisono.ais.wire.objects import END, Close, GetLimits
+from unisono.ais.wire.objects import ALL_RIGHTS, END, Close, Entry, GetLimits
 
 CALLBACKS = {
     "Ckpt": ("CheckpointOpen", "CheckpointSynchronize"),

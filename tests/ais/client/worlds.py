@@ -23,7 +23,8 @@ from tests.ais.daemon.conftest import services_on
 from tests.ais.daemon.serving import Services
 from unisono._base.ids import SECOND
 from unisono.ais.client.aio import backend
-from unisono.ais.client.sync import link, locks, notices, queues, session
+from unisono.ais.client.sync import link, locks, queues, session
+from unisono.ais.client.sync import link as notices
 from unisono.ais.client.values import wall_time
 from unisono.ais.sa import service
 from unisono.engine.client.sync import retry

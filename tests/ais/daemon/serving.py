@@ -11,9 +11,8 @@ from typing import Any, Self
 from tests.engine.daemon.conftest import Ring
 from unisono._base.errors import CsError
 from unisono._daemon.host import SystemResolver
-from unisono.ais.daemon.host import Host
+from unisono.ais.daemon.host import Host, Names
 from unisono.ais.daemon.service import AisService
-from unisono.ais.daemon.user_names import Names
 from unisono.ais.services.configuration import load
 from unisono.ais.services.state import State
 from unisono.ais.wire.messages import decode_message, encode_message

@@ -17,12 +17,21 @@ import pytest
 from tests.ais.daemon.serving import RawClient, Services
 from unisono._base.errors import CsError
 from unisono.ais.limits import AIS_INVALID_HANDLES_MAX
-from unisono.ais.services.operation_queue import pack
+from unisono.ais.services.requests import pack
 from unisono.ais.wire import ckpt, evt, lck, msg
 from unisono.ais.wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite, Range, Read
-from unisono.ais.wire.identity import ALL_RIGHTS, Entry, Right
 from unisono.ais.wire.messages import Operation, OperationType, encode_message, encode_operation
-from unisono.ais.wire.objects import END, Close, Done, Kind, SetPolicy, Unlink
+from unisono.ais.wire.objects import (
+    ALL_RIGHTS,
+    END,
+    Close,
+    Done,
+    Entry,
+    Kind,
+    Right,
+    SetPolicy,
+    Unlink,
+)
 from unisono.ais.wire.stream import FrameKind, Hello, encode_frame
 
 pytestmark = pytest.mark.root

@@ -9,12 +9,11 @@ import pytest
 from tests.ais.daemon.serving import Services
 from unisono._base.errors import ClusterError, CsError
 from unisono.ais.daemon import divergence
-from unisono.ais.services.operation_queue import pack
+from unisono.ais.services.requests import pack
 from unisono.ais.wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite, Range, Read
-from unisono.ais.wire.identity import ConnectionId, Principal
 from unisono.ais.wire.lck import Lock, LockMode, LockStatus, OpenResource
 from unisono.ais.wire.messages import Operation, OperationType, encode_operation
-from unisono.ais.wire.objects import END, Kind, QuorumChanged
+from unisono.ais.wire.objects import END, ConnectionId, Kind, Principal, QuorumChanged
 from unisono.ais.wire.records import encode
 from unisono.engine.config.settings import QuorumSettings
 

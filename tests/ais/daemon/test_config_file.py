@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from unisono._base.errors import ConfigError
-from unisono.ais.daemon.config_file import read_configuration
+from unisono.ais.daemon.main import read_configuration
 
 KEYS = {"key": b"a" * 128, "key.next": b"b" * 128, "key.previous": b"c" * 128}
 

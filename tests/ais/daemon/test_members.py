@@ -6,8 +6,8 @@ from unisono._base.ids import NodeId, RingId, RingSeq
 from unisono._base.inline_calls import run_inline
 from unisono.ais.daemon.members import Members
 from unisono.ais.wire.clm import Track, TrackCluster
-from unisono.ais.wire.identity import ConnectionId
 from unisono.ais.wire.messages import encode_message
+from unisono.ais.wire.objects import ConnectionId
 from unisono.engine.values import Ring
 
 CLIENT = ConnectionId(1, 1, 1)

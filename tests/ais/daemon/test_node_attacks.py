@@ -11,12 +11,23 @@ import pytest
 from tests.ais.daemon.conftest import services_on
 from tests.ais.daemon.serving import SECRET, RawClient, Services
 from unisono._base.errors import CsError
-from unisono.ais.services.operation_queue import pack
+from unisono.ais.services.requests import pack
 from unisono.ais.wire import lck
 from unisono.ais.wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite, Range, Read
-from unisono.ais.wire.identity import ALL_RIGHTS, EVERYBODY, ConnectionId, Entry, Principal, Right
 from unisono.ais.wire.messages import Operation, OperationType, encode_message, encode_operation
-from unisono.ais.wire.objects import END, Done, Kind, Settings, Unlink
+from unisono.ais.wire.objects import (
+    ALL_RIGHTS,
+    END,
+    EVERYBODY,
+    ConnectionId,
+    Done,
+    Entry,
+    Kind,
+    Principal,
+    Right,
+    Settings,
+    Unlink,
+)
 from unisono.ais.wire.records import encode
 
 pytestmark = pytest.mark.root

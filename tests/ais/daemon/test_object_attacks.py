@@ -18,9 +18,19 @@ from unisono.ais.daemon import service
 from unisono.ais.limits import AIS_AUDIT_LINES_MAX, AIS_HANDLES_PER_CONNECTION_MAX
 from unisono.ais.wire import ckpt, evt, lck, msg
 from unisono.ais.wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite, Part, Range, Read
-from unisono.ais.wire.identity import ALL_RIGHTS, EVERYBODY_SENDS, Entry, Right
 from unisono.ais.wire.messages import MESSAGES, encode_message
-from unisono.ais.wire.objects import END, Closed, Done, GetLimits, Kind, SetPolicy
+from unisono.ais.wire.objects import (
+    ALL_RIGHTS,
+    END,
+    EVERYBODY_SENDS,
+    Closed,
+    Done,
+    Entry,
+    GetLimits,
+    Kind,
+    Right,
+    SetPolicy,
+)
 from unisono.ais.wire.stream import FrameKind, encode_frame
 
 pytestmark = pytest.mark.root

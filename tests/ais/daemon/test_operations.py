@@ -21,9 +21,8 @@ from unisono._base.errors import ClusterError, UnisonoError
 from unisono._base.version import VERSION
 from unisono.ais import blocking
 from unisono.ais.commands import command
-from unisono.ais.commands.objects import list_objects
-from unisono.ais.commands.status import read_status
-from unisono.ais.daemon.ring_info import find_insecurity
+from unisono.ais.commands.command import list_objects, read_status
+from unisono.ais.daemon.host import find_insecurity
 from unisono.ais.wire.versions import LEVELS
 from unisono.cli.admin import command as store
 from unisono.cli.demo.child_process import stop_all

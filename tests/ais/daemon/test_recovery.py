@@ -16,9 +16,18 @@ from unisono.ais.daemon import shared_state
 from unisono.ais.daemon.sealed_group import AisNode
 from unisono.ais.daemon.shared_state import SharedState
 from unisono.ais.wire import ckpt, lck
-from unisono.ais.wire.identity import ConnectionId, Principal
 from unisono.ais.wire.messages import decode_message, encode_message
-from unisono.ais.wire.objects import END, Closed, Kind, Notification, Output, Reply, Settings
+from unisono.ais.wire.objects import (
+    END,
+    Closed,
+    ConnectionId,
+    Kind,
+    Notification,
+    Output,
+    Principal,
+    Reply,
+    Settings,
+)
 from unisono.testing import Cluster, Process
 from unisono.testing.simulator.cluster import ring_settings
 

@@ -20,9 +20,8 @@ from unisono.ais.wire.ckpt import (
     Write,
 )
 from unisono.ais.wire.clm import ClusterNode, GetNode
-from unisono.ais.wire.identity import Entry
 from unisono.ais.wire.messages import encode_message
-from unisono.ais.wire.objects import Done, GetLimits, Limits
+from unisono.ais.wire.objects import Done, Entry, GetLimits, Limits
 from unisono.ais.wire.stream import FrameKind, encode_frame
 
 ONE_SECTION = CheckpointAttributes(1, 1000, 0, 1, 1000, 0)

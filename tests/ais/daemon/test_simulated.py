@@ -15,10 +15,18 @@ from unisono._base.ids import NodeId, Pid
 from unisono.ais.daemon.sealed_group import AisNode
 from unisono.ais.daemon.shared_state import SharedState
 from unisono.ais.wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite, Range, Read
-from unisono.ais.wire.identity import ConnectionId, Principal
 from unisono.ais.wire.lck import Lock, LockMode, OpenResource, Unlock
 from unisono.ais.wire.messages import decode_message, encode_message
-from unisono.ais.wire.objects import END, Closed, Notification, Output, Reply, Settings
+from unisono.ais.wire.objects import (
+    END,
+    Closed,
+    ConnectionId,
+    Notification,
+    Output,
+    Principal,
+    Reply,
+    Settings,
+)
 from unisono.replication import replicate
 from unisono.testing import Cluster, Process
 

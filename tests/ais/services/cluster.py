@@ -11,7 +11,6 @@ from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
 from unisono.ais.services.daemons import DaemonProcess, Daemons
 from unisono.ais.services.state import Snapshot, State
-from unisono.ais.wire.identity import ConnectionId, Principal
 from unisono.ais.wire.messages import (
     Operation,
     OperationType,
@@ -19,7 +18,15 @@ from unisono.ais.wire.messages import (
     encode_message,
     encode_operation,
 )
-from unisono.ais.wire.objects import AuditRecord, Notification, Reply, Response, Settings
+from unisono.ais.wire.objects import (
+    AuditRecord,
+    ConnectionId,
+    Notification,
+    Principal,
+    Reply,
+    Response,
+    Settings,
+)
 from unisono.ais.wire.records import encode
 
 START_TIME = 1_000_000 * SECOND

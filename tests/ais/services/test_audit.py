@@ -4,8 +4,7 @@ from unisono._base.ids import SECOND
 from unisono._base.limits import LOG_TEXT_CHARACTERS_MAX
 from unisono.ais.limits import AIS_AUDIT_LINES_MAX, AIS_AUDIT_OBJECTS_MAX, AIS_AUDIT_USERS_MAX
 from unisono.ais.services.audit import AuditLog
-from unisono.ais.wire.identity import Principal
-from unisono.ais.wire.objects import AuditRecord, Kind
+from unisono.ais.wire.objects import AuditRecord, Kind, Principal
 
 ANN = Principal(2, 1001, 100, pid=7)
 

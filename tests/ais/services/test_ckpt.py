@@ -15,7 +15,7 @@ from unisono.ais.limits import (
     AIS_SECTION_BYTES_MAX,
     AIS_SECTIONS_MAX,
 )
-from unisono.ais.services.checkpoint import Section, generate_name_number
+from unisono.ais.services.ckpt import Section, generate_name_number
 from unisono.ais.services.context import RequestError
 from unisono.ais.wire.ckpt import (
     CheckpointAttributes,
@@ -41,8 +41,7 @@ from unisono.ais.wire.ckpt import (
     TrackSections,
     Write,
 )
-from unisono.ais.wire.identity import ALL_RIGHTS, EVERYBODY, Entry
-from unisono.ais.wire.objects import END, Close, Done, Kind, Unlink
+from unisono.ais.wire.objects import ALL_RIGHTS, END, EVERYBODY, Close, Done, Entry, Kind, Unlink
 
 READ, WRITE, BOTH, ALL = 1, 2, 3, 7
 ATTRIBUTES = CheckpointAttributes(CreationFlag.ALL_REPLICAS, 500, 3 * SECOND, 5, 100, 10)

@@ -17,8 +17,7 @@ from unisono.ais.wire.clm import (
     Track,
     TrackCluster,
 )
-from unisono.ais.wire.identity import ConnectionId
-from unisono.ais.wire.objects import END, Done
+from unisono.ais.wire.objects import END, ConnectionId, Done
 
 ANN, BOB = ConnectionId(2, 1, 1), ConnectionId(2, 1, 2)
 NO_CHANGE, JOINED, LEFT, RECONFIGURED = Change

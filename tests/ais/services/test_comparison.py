@@ -7,9 +7,8 @@ from unisono.ais.limits import AIS_COMPARED_BYTES
 from unisono.ais.services.comparison import Comparison
 from unisono.ais.services.state import State
 from unisono.ais.wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite
-from unisono.ais.wire.identity import ConnectionId
 from unisono.ais.wire.messages import Operation, OperationType, StatePart
-from unisono.ais.wire.objects import END
+from unisono.ais.wire.objects import END, ConnectionId
 
 KEPT = CheckpointAttributes(1, 100_000, END, 1, 100_000, 0)
 NUMBERS = count(1)

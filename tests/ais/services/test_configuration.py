@@ -6,8 +6,19 @@ from tests.support.cases import in_one_test
 from unisono._base.errors import ConfigError
 from unisono.ais.services.configuration import load
 from unisono.ais.services.policy import admits
-from unisono.ais.wire.identity import ALL_RIGHTS, Entry, NodeRule, Principal, Right, Trust
-from unisono.ais.wire.objects import LIMITS, Limit, Namespace, Quota, Settings
+from unisono.ais.wire.objects import (
+    ALL_RIGHTS,
+    LIMITS,
+    Entry,
+    Limit,
+    Namespace,
+    NodeRule,
+    Principal,
+    Quota,
+    Right,
+    Settings,
+    Trust,
+)
 
 GOOD = """\
 ais {

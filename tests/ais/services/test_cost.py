@@ -15,8 +15,8 @@ from unisono.ais.limits import (
     AIS_SECTION_BYTES_MAX,
 )
 from unisono.ais.services import collection
-from unisono.ais.services.cost import is_costly, weigh
 from unisono.ais.services.policy import Decision, decide
+from unisono.ais.services.requests import is_costly, weigh
 from unisono.ais.wire.ckpt import (
     CheckpointAttributes,
     DeleteSection,
@@ -27,7 +27,6 @@ from unisono.ais.wire.ckpt import (
     Write,
 )
 from unisono.ais.wire.evt import Filter, FilterKind, OpenChannel, Publish, Subscribe
-from unisono.ais.wire.identity import SAME_CREDENTIALS, ConnectionId
 from unisono.ais.wire.lck import Lock, LockMode, OpenResource
 from unisono.ais.wire.messages import Operation, OperationType, encode_message
 from unisono.ais.wire.msg import (
@@ -38,7 +37,7 @@ from unisono.ais.wire.msg import (
     Send,
     TrackGroup,
 )
-from unisono.ais.wire.objects import Kind, SetPolicy
+from unisono.ais.wire.objects import SAME_CREDENTIALS, ConnectionId, Kind, SetPolicy
 from unisono.ais.wire.series import encode_run
 
 EVERYTHING = (Filter(FilterKind.PASS_ALL),)

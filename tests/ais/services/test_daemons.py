@@ -9,7 +9,6 @@ from unisono.ais.limits import AIS_GRACE_SECONDS
 from unisono.ais.services.daemons import DaemonProcess, Daemons
 from unisono.ais.services.state import Snapshot, State
 from unisono.ais.wire import ckpt, lck, msg
-from unisono.ais.wire.identity import ConnectionId, NodeRule, Principal, Trust
 from unisono.ais.wire.messages import (
     Announcement,
     ClientProcess,
@@ -17,7 +16,15 @@ from unisono.ais.wire.messages import (
     OperationType,
     encode_operation,
 )
-from unisono.ais.wire.objects import Close, GetOutcome, RequestState
+from unisono.ais.wire.objects import (
+    Close,
+    ConnectionId,
+    GetOutcome,
+    NodeRule,
+    Principal,
+    RequestState,
+    Trust,
+)
 from unisono.ais.wire.records import encode
 from unisono.ais.wire.versions import LEVELS, UnsupportedLevel
 

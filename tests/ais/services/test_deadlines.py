@@ -2,7 +2,7 @@
 
 from random import Random
 
-from unisono.ais.services.deadlines import Deadlines, Key
+from unisono.ais.services.context import Deadlines, Key
 from unisono.ais.wire.objects import END
 
 

@@ -15,8 +15,8 @@ from unisono.ais.limits import (
     AIS_RETENTION_NS_MAX,
     AIS_SUBSCRIPTIONS_PER_HANDLE_MAX,
 )
-from unisono.ais.services.channel import passes
 from unisono.ais.services.delivery_queue import Backlog, DeliveryQueue
+from unisono.ais.services.evt import passes
 from unisono.ais.wire.evt import (
     LOST,
     LOST_PATTERN,
@@ -30,14 +30,17 @@ from unisono.ais.wire.evt import (
     Subscribe,
     Unsubscribe,
 )
-from unisono.ais.wire.identity import ALL_RIGHTS, EVERYBODY_RECEIVES, Entry, Principal
 from unisono.ais.wire.objects import (
+    ALL_RIGHTS,
+    EVERYBODY_RECEIVES,
     LIMITS,
     Close,
     Done,
+    Entry,
     Kind,
     Limit,
     Notification,
+    Principal,
     Quota,
     Settings,
     Unlink,

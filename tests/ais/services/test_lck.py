@@ -10,7 +10,6 @@ from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
 from unisono.ais.services.lck import FORGOTTEN
-from unisono.ais.wire.identity import ALL_RIGHTS, EVERYBODY, ConnectionId, Entry, Right
 from unisono.ais.wire.lck import (
     EndLease,
     Lock,
@@ -25,13 +24,18 @@ from unisono.ais.wire.lck import (
 )
 from unisono.ais.wire.messages import Announcement, OperationType
 from unisono.ais.wire.objects import (
+    ALL_RIGHTS,
+    EVERYBODY,
     LIMITS,
     Cancel,
     Close,
+    ConnectionId,
     Done,
+    Entry,
     Kind,
     Limit,
     Quota,
+    Right,
     Settings,
     Unlink,
 )

@@ -3,9 +3,8 @@
 from tests.ais.services.cluster import Client, Cluster
 from unisono.ais.limits import AIS_ENTRY_NAMES_BYTES_MAX, AIS_LIST_PAGE_SIZE, AIS_POLICY_ENTRIES_MAX
 from unisono.ais.wire.evt import OpenChannel
-from unisono.ais.wire.identity import ALL_RIGHTS, Entry, Right
 from unisono.ais.wire.msg import CreateGroup
-from unisono.ais.wire.objects import Kind, ListObjects
+from unisono.ais.wire.objects import ALL_RIGHTS, Entry, Kind, ListObjects, Right
 
 OWNER = Entry(ALL_RIGHTS, is_owner=True)
 

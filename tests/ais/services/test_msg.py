@@ -9,7 +9,6 @@ from tests.ais.services.cluster import Client, Cluster
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
 from unisono.ais.limits import AIS_AREA_BYTES_MAX, AIS_MESSAGE_BYTES_MAX
-from unisono.ais.wire.identity import ALL_RIGHTS, EVERYBODY, EVERYBODY_SENDS, Entry, Right
 from unisono.ais.wire.msg import (
     AreaStatus,
     CancelGets,
@@ -36,15 +35,20 @@ from unisono.ais.wire.msg import (
     TrackGroup,
 )
 from unisono.ais.wire.objects import (
+    ALL_RIGHTS,
     END,
+    EVERYBODY,
+    EVERYBODY_SENDS,
     LIMITS,
     Cancel,
     Close,
     Closed,
     Done,
+    Entry,
     Kind,
     Limit,
     Quota,
+    Right,
     Settings,
     Unlink,
 )

@@ -1,9 +1,8 @@
 """Tests for the node rules that map reported credentials to principals."""
 
 from tests.support.cases import in_one_test
-from unisono.ais.services.nodes import apply_node_rule, find_rule
-from unisono.ais.services.policy import decide, may_create
-from unisono.ais.wire.identity import (
+from unisono.ais.services.policy import apply_node_rule, decide, find_rule, may_create
+from unisono.ais.wire.objects import (
     ALL_RIGHTS,
     ANY,
     SAME_CREDENTIALS,

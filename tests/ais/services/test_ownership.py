@@ -10,15 +10,6 @@ from unisono._base.ids import SECOND
 from unisono.ais.services.policy import may_create
 from unisono.ais.wire.ckpt import CheckpointAttributes, OpenCheckpoint
 from unisono.ais.wire.evt import OpenChannel
-from unisono.ais.wire.identity import (
-    ALL_RIGHTS,
-    EVERYBODY,
-    EVERYBODY_SENDS,
-    SAME_CREDENTIALS,
-    Entry,
-    Principal,
-    Right,
-)
 from unisono.ais.wire.lck import Lock, LockFlag, LockMode, OpenResource
 from unisono.ais.wire.msg import (
     CreateGroup,
@@ -35,13 +26,20 @@ from unisono.ais.wire.msg import (
     TrackGroup,
 )
 from unisono.ais.wire.objects import (
+    ALL_RIGHTS,
     END,
+    EVERYBODY,
+    EVERYBODY_SENDS,
+    SAME_CREDENTIALS,
     Close,
     Closed,
     Done,
+    Entry,
     Kind,
     Namespace,
     Opened,
+    Principal,
+    Right,
     SetPolicy,
     Settings,
     Unlink,

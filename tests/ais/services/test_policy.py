@@ -12,18 +12,6 @@ from unisono.ais.limits import AIS_ENTRY_NAMES_BYTES_MAX, AIS_POLICY_ENTRIES_MAX
 from unisono.ais.services.policy import decide, may_create
 from unisono.ais.wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite
 from unisono.ais.wire.evt import Filter, FilterKind, OpenChannel, Publish, Subscribe
-from unisono.ais.wire.identity import (
-    ALL_RIGHTS,
-    EVERYBODY_RECEIVES,
-    EVERYBODY_SENDS,
-    SAME_CREDENTIALS,
-    CredentialFlag,
-    Entry,
-    Policy,
-    Principal,
-    Right,
-    for_group,
-)
 from unisono.ais.wire.lck import OpenResource
 from unisono.ais.wire.messages import OperationType
 from unisono.ais.wire.msg import (
@@ -37,17 +25,27 @@ from unisono.ais.wire.msg import (
     TrackGroup,
 )
 from unisono.ais.wire.objects import (
+    ALL_RIGHTS,
+    EVERYBODY_RECEIVES,
+    EVERYBODY_SENDS,
     LIMITS,
+    SAME_CREDENTIALS,
     AccessDecision,
     CheckAccess,
     Closed,
+    CredentialFlag,
+    Entry,
     Kind,
     Limit,
     Namespace,
+    Policy,
+    Principal,
     Quota,
+    Right,
     SetPolicy,
     Settings,
     Unlink,
+    for_group,
 )
 from unisono.ais.wire.records import encode
 

@@ -12,9 +12,18 @@ from unisono._base.ids import SECOND
 from unisono.ais.limits import AIS_ROOT_QUOTA_FACTOR
 from unisono.ais.services.state import State
 from unisono.ais.wire import ckpt, evt, lck, msg, objects
-from unisono.ais.wire.identity import EVERYBODY, EVERYBODY_RECEIVES, EVERYBODY_SENDS, Entry, Right
 from unisono.ais.wire.messages import OperationType, encode_message
-from unisono.ais.wire.objects import END, Limit, Quota, Settings
+from unisono.ais.wire.objects import (
+    END,
+    EVERYBODY,
+    EVERYBODY_RECEIVES,
+    EVERYBODY_SENDS,
+    Entry,
+    Limit,
+    Quota,
+    Right,
+    Settings,
+)
 
 FREQUENT = ckpt.CreateSection, ckpt.Write, evt.Publish, msg.Send, msg.Get, msg.Reply, lck.Lock
 REQUESTS = (*State()._handlers, *FREQUENT, *FREQUENT)

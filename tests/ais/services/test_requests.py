@@ -12,14 +12,22 @@ from unisono.ais.limits import (
     AIS_QUERY_OVERHEAD_BYTES,
 )
 from unisono.ais.services import requests as requests_module
-from unisono.ais.services.operation_queue import OperationQueue, pack, unpack
-from unisono.ais.services.requests import Requests, with_steady_time
+from unisono.ais.services.requests import OperationQueue, Requests, pack, unpack, with_steady_time
 from unisono.ais.services.state import State
 from unisono.ais.wire.ckpt import CheckpointAttributes, OpenCheckpoint, SetExpiration
-from unisono.ais.wire.identity import ConnectionId, Principal
 from unisono.ais.wire.messages import Operation, OperationType, encode_message, encode_operation
 from unisono.ais.wire.msg import Get, OpenQueue, QueueAttributes, Send
-from unisono.ais.wire.objects import END, LIMITS, GetLimits, Limit, Quota, Reply, Settings
+from unisono.ais.wire.objects import (
+    END,
+    LIMITS,
+    ConnectionId,
+    GetLimits,
+    Limit,
+    Principal,
+    Quota,
+    Reply,
+    Settings,
+)
 from unisono.ais.wire.records import encode
 
 ANN, BOB = (0, 1001, b""), (0, 1002, b"")

@@ -21,7 +21,6 @@ from unisono.ais.wire.ckpt import (
     Write,
 )
 from unisono.ais.wire.evt import Filter, FilterKind, OpenChannel, Publish, Published, Subscribe
-from unisono.ais.wire.identity import ConnectionId, Entry, Principal
 from unisono.ais.wire.messages import (
     Operation,
     OperationType,
@@ -32,9 +31,12 @@ from unisono.ais.wire.messages import (
 )
 from unisono.ais.wire.objects import (
     LIMITS,
+    ConnectionId,
+    Entry,
     GetLimits,
     Limit,
     Notification,
+    Principal,
     Quota,
     Replies,
     Reply,

@@ -30,18 +30,21 @@ from unisono.ais.wire.evt import (
     Subscribe,
     Unsubscribe,
 )
-from unisono.ais.wire.identity import ALL_RIGHTS, EVERYBODY, Entry, Principal
 from unisono.ais.wire.lck import OpenResource
 from unisono.ais.wire.msg import Get, OpenQueue, QueueAttributes, Send
 from unisono.ais.wire.objects import (
+    ALL_RIGHTS,
     END,
+    EVERYBODY,
     LIMITS,
     Close,
     Done,
+    Entry,
     GetLimits,
     Kind,
     Limit,
     Limits,
+    Principal,
     Quota,
     Response,
     Settings,

@@ -17,7 +17,7 @@ from unisono.ais.limits import (
     AIS_REQUESTS_PER_CONNECTION_MAX,
 )
 from unisono.ais.services import state as state_module
-from unisono.ais.services.clock import ClusterClock
+from unisono.ais.services.context import ClusterClock
 from unisono.ais.services.state import State
 from unisono.ais.wire.ckpt import (
     CheckpointAttributes,
@@ -28,19 +28,21 @@ from unisono.ais.wire.ckpt import (
     Read,
 )
 from unisono.ais.wire.evt import Filter, FilterKind, OpenChannel, Publish, Subscribe
-from unisono.ais.wire.identity import ConnectionId, CredentialFlag, Principal
 from unisono.ais.wire.lck import Lock, LockMode, LockStatus, OpenResource
 from unisono.ais.wire.messages import Operation, OperationType, encode_message, encode_operation
 from unisono.ais.wire.msg import Get, GetQueueStatus, OpenQueue, QueueAttributes, Send
 from unisono.ais.wire.objects import (
     END,
     LIMITS,
+    ConnectionId,
+    CredentialFlag,
     GetLimits,
     GetOutcome,
     Limit,
     Limits,
     Notification,
     Outcome,
+    Principal,
     Quota,
     Reply,
     RequestState,

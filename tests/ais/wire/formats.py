@@ -21,13 +21,12 @@ from unisono._base.ids import SECOND
 from unisono._base.levels import Levels
 from unisono.ais.daemon.sealed_group import BOOT_TIME, PURPOSE
 from unisono.ais.services import state as state_module
-from unisono.ais.services.absent_holders import Absence
+from unisono.ais.services.context import Absence
 from unisono.ais.services.daemons import DaemonProcess, Daemons
 from unisono.ais.services.state import COLLECTIONS, State
 from unisono.ais.wire import messages, stream
-from unisono.ais.wire.identity import ConnectionId, Principal
 from unisono.ais.wire.messages import Announcement, Operation, OperationType
-from unisono.ais.wire.objects import Reply, Response
+from unisono.ais.wire.objects import ConnectionId, Principal, Reply, Response
 from unisono.ais.wire.records import encode
 from unisono.ais.wire.versions import CLIENT_LEVELS, GROUP_PROTOCOL, LEVELS, PeerVersion
 from unisono.replication.protocol.log import LogEntry, ViewRecord

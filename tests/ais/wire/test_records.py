@@ -9,7 +9,6 @@ from tests.ais.services.samples import sample
 from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError, WireError
 from unisono.ais.wire.ckpt import Iterate, Range, Read, SectionFilter
-from unisono.ais.wire.identity import ConnectionId
 from unisono.ais.wire.messages import (
     MESSAGES,
     Operation,
@@ -19,7 +18,7 @@ from unisono.ais.wire.messages import (
     encode_message,
     encode_operation,
 )
-from unisono.ais.wire.objects import AccessDecision, Close, Done
+from unisono.ais.wire.objects import AccessDecision, Close, ConnectionId, Done
 from unisono.ais.wire.records import decode, encode
 
 

@@ -8,9 +8,8 @@ from tests.ais.services.samples import sample
 from unisono._base.errors import CsError, WireError
 from unisono.ais.limits import AIS_RUN_BYTES_MAX
 from unisono.ais.wire.evt import EventDelivered
-from unisono.ais.wire.identity import ConnectionId
 from unisono.ais.wire.messages import DONE_RESPONSE, encode_message
-from unisono.ais.wire.objects import Closed, Opened, Response
+from unisono.ais.wire.objects import Closed, ConnectionId, Opened, Response
 from unisono.ais.wire.series import split_run
 from unisono.ais.wire.stream import (
     HEADER,

@@ -25,13 +25,11 @@ from unisono.ais.limits import (
     AIS_UNREAD_BYTES_PER_USER_MAX,
     AIS_UNREAD_BYTES_SLOW,
 )
-from unisono.ais.services.delivery_queue import Backlog, DeliveryQueue
-from unisono.ais.services.merged_notifications import MergedNotifications
+from unisono.ais.services.delivery_queue import Backlog, DeliveryQueue, MergedNotifications
 from unisono.ais.services.requests import BATCHABLE
 from unisono.ais.wire.evt import EventDelivered, Unsubscribe
-from unisono.ais.wire.identity import ConnectionId, Principal
 from unisono.ais.wire.messages import NUMBERS, decode_message
-from unisono.ais.wire.objects import END, Close, Closed, Response
+from unisono.ais.wire.objects import END, Close, Closed, ConnectionId, Principal, Response
 from unisono.ais.wire.stream import (
     RUN,
     Frame,

@@ -1,14 +1,155 @@
 """The daemon's dependencies on its host, which the simulator replaces."""
 
+import asyncio
+import time
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from os import fsencode
+from socket import socket
+from typing import Any, Final, NamedTuple
 
+from unisono._base.errors import UnisonoError
+from unisono._base.ids import default_host_name
 from unisono._base.levels import Levels
-from unisono.ais.daemon import peer, ring_info
+from unisono._daemon.host import group_name, user_name
+from unisono._os.blocking_calls import BlockingCalls
+from unisono.ais.daemon import admission as peer
 from unisono.ais.daemon.admission import Admission
-from unisono.ais.daemon.user_names import HOST_NAMES, Names
-from unisono.ais.wire.clm import ClusterNode
+from unisono.ais.wire.clm import UNKNOWN_TIME, ClusterNode
+from unisono.ais.wire.objects import Principal
 from unisono.ais.wire.versions import LEVELS
+from unisono.engine.client.cmap_client import CmapClient
+
+# -- Ring info -------------------------------------------------------------------------------------
+# Blocking queries about the nodes and security of the ring.
+#
+# They work with both unisonod and Corosync, and raise `ClusterError` if the daemon is unavailable.
+# The `nodelist.node.N` and `totem` keys are described in cmap_keys(7) and corosync.conf(5).
+
+
+NODELIST: Final = "nodelist.node."
+
+
+def boot_time() -> int:
+    """Return the host's boot time, in nanoseconds since the epoch."""
+    return time.time_ns() - time.clock_gettime_ns(time.CLOCK_BOOTTIME)
+
+
+def read_nodes(instance: str | None) -> dict[int, ClusterNode]:
+    """Return the configured nodes, by node ID."""
+    by_position: dict[str, dict[str, Any]] = {}
+    with CmapClient(instance) as keys:
+        for key, value in keys.items(NODELIST):
+            position, _, name = key.removeprefix(NODELIST).partition(".")
+            by_position.setdefault(position, {})[name] = value.content
+    nodes = {}
+    for attributes in by_position.values():
+        ident = int(attributes.get("nodeid", 0))
+        addresses = [attributes[name] for name in sorted(attributes) if name.startswith("ring")]
+        name = str(attributes.get("name") or default_host_name(ident))
+        texts = tuple(str(address).encode(errors="surrogateescape") for address in addresses)
+        nodes[ident] = ClusterNode(
+            ident, name.encode(errors="surrogateescape"), texts, False, UNKNOWN_TIME, 0
+        )
+    return nodes
+
+
+def is_unisonod(instance: str | None) -> bool:
+    """Return True if the ring daemon reports the transport that only unisonod has."""
+    with CmapClient(instance) as keys:
+        return keys.text("totem.transport") == "ust"
+
+
+def has_quorum_provider(instance: str | None) -> bool:
+    """Return True if the ring is configured with a quorum provider."""
+    with CmapClient(instance) as keys:
+        return bool(keys.text("quorum.provider"))
+
+
+def find_insecurity(instance: str | None, status: dict[str, Any] | None) -> str:
+    """Return the reason why a node could be impersonated, or an empty string.
+
+    `status` is the status of unisonod, or None if the connection uses libqb. That does not imply
+    Corosync, so the transport is then read from CMAP.
+    """
+    if status is not None:
+        transport = status.get("daemon", {}).get("transport", {})
+        kind, crypto = transport.get("kind"), transport.get("crypto", "none")
+        if kind == "knet":
+            return "" if crypto != "none" else "knet is used without crypto_hash"
+        return "" if kind == "ust" else f"transport {kind} is unauthenticated"
+    with CmapClient(instance) as keys:
+        if (kind := keys.text("totem.transport")) == "ust":
+            return ""
+        if kind in ("udp", "udpu"):
+            return f"transport {kind} is unauthenticated"
+        if crypto_hash := keys.text("totem.crypto_hash"):  # it overrides secauth
+            return "totem.crypto_hash is none" if crypto_hash == "none" else ""
+        if keys.text("totem.secauth") in ("on", "yes"):
+            return ""
+    return "neither totem.crypto_hash nor totem.secauth is set"
+
+
+# -- User names ------------------------------------------------------------------------------------
+# Resolution of user and group names, for realms that compare names.
+#
+# Lookups run in threads, so a slow directory service delays only new connections. Nothing is read
+# from a client until its names are known.
+
+
+LOOKUPS_MAX: Final = 4
+"""The maximum number of concurrent lookups."""
+
+
+class Names(NamedTuple):
+    """Functions that map a user or group ID to its name, or to an empty string."""
+
+    user: Callable[[int], str]
+    group: Callable[[int], str]
+
+    def describe(self, principal: Principal) -> Principal:
+        """Return the principal with its names filled in. This may block."""
+        groups = tuple(fsencode(name) for gid in principal.groups if (name := self.group(gid)))
+        user, group = fsencode(self.user(principal.uid)), fsencode(self.group(principal.gid))
+        return principal._replace(user=user, group=group, group_names=groups)
+
+
+HOST_NAMES: Final = Names(user_name, group_name)
+
+
+class UserNames:
+    """A stage that adds names to admitted connections before passing them on."""
+
+    def __init__(self, names: Names, on_admitted: Callable[[socket, Principal], None]) -> None:
+        self._names = names
+        self._forward = on_admitted
+        self._calls = BlockingCalls("names", LOOKUPS_MAX)
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def on_admitted(self, stream: socket, principal: Principal) -> None:
+        """Start resolving the names of an admitted client."""
+        task = asyncio.create_task(self._look_up(stream, principal))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _look_up(self, stream: socket, principal: Principal) -> None:
+        try:
+            principal = await self._calls.run(self._names.describe, principal)
+        except UnisonoError:
+            pass  # too many lookups; without names, the client is treated as unmapped
+        except asyncio.CancelledError:
+            stream.close()
+            raise
+        self._forward(stream, principal)
+
+    async def close(self) -> None:
+        """Cancel the lookups in progress."""
+        for task in (tasks := list(self._tasks)):
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        self._calls.close()
+
+
+# -- Host ------------------------------------------------------------------------------------------
 
 
 class Host(NamedTuple):
@@ -16,12 +157,12 @@ class Host(NamedTuple):
 
     names: Names = HOST_NAMES
     admission: type[Admission] = Admission
-    boot_time: Callable[[], int] = ring_info.boot_time
+    boot_time: Callable[[], int] = boot_time
     is_running: Callable[[int, int], bool] = peer.is_running
     levels: Levels = LEVELS
     """The format levels that the installed release supports."""
     # Blocking queries to the ring daemon of the given instance:
-    read_nodes: Callable[[str | None], dict[int, ClusterNode]] = ring_info.read_nodes
-    is_unisonod: Callable[[str | None], bool] = ring_info.is_unisonod
-    has_quorum_provider: Callable[[str | None], bool] = ring_info.has_quorum_provider
-    find_insecurity: Callable[[str | None, dict[str, Any] | None], str] = ring_info.find_insecurity
+    read_nodes: Callable[[str | None], dict[int, ClusterNode]] = read_nodes
+    is_unisonod: Callable[[str | None], bool] = is_unisonod
+    has_quorum_provider: Callable[[str | None], bool] = has_quorum_provider
+    find_insecurity: Callable[[str | None, dict[str, Any] | None], str] = find_insecurity

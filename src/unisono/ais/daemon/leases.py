@@ -23,10 +23,9 @@ from unisono._os.linux.process_table import process_table
 from unisono.ais.limits import AIS_LEASE_SECONDS, AIS_LEASE_SECONDS_MAX
 from unisono.ais.services.lck import FORGOTTEN, Lease
 from unisono.ais.services.state import State
-from unisono.ais.wire.identity import ConnectionId
 from unisono.ais.wire.lck import Recalled, Renewed
 from unisono.ais.wire.messages import Operation, OperationType, encode_operation
-from unisono.ais.wire.objects import Notification
+from unisono.ais.wire.objects import ConnectionId, Notification
 from unisono.ais.wire.records import encode
 
 CHECK_SECONDS: Final = 0.2

@@ -12,9 +12,11 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
+from unisono._base.config.grammar import ConfigErrors
 from unisono._base.errors import ConfigError, StorageError, UnisonoError
+from unisono._base.limits import CONFIG_BYTES_MAX
 from unisono._base.log_events import Level
 from unisono._base.version import VERSION
 from unisono._daemon.arguments import DaemonParser, exit_statuses
@@ -28,14 +30,59 @@ from unisono._daemon.daemon import (
     StartupError,
 )
 from unisono._daemon.file_reload import reload_file
+from unisono._daemon.host import SystemResolver, warn_of_untrusted
 from unisono._os.blocking_calls import BlockingCalls
 from unisono._os.linux.files import create_directory
 from unisono._os.linux.memory import disable_core_dumps
 from unisono._os.trusted_path import Role, explain_distrust
-from unisono.ais.daemon.config_file import DEFAULT_FILE, Configuration, read_configuration
 from unisono.ais.daemon.service import AisService, LogFunction
 from unisono.ais.daemon.storage import STATE_DIR, find_state_dir
 from unisono.ais.paths import ais_endpoint, ais_status_endpoint
+from unisono.ais.services.configuration import DaemonSettings, load
+from unisono.replication.sealed.group import read_group_keys
+
+# -- Config file -----------------------------------------------------------------------------------
+# Loading of the configuration file and the group keys.
+#
+# A key file that other users can read is rejected. Relative paths are resolved against the directory
+# in which the daemon was started.
+
+
+DEFAULT_FILE: Final = "/etc/unisono-aisd.conf"
+
+
+class Configuration(NamedTuple):
+    """The daemon's settings and keys, with any warnings from loading them."""
+
+    settings: DaemonSettings
+    secrets: tuple[bytes, ...]
+    """The current group key, followed by the next or previous one during key rotation."""
+    warnings: list[str]
+
+
+def read_configuration(path: Path, directory: Path) -> Configuration:
+    """Read and validate the configuration and its keys.
+
+    Raises:
+        ConfigErrors: If a file is unreadable or invalid.
+    """
+    try:
+        with path.open("rb") as stream:
+            text = stream.read(CONFIG_BYTES_MAX + 1)
+    except OSError as error:
+        raise ConfigErrors([f"cannot read {path}: {error.strerror}"]) from error
+    settings, warnings = load(text, str(path), SystemResolver())
+    warnings += warn_of_untrusted(path)
+    if settings.state_dir:
+        settings = settings._replace(state_dir=str(directory / settings.state_dir))
+    try:
+        return Configuration(settings, read_group_keys(directory / settings.key_file), warnings)
+    except ConfigError as error:
+        raise ConfigErrors([str(error)]) from error
+
+
+# -- Main ------------------------------------------------------------------------------------------
+
 
 NAME: Final = "unisono-aisd"
 EXIT_STATUSES: Final = exit_statuses(

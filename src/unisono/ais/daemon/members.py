@@ -11,9 +11,8 @@ from unisono._os.blocking_calls import BlockingCalls
 from unisono.ais.services.clm import Membership
 from unisono.ais.services.context import RequestError
 from unisono.ais.wire.clm import UNKNOWN_TIME, ClusterNode, GetNode, StopTracking, TrackCluster
-from unisono.ais.wire.identity import ConnectionId
 from unisono.ais.wire.messages import NUMBERS, decode_message, encode_message
-from unisono.ais.wire.objects import END, Notification, Response
+from unisono.ais.wire.objects import END, ConnectionId, Notification, Response
 from unisono.engine.values import Ring
 
 CLM_REQUESTS: Final = frozenset(NUMBERS[kind] for kind in (GetNode, StopTracking, TrackCluster))

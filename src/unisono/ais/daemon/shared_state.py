@@ -4,21 +4,21 @@ This module implements the daemon's duties listed in docs/explanation/ais.md.
 """
 
 import asyncio
-from collections.abc import Callable, Iterator
-from contextlib import suppress
+from collections.abc import AsyncGenerator, Callable, Iterator
+from contextlib import asynccontextmanager, suppress
 from functools import partial
+from hashlib import sha256
 from math import inf
 from pathlib import Path
+from typing import Final
 
 from unisono._base.errors import CommitUnknown, CsError
+from unisono._base.inline_calls import run_inline
 from unisono._base.levels import Levels
 from unisono._base.log_events import Level
-from unisono.ais.daemon.ais_log import AIS_LOG_NAME, serve_admin_socket
-from unisono.ais.daemon.clocks import Clocks
-from unisono.ais.daemon.deadline_timer import DeadlineTimer
+from unisono.ais.daemon.clocks import Clocks, DeadlineTimer
 from unisono.ais.daemon.divergence import DivergenceDetector
 from unisono.ais.daemon.leases import RECALL_SECONDS, Leases
-from unisono.ais.daemon.local_settings import LocalSettings
 from unisono.ais.daemon.reasons import (
     DIVERGED,
     FEWER_NODES,
@@ -33,17 +33,22 @@ from unisono.ais.daemon.reasons import (
     TOO_FEW_DAEMONS,
     WRONG_STATE,
 )
-from unisono.ais.daemon.ring_probe import RingProbe
 from unisono.ais.daemon.sealed_group import AisNode
 from unisono.ais.daemon.storage import describe_daemons
 from unisono.ais.daemon.supervision import supervise
 from unisono.ais.limits import AIS_BATCH_BYTES_MAX, AIS_DEFERRED_OUTPUTS_MAX
-from unisono.ais.services.cost import is_costly, weigh
-from unisono.ais.services.nodes import find_rule
-from unisono.ais.services.operation_queue import Account, OperationQueue, pack, unpack
-from unisono.ais.services.requests import Requests, with_steady_time
+from unisono.ais.services.policy import find_rule
+from unisono.ais.services.requests import (
+    Account,
+    OperationQueue,
+    Requests,
+    is_costly,
+    pack,
+    unpack,
+    weigh,
+    with_steady_time,
+)
 from unisono.ais.services.state import Snapshot, State
-from unisono.ais.wire.identity import ConnectionId, NodeRule, Principal, Trust
 from unisono.ais.wire.messages import (
     DROPPED,
     Announcement,
@@ -55,21 +60,26 @@ from unisono.ais.wire.messages import (
 from unisono.ais.wire.objects import (
     END,
     Closed,
+    ConnectionId,
+    NodeRule,
     Notification,
     Output,
+    Principal,
     QuorumChanged,
     Reply,
     Response,
     Settings,
+    Trust,
 )
 from unisono.ais.wire.records import encode
 from unisono.ais.wire.series import split_run
 from unisono.ais.wire.versions import LEVELS, NO_LEVEL, UnsupportedLevel, check_level
 from unisono.engine.values import Gap, View
+from unisono.replication.admin import AIS_LOG_NAME, LOG, NO_OBJECTS, LogAdmin, serve_admin
+from unisono.replication.driver import ReplicaDriver
 from unisono.replication.interface import (
     LogEntry,
     Position,
-    ReplicaDriver,
     SnapshotReceiver,
     Synced,
     ViewRecord,
@@ -77,6 +87,102 @@ from unisono.replication.interface import (
     create_driver,
     open_store,
 )
+from unisono.replication.interface import ReplicaDriver as SharedStateReplicaDriver
+
+# -- Local settings --------------------------------------------------------------------------------
+# The cluster-wide settings in this node's configuration, and when they replace the state's.
+
+
+class LocalSettings:
+    """Compares the local settings with those in the replicated state."""
+
+    def __init__(self, settings: Settings, *, is_trusted: bool) -> None:
+        self._settings = settings
+        self.is_trusted = is_trusted
+        """Whether this node may change the cluster's settings."""
+        self.encoded = encode(Settings, settings)
+        self.digest = sha256(self.encoded).digest()
+
+    def should_replace(self, state: State) -> bool:
+        """Return True if the local settings should replace the cluster's, and may do so.
+
+        Settings are stored with the state. An operator who edits every file and restarts the
+        daemons expects that to take effect, even without a new `ais.version`.
+        """
+        ours, theirs = self._settings, state.context.settings
+        if ours.version != theirs.version:
+            return self.is_trusted and ours.version > theirs.version
+        return self.is_trusted and ours != theirs and state.daemons.agree_on_settings(self.digest)
+
+    def conflict_with(self, settings: Settings) -> bool:
+        """Return True if `settings` differ from the local ones but have the same version."""
+        return settings.version == self._settings.version and settings != self._settings
+
+
+# -- Ring probe ------------------------------------------------------------------------------------
+# Detection of a ring daemon that hangs without closing its connection.
+#
+# The other nodes soon exclude such a daemon and release the locks of its node's clients. It reports
+# nothing itself, so the only evidence that it works is a write that commits. Lock holders cannot wait
+# that long, and count down a lease.
+
+
+CHECKS_PER_TIMEOUT: Final = 4
+
+
+class RingProbe:
+    """Requests a write whenever there has been none for a while, and reports one that stalls."""
+
+    def __init__(self, request_write: Callable[[], None], on_stall: Callable[[], None]) -> None:
+        self._request_write = request_write
+        self._on_stall = on_stall
+        self._pending_checks: int | None = None
+        """The number of checks that the pending write has outlasted, or None without one."""
+        self._has_written = False
+
+    def begin_write(self) -> None:
+        """Start timing a write."""
+        self._pending_checks = 0
+
+    def end_write(self) -> None:
+        """Record that the write has finished."""
+        self._pending_checks, self._has_written = None, True
+
+    async def run(self, timeout: float) -> None:
+        """Check until cancelled. A hang is reported within about twice `timeout` seconds.
+
+        Counting checks instead of seconds keeps a pause of this process from looking like a stall.
+        """
+        while True:
+            await asyncio.sleep(timeout / CHECKS_PER_TIMEOUT)
+            if self._pending_checks is not None:
+                self._pending_checks += 1
+                if self._pending_checks == CHECKS_PER_TIMEOUT + 1:
+                    self._on_stall()
+            elif not self._has_written:
+                self._pending_checks = 0  # a replica that is out of sync never starts the write
+                self._request_write()
+            self._has_written = False
+
+
+# -- Ais log ---------------------------------------------------------------------------------------
+# `unisono admin` for the AIS daemon's log, which has voters and backups but no objects.
+
+
+@asynccontextmanager
+async def serve_admin_socket(
+    state_dir: Path | None, driver: ReplicaDriver
+) -> AsyncGenerator[None, None]:
+    """Let `unisono admin` back up the running replica and change its voters."""
+    if state_dir is None or run_inline.get():  # simulations have no real sockets
+        yield
+        return
+    admin = LogAdmin(driver, AIS_LOG_NAME, NO_OBJECTS["ais"])
+    async with serve_admin(state_dir, admin, partial(LOG.warning, "Administrator %s: %s")):
+        yield
+
+
+# -- Shared state ----------------------------------------------------------------------------------
 
 
 class SharedState:
@@ -165,7 +271,7 @@ class SharedState:
         self._scheduled_send: asyncio.Handle | None = None
         self.leases = Leases(node, self.state, self._write_own)
         self._probe = RingProbe(self._request_tick, self._on_stall)
-        self.driver: ReplicaDriver | None = None
+        self.driver: SharedStateReplicaDriver | None = None
         self._node: AisNode
 
     @property

@@ -9,8 +9,8 @@ from unisono._base.inline_calls import run_inline
 from unisono._os.linux.files import create_directory
 from unisono._os.trusted_path import Role, explain_distrust
 from unisono.ais.paths import AIS_RUN_DIR
+from unisono.ais.services.configuration import DaemonSettings
 from unisono.ais.services.daemons import DaemonProcess, Daemons
-from unisono.ais.services.settings import DaemonSettings
 from unisono.replication.interface import ViewRecord
 
 STATE_DIR: Final = Path("/var/lib/unisono-aisd")

@@ -22,20 +22,16 @@ from typing import Any, Final
 
 from unisono._base.errors import CsError
 from unisono.ais.client.values import Name, encoded
-from unisono.ais.sa import (
-    checkpoints,
-    events,
-    lifecycle,
-    limits,
-    locks,
-    membership,
-    messages,
-    timers,
-)
+from unisono.ais.sa import locks, messages, timers
+from unisono.ais.sa import tables as checkpoints
+from unisono.ais.sa import tables as events
+from unisono.ais.sa import tables as lifecycle
+from unisono.ais.sa import tables as limits
+from unisono.ais.sa import tables as membership
 from unisono.ais.sa.constants import CONSTANTS
 from unisono.ais.sa.functions import CALLS, Function, call, call_async, service_of
+from unisono.ais.sa.service import VERSION
 from unisono.ais.sa.tables import FUNCTIONS
-from unisono.ais.sa.versions import VERSION
 from unisono.ais.wire.msg import Send
 
 __all__ = ["VERSION", "SaAisErrorT", "message", "usage"]

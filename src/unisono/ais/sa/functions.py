@@ -6,8 +6,7 @@ from typing import Any, Final, NamedTuple
 
 from unisono._base.errors import ClusterError, CsError, UsageError
 from unisono.ais.client.core import Refusal
-from unisono.ais.sa.service import ObjectHandle, Service, find_object, find_service
-from unisono.ais.sa.versions import LATEST
+from unisono.ais.sa.service import LATEST, ObjectHandle, Service, find_object, find_service
 from unisono.ais.services.context import RequestError
 from unisono.ais.wire.objects import END, Opened
 

@@ -9,8 +9,15 @@ from typing import Any, Final
 from unisono._base.errors import ClusterError, CsError
 from unisono.ais.client.core import Refusal
 from unisono.ais.sa.functions import standard_function
-from unisono.ais.sa.handles import find, find_all
-from unisono.ais.sa.service import Invocation, ObjectHandle, Service, find_object, find_service
+from unisono.ais.sa.service import (
+    Invocation,
+    ObjectHandle,
+    Service,
+    find,
+    find_all,
+    find_object,
+    find_service,
+)
 from unisono.ais.services.arguments import check_lock_flags
 from unisono.ais.wire import lck
 from unisono.ais.wire.lck import LockStatus

@@ -7,28 +7,118 @@ Handles and descriptors stay valid across a daemon restart. Asynchronous calls t
 fail with TIMEOUT.
 """
 
+from __future__ import annotations
+
 import os
 import select
 import threading
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeAlias
+from itertools import count
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
 from unisono._base.ids import SECOND
 from unisono._os import forks
 from unisono.ais.client.core import Refusal
-from unisono.ais.client.inbox import Inbox
+from unisono.ais.client.handle_table import Inbox
 from unisono.ais.client.sync.backend import Connection, now
 from unisono.ais.client.sync.link import TIMEOUT_SECONDS, Link
 from unisono.ais.limits import AIS_DELIVERY_QUEUE_EVENTS_MAX, AIS_NOTIFICATIONS_UNREAD_MAX
-from unisono.ais.sa.handles import Handle, find, forget_all
 from unisono.ais.wire.evt import EventDelivered
 from unisono.ais.wire.msg import Send
 from unisono.ais.wire.objects import Cancel, Close
 from unisono.engine.client.instance import find_instance
+
+# -- Handles ---------------------------------------------------------------------------------------
+# The integer handles that applications hold, and what they refer to.
+#
+# Handles form a tree: a service has open objects, and an object has locks, events or iterations.
+# Invalidating a handle invalidates everything below it and cancels their pending callbacks. Numbers
+# are never reused, so a stale handle cannot refer to another object.
+
+
+_numbers: Final = count(1)
+_handles: Final[dict[int, Handle]] = {}
+"""All valid handles in this process."""
+
+
+class Handle:
+    """Something that the application refers to by the number `handle`."""
+
+    def __init__(self, parent: Handle | None) -> None:
+        self.parent = parent
+        self.children: dict[int, Handle] = {}
+        self.handle = next(_numbers)
+        _handles[self.handle] = self
+        if parent is not None:
+            parent.children[self.handle] = self
+
+    @property
+    def is_valid(self) -> bool:
+        """Whether the application may still use the handle."""
+        forks.check()
+        return self.handle in _handles
+
+    def invalidate(self) -> None:
+        """Invalidate the handle and all handles that were derived from it."""
+        _handles.pop(self.handle, None)
+        if self.parent is not None:
+            self.parent.children.pop(self.handle, None)
+        for child in list(self.children.values()):
+            child.invalidate()
+
+
+_H = TypeVar("_H", bound=Handle)
+
+
+def find(handle: int, kind: type[_H]) -> _H:
+    """Return what `handle` refers to, or raise BAD_HANDLE unless that is exactly of type `kind`."""
+    forks.check()
+    found = _handles.get(handle)
+    if type(found) is not kind:
+        raise ClusterError(CsError.BAD_HANDLE)
+    return found
+
+
+def find_all(kind: type[_H]) -> list[_H]:
+    """Return all valid handles of type `kind`."""
+    forks.check()
+    return [each for each in list(_handles.values()) if type(each) is kind]
+
+
+def forget_all() -> None:
+    """Invalidate every handle without closing anything. A forked child has none of its parent's."""
+    _handles.clear()
+
+
+# -- Versions --------------------------------------------------------------------------------------
+# The version of the standard that each service implements, and version negotiation.
+
+
+VERSION: Final = ("B", 1, 1)
+"""A version that every service accepts, except TMR, whose only version is A.1.1."""
+LATEST: Final = {
+    "Clm": ("B", 1, 1),
+    "Ckpt": ("B", 2, 2),
+    "Evt": ("B", 3, 1),
+    "Msg": ("B", 3, 1),
+    "Lck": ("B", 3, 1),
+    "Tmr": ("A", 1, 1),
+}
+"""The latest version of each service, which its `sa...Initialize` function always returns."""
+
+
+def is_supported(service: str, version: Sequence[Any]) -> bool:
+    """Return True if the release code and major version are supported. The minor one is ignored."""
+    release, major, _ = LATEST[service]
+    return bool(version[0] == release and 1 <= version[1] <= major)
+
+
+# -- Service ---------------------------------------------------------------------------------------
+
 
 DISPATCH_ONE, DISPATCH_ALL, DISPATCH_BLOCKING = 1, 2, 3
 Invocation: TypeAlias = tuple[Connection, int]

@@ -17,8 +17,13 @@ from unisono._base.errors import ClusterError, CsError
 from unisono._base.ids import SECOND
 from unisono._os import forks
 from unisono._os.wall_clock import wall_time
-from unisono.ais.sa.service import DISPATCH_ALL, DISPATCH_BLOCKING, DISPATCH_ONE
-from unisono.ais.sa.versions import LATEST, is_supported
+from unisono.ais.sa.service import (
+    DISPATCH_ALL,
+    DISPATCH_BLOCKING,
+    DISPATCH_ONE,
+    LATEST,
+    is_supported,
+)
 from unisono.ais.services.tmr import Clocks, Expired, Timers, Timing
 
 VERSION: Final = LATEST["Tmr"]

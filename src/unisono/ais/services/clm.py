@@ -24,9 +24,8 @@ from unisono.ais.wire.clm import (
     TrackCluster,
     ViewNode,
 )
-from unisono.ais.wire.identity import ConnectionId
 from unisono.ais.wire.messages import DONE
-from unisono.ais.wire.objects import END, Done, Notification, add_duration
+from unisono.ais.wire.objects import END, ConnectionId, Done, Notification, add_duration
 
 _CHANGES: Final = Track.CHANGES | Track.CHANGES_ONLY
 

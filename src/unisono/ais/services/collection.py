@@ -29,26 +29,24 @@ from unisono.ais.services.policy import (
     may_create,
     rule_for,
 )
-from unisono.ais.wire.identity import (
-    SAME_CREDENTIALS,
-    ConnectionId,
-    Entry,
-    Policy,
-    Principal,
-    Right,
-)
 from unisono.ais.wire.messages import DONE
 from unisono.ais.wire.objects import (
+    SAME_CREDENTIALS,
     Closed,
+    ConnectionId,
     Done,
+    Entry,
     Kind,
     ListObjects,
     Notification,
     ObjectInfo,
     Objects,
     Opened,
+    Policy,
+    Principal,
     Quota,
     Response,
+    Right,
     SetPolicy,
     Unlink,
 )

@@ -12,8 +12,8 @@ from hashlib import sha256
 
 from unisono.ais.limits import AIS_COMPARED_BYTES
 from unisono.ais.services.state import State
-from unisono.ais.wire.identity import ConnectionId
 from unisono.ais.wire.messages import Digest, Operation, StatePart
+from unisono.ais.wire.objects import ConnectionId
 from unisono.ais.wire.records import encode
 
 

@@ -3,8 +3,8 @@
 from typing import Final, NamedTuple
 
 from unisono._base.event import event
-from unisono.ais.wire.identity import ConnectionId
 from unisono.ais.wire.messages import Announcement
+from unisono.ais.wire.objects import ConnectionId
 from unisono.ais.wire.versions import NO_LEVEL
 
 INCARNATIONS_MAX: Final = 4

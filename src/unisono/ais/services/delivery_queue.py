@@ -11,6 +11,7 @@ the queue has drained to half its capacity.
 """
 
 from collections import Counter, deque
+from typing import Any
 
 from unisono.ais.limits import (
     AIS_DELIVERY_QUEUE_EVENTS_MAX,
@@ -18,8 +19,13 @@ from unisono.ais.limits import (
     AIS_EVENT_OVERHEAD_BYTES,
     AIS_TURN_LENGTH,
 )
+from unisono.ais.wire.ckpt import SectionsChanged
 from unisono.ais.wire.evt import LOST, LOST_PATTERN, LOWEST_PRIORITY, Event, EventDelivered
-from unisono.ais.wire.identity import ANY, Principal
+from unisono.ais.wire.lck import LockWanted
+from unisono.ais.wire.msg import GroupMembers, MessageArrived
+from unisono.ais.wire.objects import ANY, Principal
+
+# -- Delivery queue --------------------------------------------------------------------------------
 
 
 class Backlog:
@@ -163,3 +169,42 @@ def lost_event(handle: int, subscription: int, node: int, time: int) -> EventDel
     """Return the marker event that tells a subscriber that events were dropped."""
     event = Event(LOST, Principal(node, ANY, ANY), time, (LOST_PATTERN,), 0, 0, b"", b"")
     return EventDelivered(handle, subscription, event)
+
+
+# -- Merged notifications --------------------------------------------------------------------------
+# Merging of the notifications for a client that has fallen behind.
+#
+# Other users can trigger any number of these, for example by requesting a lock again and again. If
+# they accumulated, the client would be disconnected, and would lose its locks.
+
+
+class MergedNotifications:
+    """At most one notification of each type for each handle or lock."""
+
+    __slots__ = ("_latest",)
+
+    def __init__(self) -> None:
+        self._latest: dict[tuple[type[Any], int], Any] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._latest)
+
+    def add(self, notification: Any) -> bool:
+        """Replace the previous notification of this kind. Return False if that would lose news."""
+        match notification:
+            case SectionsChanged(number):
+                notification = SectionsChanged(number, ())
+            case LockWanted(number) | MessageArrived(number):
+                pass
+            case GroupMembers(number, members) if (
+                len(members) > 1 or (GroupMembers, number) in self._latest
+            ):
+                pass  # this tracker gets the whole list every time, not only the change
+            case _:
+                return False
+        self._latest[type(notification), number] = notification
+        return True
+
+    def take(self) -> Any:
+        """Remove and return the oldest notification, or None if there is none."""
+        return self._latest.pop(next(iter(self._latest))) if self._latest else None

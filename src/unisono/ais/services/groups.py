@@ -11,13 +11,11 @@ from unisono._base.event import event
 from unisono.ais.limits import AIS_QUEUES_PER_GROUP_MAX
 from unisono.ais.services.collection import Collection, Handlers, Object
 from unisono.ais.services.context import RequestError
-from unisono.ais.services.message_queue import Queue
-from unisono.ais.services.msg import Queues
+from unisono.ais.services.msg import Queue, Queues
 from unisono.ais.wire import msg as wire
-from unisono.ais.wire.identity import ConnectionId, Right
 from unisono.ais.wire.messages import DONE
 from unisono.ais.wire.msg import GroupChange, GroupMember, GroupPolicy, GroupTrack
-from unisono.ais.wire.objects import Done, Kind
+from unisono.ais.wire.objects import ConnectionId, Done, Kind, Right
 
 
 @event

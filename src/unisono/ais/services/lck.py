@@ -19,14 +19,23 @@ from unisono._base.event import event
 from unisono.ais.limits import AIS_DEADLOCK_STEPS_MAX
 from unisono.ais.services.arguments import check_lock_flags
 from unisono.ais.services.collection import Collection, Handlers, Object
-from unisono.ais.services.context import Context, Pending, RequestError
-from unisono.ais.services.deadlines import Key
+from unisono.ais.services.context import Context, Key, Pending, RequestError
 from unisono.ais.services.policy import is_same
 from unisono.ais.wire import lck as wire
-from unisono.ais.wire.identity import ConnectionId, Principal, Right
 from unisono.ais.wire.lck import Locked, LockFlag, LockMode, LockStatus
 from unisono.ais.wire.messages import DONE
-from unisono.ais.wire.objects import END, Done, Kind, Opened, Quota, Unlink, add_duration
+from unisono.ais.wire.objects import (
+    END,
+    ConnectionId,
+    Done,
+    Kind,
+    Opened,
+    Principal,
+    Quota,
+    Right,
+    Unlink,
+    add_duration,
+)
 
 _TIMEOUT: Final = 0
 _DELAYED: Final = 1 << 16

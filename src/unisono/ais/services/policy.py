@@ -7,25 +7,150 @@ none does. Root has no implicit permissions. A caller whose user is unmapped mat
 from collections.abc import Iterable
 from functools import reduce
 from operator import or_
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Protocol
 
 from unisono._base.errors import CsError
 from unisono.ais.limits import AIS_ENTRY_NAMES_BYTES_MAX, AIS_POLICY_ENTRIES_MAX
 from unisono.ais.services.context import RequestError
-from unisono.ais.services.nodes import find_rule
-from unisono.ais.wire.identity import (
+from unisono.ais.wire.messages import MESSAGES
+from unisono.ais.wire.objects import (
     ALL_RIGHTS,
     ANY,
     EVERYBODY,
     CredentialFlag,
     Entry,
+    Namespace,
     NodeRule,
     Policy,
     Principal,
     Right,
+    Trust,
 )
-from unisono.ais.wire.messages import MESSAGES
-from unisono.ais.wire.objects import Namespace
+
+# -- Nodes -----------------------------------------------------------------------------------------
+# Mapping of the credentials that a daemon reports to a cluster-wide principal.
+#
+# The shared configuration, not the reporting daemon, determines a node's realm and whether its users
+# are compared by name. Clients of an untrusted node are anonymous and never match a user of another
+# node.
+
+
+def find_rule(node: int, rules: Iterable[NodeRule]) -> NodeRule:
+    """Return the node's own rule, or the default rule if it has none."""
+    by_node = {rule.node: rule for rule in rules}
+    return by_node.get(node) or by_node.get(0) or NodeRule(node)
+
+
+def anonymous_principal(node: int, realm: int = 0) -> Principal:
+    """Return an anonymous principal that is identified only by its node."""
+    return Principal(node, ANY, ANY, realm, b"node:%d" % node, flags=CredentialFlag.SQUASHED)
+
+
+def apply_node_rule(principal: Principal, rule: NodeRule) -> Principal:
+    """Apply a node's rule to the principal that its daemon reported."""
+    if rule.trust != Trust.FULL:
+        anonymous = anonymous_principal(principal.node, rule.realm)
+        return anonymous._replace(
+            pid=principal.pid, process=principal.process, flags=anonymous.flags | principal.flags
+        )
+    if not rule.has_names:
+        return principal._replace(realm=rule.realm, user=b"", group=b"", group_names=())
+    flags = (
+        principal.flags
+        if principal.user and principal.group
+        else principal.flags | CredentialFlag.UNMAPPED
+    )
+    return principal._replace(realm=rule.realm, flags=flags)
+
+
+# -- Entry text ------------------------------------------------------------------------------------
+# The text form of policy entries, such as `open,read gid=staff` or `not uid=guest`.
+#
+# An unknown user or group name is an error: the entry would match no client today, but could match an
+# unintended one later. The parsing functions raise `ValueError`.
+
+
+_NUMBERS: Final = ("uid", "gid", "realm", "node")
+_TEXTS: Final = ("user", "group", "label")
+_FLAGS: Final = {"owner": "is_owner", "same": "is_same", "everybody": "everybody"}
+CONDITIONS: Final = (
+    "uid=USER, gid=GROUP, user=NAME, group=NAME, node=ID, realm=N, label=TEXT (all given "
+    "conditions must hold), owner, same or everybody, optionally preceded by `not`"
+)
+
+
+class Accounts(Protocol):
+    """The user and group database of the local host."""
+
+    def user(self, name: str) -> int | None:
+        """Return the user's ID, or None if the name is unknown."""
+
+    def group(self, name: str) -> int | None:
+        """Return the group's ID, or None if the name is unknown."""
+
+
+def read_entry(text: str, accounts: Accounts) -> Entry:
+    """Parse an entry that consists of permissions followed by conditions."""
+    rights, _, conditions = text.strip().partition(" ")
+    granted = 0
+    for name in rights.split(","):
+        if name == "all":
+            granted = ALL_RIGHTS
+        elif name.upper() in Right.__members__ and name.islower():
+            granted |= Right[name.upper()]
+        else:
+            known = ", ".join(right.name.lower() for right in Right)
+            raise ValueError(f"unknown permission {name!r}; allowed: all, {known}")
+    return read_conditions(conditions, accounts)._replace(rights=granted)
+
+
+def read_conditions(text: str, accounts: Accounts) -> Entry:
+    """Parse the conditions of an entry."""
+    words = text.split()
+    denies = words[:1] == ["not"]
+    fields: dict[str, Any] = {}
+    for word in words[denies:]:
+        name, equals, value = word.partition("=")
+        if not equals and name in _FLAGS:
+            fields[_FLAGS[name]] = True
+        elif name in _NUMBERS and value:
+            fields[name] = _number(name, value, accounts)
+        elif name in _TEXTS and value:
+            fields[name] = value.encode(errors="surrogateescape")
+        else:
+            raise ValueError(f"invalid condition {word}; allowed: {CONDITIONS}")
+    if not fields:
+        raise ValueError(f"the entry has no condition; allowed: {CONDITIONS}")
+    return Entry(0, denies=denies, **fields)
+
+
+def _number(name: str, value: str, accounts: Accounts) -> int:
+    if value.isascii() and value.isdecimal() and len(value) <= 10:
+        return int(value)
+    resolved = None
+    if name in ("uid", "gid"):
+        resolved = accounts.user(value) if name == "uid" else accounts.group(value)
+    if resolved is None:
+        noun = {"uid": "user", "gid": "group"}.get(name, "number")
+        raise ValueError(f"unknown {noun} {value}")
+    return resolved
+
+
+def write_entry(entry: Entry) -> str:
+    """Format an entry in the syntax of `read_entry`, with numeric IDs."""
+    granted = [right.name.lower() for right in Right if entry.rights & right]
+    rights = "all" if entry.rights == ALL_RIGHTS else ",".join(granted) or "nothing"
+    words = ["not"] if entry.denies else []
+    words += [f"{name}={getattr(entry, name)}" for name in _NUMBERS if getattr(entry, name) != ANY]
+    for name in _TEXTS:
+        if value := getattr(entry, name):
+            words.append(f"{name}={value.decode(errors='surrogateescape')}")
+    words += [word for word, name in _FLAGS.items() if getattr(entry, name)]
+    return " ".join((rights, *words))
+
+
+# -- Policy ----------------------------------------------------------------------------------------
+
 
 _EMPTY_ENTRY: Final = Entry(0)
 _DEFAULT_NAMESPACE: Final = Namespace(b"", (Entry(0, everybody=True),))

@@ -8,20 +8,30 @@ A client's operations are sent in request order, and its queries see its earlier
 """
 
 from collections import Counter, deque
-from collections.abc import Callable, Iterable
-from typing import Final
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from struct import Struct
+from typing import Final, TypeAlias, cast
 
 from unisono._base.errors import CsError, WireError
 from unisono.ais.limits import (
     AIS_BATCH_BYTES_MAX,
+    AIS_COMPARISON_BYTES,
+    AIS_FANOUT_THRESHOLD,
     AIS_OPERATION_OVERHEAD_BYTES,
+    AIS_PADDING_BYTES_MAX,
+    AIS_PADDING_BYTES_PER_COMPARISON,
     AIS_QUERY_BUDGET_SECONDS,
     AIS_QUERY_OVERHEAD_BYTES,
+    AIS_SECTION_BYTES_MAX,
 )
-from unisono.ais.services.operation_queue import REQUESTS, Account
+from unisono.ais.services.evt import Channels
+from unisono.ais.services.lck import Resources
 from unisono.ais.services.state import State
 from unisono.ais.wire import ckpt, evt, msg, objects
-from unisono.ais.wire.identity import ConnectionId
+from unisono.ais.wire.ckpt import CreateSection, DeleteSection, Overwrite, Write
+from unisono.ais.wire.evt import Publish, Subscribe
+from unisono.ais.wire.lck import Lock
 from unisono.ais.wire.messages import (
     NUMBERS,
     Operation,
@@ -29,7 +39,224 @@ from unisono.ais.wire.messages import (
     decode_message,
     encode_message,
 )
-from unisono.ais.wire.objects import END, Output, Reply, Response
+from unisono.ais.wire.msg import InsertQueue, RemoveQueue, Send
+from unisono.ais.wire.objects import END, ConnectionId, Kind, Output, Reply, Response, SetPolicy
+from unisono.ais.wire.series import decode_run
+
+# -- Operation queue -------------------------------------------------------------------------------
+# Fair queueing and batching of the operations that a daemon has yet to multicast.
+#
+# Users are served round robin and each user's operations stay in order, so a user with a large
+# backlog delays the others by at most one batch.
+
+
+_LENGTH: Final = Struct("<I")
+REQUESTS: Final = (OperationType.REQUEST, OperationType.REQUESTS)
+"""The operation types that carry client requests."""
+Account: TypeAlias = tuple[int, int, bytes]
+"""The type of `Principal.account`."""
+
+
+class OperationQueue:
+    """A daemon's unsent operations, served round robin by user."""
+
+    def __init__(self) -> None:
+        self._waiting: dict[Account, deque[Operation]] = {}
+        """The operations of each user. The most recently served user is last."""
+        self._sizes: Counter[Account] = Counter()
+
+    def __bool__(self) -> bool:
+        return bool(self._waiting)
+
+    def add(self, account: Account, operation: Operation) -> None:
+        """Enqueue an operation. Its time is set later, when it is sent."""
+        self._waiting.setdefault(account, deque()).append(operation)
+        self._sizes[account] += len(operation.body) + AIS_OPERATION_OVERHEAD_BYTES
+
+    def withdraw(self, account: Account, connection: ConnectionId) -> bool:
+        """Remove a disconnected client's CONNECT if that is its only queued operation.
+
+        Return True if it was removed, in which case the cluster never learns of the client.
+        """
+        waiting = self._waiting.get(account, deque())
+        own = [item for item in waiting if item.connection == connection]
+        if [operation.input for operation in own] != [OperationType.CONNECT]:
+            return False
+        waiting.remove(own[0])
+        self._sizes[account] -= len(own[0].body) + AIS_OPERATION_OVERHEAD_BYTES
+        if not waiting:
+            del self._waiting[account], self._sizes[account]
+        return True
+
+    def size(self, account: Account) -> int:
+        """Return the size of a user's queued operations, in bytes."""
+        return self._sizes[account]
+
+    def take(
+        self, bytes_max: int, weigh: Callable[[Operation], int] = lambda item: len(item.body)
+    ) -> Iterator[Operation]:
+        """Dequeue operations until their total weight reaches `bytes_max`.
+
+        `weigh` returns an operation's weight in bytes, excluding the fixed overhead.
+        """
+        total = 0
+        while self._waiting and total < bytes_max:
+            account, waiting = next(iter(self._waiting.items()))
+            operation = waiting.popleft()
+            total += weigh(operation) + AIS_OPERATION_OVERHEAD_BYTES
+            self._sizes[account] -= len(operation.body) + AIS_OPERATION_OVERHEAD_BYTES
+            del self._waiting[account]
+            if waiting:
+                self._waiting[account] = waiting
+            else:
+                del self._sizes[account]
+            yield operation
+
+    def drop_requests(self) -> list[Operation]:
+        """Remove and return all queued client requests, keeping the other operations."""
+        kept = OperationQueue()
+        dropped = []
+        for account, waiting in self._waiting.items():
+            for operation in waiting:
+                if operation.input in REQUESTS:
+                    dropped.append(operation)
+                else:
+                    kept.add(account, operation)
+        self._waiting, self._sizes = kept._waiting, kept._sizes
+        return dropped
+
+
+def pack(operations: Iterable[bytes]) -> Iterator[bytes]:
+    """Pack encoded operations into batches, to amortise the cost of a replica message."""
+    message = bytearray()
+    for operation in operations:
+        if message and len(message) + len(operation) > AIS_BATCH_BYTES_MAX:
+            yield bytes(message)
+            message.clear()
+        message += _LENGTH.pack(len(operation))
+        message += operation
+    if message:
+        yield bytes(message)
+
+
+def unpack(message: bytes) -> Iterator[bytes]:
+    """Yield the operations in a batch. A truncated one is yielded too and fails to decode."""
+    offset = 0
+    while offset < len(message):
+        begin = offset + _LENGTH.size
+        offset = begin + int.from_bytes(message[offset:begin], "little")
+        yield message[begin:offset]
+
+
+# -- Cost ------------------------------------------------------------------------------------------
+# Estimates of the processing cost of requests, used to bound the duration of a batch.
+
+
+def weigh(state: State, operation: Operation) -> int:
+    """Return an operation's cost, as the equivalent size of ordinary operations in bytes."""
+    size, comparisons = len(operation.body), 0
+    if operation.input == OperationType.REQUEST and (count := _ESTIMATORS.get(operation.body[:2])):
+        with suppress(WireError):  # the request will be rejected
+            comparisons = count(state, operation.body)
+    return size + AIS_COMPARISON_BYTES * comparisons if comparisons > AIS_FANOUT_THRESHOLD else size
+
+
+_WRITE: Final = NUMBERS[Write]
+_NOTIFYING_REQUESTS: Final = {
+    NUMBERS[Publish]: Kind.CHANNEL,
+    **dict.fromkeys(
+        (NUMBERS[kind] for kind in (CreateSection, DeleteSection, Overwrite, Write)),
+        Kind.CHECKPOINT,
+    ),
+}
+"""The object kind for each request prefix that can trigger notifications."""
+
+
+def _count_listeners(state: State, request: bytes) -> int:
+    return state.collections[_NOTIFYING_REQUESTS[request[:2]]].count_listeners(
+        _read_handle(request)
+    )
+
+
+def _count_write(state: State, request: bytes) -> int:
+    return (
+        _count_listeners(state, request)
+        + _count_padding(request) // AIS_PADDING_BYTES_PER_COMPARISON
+    )
+
+
+def _count_padding(request: bytes) -> int:
+    """Return the most zero padding that a write can add, assuming that its sections are empty."""
+    offsets: dict[bytes, int] = {}
+    for name, offset, _ in decode_message(request).parts:
+        offsets[name] = max(offsets.get(name, 0), min(offset, AIS_SECTION_BYTES_MAX))
+    return sum(offsets.values())
+
+
+def _count_queues(state: State, request: bytes) -> int:
+    if not (groups := state.collections[Kind.GROUP].names):
+        return 0
+    group = groups.get(decode_message(request).destination)
+    return len(group.members) if group else 0
+
+
+def _count_handles(state: State, request: bytes) -> int:
+    decoded = decode_message(request)
+    is_group = isinstance(decoded, InsertQueue | RemoveQueue)
+    kind, name = (Kind.GROUP, decoded.group) if is_group else (decoded.kind, decoded.name)
+    obj = state.collections[kind].names.get(name)
+    return len(obj.handles) if obj else 0
+
+
+_ESTIMATORS: Final[dict[bytes, Callable[[State, bytes], int]]] = {
+    **dict.fromkeys(_NOTIFYING_REQUESTS, _count_listeners),
+    _WRITE: _count_write,
+    NUMBERS[Subscribe]: lambda state, body: cast(
+        "Channels", state.collections[Kind.CHANNEL]
+    ).count_retained(_read_handle(body)),
+    NUMBERS[Send]: _count_queues,
+    **dict.fromkeys(
+        (NUMBERS[item] for item in (SetPolicy, InsertQueue, RemoveQueue)), _count_handles
+    ),
+    NUMBERS[Lock]: lambda state, body: cast(
+        "Resources", state.collections[Kind.RESOURCE]
+    ).count_contenders(_read_handle(body)),
+}
+"""For each request prefix, a function that estimates the number of comparisons."""
+
+
+def is_costly(state: State, run: bytes) -> bool:
+    """Return True if a run has so many listeners or so much padding that it should be split."""
+    if _WRITE in run and _has_excess_padding(run):
+        return True
+    high_fanout = {
+        kind
+        for kind in (Kind.CHANNEL, Kind.CHECKPOINT)
+        if max(state.collections[kind].listener_counts.values(), default=0) > AIS_FANOUT_THRESHOLD
+    }
+    return bool(high_fanout) and any(
+        _NOTIFYING_REQUESTS[series.first[:2]] in high_fanout
+        and _count_listeners(state, series.first) > AIS_FANOUT_THRESHOLD
+        for series in decode_run(run)
+    )
+
+
+def _has_excess_padding(run: bytes) -> bool:
+    padding = 0
+    for series in decode_run(run):
+        if series.first[:2] == _WRITE:
+            with suppress(WireError):  # the request will be rejected
+                padding += _count_padding(series.first)
+    return padding > AIS_PADDING_BYTES_MAX
+
+
+def _read_handle(request: bytes) -> int:
+    """Return the handle, which is the first field of any request that uses one."""
+    return int.from_bytes(request[2:10], "little")
+
+
+# -- Requests --------------------------------------------------------------------------------------
+
 
 QUERIES: Final = frozenset(
     NUMBERS[kind]

@@ -25,33 +25,32 @@ from unisono.ais.limits import (
     AIS_LOST_CONNECTIONS_MAX,
     AIS_REQUEST_BYTES_MAX,
 )
-from unisono.ais.services.absent_holders import GRACE_DEADLINE, Absence, process_of
 from unisono.ais.services.ckpt import Checkpoints
-from unisono.ais.services.clock import CLOCK_TOLERANCE_NS
 from unisono.ais.services.collection import Collection, Handlers, SeriesHandlers
 from unisono.ais.services.context import (
+    CLOCK_TOLERANCE_NS,
+    GRACE_DEADLINE,
+    Absence,
     Connection,
     Context,
     DryRunPassed,
     LostConnection,
     Pending,
     RequestError,
+    process_of,
 )
 from unisono.ais.services.daemons import ConnectionHistory, Daemons
 from unisono.ais.services.evt import Channels
 from unisono.ais.services.groups import Groups
 from unisono.ais.services.lck import Lease, Resources
 from unisono.ais.services.msg import Queues
-from unisono.ais.services.nodes import anonymous_principal, apply_node_rule, find_rule
-from unisono.ais.services.policy import check_effective, check_entries, decide
-from unisono.ais.wire.identity import (
-    ANY,
-    EVERYBODY,
-    ConnectionId,
-    NodeRule,
-    Principal,
-    Right,
-    Trust,
+from unisono.ais.services.policy import (
+    anonymous_principal,
+    apply_node_rule,
+    check_effective,
+    check_entries,
+    decide,
+    find_rule,
 )
 from unisono.ais.wire.messages import (
     DONE,
@@ -66,29 +65,36 @@ from unisono.ais.wire.messages import (
     encode_message,
 )
 from unisono.ais.wire.objects import (
+    ANY,
     END,
+    EVERYBODY,
     AccessDecision,
     AuditRecord,
     Cancel,
     CheckAccess,
     Close,
     Closed,
+    ConnectionId,
     Done,
     GetLimits,
     GetOutcome,
     Kind,
     Limits,
     ListObjects,
+    NodeRule,
     Objects,
     Outcome,
     Output,
+    Principal,
     Quota,
     Replies,
     Reply,
     RequestState,
     Response,
+    Right,
     SetPolicy,
     Settings,
+    Trust,
     Unlink,
     add_duration,
 )

@@ -7,8 +7,7 @@ AIS specification.
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from unisono.ais.wire.identity import Entry
-from unisono.ais.wire.objects import END
+from unisono.ais.wire.objects import END, Entry
 
 WHOLE_CHECKPOINT: Final = -1
 """The `part` of a NOT_EXIST response that is not about a section, which may well exist."""

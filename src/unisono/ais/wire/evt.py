@@ -7,8 +7,7 @@ values match the AIS specification.
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from unisono.ais.wire.identity import Entry, Principal
-from unisono.ais.wire.objects import END
+from unisono.ais.wire.objects import END, Entry, Principal
 
 LOST: Final = 1
 """The ID of the special event that reports a delivery queue overflow."""

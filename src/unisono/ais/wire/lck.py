@@ -7,8 +7,7 @@ flag and status values match the AIS specification.
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from unisono.ais.wire.identity import ConnectionId, Entry, Principal
-from unisono.ais.wire.objects import END
+from unisono.ais.wire.objects import END, ConnectionId, Entry, Principal
 
 
 class LockMode(IntEnum):

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 from unisono._base.errors import CsError, WireError
 from unisono._base.levels import Levels
 from unisono.ais.wire import ckpt, clm, evt, lck, msg, objects
-from unisono.ais.wire.identity import ConnectionId, NodeRule
+from unisono.ais.wire.objects import ConnectionId, NodeRule
 from unisono.ais.wire.records import decode, encode
 
 MESSAGES: Final[dict[int, type[Any]]] = {

@@ -7,8 +7,7 @@ Flag, policy and change values match the AIS specification.
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from unisono.ais.wire.identity import Entry, Principal
-from unisono.ais.wire.objects import END
+from unisono.ais.wire.objects import END, Entry, Principal
 
 PRIORITIES: Final = 4
 """The number of message priorities. Priority 0 is the highest."""

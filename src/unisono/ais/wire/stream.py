@@ -21,9 +21,8 @@ from unisono._base.limits import STREAM_FRAME_BYTES_MAX
 from unisono._base.version import VERSION
 from unisono.ais.limits import AIS_EVENT_BYTES_SMALL, AIS_EVENTS_ENCODED_MAX, AIS_RUN_BYTES_MAX
 from unisono.ais.wire.evt import Event, EventDelivered
-from unisono.ais.wire.identity import ConnectionId
 from unisono.ais.wire.messages import NUMBERS, decode_message, encode_message
-from unisono.ais.wire.objects import Response
+from unisono.ais.wire.objects import ConnectionId, Response
 from unisono.ais.wire.records import decode, encode
 from unisono.ais.wire.series import encode_run
 from unisono.ais.wire.versions import CLIENT_LEVELS

@@ -15,7 +15,7 @@ from unisono._daemon.instance import Instance
 from unisono._os.command import find_program
 from unisono._os.linux.process import lock_holder
 from unisono.ais import blocking
-from unisono.ais.commands.objects import list_objects
+from unisono.ais.commands.command import list_objects
 from unisono.ais.paths import ais_status_endpoint
 from unisono.cli.doctor.host_network import inspect_network
 from unisono.cli.doctor.manager_rules import check_managers

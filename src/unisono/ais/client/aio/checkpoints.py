@@ -6,9 +6,8 @@ from collections.abc import AsyncIterator, Sequence
 from typing import TypeVar
 
 from unisono._base.errors import CsError
-from unisono.ais.client.aio.link import Link
+from unisono.ais.client.aio.link import Link, Notices
 from unisono.ais.client.aio.named_object import NamedObject
-from unisono.ais.client.aio.notices import Notices
 from unisono.ais.client.core import Refusal
 from unisono.ais.client.values import Name, encoded, time_after
 from unisono.ais.wire.ckpt import (
@@ -30,7 +29,7 @@ from unisono.ais.wire.ckpt import (
     TrackSections,
     Write,
 )
-from unisono.ais.wire.identity import Entry
+from unisono.ais.wire.objects import Entry
 
 D = TypeVar("D")
 

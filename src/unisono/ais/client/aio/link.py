@@ -7,10 +7,11 @@ only if it was not executed. `handle_table` records what has to be restored.
 
 from __future__ import annotations
 
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from types import TracebackType
+from typing import Any, Final, Generic, Self, TypeVar
 
 from unisono._base.errors import ClusterError, ClusterTimeout, ConnectionLost, CsError, UsageError
 from unisono._os import forks
@@ -23,12 +24,14 @@ from unisono.ais.client.core import (
     may_block,
     unwrap_result,
 )
-from unisono.ais.client.handle_table import IDEMPOTENT_REQUESTS
-from unisono.ais.client.inbox import Inbox
+from unisono.ais.client.handle_table import IDEMPOTENT_REQUESTS, Inbox, Key
 from unisono.ais.wire.lck import EndLease
 from unisono.ais.wire.msg import Received, Send
 from unisono.ais.wire.objects import GetOutcome, Outcome, RequestState
 from unisono.engine.client.aio.retry import retry
+
+# -- Link ------------------------------------------------------------------------------------------
+
 
 TIMEOUT_SECONDS: Final = 15.0
 
@@ -306,3 +309,100 @@ def _not_restored(refusal: Refusal) -> ClusterError:
     return ClusterError(
         CsError.BAD_HANDLE, f"the handle was not restored after a reconnection: {refusal}"
     )
+
+
+# -- Notices ---------------------------------------------------------------------------------------
+# Streams of notifications from the daemon.
+
+
+T = TypeVar("T")
+
+
+class Notices(Generic[T]):
+    """A stream of notifications, such as membership changes.
+
+    Entering it with `async with` starts the notifications, and leaving the block stops them. Inside
+    the block, call `next` or iterate with `async for`.
+
+    Example:
+        >>> pool = session.group("pool")
+        >>> await pool.create()
+        >>> async with session.queue("spare"), pool.changes() as changes:
+        ...     await pool.insert("spare")
+        ...     change = await changes.next()
+        >>> [member.queue for member in change.members]
+        [b'spare']
+    """
+
+    def __init__(self, link: Link, key: Key, begin: Any, end: Any, *, events_max: int = 0) -> None:
+        self._link = link
+        self._key = key
+        self._start_request = begin
+        self._stop_request = end
+        self._events_max = events_max
+        self._inbox: Inbox | None = None
+
+    async def __aenter__(self) -> Self:
+        await self._start()
+        return self
+
+    async def __aexit__(
+        self,
+        exc_type: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        if self._link.connection.core.inboxes.get(self._key, self._inbox) is not self._inbox:
+            return  # a forked child has started a stream of its own
+        self._unregister()
+        with suppress(ClusterError):  # already stopped with its object or connection
+            await self._link.release(self._stop_request)
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> T:
+        return await self.next()
+
+    async def next(self, timeout: float | None = None) -> T:
+        """Wait for the next notification and return it.
+
+        Args:
+            timeout: Maximum time to wait, in seconds. None waits indefinitely.
+
+        Raises:
+            ClusterTimeout: If no notification arrives in time.
+            ConnectionLost: If the connection to the daemon is lost and not restored.
+            ClusterError: If the daemon has closed the object, or too many notifications are unread.
+            UsageError: If the stream has not been entered.
+        """
+        if self._inbox is None:
+            raise UsageError(
+                "notifications have not been started: enter the stream with `async with`"
+            )
+        deadline = None if timeout is None else now() + timeout
+        return self._decode(await self._link.next_notification(self._inbox, deadline))
+
+    def _decode(self, notification: Any) -> T:
+        """Convert a wire notification to the value that the caller receives."""
+        value: T = notification
+        return value
+
+    async def _start(self) -> None:
+        connection = self._link.connection
+        if self._key in connection.core.inboxes:
+            raise UsageError(
+                "this session already receives these notifications: share the existing stream"
+            )
+        self._inbox = connection.run_locked(
+            lambda: connection.core.register(self._key, self._events_max)
+        )
+        try:
+            await self._link.request(self._start_request)
+        except BaseException:
+            self._unregister()
+            raise
+
+    def _unregister(self) -> None:
+        connection = self._link.connection
+        connection.run_locked(lambda: connection.core.inboxes.pop(self._key, None))

@@ -15,8 +15,8 @@ from unisono.ais.client.aio.link import Link
 from unisono.ais.client.aio.named_object import NamedObject
 from unisono.ais.client.values import nanoseconds
 from unisono.ais.wire import lck as wire
-from unisono.ais.wire.identity import Entry
 from unisono.ais.wire.lck import LockFlag, LockMode, LockStatus
+from unisono.ais.wire.objects import Entry
 
 _REFUSAL_ERRORS: Final = {
     LockStatus.DEADLOCK: (

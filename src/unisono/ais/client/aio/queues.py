@@ -7,12 +7,10 @@ from typing import Self
 
 from unisono._base.errors import CsError
 from unisono.ais.client.aio.backend import now
-from unisono.ais.client.aio.link import Link
+from unisono.ais.client.aio.link import Link, Notices
 from unisono.ais.client.aio.named_object import NamedObject
-from unisono.ais.client.aio.notices import Notices
 from unisono.ais.client.core import Refusal
 from unisono.ais.client.values import Name, encoded
-from unisono.ais.wire.identity import Entry, Principal
 from unisono.ais.wire.msg import (
     CreateGroup,
     Get,
@@ -30,7 +28,7 @@ from unisono.ais.wire.msg import (
     Reply,
     TrackGroup,
 )
-from unisono.ais.wire.objects import Close, Kind, Unlink
+from unisono.ais.wire.objects import Close, Entry, Kind, Principal, Unlink
 
 
 class Message:

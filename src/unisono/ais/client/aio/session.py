@@ -10,11 +10,10 @@ from typing import Self
 from unisono._base.errors import ClusterError
 from unisono.ais.client.aio.checkpoints import Checkpoint
 from unisono.ais.client.aio.events import Channel
-from unisono.ais.client.aio.link import TIMEOUT_SECONDS, Link
+from unisono.ais.client.aio.link import TIMEOUT_SECONDS, Link, Notices
 from unisono.ais.client.aio.locks import Lock, Resource
-from unisono.ais.client.aio.notices import Notices
 from unisono.ais.client.aio.queues import Group, Queue
-from unisono.ais.client.inbox import CLUSTER
+from unisono.ais.client.handle_table import CLUSTER
 from unisono.ais.client.values import QUEUE, Name, encoded, nanoseconds, table
 from unisono.ais.wire.ckpt import CheckpointAttributes
 from unisono.ais.wire.clm import (
@@ -26,9 +25,8 @@ from unisono.ais.wire.clm import (
     Track,
     TrackCluster,
 )
-from unisono.ais.wire.identity import Entry
 from unisono.ais.wire.msg import NO_REPLY, PRIORITIES, QueueAttributes, Replied, Send
-from unisono.ais.wire.objects import Kind, SetPolicy, Unlink
+from unisono.ais.wire.objects import Entry, Kind, SetPolicy, Unlink
 from unisono.engine.client.instance import find_instance
 
 

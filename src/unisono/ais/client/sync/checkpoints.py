@@ -8,9 +8,8 @@ from typing import TypeVar
 
 from unisono._base.errors import CsError
 from unisono.ais.client.core import Refusal
-from unisono.ais.client.sync.link import Link
+from unisono.ais.client.sync.link import Link, Notices
 from unisono.ais.client.sync.named_object import NamedObject
-from unisono.ais.client.sync.notices import Notices
 from unisono.ais.client.values import Name, encoded, time_after
 from unisono.ais.wire.ckpt import (
     WHOLE_CHECKPOINT,
@@ -31,7 +30,7 @@ from unisono.ais.wire.ckpt import (
     TrackSections,
     Write,
 )
-from unisono.ais.wire.identity import Entry
+from unisono.ais.wire.objects import Entry
 
 D = TypeVar("D")
 

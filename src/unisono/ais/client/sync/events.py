@@ -6,9 +6,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from unisono.ais.client.sync.link import Link
+from unisono.ais.client.sync.link import Link, Notices
 from unisono.ais.client.sync.named_object import NamedObject
-from unisono.ais.client.sync.notices import Notices
 from unisono.ais.client.values import Name, encoded, nanoseconds
 from unisono.ais.limits import AIS_DELIVERY_QUEUE_EVENTS_MAX
 from unisono.ais.wire.evt import (
@@ -23,7 +22,7 @@ from unisono.ais.wire.evt import (
     Subscribe,
     Unsubscribe,
 )
-from unisono.ais.wire.identity import Entry
+from unisono.ais.wire.objects import Entry
 
 _PASS_ALL = (Filter(FilterKind.PASS_ALL),)
 

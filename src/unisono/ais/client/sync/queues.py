@@ -9,11 +9,9 @@ from typing import Self
 from unisono._base.errors import CsError
 from unisono.ais.client.core import Refusal
 from unisono.ais.client.sync.backend import now
-from unisono.ais.client.sync.link import Link
+from unisono.ais.client.sync.link import Link, Notices
 from unisono.ais.client.sync.named_object import NamedObject
-from unisono.ais.client.sync.notices import Notices
 from unisono.ais.client.values import Name, encoded
-from unisono.ais.wire.identity import Entry, Principal
 from unisono.ais.wire.msg import (
     CreateGroup,
     Get,
@@ -31,7 +29,7 @@ from unisono.ais.wire.msg import (
     Reply,
     TrackGroup,
 )
-from unisono.ais.wire.objects import Close, Kind, Unlink
+from unisono.ais.wire.objects import Close, Entry, Kind, Principal, Unlink
 
 
 class Message:

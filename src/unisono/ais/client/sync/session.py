@@ -9,12 +9,11 @@ from types import TracebackType
 from typing import Self
 
 from unisono._base.errors import ClusterError
-from unisono.ais.client.inbox import CLUSTER
+from unisono.ais.client.handle_table import CLUSTER
 from unisono.ais.client.sync.checkpoints import Checkpoint
 from unisono.ais.client.sync.events import Channel
-from unisono.ais.client.sync.link import TIMEOUT_SECONDS, Link
+from unisono.ais.client.sync.link import TIMEOUT_SECONDS, Link, Notices
 from unisono.ais.client.sync.locks import Lock, Resource
-from unisono.ais.client.sync.notices import Notices
 from unisono.ais.client.sync.queues import Group, Queue
 from unisono.ais.client.values import QUEUE, Name, encoded, nanoseconds, table
 from unisono.ais.wire.ckpt import CheckpointAttributes
@@ -27,9 +26,8 @@ from unisono.ais.wire.clm import (
     Track,
     TrackCluster,
 )
-from unisono.ais.wire.identity import Entry
 from unisono.ais.wire.msg import NO_REPLY, PRIORITIES, QueueAttributes, Replied, Send
-from unisono.ais.wire.objects import Kind, SetPolicy, Unlink
+from unisono.ais.wire.objects import Entry, Kind, SetPolicy, Unlink
 from unisono.engine.client.instance import find_instance
 
 
