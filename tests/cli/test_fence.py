@@ -15,9 +15,9 @@ from tests.fencing.agent.host import HANG_SECONDS, KEY, SHA256, MulticastHost, a
 from tests.support.cases import in_one_test
 from unisono.fencing.agent import multicast, transports
 from unisono.fencing.agent.options import Options
+from unisono.fencing.commands.check import ConnectionAttempts
 from unisono.fencing.commands.command import parser
 from unisono.fencing.commands.command import run as fence
-from unisono.fencing.commands.connection_attempts import ConnectionAttempts
 from unisono.fencing.wire.protocol import HOST_LIST, HOSTS_END, STATUS_OFF, SUCCESS, encode_host
 
 Run: TypeAlias = Callable[..., tuple[int, str, str]]

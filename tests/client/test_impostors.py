@@ -20,7 +20,7 @@ from unisono.engine.client.daemon_status import read_status
 from unisono.fencing.core.hook_script import render_hook
 from unisono.fencing.daemon.hypervisors.hypervisor import HypervisorError
 from unisono.fencing.daemon.hypervisors.qemu_processes import explain_impostor
-from unisono.fencing.daemon.hypervisors.qmp import Qmp
+from unisono.fencing.daemon.hypervisors.qmp_hypervisor import Qmp
 from unisono.fencing.paths import fenced_control_path, fenced_endpoint
 from unisono.replication.admin import SOCKET_NAME, admin_endpoint
 

@@ -20,20 +20,17 @@ from unisono._base.errors import StorageError
 from unisono._base.ids import Nanos
 from unisono._base.levels import Levels
 from unisono._base.version import VERSION
-from unisono.fencing.core.announcements import encode_announcement
+from unisono.fencing.core.admission import FINGERPRINT_BYTES
 from unisono.fencing.core.cluster import Cluster
+from unisono.fencing.core.last_runs import encode_announcement
 from unisono.fencing.core.operations import Operation, decode_operation, encode_operation
 from unisono.fencing.core.records import Records
-from unisono.fencing.core.replays import FINGERPRINT_BYTES
 from unisono.fencing.core.versions import GROUP_LEVELS, STATE_LEVELS, HostVersion
-from unisono.fencing.daemon import replay_file
-from unisono.fencing.daemon.hypervisors.domain_set import DomainSet
-from unisono.fencing.daemon.hypervisors.libvirt_hypervisor import _set_directory
-from unisono.fencing.daemon.neighbours import Neighbours
+from unisono.fencing.daemon import state_files as replay_file
+from unisono.fencing.daemon.hypervisors.libvirt_hypervisor import DomainSet, _set_directory
 from unisono.fencing.daemon.owners_file import COPY_NAME, FILE_NAME, OwnersFile, StateDirectory
-from unisono.fencing.daemon.sealed_hosts import PURPOSE
-from unisono.fencing.daemon.state_format import check_state_format
-from unisono.fencing.daemon.version_exchange import GROUP_SUFFIX
+from unisono.fencing.daemon.sealed_hosts import GROUP_SUFFIX, PURPOSE
+from unisono.fencing.daemon.state_files import Neighbours, check_state_format
 
 GOLDEN = Path(__file__).with_name("golden")
 
@@ -96,7 +93,7 @@ async def test_state_directory_is_unchanged(tmp_path: Path) -> None:
 
     owners = await asyncio.to_thread(load)
     assert await owners.save()
-    replays = replay_file.ReplayFile(tmp_path / replay_file.FILE_NAME, print)
+    replays = replay_file.ReplayFile(tmp_path / replay_file.REPLAY_FILE_FILE_NAME, print)
     replays.add(b"f" * FINGERPRINT_BYTES)
     assert replays._task is not None
     await replays._task

@@ -18,7 +18,7 @@ from tests.interop.libvirt_host import URI, Libvirtd, processes_of
 from tests.interop.netns import Network
 from unisono._base.config.grammar import ConfigErrors
 from unisono._os.linux.syscalls import pidfd_open
-from unisono.fencing.core.grammar import parse
+from unisono.fencing.core.configuration import parse
 
 HUNG, MOVER = f"hung-{os.getpid()}", f"mover-{os.getpid()}"
 """Unique VM names, because `processes_of` also sees the VMs of concurrent test runs."""

@@ -7,7 +7,8 @@ from uuid import uuid4
 
 import pytest
 
-from unisono.fencing.daemon.hypervisors import libvirt_domains, libvirt_hypervisor
+from unisono.fencing.daemon.hypervisors import libvirt_hypervisor
+from unisono.fencing.daemon.hypervisors import libvirt_hypervisor as libvirt_domains
 from unisono.fencing.daemon.hypervisors.libvirt_hypervisor import LibvirtHypervisor
 
 DOMAIN = "<domain type='test'><name>{}</name><memory>16</memory><os><type>hvm</type></os></domain>"

@@ -4,11 +4,9 @@ from typing import Final
 
 from tests.mutants.mutant import Mutant
 from unisono.fencing.core import decision, inquiry
-from unisono.fencing.core.cluster import Cluster
+from unisono.fencing.core.cluster import Cluster, Tenure
 from unisono.fencing.core.decision import HostState
-from unisono.fencing.core.machine_records import MachineRecords
-from unisono.fencing.core.records import Records
-from unisono.fencing.core.tenure import Tenure
+from unisono.fencing.core.records import MachineRecords, Records
 from unisono.fencing.daemon.local_host import LocalHost
 from unisono.fencing.daemon.owners_file import OwnersFile
 from unisono.replication.takeover.evidence import Evidence

@@ -17,7 +17,7 @@ from unisono.ais.daemon import main as aisd
 from unisono.ais.paths import AIS_RUN_DIR
 from unisono.cli import main as umbrella
 from unisono.cli.metrics import command as metrics_command
-from unisono.fencing.core.settings import FencingSettings
+from unisono.fencing.core.schema import FencingSettings
 from unisono.fencing.daemon import main as fenced
 from unisono.fencing.paths import FENCED_RUN_DIR
 from unisono.store.client.url import SYSTEM_MEMBER_SOCKET, member_socket

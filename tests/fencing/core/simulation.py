@@ -19,14 +19,14 @@ from tests.simulation.model_cluster import ModelCluster
 from unisono._base.errors import CommitUnknown, UsageError
 from unisono._base.ids import SECOND
 from unisono.fencing.core.backend import Outcome, Result
-from unisono.fencing.core.settings import ClusterSettings
+from unisono.fencing.core.schema import ClusterSettings
 from unisono.fencing.core.versions import HostVersion, Roster
-from unisono.fencing.daemon.acquisition import Acquisition, keep_current
 from unisono.fencing.daemon.cluster import ClusterBackend
 from unisono.fencing.daemon.confirmation import Confirmer
+from unisono.fencing.daemon.hook import Acquisition, keep_current
 from unisono.fencing.daemon.host_group import HostGroup
-from unisono.fencing.daemon.host_keys import HostKeys
 from unisono.fencing.daemon.owners_file import COPY_NAME
+from unisono.fencing.daemon.sealed_hosts import HostKeys
 from unisono.fencing.wire.protocol import EXPLAIN, OFF, ON, REBOOT, STATUS
 from unisono.replication.takeover import sources
 from unisono.replication.takeover.evidence import Reading

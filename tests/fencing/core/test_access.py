@@ -4,12 +4,11 @@ import pytest
 
 from tests.support.cases import in_one_test
 from unisono._base.ids import SECOND
-from unisono.fencing.core import replays
+from unisono.fencing.core import admission as replays
 from unisono.fencing.core.access import Access, Source
+from unisono.fencing.core.admission import ActiveRequests, RateLimiter, ReplayCache
 from unisono.fencing.core.backend import Inventory, Machine, Outcome, Result, find
 from unisono.fencing.core.configuration import load
-from unisono.fencing.core.rates import RateLimiter
-from unisono.fencing.core.replays import ActiveRequests, ReplayCache
 from unisono.fencing.limits import FENCING_DUPLICATE_WINDOW_SECONDS
 from unisono.fencing.wire.protocol import OFF, STATUS
 

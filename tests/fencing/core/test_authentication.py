@@ -12,16 +12,16 @@ from tests.fencing.core.simulation import Disk, Simulation
 from tests.fencing.daemon.test_guest_keys import MULTICAST
 from unisono._base.errors import UsageError
 from unisono._base.version import VERSION
-from unisono.fencing.core.auth import Key
+from unisono.fencing.core.admission import Key
 from unisono.fencing.core.backend import Outcome
 from unisono.fencing.core.operations import HostInventory
-from unisono.fencing.core.settings import ClusterSettings
+from unisono.fencing.core.schema import ClusterSettings
 from unisono.fencing.core.versions import HostVersion
-from unisono.fencing.daemon.acquisition import Acquisition
 from unisono.fencing.daemon.cluster import ClusterBackend
 from unisono.fencing.daemon.confirmation import Confirmer
+from unisono.fencing.daemon.hook import Acquisition
 from unisono.fencing.daemon.host_group import HostGroup
-from unisono.fencing.daemon.host_keys import HostKeys
+from unisono.fencing.daemon.sealed_hosts import HostKeys
 from unisono.fencing.wire.protocol import OFF, REBOOT
 from unisono.testing import Process
 

@@ -8,9 +8,8 @@ from hypothesis import strategies as st
 
 from tests.support.cases import in_one_test
 from unisono._base.config.grammar import ConfigErrors
-from unisono.fencing.core.configuration import load
-from unisono.fencing.core.grammar import parse
-from unisono.fencing.core.settings import (
+from unisono.fencing.core.configuration import load, parse
+from unisono.fencing.core.schema import (
     BackendSettings,
     KeySettings,
     MulticastSettings,

@@ -16,9 +16,8 @@ from tests.fencing.core.test_evidence import ALL, Script
 from tests.fencing.core.test_ownership import BOTH, move, play
 from unisono._base.errors import CommitUnknown, UsageError
 from unisono.fencing.core.backend import Outcome
-from unisono.fencing.daemon import autostart
-from unisono.fencing.daemon.autostart import Autostart
-from unisono.fencing.daemon.hook_service import HookService
+from unisono.fencing.daemon import hook as autostart
+from unisono.fencing.daemon.hook import Autostart, HookService
 from unisono.fencing.wire.protocol import OFF
 
 

@@ -17,11 +17,9 @@ from unisono.fencing.core.decision import PowerState
 from unisono.fencing.core.inquiry import Inquiry
 from unisono.fencing.core.operations import Listing
 from unisono.fencing.core.records import Records
-from unisono.fencing.core.settings import GroupSettings
+from unisono.fencing.core.schema import GroupSettings
 from unisono.fencing.daemon.cluster import ClusterBackend
-from unisono.fencing.daemon.device_monitor import assess
-from unisono.fencing.daemon.responder import Responder
-from unisono.fencing.daemon.statistics import Statistics
+from unisono.fencing.daemon.responder import Responder, Statistics, assess
 from unisono.fencing.wire.protocol import OFF, ON, REBOOT, STATUS, SUCCESS, Request
 
 AGENT = Source("192.0.2.1")

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.cases import in_one_test
 from unisono._base.errors import WireError
-from unisono.fencing.core import machine_records
+from unisono.fencing.core import records as machine_records
 from unisono.fencing.core import records as records_module
 from unisono.fencing.core.backend import Outcome
 from unisono.fencing.core.decision import PowerState

@@ -1,7 +1,7 @@
 """Tests for finding fencing sockets in libvirt domain XML."""
 
 from tests.support.cases import in_one_test
-from unisono.fencing.core.serial_devices import find_devices
+from unisono.fencing.core.serial import find_devices
 
 DESCRIPTION = """<domain><devices>
   <serial type='unix'><source mode='bind' path='/run/ports/a'/></serial>

@@ -10,21 +10,22 @@ from typing import Any
 from unisono._base.config.log_settings import LoggingSettings
 from unisono._daemon.logs import DaemonLog
 from unisono.fencing.core.access import Access
-from unisono.fencing.core.admission import Admission
-from unisono.fencing.core.auth import Challenges, Key, KeyRing
+from unisono.fencing.core.admission import (
+    Admission,
+    Challenges,
+    Key,
+    KeyRing,
+    RateLimiter,
+    ReplayCache,
+)
 from unisono.fencing.core.backend import Inventory, Machine
 from unisono.fencing.core.configuration import load
-from unisono.fencing.core.rates import RateLimiter
-from unisono.fencing.core.replays import ReplayCache
-from unisono.fencing.core.settings import MulticastSettings, SerialSettings
+from unisono.fencing.core.schema import MulticastSettings, SerialSettings
 from unisono.fencing.daemon.hypervisors.hypervisor import Ending, HypervisorError, Stopped
-from unisono.fencing.daemon.listener import ListenerContext
+from unisono.fencing.daemon.listener import ListenerContext, Sessions, StreamListener
 from unisono.fencing.daemon.multicast_listener import MulticastListener
-from unisono.fencing.daemon.responder import Responder
-from unisono.fencing.daemon.sessions import Sessions
+from unisono.fencing.daemon.responder import Responder, Statistics
 from unisono.fencing.daemon.standalone import StandaloneBackend
-from unisono.fencing.daemon.statistics import Statistics
-from unisono.fencing.daemon.stream_listener import StreamListener
 from unisono.fencing.wire.protocol import BLOCK_BYTES, answer_challenge
 
 KEY = b"unisono-throwaway-test-key-0032!"

@@ -31,15 +31,14 @@ from unisono.fencing.core.operations import (
     StatusQuery,
     encode_operation,
 )
-from unisono.fencing.core.settings import BackendSettings, ClusterSettings
+from unisono.fencing.core.schema import BackendSettings, ClusterSettings
 from unisono.fencing.daemon import host_group
 from unisono.fencing.daemon.cluster import ClusterBackend
-from unisono.fencing.daemon.cluster_mode import ClusterMode
-from unisono.fencing.daemon.commands import serve_commands
+from unisono.fencing.daemon.cluster_mode import ClusterMode, serve_commands
 from unisono.fencing.daemon.confirmation import Confirmer
 from unisono.fencing.daemon.host_group import HostGroup
-from unisono.fencing.daemon.host_keys import HostKeys
 from unisono.fencing.daemon.local_backend import LocalBackend
+from unisono.fencing.daemon.sealed_hosts import HostKeys
 from unisono.fencing.paths import fenced_control_path
 from unisono.fencing.wire.protocol import OFF
 from unisono.replication.protocol.configuration import Authority

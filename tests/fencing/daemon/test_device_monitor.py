@@ -12,12 +12,11 @@ from unisono.fencing.agent.options import Options
 from unisono.fencing.agent.transports import Response
 from unisono.fencing.core.access import Access, Source
 from unisono.fencing.core.backend import Inventory, Machine, Outcome, Result
-from unisono.fencing.core.settings import GroupSettings
-from unisono.fencing.daemon import device_monitor
-from unisono.fencing.daemon.hypervisors.null_hypervisor import NullHypervisor
-from unisono.fencing.daemon.responder import Responder
+from unisono.fencing.core.schema import GroupSettings
+from unisono.fencing.daemon import responder as device_monitor
+from unisono.fencing.daemon.hypervisors.hypervisor import NullHypervisor
+from unisono.fencing.daemon.responder import Responder, Statistics
 from unisono.fencing.daemon.standalone import StandaloneBackend
-from unisono.fencing.daemon.statistics import Statistics
 from unisono.fencing.wire.protocol import DEVSTATUS, FAIL, HOSTLIST, SUCCESS, Request
 
 AGENT = Source("192.0.2.1")

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from unisono.fencing.core.auth import Key
-from unisono.fencing.core.settings import ListenerSettings, MulticastSettings, TcpSettings
-from unisono.fencing.daemon.guest_keys import GuestKeys
+from unisono.fencing.core.admission import Key
+from unisono.fencing.core.schema import ListenerSettings, MulticastSettings, TcpSettings
+from unisono.fencing.daemon.sealed_hosts import GuestKeys
 
 SIGNED: dict[str, Any] = {"name": "", "key": None, "hash_type_min": 2, "auth_type": 2, "port": 1229}
 MULTICAST = MulticastSettings(

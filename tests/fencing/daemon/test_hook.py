@@ -19,10 +19,12 @@ from unisono.fencing.commands.command import run
 from unisono.fencing.core.cluster import Cluster
 from unisono.fencing.core.decision import PowerState
 from unisono.fencing.core.hook_script import render_hook
-from unisono.fencing.core.machine_records import MachineRecord
-from unisono.fencing.daemon import decommissioning, hook_monitor, link_probe
-from unisono.fencing.daemon.hook_monitor import HookMonitor
-from unisono.fencing.daemon.hypervisors.null_hypervisor import NullHypervisor
+from unisono.fencing.core.records import MachineRecord
+from unisono.fencing.daemon import cluster_mode as decommissioning
+from unisono.fencing.daemon import hook as hook_monitor
+from unisono.fencing.daemon import reachability as link_probe
+from unisono.fencing.daemon.hook import HookMonitor
+from unisono.fencing.daemon.hypervisors.hypervisor import NullHypervisor
 from unisono.fencing.daemon.local_backend import LocalBackend
 from unisono.fencing.daemon.local_host import LocalHost
 from unisono.fencing.daemon.owners_file import FILE_NAME, OwnersFile, StateDirectory

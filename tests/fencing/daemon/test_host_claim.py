@@ -12,8 +12,9 @@ from unisono._daemon.daemon import STATUS_RUNNING, StartupError
 from unisono._daemon.instance import Instance
 from unisono.fencing import paths as fenced_paths
 from unisono.fencing.core.configuration import load
-from unisono.fencing.daemon import host_claim, report_channel
-from unisono.fencing.daemon.host_claim import choose_name, claim
+from unisono.fencing.daemon import main as host_claim
+from unisono.fencing.daemon import report_exchange as report_channel
+from unisono.fencing.daemon.main import choose_name, claim
 from unisono.fencing.paths import find_fenced_instances
 
 CONFIGURATION = 'fence_virtd { listener = "tcp"; backend = "null"; } cluster { }'

@@ -9,7 +9,7 @@ from unisono._base.config.grammar import ConfigErrors
 from unisono._os.linux.key_file import write_key_file
 from unisono.fencing.core.configuration import load
 from unisono.fencing.daemon.config_file import read_configuration
-from unisono.fencing.daemon.host_keys import HostKeys
+from unisono.fencing.daemon.sealed_hosts import HostKeys
 
 AGENTS, HOSTS = b"a" * 256, b"h" * 256
 FILE = """fence_virtd {{ listener = "tcp"; backend = "null"; {} }}

@@ -10,10 +10,13 @@ from typing import Any
 import pytest
 
 from tests.support.descriptors import descriptors_left
-from unisono.fencing.daemon.hypervisors import libvirt_domains
-from unisono.fencing.daemon.hypervisors.domain_set import DomainSet
+from unisono.fencing.daemon.hypervisors import libvirt_hypervisor as libvirt_domains
 from unisono.fencing.daemon.hypervisors.hypervisor import HypervisorError
-from unisono.fencing.daemon.hypervisors.libvirt_domains import _has_process, has_failed
+from unisono.fencing.daemon.hypervisors.libvirt_hypervisor import (
+    DomainSet,
+    _has_process,
+    has_failed,
+)
 
 UUID = "6f1d0e0c-3a55-4d0b-9b0e-0d6a4c1f2b77"
 

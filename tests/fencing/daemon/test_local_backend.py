@@ -9,8 +9,7 @@ import pytest
 from tests.fencing.daemon.harness import TEST, UUID, FakeHypervisor
 from unisono.fencing.core.backend import Machine, Outcome, Result
 from unisono.fencing.daemon import local_backend
-from unisono.fencing.daemon.hypervisors.hypervisor import Stopped
-from unisono.fencing.daemon.hypervisors.null_hypervisor import NullHypervisor
+from unisono.fencing.daemon.hypervisors.hypervisor import NullHypervisor, Stopped
 from unisono.fencing.daemon.standalone import StandaloneBackend
 from unisono.fencing.wire.protocol import DEVSTATUS, OFF, ON, REBOOT, STATUS
 

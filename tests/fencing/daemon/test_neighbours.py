@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 
 from unisono._base.errors import StorageError
-from unisono.fencing.daemon.neighbours import FILE_NAME, Neighbours
+from unisono.fencing.daemon.state_files import NEIGHBOURS_FILE_NAME as FILE_NAME
+from unisono.fencing.daemon.state_files import Neighbours
 
 
 def test_unreadable_record_is_not_taken_for_a_single_host(tmp_path: Path) -> None:

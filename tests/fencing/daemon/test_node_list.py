@@ -8,8 +8,8 @@ import pytest
 
 from tests.cli.conftest import instance
 from unisono._base.errors import ClusterError
-from unisono.fencing.daemon import node_list
-from unisono.fencing.daemon.node_list import read_addresses
+from unisono.fencing.daemon import host_group as node_list
+from unisono.fencing.daemon.host_group import read_addresses
 
 __all__ = ["instance"]
 

@@ -7,10 +7,9 @@ from pathlib import Path
 import pytest
 
 from unisono._base.ids import Nanos
-from unisono.fencing.core.cluster import Cluster
+from unisono.fencing.core.cluster import Cluster, Life
 from unisono.fencing.core.decision import PowerState
-from unisono.fencing.core.heartbeats import Life
-from unisono.fencing.core.machine_records import MachineRecord
+from unisono.fencing.core.records import MachineRecord
 from unisono.fencing.daemon.owners_file import OwnersFile, StateDirectory
 from unisono.replication.takeover.evidence import Evidence, Ledger
 

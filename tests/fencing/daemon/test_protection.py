@@ -13,17 +13,17 @@ import pytest
 from tests.fencing.daemon.harness import KEY, TEST, UUID, FakeHypervisor, Harness
 from unisono._base.config.grammar import ConfigErrors
 from unisono._base.ids import SECOND
-from unisono.fencing.core.auth import Key, KeyRing
+from unisono.fencing.core.admission import Key, KeyRing, RateLimiter
 from unisono.fencing.core.backend import Inventory, Machine
 from unisono.fencing.core.configuration import load
-from unisono.fencing.core.rates import RateLimiter
-from unisono.fencing.core.serial_frames import SerialFrames
-from unisono.fencing.core.settings import TcpSettings
-from unisono.fencing.daemon import agent_stream, local_backend, responder
+from unisono.fencing.core.schema import TcpSettings
+from unisono.fencing.core.serial import SerialFrames
+from unisono.fencing.daemon import listener as agent_stream
+from unisono.fencing.daemon import local_backend, responder
 from unisono.fencing.daemon.config_file import read_configuration
 from unisono.fencing.daemon.hypervisors.hypervisor import Stopped
+from unisono.fencing.daemon.listener import StreamListener
 from unisono.fencing.daemon.responder import UNIDENTIFIED
-from unisono.fencing.daemon.stream_listener import StreamListener
 from unisono.fencing.limits import FENCING_AGE_SECONDS_MAX
 from unisono.fencing.wire import protocol
 from unisono.fencing.wire.protocol import (

@@ -15,7 +15,7 @@ from unisono._base.errors import ClusterError, CsError
 from unisono.cli.demo.local_cluster import Daemon, await_members, make_daemons
 from unisono.engine.client.service import Service
 from unisono.engine.wire.ipc import cfg
-from unisono.fencing.daemon import ring_shutdown
+from unisono.fencing.daemon import cluster_mode as ring_shutdown
 
 pytestmark = pytest.mark.long
 

@@ -19,13 +19,16 @@ from unisono._daemon.logs import DaemonLog
 from unisono._daemon.metrics import Sample
 from unisono._os.linux.control_server import EVERYONE, ControlServer
 from unisono.cli.metrics.status_cache import measure_fenced
-from unisono.fencing.core.replays import FINGERPRINT_BYTES
-from unisono.fencing.daemon import health_check, local_backend, replay_file
+from unisono.fencing.core.admission import FINGERPRINT_BYTES
+from unisono.fencing.daemon import local_backend
+from unisono.fencing.daemon import responder as health_check
+from unisono.fencing.daemon import state_files as replay_file
 from unisono.fencing.daemon.config_file import read_configuration
-from unisono.fencing.daemon.hypervisors.null_hypervisor import NullHypervisor
-from unisono.fencing.daemon.replay_file import FILE_NAME, ReplayFile, read_fingerprints
+from unisono.fencing.daemon.hypervisors.hypervisor import NullHypervisor
+from unisono.fencing.daemon.listener import Sessions
 from unisono.fencing.daemon.service import FencingService
-from unisono.fencing.daemon.sessions import Sessions
+from unisono.fencing.daemon.state_files import REPLAY_FILE_FILE_NAME as FILE_NAME
+from unisono.fencing.daemon.state_files import ReplayFile, read_fingerprints
 from unisono.fencing.limits import FENCING_POWER_REPLAY_CACHE_MAX
 from unisono.fencing.paths import fenced_endpoint
 from unisono.fencing.wire.protocol import (
@@ -296,7 +299,7 @@ async def test_metrics_socket_is_world_accessible(files: Files, start: Start) ->
 async def test_only_slow_unauthenticated_sessions_are_evicted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    from unisono.fencing.daemon import sessions as module
+    from unisono.fencing.daemon import listener as module
 
     failures: list[BaseException] = []
     ended: list[tuple[str, bool]] = []

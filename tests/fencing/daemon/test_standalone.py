@@ -12,23 +12,27 @@ from msgspec import json
 from tests.fencing.daemon.harness import KEY, TEST, UUID, FakeHypervisor
 from unisono.fencing.core.admission import DropReason
 from unisono.fencing.core.backend import Machine, Outcome
-from unisono.fencing.core.last_runs import LastRun, Presence, Run, StoredRuns
-from unisono.fencing.core.run_reports import (
+from unisono.fencing.core.last_runs import (
     Entry,
     Kind,
+    LastRun,
+    Presence,
     Report,
+    Run,
     Signer,
+    StoredRuns,
     decode_report,
     derive_secrets,
     digest,
     make_tag,
 )
-from unisono.fencing.daemon import last_runs_file, report_exchange
+from unisono.fencing.daemon import report_exchange
+from unisono.fencing.daemon import state_files as last_runs_file
 from unisono.fencing.daemon.hypervisors.hypervisor import Ending
-from unisono.fencing.daemon.hypervisors.libvirt_domains import read_logged_reason
-from unisono.fencing.daemon.last_runs_file import LastRunsFile
-from unisono.fencing.daemon.report_channel import ReportChannel
+from unisono.fencing.daemon.hypervisors.libvirt_hypervisor import read_logged_reason
+from unisono.fencing.daemon.report_exchange import ReportChannel
 from unisono.fencing.daemon.standalone import StandaloneBackend
+from unisono.fencing.daemon.state_files import LastRunsFile
 from unisono.fencing.wire.protocol import OFF, ON, REBOOT, STATUS
 
 OFFLINE = TEST._replace(is_on=False)
@@ -308,7 +312,7 @@ async def test_failed_write_leaves_no_outdated_record(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lines: list[str] = []
-    await asyncio.to_thread((tmp_path / last_runs_file.FILE_NAME).write_text, "{")
+    await asyncio.to_thread((tmp_path / last_runs_file.LAST_RUNS_FILE_FILE_NAME).write_text, "{")
     file = await asyncio.to_thread(LastRunsFile, tmp_path, lines.append)
     record = file.stored.records[UUID] = LastRun("test", UUID, Run.ENDED)
     await file.flush()

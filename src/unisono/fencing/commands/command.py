@@ -3,21 +3,50 @@
 import argparse
 import json
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 from unisono._base.errors import UnisonoError, UsageError
+from unisono._base.levels import Levels
 from unisono._os.command import CommandParser, printable, report_error
+from unisono.engine.client.daemon_status import read_status
 from unisono.fencing.agent.main import read_key, select_transport
 from unisono.fencing.agent.manual import PARAMETERS, default_of
 from unisono.fencing.agent.options import ALL_KEYS, FLAGS, OptionError, Options
 from unisono.fencing.agent.transports import AUTHENTICATED_TRANSPORTS
-from unisono.fencing.commands import hook, versions
+from unisono.fencing.commands import hook
 from unisono.fencing.commands.check import Stage, check
 from unisono.fencing.commands.confirm import QUESTIONS, vouch
 from unisono.fencing.commands.machines import HostError, Hosts, Report
+from unisono.fencing.paths import fenced_endpoint
 from unisono.fencing.wire.protocol import HASH_NAMES, OFF, ON, REBOOT
+
+# -- Versions --------------------------------------------------------------------------------------
+# `unisono fence versions`: the release and the format levels of each host's daemon.
+
+
+def read_versions(directory: Path | None) -> dict[str, Any]:
+    """Return `fencing.cluster.versions` from the local daemon's status."""
+    status = read_status(fenced_endpoint(directory))
+    versions: dict[str, Any] | None = status["fencing"].get("cluster", {}).get("versions")
+    if versions is None:
+        release = status["daemon"]["version"]
+        raise UsageError(f"unisono-fenced {release} knows no other hosts: it needs cluster mode")
+    return versions
+
+
+def format_versions(versions: dict[str, Any]) -> Iterator[str]:
+    """Yield the versions as lines of text."""
+    yield f"Format level in use: {versions['format_level']}"
+    for node, release in versions["releases"].items():
+        levels = Levels(*versions["nodes"][node])
+        yield f"{node}: release {release}, level {levels}"
+    yield from versions["mismatches"]
+
+
+# -- Command ---------------------------------------------------------------------------------------
+
 
 EXIT_FAILED: Final = 1
 EXIT_OFF: Final = 3
@@ -166,8 +195,8 @@ def _manage_hook(namespace: argparse.Namespace) -> int:
 
 
 def _show_versions(namespace: argparse.Namespace) -> int:
-    found = versions.read_versions(namespace.instance)
-    lines = map(printable, versions.format_versions(found))
+    found = read_versions(namespace.instance)
+    lines = map(printable, format_versions(found))
     print(json.dumps(found, indent=2) if namespace.json else "\n".join(lines))
     return EXIT_FAILED if found["mismatches"] else 0
 

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from unisono.fencing.core.backend import Machine
 from unisono.fencing.core.configuration import normalize_vm_id
-from unisono.fencing.core.settings import GroupSettings
+from unisono.fencing.core.schema import GroupSettings
 
 
 class Source(NamedTuple):

@@ -19,9 +19,8 @@ from unisono.fencing.core.decision import (
     Step,
     decide,
 )
-from unisono.fencing.core.machine_records import RUNNING, MachineRecord, MachineRecords
 from unisono.fencing.core.operations import CommandResult, PowerCommand, StatusQuery, StatusReply
-from unisono.fencing.core.records import HostRecord
+from unisono.fencing.core.records import RUNNING, HostRecord, MachineRecord, MachineRecords
 from unisono.fencing.wire.protocol import ON, REBOOT
 
 COMMAND_FAILURES_MAX: Final = 2

@@ -15,7 +15,6 @@ from unisono._base.errors import CommitUnknown, UsageError
 from unisono.fencing.core.backend import Inventory, Machine, Outcome, Result
 from unisono.fencing.core.decision import Decision, HostState, PowerState, Presence, Step, describe
 from unisono.fencing.core.inquiry import COMMAND_FAILURES_MAX, Inquiry, KnownHost, assess
-from unisono.fencing.core.machine_records import combine
 from unisono.fencing.core.operations import (
     CommandResult,
     PowerCommand,
@@ -23,6 +22,7 @@ from unisono.fencing.core.operations import (
     StatusReply,
     VirtdInventory,
 )
+from unisono.fencing.core.records import combine
 from unisono.fencing.daemon.confirmation import Confirmer
 from unisono.fencing.daemon.host_group import HostGroup
 from unisono.fencing.daemon.virtd_peer import VirtdPeer

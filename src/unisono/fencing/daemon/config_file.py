@@ -24,15 +24,10 @@ from unisono._os.trusted_path import (
     explain_distrust,
 )
 from unisono.engine.client.instance import find_instance
-from unisono.fencing.core.auth import Key
+from unisono.fencing.core.admission import Key
 from unisono.fencing.core.configuration import load
-from unisono.fencing.core.settings import (
-    FencingSettings,
-    KeySettings,
-    SerialSettings,
-    SignedSettings,
-)
-from unisono.fencing.daemon.host_keys import HostKeys
+from unisono.fencing.core.schema import FencingSettings, KeySettings, SerialSettings, SignedSettings
+from unisono.fencing.daemon.sealed_hosts import HostKeys
 from unisono.fencing.wire.protocol import KEY_BYTES_MAX
 from unisono.replication.sealed.group import read_group_keys
 from unisono.replication.takeover.sources import Command, find_agents_file, read_fence_agents

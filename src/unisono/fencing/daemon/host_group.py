@@ -10,16 +10,31 @@ It works with both unisonod and Corosync. Corosync reports quorum through a sepa
 import asyncio
 import secrets
 import time
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
-from unisono._base.errors import ClusterError, CommitUnknown, StorageError, UsageError, WireError
+from unisono._base.errors import (
+    ClusterError,
+    CommitUnknown,
+    CsError,
+    StorageError,
+    UsageError,
+    WireError,
+)
+from unisono._base.inline_calls import run_inline
 from unisono._base.levels import Levels
 from unisono.engine.client.aio.node import Node, connect
+from unisono.engine.client.cmap_client import (
+    CmapClient,
+    node_addresses,
+    node_name,
+    read_node_addresses,
+)
 from unisono.engine.client.quorum_watch import QuorumWatch
+from unisono.engine.client.service import Service, ServiceError
 from unisono.engine.values import Gap, Reason, Ring, View
 from unisono.fencing.core.backend import DISCARD, Outcome
 from unisono.fencing.core.cluster import Cluster, Job, PowerJob, QueryJob, RejectJob
@@ -38,16 +53,12 @@ from unisono.fencing.core.operations import (
     encode_operation,
 )
 from unisono.fencing.core.records import Records
-from unisono.fencing.core.settings import ClusterSettings
+from unisono.fencing.core.schema import ClusterSettings
 from unisono.fencing.core.versions import HostVersion, UnsupportedLevel
-from unisono.fencing.daemon.guest_keys import GuestKeys
-from unisono.fencing.daemon.host_keys import HostKeys
 from unisono.fencing.daemon.local_backend import LocalBackend
 from unisono.fencing.daemon.local_host import LocalHost, Scan
-from unisono.fencing.daemon.node_list import read_names, read_voters
 from unisono.fencing.daemon.owners_file import Disk, OwnersFile
-from unisono.fencing.daemon.sealed_hosts import SealedHosts
-from unisono.fencing.daemon.version_exchange import exchange_versions
+from unisono.fencing.daemon.sealed_hosts import GuestKeys, HostKeys, SealedHosts, exchange_versions
 from unisono.fencing.limits import FENCING_HOST_MACHINES_MAX
 from unisono.fencing.wire.protocol import OFF, ON, REBOOT
 from unisono.replication.interface import (
@@ -61,8 +72,66 @@ from unisono.replication.interface import (
 )
 from unisono.replication.takeover.sources import loop_time
 
+# -- Node list -------------------------------------------------------------------------------------
+# Reads the configured nodes of the ring, any of which may be a host that runs VMs.
+
+
+_Result = TypeVar("_Result")
+
+
+async def read_voters(node: Node, instance: Any) -> tuple[frozenset[int], bool]:
+    """Return the IDs in the node list, and whether there may be a quorum device.
+
+    Assuming a device costs nothing with Corosync, which keeps its quorum while a ring is forming.
+
+    Raises:
+        ClusterError: If the daemon does not respond.
+    """
+    if node.protocol == "qb":
+        return frozenset(await _in_thread(read_node_addresses, instance)), True
+    status = await node.status()
+    return frozenset(status["nodes"]), "quorum_device" in status
+
+
+async def read_names(nodes: Iterable[int], instance: Any) -> dict[int, str]:
+    """Return each node's name in the node list, or ""; raise ClusterError if that fails."""
+
+    def read() -> dict[int, str]:
+        with CmapClient(instance) as keys:
+            return {node: node_name(keys, node) or "" for node in nodes}
+
+    return {} if run_inline.get() else await _in_thread(read)  # simulations have no CMAP
+
+
+async def read_addresses(node_id: int, instance: str | None) -> list[str]:
+    """Return a node's ring addresses; raise ClusterError if the daemon does not respond."""
+    return await _in_thread(_read_addresses, node_id, instance)
+
+
+def _read_addresses(node_id: int, instance: str | None) -> list[str]:
+    """Combine the node list's entries with the addresses that the daemon has resolved them to.
+
+    A name alone is useless while the name server is down, and it may have run on the lost host.
+    The daemon's reply alone is incomplete, because it holds only one address family.
+    """
+    addresses = read_node_addresses(instance).get(node_id, [])
+    with Service("cfg", instance) as cfg, suppress(ServiceError):  # it has no address for the node
+        addresses += node_addresses(cfg, node_id)
+    return list(dict.fromkeys(addresses))
+
+
+async def _in_thread(function: Callable[..., _Result], *arguments: object) -> _Result:
+    try:
+        return await asyncio.to_thread(function, *arguments)
+    except RuntimeError as error:  # no thread can start
+        raise ClusterError(CsError.NO_RESOURCES, f"cannot read the node list: {error}") from error
+
+
+# -- Host group ------------------------------------------------------------------------------------
+
+
 HEARTBEAT_INTERVAL_SECONDS: Final = 1.0
-"""Interval between heartbeats; see `unisono.fencing.core.heartbeats`."""
+"""Interval between heartbeats; see `unisono.fencing.core.cluster`."""
 POLL_INTERVAL_SECONDS: Final = 2.0
 """Interval between inventory polls.
 

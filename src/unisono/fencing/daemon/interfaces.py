@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from unisono._os.linux.interfaces import LocalAddress, local_addresses
-from unisono.fencing.core.settings import Network
+from unisono.fencing.core.schema import Network
 
 CACHE_SECONDS: Final = 1.0
 """How long the kernel's address list is cached."""

@@ -1,23 +1,218 @@
 """The listener interface, and the request handling that all listeners share."""
 
+import asyncio
+import errno
 import socket
-from collections.abc import Callable
-from typing import Any, Protocol
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import asynccontextmanager
+from functools import partial
+from hmac import compare_digest
+from typing import Any, Final, Protocol, TypeAlias
 
 from unisono._base.log_events import Log, LogEvent
-from unisono.fencing.core.admission import Admission, Admitted, DropReason, Refused, Rules
-from unisono.fencing.core.auth import Challenges, KeyRing
-from unisono.fencing.core.settings import SignedSettings
-from unisono.fencing.daemon.agent_stream import (
-    HandshakeError,
-    authenticate,
-    send_response,
-    while_connected,
+from unisono._os.linux.acceptor import Acceptor
+from unisono._os.linux.sockets import family_of
+from unisono.fencing.core.admission import (
+    Admission,
+    Admitted,
+    Challenges,
+    DropReason,
+    Key,
+    KeyRing,
+    Refused,
+    Rules,
+    validate_stream_request,
 )
-from unisono.fencing.daemon.neighbours import Neighbours
-from unisono.fencing.daemon.responder import Responder
-from unisono.fencing.daemon.sessions import Sessions
-from unisono.fencing.daemon.statistics import Statistics
+from unisono.fencing.core.schema import SignedSettings, TcpSettings, VsockSettings
+from unisono.fencing.daemon.responder import Responder, Response, Statistics
+from unisono.fencing.daemon.state_files import Neighbours
+from unisono.fencing.limits import (
+    FENCING_EVICTION_GRACE_SECONDS,
+    FENCING_HANDSHAKE_SECONDS_MAX,
+    FENCING_SEND_SECONDS_MAX,
+)
+from unisono.fencing.wire.protocol import BLOCK_BYTES, REQUEST_BYTES, SUCCESS, answer_challenge
+
+# -- Agent stream ----------------------------------------------------------------------------------
+# The daemon's side of a connection to an agent: handshake and response.
+#
+# One deadline covers the whole handshake, however slowly the agent sends. No request is executed
+# until the agent has answered this connection's challenge, or after it has disconnected.
+#
+# Corresponds to common/simple_auth.c and server/{mcast,tcp,vsock}.c in fence-agents' agents/virt.
+
+
+class HandshakeError(Exception):
+    """The agent failed to authenticate or closed the connection too early."""
+
+
+async def read_exactly(stream: socket.socket, size: int) -> bytes:
+    """Read `size` bytes, raising HandshakeError at end of file. The caller must set a timeout."""
+    loop = asyncio.get_running_loop()
+    data = b""
+    while len(data) < size:
+        chunk = await loop.sock_recv(stream, size - len(data))
+        if not chunk:
+            raise HandshakeError(f"agent closed the connection after {len(data)} of {size} bytes")
+        data += chunk
+    return data
+
+
+async def authenticate(
+    stream: socket.socket, auth_type: int, key: Key, challenges: Challenges
+) -> None:
+    """Perform mutual authentication; raise HandshakeError or OSError on failure."""
+    if not auth_type:
+        return
+    loop = asyncio.get_running_loop()
+    try:
+        async with asyncio.timeout(FENCING_HANDSHAKE_SECONDS_MAX):
+            peer_challenge = await read_exactly(stream, BLOCK_BYTES)
+            answer = challenges.answer(auth_type, key, peer_challenge)
+            if answer is None:
+                raise HandshakeError("agent reflected one of our challenges")
+            own_challenge = challenges.issue()
+            await loop.sock_sendall(stream, answer + own_challenge)
+            proof = await read_exactly(stream, BLOCK_BYTES)
+    except TimeoutError:
+        raise HandshakeError(
+            f"handshake timed out after {FENCING_HANDSHAKE_SECONDS_MAX} s"
+        ) from None
+    if not compare_digest(proof, answer_challenge(auth_type, key.secret, own_challenge)):
+        raise HandshakeError("agent sent an invalid challenge response")
+
+
+@asynccontextmanager
+async def while_connected(stream: socket.socket) -> AsyncIterator[None]:
+    """Cancel the block and raise TimeoutError if the agent closes the connection."""
+    loop = asyncio.get_running_loop()
+
+    def on_readable() -> None:
+        try:
+            is_closed = not stream.recv(BLOCK_BYTES)  # any further data is discarded
+        except BlockingIOError:
+            return
+        except OSError:
+            is_closed = True
+        if is_closed:
+            loop.remove_reader(stream)
+            timeout.reschedule(loop.time())
+
+    async with asyncio.timeout(None) as timeout:
+        loop.add_reader(stream, on_readable)
+        try:
+            yield
+        finally:
+            loop.remove_reader(stream)
+
+
+async def send_response(stream: socket.socket, answer: Response) -> bool:
+    """Send a response; return False if it has no result code or cannot be sent."""
+    if answer.result is None:
+        return False
+    data = bytes((answer.result,)) + answer.warning
+    if answer.machines:
+        data += answer.machines + bytes((SUCCESS,))
+    try:
+        async with asyncio.timeout(FENCING_SEND_SECONDS_MAX):
+            await asyncio.get_running_loop().sock_sendall(stream, data)
+    except (OSError, TimeoutError):  # the agent has gone; the outcome is already logged
+        return False
+    return True
+
+
+# -- Sessions --------------------------------------------------------------------------------------
+# Runs one task per request, with global and per-source concurrency limits.
+#
+# When a limit is reached, the oldest session that has been slow to authenticate is evicted.
+# Authenticated sessions are never evicted.
+
+
+Work: TypeAlias = Callable[[], Coroutine[Any, Any, bool]]
+"""Serves one request and returns whether the response was sent."""
+
+
+class Sessions:
+    """The requests that are currently being served."""
+
+    def __init__(
+        self, total_max: int, source_max: int, on_failure: Callable[[BaseException], None]
+    ) -> None:
+        """Set the limits. `on_failure` receives any unexpected exception that ends a session."""
+        self.total_max = total_max
+        self.source_max = source_max
+        self.on_failure = on_failure
+        self._sources: dict[asyncio.Task[bool], str] = {}
+        """The source address of each session's task, oldest first."""
+        self._counts: Counter[str] = Counter()
+        self._unauthenticated: dict[asyncio.Task[bool], float] = {}
+        """Start time of each unauthenticated session, oldest first."""
+        self._loop = asyncio.get_running_loop()
+
+    def __len__(self) -> int:
+        return len(self._sources)
+
+    def start(self, source: str, work: Work, on_done: Callable[[bool], None]) -> bool:
+        """Start a session; return False if a limit is reached and no session can be evicted.
+
+        When the session ends, `on_done` is called with whether the response was sent, even if the
+        task was cancelled before it ran.
+        """
+        if self._counts[source] >= self.source_max:
+            if not self._evict_oldest(source):
+                return False
+        elif len(self._sources) >= self.total_max and not self._evict_oldest():
+            return False
+        task = asyncio.create_task(work())
+        self._sources[task] = source
+        self._counts[source] += 1
+        self._unauthenticated[task] = self._loop.time()
+        task.add_done_callback(partial(self._on_done, on_done))
+        return True
+
+    def mark_authenticated(self) -> None:
+        """Mark the current task's session as authenticated, which protects it from eviction."""
+        task = asyncio.current_task()
+        if task is not None:
+            self._unauthenticated.pop(task, None)
+
+    async def close(self) -> None:
+        """Cancel all sessions and wait for them to finish."""
+        tasks = list(self._sources)
+        for task in tasks:
+            task.cancel()
+        if tasks:
+            await asyncio.wait(tasks)
+
+    def _evict_oldest(self, source: str | None = None) -> bool:
+        latest = self._loop.time() - FENCING_EVICTION_GRACE_SECONDS
+        for task, since in self._unauthenticated.items():
+            if since > latest:
+                return False
+            if source is None or self._sources.get(task) == source:
+                task.cancel()
+                self._remove(task)
+                return True
+        return False
+
+    def _on_done(self, on_done: Callable[[bool], None], task: "asyncio.Task[bool]") -> None:
+        self._remove(task)
+        error = None if task.cancelled() else task.exception()
+        on_done(not task.cancelled() and error is None and task.result())
+        if error is not None:
+            self.on_failure(error)
+
+    def _remove(self, task: "asyncio.Task[bool]") -> None:
+        self._unauthenticated.pop(task, None)
+        source = self._sources.pop(task, None)
+        if source is not None:
+            self._counts[source] -= 1
+            if not self._counts[source]:
+                del self._counts[source]
+
+
+# -- Listener --------------------------------------------------------------------------------------
 
 
 class ListenerContext:
@@ -120,3 +315,108 @@ class SignedListener:
         except TimeoutError:
             return False
         return await send_response(stream, response)
+
+
+# -- Stream listener -------------------------------------------------------------------------------
+# Listener for agents that connect over TCP or vsock.
+#
+# An idle connection is closed after one second and never delays others. Corresponds to tcp.c and
+# vsock.c in fence-agents' agents/virt/server.
+
+
+REQUEST_SECONDS_MAX: Final = 1.0
+"""Time allowed between accepting a connection and receiving its complete request."""
+BACKLOG: Final = 512
+ACCEPTS_MAX: Final = 64
+"""Maximum number of connections accepted per event-loop iteration."""
+
+
+class StreamListener(SignedListener):
+    """Listens on one TCP address or vsock port."""
+
+    def __init__(
+        self, settings: TcpSettings | VsockSettings, keys: KeyRing, context: ListenerContext
+    ) -> None:
+        super().__init__(context)
+        self._socket: socket.socket | None = None
+        self._acceptor: Acceptor | None = None
+        self.reconfigure(settings, keys)
+
+    def reconfigure(self, settings: TcpSettings | VsockSettings, keys: KeyRing) -> None:
+        """Apply new settings and keys for the same address."""
+        self.settings = self._signed = settings
+        self._rules = Rules(keys, settings.hash_type_min, validate_stream_request)
+
+    def open(self) -> None:
+        """Start listening, unless the socket is already open."""
+        if self._socket is None:
+            self._socket = _listen(self.settings)
+            self._acceptor = Acceptor(
+                self._socket, self._on_accept, batch_max=ACCEPTS_MAX, on_backoff=self._on_backoff
+            )
+            self._acceptor.start()
+
+    def close(self) -> None:
+        """Stop listening. Established connections are still served."""
+        if self._acceptor is not None:
+            self._acceptor.stop()
+        if self._socket is not None:
+            self._socket.close()
+            self._socket = None
+
+    def _on_accept(self, stream: socket.socket, address: Any) -> None:
+        # An IPv6 listener also accepts IPv4 agents, under IPv4-mapped addresses.
+        self.accepted(stream, str(address[0]).removeprefix("::ffff:"))
+
+    def _on_backoff(self, error: OSError) -> None:
+        if error.errno in (errno.EMFILE, errno.ENFILE):
+            text = "out of file descriptors: raise LimitNOFILE or lower requests_max"
+            self._context.drop(self.settings.name, "unknown peer", DropReason.BUSY, text)
+
+    def accepted(self, stream: socket.socket, source: str) -> None:
+        """Start a session for a connection; `source` is an IP address or vsock context ID."""
+        sessions, work = self._context.sessions, partial(self._serve, stream, source)
+        if not sessions.start(source, work, lambda _is_answered: stream.close()):
+            stream.close()
+            text = "too many concurrent requests (see requests_max)"
+            self._context.drop(self.settings.name, source, DropReason.BUSY, text)
+
+    async def _serve(self, stream: socket.socket, source: str) -> bool:
+        context, name = self._context, self.settings.name
+        try:
+            async with asyncio.timeout(REQUEST_SECONDS_MAX):
+                data = await read_exactly(stream, REQUEST_BYTES)
+        except (HandshakeError, OSError, TimeoutError) as error:
+            text = str(error) or f"no request received within {REQUEST_SECONDS_MAX:g} s"
+            context.drop(name, source, DropReason.MALFORMED, text)
+            return False
+        admitted = self._admit(data, source)
+        if admitted is None:
+            return False
+        is_answered = False
+        try:
+            is_answered = bool(await self._serve_connection(stream, admitted))
+        except OSError as error:
+            context.drop(name, source, DropReason.PROOF, f"connection lost: {error.strerror}")
+        finally:
+            now = context.clock()
+            context.admission.active.end(admitted.dedup_key, now, is_answered=is_answered)
+        return is_answered
+
+
+def _listen(settings: TcpSettings | VsockSettings) -> socket.socket:
+    address: Any
+    if isinstance(settings, VsockSettings):
+        family, address = socket.AF_VSOCK, (socket.VMADDR_CID_ANY, settings.port)
+    else:
+        family, address = family_of(settings.address), (settings.address, settings.port)
+    listening = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+    try:
+        if family != socket.AF_VSOCK:
+            listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        listening.bind(address)
+        listening.listen(BACKLOG)
+    except BaseException:
+        listening.close()
+        raise
+    return listening

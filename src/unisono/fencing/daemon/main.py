@@ -6,26 +6,211 @@ errors are reported as messages with an exit status.
 """
 
 import argparse
+import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Final
+from urllib.parse import quote
 
 from unisono._base.errors import StorageError
 from unisono._base.log_events import Level
 from unisono._base.version import VERSION
 from unisono._daemon.arguments import DaemonParser, exit_statuses
-from unisono._daemon.daemon import STATUS_TRY_AGAIN, Daemon, RunningDaemon, StartupError
+from unisono._daemon.daemon import (
+    STATE_DIR_MODE,
+    STATUS_RUNNING,
+    STATUS_TRY_AGAIN,
+    Daemon,
+    RunningDaemon,
+    StartupError,
+)
+from unisono._daemon.instance import Instance
+from unisono._os.linux.files import write_atomically
+from unisono._os.linux.key_file import write_key_file
 from unisono._os.linux.memory import disable_core_dumps
-from unisono.fencing.core.schema import BACKENDS, LISTENERS
+from unisono._os.linux.process import AlreadyRunning, PidFile
+from unisono._os.trusted_path import errno_hint
+from unisono.engine.client.instance import find_instance
+from unisono.fencing.core.configuration import load
+from unisono.fencing.core.schema import BACKENDS, DEFAULT_KEY_FILE, LISTENERS, ClusterSettings
 from unisono.fencing.daemon.config_file import DEFAULT_FILE, Configuration, read_configuration
-from unisono.fencing.daemon.host_claim import choose_name, claim
-from unisono.fencing.daemon.initial_config import add_config_options, write_initial_config
 from unisono.fencing.daemon.service import FencingService
-from unisono.fencing.daemon.state_format import STATE_FILES, check_state_format
-from unisono.fencing.paths import fenced_endpoint
+from unisono.fencing.daemon.standalone import ADVICE
+from unisono.fencing.daemon.state_files import LOCK_NAME, STATE_FILES, check_state_format
+from unisono.fencing.paths import (
+    FENCED_PID_FILES,
+    FENCED_RUN_DIR,
+    fenced_endpoint,
+    fenced_link_path,
+)
+from unisono.fencing.wire.protocol import KEY_BYTES_MAX
+
+# -- Host claim ------------------------------------------------------------------------------------
+# Keeps several daemons on one host, such as one for each guest cluster, out of each other's way.
+#
+# A daemon with its own configuration file and its own PID file or instance directory is named after
+# that configuration file. The name selects its process group and its state directory. It cannot come
+# from the key or the address, because hosts that disagree about those must still meet and report it.
+
+
+def choose_name(config_file: Path, instance: Instance) -> str:
+    """Return the daemon's name, or "" if it uses the default group and state directory."""
+    is_separate = instance.directory or str(instance.pid_file) not in FENCED_PID_FILES
+    is_named = is_separate and config_file.name != Path(DEFAULT_FILE).name
+    return config_file.name.removesuffix(".conf") if is_named else ""
+
+
+@contextmanager
+def claim(
+    directory: Path | None, state_dir: Path, cluster: ClusterSettings | None
+) -> Iterator[None]:
+    """Lock what no two daemons may share, and let `confirm` and `doctor` find this one.
+
+    Raises:
+        StartupError: If another daemon uses the same sockets, state directory or group.
+    """
+    run_dir = directory or FENCED_RUN_DIR
+    locks = {state_dir / LOCK_NAME: f"the state directory {state_dir}"}
+    locks[run_dir / LOCK_NAME] = f"the directory {run_dir}"
+    ring = find_instance(cluster.instance or None) if cluster else None
+    if cluster:  # the records are kept by node, so a second member would stop the first
+        path = (ring or FENCED_RUN_DIR) / f"fenced-group-{quote(cluster.group, safe='')}.lock"
+        locks[path] = f"the cluster.group {cluster.group}"
+    with ExitStack() as stack:
+        for path, subject in locks.items():
+            try:
+                with suppress(OSError):  # fencing must work on a full or read-only file system
+                    if path.parent == FENCED_RUN_DIR:
+                        path.parent.mkdir(mode=STATE_DIR_MODE, exist_ok=True)
+                    stack.callback(PidFile(str(path)).remove)
+            except AlreadyRunning as error:
+                text = (
+                    f"another daemon uses {subject} ({error}); start each with its own -f "
+                    "NAME.conf and -p, and give no two the same --instance, state_dir or "
+                    "cluster.group"
+                )
+                raise StartupError(text, STATUS_RUNNING) from error
+        if directory and cluster and not ring:
+            with suppress(OSError):  # it exists already, or this is not root
+                fenced_link_path(directory).symlink_to(directory)
+        yield
+
+
+# -- Initial config --------------------------------------------------------------------------------
+# `unisono-fenced -c`: writes an initial configuration file and key.
+#
+# Unlike fence_virtd -c, it takes options instead of prompting. An existing key is always kept, and an
+# existing configuration file is overwritten only with `--replace`.
+
+
+_LOCATION_KEYS: Final = {"libvirt": "uri", "cpg": "uri", "qmp": "path", "null": "machines"}
+_DEFAULT_URI: Final = "qemu:///system"
+
+
+def add_config_options(parser: argparse.ArgumentParser) -> None:
+    """Add the options that accompany -c to `parser`."""
+    add = parser.add_argument
+    add(
+        "--listener",
+        choices=("multicast", "tcp", "vsock"),
+        default="multicast",
+        help="with -c: listener type (default multicast)",
+    )
+    add("--address", metavar="ADDRESS", help="with -c: multicast address, or address to listen on")
+    add(
+        "--interface",
+        metavar="NAME",
+        help="with -c: network interface on which the VMs are reached",
+    )
+    add("--port", type=int, metavar="PORT", help="with -c: port")
+    add("--family", choices=("ipv4", "ipv6"), help="with -c: address family")
+    add(
+        "--key-file",
+        default=DEFAULT_KEY_FILE,
+        metavar="PATH",
+        help=f"with -c: key file, created if missing (default {DEFAULT_KEY_FILE})",
+    )
+    add(
+        "--backend",
+        choices=tuple(_LOCATION_KEYS),
+        default="libvirt",
+        help="with -c: backend type; cpg is libvirt in cluster mode (default libvirt)",
+    )
+    add(
+        "--uri",
+        metavar="URI",
+        help=f"with -c: hypervisor URI or directory of QMP sockets (default {_DEFAULT_URI})",
+    )
+    add(
+        "--single-host",
+        action="store_true",
+        help="with -c: declare that no other host can run this host's VMs",
+    )
+    add("--replace", action="store_true", help="with -c: overwrite an existing configuration file")
+
+
+def write_initial_config(options: argparse.Namespace) -> str:
+    """Write the configuration file and, if it is missing, the key; return a summary.
+
+    Raises:
+        ConfigErrors: If the options do not yield a valid configuration.
+        StartupError: If an option is missing, or the file exists or cannot be written.
+    """
+    file, key_file = Path(options.config or DEFAULT_FILE), Path(options.key_file).absolute()
+    if _LOCATION_KEYS[options.backend] != "uri" and not options.uri:
+        raise StartupError(f"--backend {options.backend} requires --uri")
+    text = _text(options, key_file)
+    load(text, str(file))  # validate the options before writing anything
+    try:
+        if file.exists() and not options.replace:
+            raise StartupError(f"{file} already exists; use --replace to overwrite it")
+        has_key = key_file.exists()
+        if not has_key:
+            key_file.parent.mkdir(parents=True, exist_ok=True)
+            write_key_file(key_file, os.urandom(KEY_BYTES_MAX), replace=False)
+        write_atomically(file, text.encode(), mode=None)
+    except OSError as error:
+        raise StartupError(f"cannot write {error.filename}: {errno_hint(error)}") from error
+    verb = "using" if has_key else "wrote"
+    advice = "" if options.single_host or options.backend == "cpg" else f"\n{ADVICE}"
+    return f"wrote {file}\n{verb} the key {key_file}: copy it to each VM{advice}"
+
+
+def _text(options: argparse.Namespace, key_file: Path) -> str:
+    listener = {
+        "key_file": key_file, "address": options.address, "interface": options.interface,
+        "port": options.port, "family": options.family,
+    }  # fmt: skip
+    lines = [f'\t\t{name} = "{value}";' for name, value in listener.items() if value]
+    location = f'{_LOCATION_KEYS[options.backend]} = "{options.uri or _DEFAULT_URI}"'
+    return f"""\
+fence_virtd {{
+	listener = "{options.listener}";
+	backend = "{options.backend}";
+	# "yes" declares that no other host can run these VMs, so any that is shut off here is off.
+	single_host = "{"yes" if options.single_host else "no"}";
+}}
+
+listeners {{
+	{options.listener} {{
+{chr(10).join(lines)}
+	}}
+}}
+
+backends {{
+	{options.backend} {{
+		{location};
+	}}
+}}
+"""
+
+
+# -- Main ------------------------------------------------------------------------------------------
+
 
 NAME: Final = "unisono-fenced"
 EXIT_STATUSES: Final = exit_statuses(

@@ -21,17 +21,22 @@ from typing import Any, Final, TypeAlias
 from unisono._base.limits import READS_PER_WAKE_UP_MAX, SOCKET_BUFFER_BYTES
 from unisono._base.log_events import Log, LogEvent
 from unisono._os.linux.sockets import family_of, grow_buffers, join_group, open_udp, send_to_group
-from unisono.fencing.core.admission import Admitted, DropReason, Rules, callback_validator
-from unisono.fencing.core.announcements import (
+from unisono.fencing.core.admission import (
+    Admitted,
+    DropReason,
+    KeyRing,
+    RequestKey,
+    Rules,
+    callback_validator,
+)
+from unisono.fencing.core.last_runs import (
     REPORT_BYTES_MAX,
     REPORT_MAGIC,
     encode_announcement,
     is_announcement,
     verify_announcement,
 )
-from unisono.fencing.core.auth import KeyRing
-from unisono.fencing.core.replays import RequestKey
-from unisono.fencing.core.settings import MulticastSettings
+from unisono.fencing.core.schema import MulticastSettings
 from unisono.fencing.daemon.interfaces import Interfaces, numeric_host
 from unisono.fencing.daemon.listener import ListenerContext, SignedListener
 from unisono.fencing.limits import FENCING_CONNECT_SECONDS_MAX, FENCING_SOURCES_MAX

@@ -18,10 +18,8 @@ from unisono._base.errors import StorageError, WireError
 from unisono._base.ids import Nanos
 from unisono._os.linux.files import sync_directory, write_atomically
 from unisono._os.process_identity import boot_id, start_ticks
-from unisono.fencing.core.cluster import Cluster
-from unisono.fencing.core.heartbeats import Life
+from unisono.fencing.core.cluster import Cluster, Life, Tenure
 from unisono.fencing.core.records import Records, parse_table
-from unisono.fencing.core.tenure import Tenure
 from unisono.replication.takeover.sources import Ledgers
 
 FILE_NAME: Final = "owners.json"

@@ -1,18 +1,216 @@
 """The host daemons' process groups, sealed with the key in `cluster.key_file`."""
 
 import asyncio
+import hmac
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final
 
+import msgspec
+
+from unisono._base.errors import ClusterError, CommitUnknown, ConfigError, UsageError
+from unisono._base.ids import default_host_name
+from unisono._base.levels import common
 from unisono._os.entropy import random_bytes
 from unisono.engine.client.aio.node import Node
-from unisono.engine.values import Batch, Ring, View
-from unisono.fencing.daemon.host_keys import HostKeys
-from unisono.fencing.daemon.ring_barrier import MARKER, RingBarrier
+from unisono.engine.values import Batch, Gap, Ring, View
+from unisono.fencing.core.admission import Key
+from unisono.fencing.core.schema import (
+    ListenerSettings,
+    MulticastSettings,
+    SignedSettings,
+    TcpSettings,
+)
+from unisono.fencing.core.versions import HostVersion, Roster
+from unisono.fencing.wire.protocol import HASH_NAMES
+from unisono.replication.limits import SEALED_AUTH_TIMEOUT_SECONDS
 from unisono.replication.sealed.group import SealedGroup, SealedNode, describe_exclusion
 from unisono.replication.sealed.members import Process, ProvenView, SealedMembers
+
+# -- Host keys -------------------------------------------------------------------------------------
+# The keys with which the host daemons authenticate each other.
+
+
+READ_SECONDS_MAX: Final = 0.25
+"""How long authentication waits for the disk, which leaves it most of its timeout."""
+
+
+class HostKeys:
+    """The contents of `cluster.key_file`, which may be rotated while the daemon runs."""
+
+    def __init__(
+        self, secrets: Sequence[bytes], read: Callable[[], Sequence[bytes]] | None = None
+    ) -> None:
+        """Start with `secrets`. `read` returns the current ones, or raises ConfigError."""
+        self.secrets = secrets
+        self._read = read
+        self._reading: asyncio.Task[None] | None = None
+        self._error = ""
+
+    async def refresh(self, log: Callable[[str], None]) -> None:
+        """Read the keys again. Keep the previous ones if the disk is slow or a file is invalid."""
+        if self._read is not None:
+            if self._reading is None or self._reading.done():
+                self._reading = asyncio.create_task(self._replace(self._read, log))
+            await asyncio.wait([self._reading], timeout=READ_SECONDS_MAX)
+
+    async def _replace(
+        self, read: Callable[[], Sequence[bytes]], log: Callable[[str], None]
+    ) -> None:
+        try:
+            self.secrets, self._error = await asyncio.to_thread(read), ""
+        except (ConfigError, OSError, RuntimeError) as error:  # RuntimeError: no thread can start
+            if str(error) != self._error:
+                self._error = str(error)
+                log(f"still using the previous cluster.key_file: {error}")
+
+
+# -- Ring barrier ----------------------------------------------------------------------------------
+# Proof that this daemon's knowledge of the ring and its quorum is current.
+#
+# A commit is no such proof. The log bypasses the ring, so the daemons of a view can commit while the
+# other nodes exclude them, and a daemon that is alone needs no message at all. A marker with safe
+# delivery returns only if the whole ring has received it, and after all earlier events of the group.
+
+
+MARKER: Final = b"b"
+"""The type byte of a marker, which is not sealed: a daemon accepts only its own."""
+
+
+class RingBarrier:
+    """Keeps at most one marker in flight. The callers that arrive meanwhile share the next."""
+
+    def __init__(self) -> None:
+        self.send: Callable[[bytes], None] = lambda marker: None
+        self._returned = self._requested = 0
+        self._is_closed = False
+        self._changed = asyncio.Event()
+
+    def request(self) -> int:
+        """Return the number of a marker that will be sent no earlier than now."""
+        is_idle = self._requested == self._returned
+        self._requested = self._returned + (1 if is_idle else 2)
+        if is_idle:
+            self.resend()
+        return self._requested
+
+    async def wait(self, number: int) -> None:
+        """Wait until a marker has returned. Raises CommitUnknown after `close`."""
+        while self._returned < number:
+            if self._is_closed:
+                raise CommitUnknown("this daemon left the group before the ring had responded")
+            self._changed.clear()
+            await self._changed.wait()
+
+    def resend(self) -> None:
+        """Send the marker that is awaited, if any."""
+        if self._requested > self._returned:
+            self.send(self._next_marker())
+
+    def on_marker(self, marker: bytes) -> None:
+        """Handle this daemon's own marker, delivered in a regular configuration."""
+        if marker == self._next_marker():
+            self._returned += 1
+            self._changed.set()
+            self.resend()
+
+    def close(self) -> None:
+        """Fail all current and future waits."""
+        self._is_closed = True
+        self._changed.set()
+
+    def _next_marker(self) -> bytes:
+        return MARKER + b"%d" % (self._returned + 1)
+
+
+# -- Guest keys ------------------------------------------------------------------------------------
+# Compares the requests that the hosts accept from their guests.
+#
+# Any host answers for all VMs, so a key or an address that only one host has works until it dies.
+
+
+GUEST_KEYS_PURPOSE: Final = b"unisono-fenced guest key "
+FINGERPRINT_BYTES: Final = 8
+
+
+class GuestKeys:
+    """This host's listeners and keys, and the fingerprints that each host has announced."""
+
+    def __init__(self) -> None:
+        self.is_stale = asyncio.Event()
+        """Set while the other hosts need a new announcement."""
+        self._own: list[tuple[str, bytes]] = []
+        self._host_keys: Sequence[bytes] = ()
+        self._announced: dict[int, list[tuple[str, set[bytes]]] | None] = {}
+
+    def configure(
+        self, listeners: Sequence[ListenerSettings], keys: Mapping[str, Sequence[Key]]
+    ) -> None:
+        """Set this host's listeners, and their keys by name."""
+        signed = [each for each in listeners if isinstance(each, SignedSettings)]
+        self._own = [(_describe(each), key.secret) for each in signed for key in keys[each.name]]
+        self.is_stale.set()
+
+    def on_view(self, nodes: Collection[int], host_keys: Sequence[bytes]) -> None:
+        """Start a new comparison among `nodes`, which have authenticated with `host_keys`."""
+        self._announced, self._host_keys = dict.fromkeys(nodes), host_keys
+        self.is_stale.set()
+
+    def encode(self) -> bytes:
+        """Return the announcement.
+
+        It has a fingerprint under each of the hosts' keys, because during a rotation two hosts may
+        have only one of those in common.
+        """
+        rows = [
+            (listener, [_fingerprint(each, listener, secret) for each in self._host_keys])
+            for listener, secret in self._own
+        ]
+        return msgspec.json.encode(rows)
+
+    def on_announcement(self, node: int, data: bytes) -> None:
+        """Record another host's result of `encode`, or this one's."""
+        with suppress(msgspec.DecodeError):  # that of a later release
+            self._announced[node] = msgspec.json.decode(data, type=list[tuple[str, set[bytes]]])
+
+    def describe_difference(self, names: Mapping[int, str]) -> str:
+        """Return a warning if only one of the hosts accepts some request, or else ""."""
+        if len(self._announced) < 2 or None in self._announced.values():
+            return ""
+        hosts = {node: rows or [] for node, rows in sorted(self._announced.items())}
+        found = []
+        for node, rows in hosts.items():
+            others = {x for other in hosts.keys() - {node} for _, row in hosts[other] for x in row}
+            name = names.get(node) or default_host_name(node)
+            found += [f"{name} ({listener})" for listener, row in rows if others.isdisjoint(row)]
+        if not found:
+            return ""
+        return (
+            "the hosts' guest keys or listeners differ: give all hosts the same key files and "
+            "listener settings, and reload unisono-fenced. Until then, some requests depend on a "
+            f"single host and will fail if it dies: {', '.join(dict.fromkeys(found))}"
+        )
+
+
+def _describe(listener: SignedSettings) -> str:
+    """Return what a request must match, apart from the key. Each host has its own TCP endpoint."""
+    transport = "tcp" if isinstance(listener, TcpSettings) else f"vsock port {listener.port}"
+    if isinstance(listener, MulticastSettings):
+        transport = f"multicast {listener.address} port {listener.port}"
+    hashes = HASH_NAMES[listener.hash_type_min], HASH_NAMES[listener.auth_type]
+    return "{}, hash {}, auth {}".format(transport, *hashes)
+
+
+def _fingerprint(host_key: bytes, listener: str, secret: bytes) -> bytes:
+    """Return a value against which no guess of `secret` can be tested without the hosts' key."""
+    message = GUEST_KEYS_PURPOSE + listener.encode() + b"\0" + secret
+    return hmac.digest(host_key, message, "sha256")[:FINGERPRINT_BYTES]
+
+
+# -- Sealed hosts ----------------------------------------------------------------------------------
+
 
 PURPOSE: Final = b"unisono-fenced group "
 """Followed by the group's name, this separates its keys from all other uses of the key file."""
@@ -100,3 +298,103 @@ class _RecordsGroup(HostsGroup):
 
     def _on_excluded(self, processes: frozenset[Process]) -> None:
         self._hosts.excluded = processes
+
+
+# -- Version exchange ------------------------------------------------------------------------------
+# Announces this daemon's version to the other hosts, and collects theirs.
+#
+# The announcement that counts is the claim in a daemon's proof. Each daemon also sends it in the
+# clear, so that releases which cannot authenticate each other can still name the mismatch.
+#
+# The group's sealed messages are the announcements of `GuestKeys`, which older releases ignore.
+
+
+GROUP_SUFFIX: Final = b"/versions"
+PREFIX_BYTES_MAX: Final = 100
+"""How much of the name of the records' group is used, so that the suffix always fits."""
+SETTLE_SECONDS_MAX: Final = 3 * SEALED_AUTH_TIMEOUT_SECONDS
+"""How long a daemon waits for the others' announcements. One that hangs sends none."""
+
+
+class _VersionsGroup(HostsGroup):
+    def __init__(self, hosts: SealedHosts, name: str, own: HostVersion) -> None:
+        super().__init__(hosts, os.fsencode(name)[:PREFIX_BYTES_MAX] + GROUP_SUFFIX, rings=False)
+        self._own = own
+        self.versions: dict[Process, HostVersion] = {}
+        """The authenticated announcements."""
+
+    def _create_protocol(self) -> SealedMembers:
+        self.versions.clear()
+        self._hosts.mismatches.clear()
+        return SealedMembers(
+            self._hosts.keys.secrets, self._purpose, self.me, random_bytes,
+            claim=self._own.encode(), on_claim=self._on_claim,
+        )  # fmt: skip
+
+    def _on_claim(self, sender: Process, claim: bytes) -> None:
+        self.versions[sender] = HostVersion.decode(claim)
+
+    async def _on_view(self, event: View) -> ProvenView | None:
+        for member in {*self.versions, *self._hosts.mismatches}.difference(event.members):
+            self.versions.pop(member, None)
+            self._hosts.mismatches.pop(member, None)
+        if event.joined:
+            self._send_unsealed(self._own.encode())
+        return await super()._on_view(event)
+
+    def _receive(self, payload: bytes, batch: Batch) -> bytes | ProvenView | None:
+        if not payload.startswith(b"["):
+            return super()._receive(payload, batch)
+        peer, sender = HostVersion.decode(payload), batch.sender
+        if sender in self._members.all_members and not common([peer.levels, self._own.levels]):
+            name = f"unisono-fenced on node {sender.node_id}"
+            self._hosts.mismatches[sender] = self._own.describe_mismatch(name, peer)
+        return None
+
+
+@asynccontextmanager
+async def exchange_versions(
+    hosts: SealedHosts,
+    name: str,
+    roster: Roster,
+    guest_keys: GuestKeys,
+    on_change: Callable[[], None],
+) -> AsyncGenerator[None, None]:
+    """Keep `roster` and `guest_keys` current during the block. `name` is the records' group."""
+    is_settled = asyncio.Event()
+
+    async def announce(group: _VersionsGroup) -> None:
+        while await guest_keys.is_stale.wait():
+            guest_keys.is_stale.clear()
+            with suppress(ClusterError, UsageError):  # the view after a reconnection repeats it
+                await group.send_many([guest_keys.encode()])
+
+    async def receive(group: _VersionsGroup) -> None:
+        async for event in group.batches():
+            match event:
+                case View(members=members):
+                    roster.on_view(members)
+                    guest_keys.on_view([each.node_id for each in members], hosts.keys.secrets)
+                    for member in members:
+                        roster.on_announcement(member.node_id, group.versions[member])
+                case Batch(sender=sender, payloads=[*_, latest]):
+                    guest_keys.on_announcement(sender.node_id, bytes(latest))
+                    continue
+                case Gap():
+                    roster.on_view(())
+            if roster.is_settled:
+                is_settled.set()
+            on_change()
+
+    roster.on_view(())
+    try:
+        async with _VersionsGroup(hosts, name, roster.own) as group, asyncio.TaskGroup() as tasks:
+            running = [tasks.create_task(each(group)) for each in (receive, announce)]
+            with suppress(TimeoutError):
+                async with asyncio.timeout(SETTLE_SECONDS_MAX):
+                    await is_settled.wait()
+            yield
+            for task in running:
+                task.cancel()
+    except BaseExceptionGroup as errors:
+        raise errors.exceptions[0] from None

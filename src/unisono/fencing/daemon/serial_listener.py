@@ -15,11 +15,9 @@ from typing import Final
 
 from unisono._os.linux.endpoint import peer_credentials
 from unisono.fencing.core.access import Source
-from unisono.fencing.core.admission import DropReason
-from unisono.fencing.core.auth import KeyRing
-from unisono.fencing.core.serial_devices import find_devices, find_name
-from unisono.fencing.core.serial_frames import SerialFrames
-from unisono.fencing.core.settings import SerialSettings
+from unisono.fencing.core.admission import DropReason, KeyRing
+from unisono.fencing.core.schema import SerialSettings
+from unisono.fencing.core.serial import SerialFrames, find_devices, find_name
 from unisono.fencing.daemon.hypervisors.hypervisor import HypervisorError
 from unisono.fencing.daemon.hypervisors.libvirt_hypervisor import LibvirtHypervisor
 from unisono.fencing.daemon.hypervisors.qemu_processes import explain_impostor

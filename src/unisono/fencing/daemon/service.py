@@ -19,11 +19,8 @@ from unisono._daemon.file_reload import reload_file
 from unisono._daemon.logs import DaemonLog
 from unisono._os.blocking_calls import BlockingCalls
 from unisono.fencing.core.access import Access
-from unisono.fencing.core.admission import Admission
-from unisono.fencing.core.auth import Challenges, KeyRing
-from unisono.fencing.core.rates import RateLimiter
-from unisono.fencing.core.replays import ReplayCache
-from unisono.fencing.core.settings import (
+from unisono.fencing.core.admission import Admission, Challenges, KeyRing, RateLimiter, ReplayCache
+from unisono.fencing.core.schema import (
     FencingSettings,
     ListenerSettings,
     MulticastSettings,
@@ -32,25 +29,29 @@ from unisono.fencing.core.settings import (
     VsockSettings,
 )
 from unisono.fencing.daemon.config_file import Configuration
-from unisono.fencing.daemon.device_monitor import NAMES_MAX
-from unisono.fencing.daemon.health_check import HealthCheck
-from unisono.fencing.daemon.hypervisors.hypervisor import Hypervisor
+from unisono.fencing.daemon.hypervisors.hypervisor import Hypervisor, NullHypervisor
 from unisono.fencing.daemon.hypervisors.libvirt_hypervisor import LibvirtHypervisor
-from unisono.fencing.daemon.hypervisors.null_hypervisor import NullHypervisor
 from unisono.fencing.daemon.hypervisors.qmp_hypervisor import QmpHypervisor
-from unisono.fencing.daemon.last_runs_file import LastRunsFile
-from unisono.fencing.daemon.listener import Listener, ListenerContext
+from unisono.fencing.daemon.listener import Listener, ListenerContext, Sessions, StreamListener
 from unisono.fencing.daemon.local_backend import LocalBackend
 from unisono.fencing.daemon.multicast_listener import MulticastListener
-from unisono.fencing.daemon.neighbours import Neighbours
-from unisono.fencing.daemon.replay_file import FILE_NAME, ReplayFile, read_fingerprints
-from unisono.fencing.daemon.report_channel import ReportChannel
-from unisono.fencing.daemon.responder import SUBSYSTEM, Responder
+from unisono.fencing.daemon.report_exchange import ReportChannel
+from unisono.fencing.daemon.responder import (
+    NAMES_MAX,
+    SUBSYSTEM,
+    HealthCheck,
+    Responder,
+    Statistics,
+)
 from unisono.fencing.daemon.serial_listener import SerialListener
-from unisono.fencing.daemon.sessions import Sessions
 from unisono.fencing.daemon.standalone import ADVICE, StandaloneBackend
-from unisono.fencing.daemon.statistics import Statistics
-from unisono.fencing.daemon.stream_listener import StreamListener
+from unisono.fencing.daemon.state_files import REPLAY_FILE_FILE_NAME as FILE_NAME
+from unisono.fencing.daemon.state_files import (
+    LastRunsFile,
+    Neighbours,
+    ReplayFile,
+    read_fingerprints,
+)
 from unisono.fencing.limits import FENCING_INVENTORY_SECONDS_MAX
 from unisono.fencing.paths import fenced_control_path
 

@@ -26,7 +26,7 @@ from unisono.fencing.daemon.local_backend import (
     Reading,
     find_ending,
 )
-from unisono.fencing.daemon.report_channel import ReportChannel
+from unisono.fencing.daemon.report_exchange import ReportChannel
 from unisono.fencing.wire.protocol import DEVSTATUS, EXPLAIN, HOSTLIST, ON
 
 if TYPE_CHECKING:
