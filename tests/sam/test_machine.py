@@ -5,12 +5,10 @@ import signal
 import pytest
 
 from unisono._base.ids import SECOND, Nanos
-from unisono.sam.limits import (
+from unisono.sam.machine import (
     SAM_RESTART_DELAY_NS_MAX,
     SAM_RESTART_DELAY_NS_MIN,
     SAM_STABLE_UPTIME_NS,
-)
-from unisono.sam.machine import (
     Event,
     Exited,
     Exiting,

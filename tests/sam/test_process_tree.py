@@ -10,9 +10,8 @@ import pytest
 from tests.sam.trees import Tree, lines, running, wait_until
 from unisono import UnisonoError
 from unisono.sam import Outcome, Reason, Supervisor
-from unisono.sam.driver import Driver
+from unisono.sam.driver import Driver, Program
 from unisono.sam.machine import Policy, Restart
-from unisono.sam.process import Program
 
 
 def test_descendants_end_before_run_returns(tmp_path: Path) -> None:

@@ -315,7 +315,7 @@ def _rename() -> None:
 
 
 def main() -> None:
-    """Start both guardians and the program. See `unisono.sam.process` for the arguments."""
+    """Start both guardians and the program. See `unisono.sam.driver` for the arguments."""
     signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     signal.signal(signal.SIGCHLD, lambda *_: None)
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:

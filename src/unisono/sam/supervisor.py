@@ -13,11 +13,15 @@ from typing import TYPE_CHECKING, Final, Literal
 from unisono._base.errors import UsageError
 from unisono._base.ids import SECOND
 from unisono.sam import call
-from unisono.sam.driver import Driver
+from unisono.sam.driver import Driver, Program
 from unisono.sam.lease import Lease
-from unisono.sam.limits import SAM_DATA_BYTES_MAX, SAM_FIRST_REPORT_SECONDS
-from unisono.sam.machine import Outcome, Policy, Restart
-from unisono.sam.process import Program
+from unisono.sam.machine import (
+    SAM_DATA_BYTES_MAX,
+    SAM_FIRST_REPORT_SECONDS,
+    Outcome,
+    Policy,
+    Restart,
+)
 
 if TYPE_CHECKING:
     from unisono.sam.worker import Worker

@@ -17,8 +17,8 @@ from typing import Final, NoReturn
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
 from unisono._os import forks
-from unisono.sam import messages
-from unisono.sam.limits import SAM_DATA_BYTES_MAX
+from unisono.sam import machine as messages
+from unisono.sam.machine import SAM_DATA_BYTES_MAX
 
 REPORTS_PER_INTERVAL: Final = 4
 """How often `Worker.check` calls its health check per interval, as in libsam."""

@@ -19,11 +19,16 @@ from unisono._base.ids import SECOND
 from unisono._os.command import EXIT_USAGE
 from unisono._os.lease_host import LeaseHost, ProcessIdentity, lease_host
 from unisono.sam import guardian
-from unisono.sam.driver import Driver
+from unisono.sam.driver import Driver, GuardiansLost, Program
 from unisono.sam.lease import Lease
-from unisono.sam.limits import SAM_FIRST_REPORT_SECONDS
-from unisono.sam.machine import Outcome, Policy, Reason, Restart, RestartBackoff
-from unisono.sam.process import GuardiansLost, Program
+from unisono.sam.machine import (
+    SAM_FIRST_REPORT_SECONDS,
+    Outcome,
+    Policy,
+    Reason,
+    Restart,
+    RestartBackoff,
+)
 from unisono.store.client.aio.cluster import Cluster
 from unisono.store.client.aio.locks import Lock
 from unisono.store.client.remote.writer import LEASE_SHARE
