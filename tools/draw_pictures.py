@@ -27,8 +27,7 @@ from termios import TIOCSWINSZ
 from typing import Final
 
 from unisono import blocking
-from unisono.cli.demo.child_process import private_directory
-from unisono.cli.demo.local_cluster import await_members, make_daemons
+from unisono.cli.demo.local_cluster import await_members, make_daemons, private_directory
 from unisono.testing import Cluster, Process
 
 PROGRAM: Final = Path(sys.executable).with_name("unisono")

@@ -14,7 +14,7 @@ from tests.cli.status_model import assert_matches_model
 from tests.support import forked
 from unisono import blocking
 from unisono.cli import status
-from unisono.cli.rates import rates
+from unisono.cli.health import rates
 
 ROOT = Path(__file__).resolve().parents[2]
 TUTORIAL = ROOT / "docs" / "tutorial" / "first-steps.md"

@@ -17,7 +17,7 @@ from termios import TIOCSWINSZ
 import pytest
 
 from unisono.cli.demo.command import run
-from unisono.cli.demo.view import PHASE_WIDTH, PlainView, Progress, TerminalView
+from unisono.cli.demo.runner import PHASE_WIDTH, PlainView, Progress, TerminalView
 
 pytestmark = pytest.mark.timeout(150)
 STOP_SECONDS_MAX = 30.0

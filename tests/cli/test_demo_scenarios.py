@@ -16,7 +16,7 @@ import pytest
 from tests.cli.test_demo import STOP_SECONDS_MAX, processes_of, start_demo
 from tests.support import forked
 from unisono.cli.demo import command, scenario
-from unisono.cli.demo.child_process import ChildProcess
+from unisono.cli.demo.local_cluster import ChildProcess
 
 pytestmark = pytest.mark.timeout(240)
 

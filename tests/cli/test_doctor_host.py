@@ -12,14 +12,21 @@ from tests.cli.observed_cluster import SYSTEMD
 from tests.cli.view_status import START, healthy, incident, ring
 from tests.support.cases import in_one_test
 from unisono._os.linux.key_file import write_key_file
-from unisono.cli.demo.child_process import stop_all
-from unisono.cli.demo.local_cluster import await_members, make_daemons
-from unisono.cli.doctor import manager_rules, process_rules, tools
+from unisono.cli.demo.local_cluster import await_members, make_daemons, stop_all
+from unisono.cli.doctor import process_rules
+from unisono.cli.doctor import report as tools
+from unisono.cli.doctor import unit_rules as manager_rules
 from unisono.cli.doctor.daemons import RING, check_daemon
 from unisono.cli.doctor.evidence import Evidence
-from unisono.cli.doctor.firewall import Extent, Firewall, Packet
-from unisono.cli.doctor.host_network import HostNetwork, LocalLink, inspect_network
-from unisono.cli.doctor.probes import Flow
+from unisono.cli.doctor.host_network import (
+    Extent,
+    Firewall,
+    Flow,
+    HostNetwork,
+    LocalLink,
+    Packet,
+    inspect_network,
+)
 from unisono.cli.doctor.ring_rules import examine
 from unisono.engine import node_setup
 from unisono.engine.diagnosis.history import History

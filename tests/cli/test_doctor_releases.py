@@ -15,7 +15,7 @@ from unisono._base.ids import NodeId
 from unisono._base.version import VERSION
 from unisono.cli.doctor.ring_rules import examine
 from unisono.cli.status import describe
-from unisono.cli.watch.summary import summarize_status
+from unisono.cli.watch.snapshot import summarize_status
 from unisono.engine.client.daemon_status import check_ring_status
 from unisono.engine.wire.announcement import Announcement
 from unisono.testing.simulator import secure_node

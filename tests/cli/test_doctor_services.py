@@ -18,14 +18,15 @@ import pytest
 from unisono._base.errors import ClusterError, CsError
 from unisono._os.linux.process import lock_holder
 from unisono.ais.paths import ais_status_endpoint
-from unisono.cli.demo.child_process import ChildProcess, stop_all
 from unisono.cli.demo.local_cluster import (
+    ChildProcess,
     await_members,
     await_service,
     free_network,
     make_ais_daemons,
     make_daemons,
     make_key,
+    stop_all,
 )
 from unisono.cli.doctor import command as doctor
 from unisono.cli.doctor import daemons

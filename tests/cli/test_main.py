@@ -14,7 +14,7 @@ from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError
 from unisono._os.command import EXIT_PIPE_CLOSED
 from unisono.cli import main as umbrella
-from unisono.cli.demo import source
+from unisono.cli.demo import store as source
 
 
 def _run(*arguments: str) -> subprocess.CompletedProcess[str]:

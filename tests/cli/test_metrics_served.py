@@ -33,7 +33,7 @@ from unisono._daemon.http_server import (
 )
 from unisono._daemon.metrics import Kind
 from unisono.cli.demo.local_cluster import Daemon, configuration, free_network, make_key
-from unisono.cli.metrics import status_cache
+from unisono.cli.metrics import command as status_cache
 
 FLOOD_MESSAGES = 50
 SCRAPE = b"GET /metrics HTTP/1.1\r\nHost: a\r\n"

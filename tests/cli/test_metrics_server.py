@@ -18,8 +18,8 @@ from unisono._daemon.metrics import Measured
 from unisono._daemon.scrape import serve_scrapes
 from unisono._os.linux import acceptor
 from unisono._os.linux.listen_socket import Listener
-from unisono.cli.metrics import status_cache as cache_module
-from unisono.cli.metrics.status_cache import StatusCache
+from unisono.cli.metrics import command as cache_module
+from unisono.cli.metrics.command import StatusCache
 from unisono.store.metrics import measure_down, measure_status
 
 SECONDS_MAX = 30

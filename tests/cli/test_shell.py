@@ -15,7 +15,8 @@ from tests.support import forked
 from tests.support.cases import in_one_test
 from tests.support.interrupts import interrupt_when_idle
 from unisono import ais
-from unisono.cli.demo import child_process, run
+from unisono.cli.demo import local_cluster as child_process
+from unisono.cli.demo import run
 
 SECONDS_MAX = 40.0
 

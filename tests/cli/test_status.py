@@ -2,7 +2,7 @@
 
 from tests.cli.view_status import health, healthy, incident, ring, troubled
 from tests.support.cases import in_one_test
-from unisono.cli.rates import counters
+from unisono.cli.health import counters
 from unisono.cli.status import describe
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.cases import in_one_test
-from unisono.cli import peers
+from unisono.cli import health as peers
 from unisono.cli.demo.local_cluster import Daemon, configuration, free_network, make_key
 from unisono.cli.health import Names
 

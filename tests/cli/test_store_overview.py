@@ -14,7 +14,7 @@ import pytest
 import unisono
 from tests.cli.scrapes import read_values
 from unisono._daemon.http_server import Request
-from unisono.cli.doctor.member import examine_member
+from unisono.cli.doctor.command import examine_member
 from unisono.cli.doctor.report import Cause, State
 from unisono.cli.doctor.store_rules import find_risks
 from unisono.cli.target import Reading

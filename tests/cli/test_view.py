@@ -22,8 +22,8 @@ from tests.support.cases import in_one_test
 from unisono import blocking
 from unisono._daemon.http_server import HttpError, Request, is_loopback
 from unisono.cli.demo.local_cluster import await_members, make_daemons, member_status
-from unisono.cli.watch.history import History, Timestamp
-from unisono.cli.watch.page_server import serve_page
+from unisono.cli.watch.snapshot import History, Timestamp
+from unisono.cli.watch.view import serve_page
 
 SECONDS_MAX = 60
 PAUSE_SECONDS = 3.5

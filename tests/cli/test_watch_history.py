@@ -20,9 +20,7 @@ from unisono.cli.events import read_events
 from unisono.cli.limits import WATCH_EVENTS_MAX, WATCH_GROUPS_MAX
 from unisono.cli.target import Target
 from unisono.cli.watch import poll, view
-from unisono.cli.watch.history import ALWAYS_SHOWN, History
-from unisono.cli.watch.snapshot import Measurement
-from unisono.cli.watch.summary import summarize_status
+from unisono.cli.watch.snapshot import ALWAYS_SHOWN, History, Measurement, summarize_status
 from unisono.engine.wire.stream_protocol import STREAM_LEVELS
 
 

@@ -2,13 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import TYPE_CHECKING, Final
 
 from unisono._os.command import printable
 
 if TYPE_CHECKING:
-    from unisono.engine.status import PeerHealthStatus, Status
+    from unisono.engine.status import (
+        LinkStatus,
+        PeerHealthStatus,
+        PeerStatus,
+        RejectionStatus,
+        ReleaseStatus,
+        Status,
+        TransportStatus,
+    )
+
+
+# -- Health ----------------------------------------------------------------------------------------
+
 
 NAMES_LISTED_MAX: Final = 3
 CAUSES: Final = {
@@ -75,3 +87,176 @@ def format_duration(seconds: float) -> str:
         if seconds >= 2 * length:
             return f"{seconds // length:.0f} {unit}"
     return f"{seconds:.2g} s" if seconds < 10 else f"{seconds:.0f} s"
+
+
+# -- Peers -----------------------------------------------------------------------------------------
+# Formatting of the transport section of `unisono status`: links, keys and rejected packets.
+#
+# Keys appear only as fingerprints.
+
+
+SECURE: Final = "ust"
+KNET: Final = "knet"
+_EXPLICIT_REASON: Final = "totem.transport"
+_UNAUTHENTICATED: Final = {
+    "udp": "udp multicast, unauthenticated (Corosync-compatible)",
+    "udpu": "udp unicast, unauthenticated (Corosync-compatible)",
+}
+
+
+def describe_transport(transport: TransportStatus) -> str:
+    """Describe the transport and its keys, and why it was chosen if it is not set explicitly."""
+    reason = transport.get("reason", _EXPLICIT_REASON)
+    return _describe_kind(transport) + (f" ({reason})" if reason != _EXPLICIT_REASON else "")
+
+
+def _describe_kind(transport: TransportStatus) -> str:
+    kind = str(transport.get("kind"))
+    if kind == KNET:
+        return f"{kind}, crypto {transport.get('crypto')} (Corosync-compatible)"
+    if kind != SECURE:
+        return _UNAUTHENTICATED.get(kind, kind)
+    text = f"{kind}, key {transport.get('key')}"
+    if next_key := transport.get("key_next"):
+        text += f", next {next_key}"
+    if previous_key := transport.get("key_previous"):
+        text += f", previous {previous_key}"
+    return text
+
+
+def describe_peers(transport: TransportStatus, names: Names) -> Iterator[str]:
+    """Yield lines that describe each peer's links and the packets rejected in the last minute."""
+    if "peers" not in transport:
+        return
+    yield "peers"
+    width = max((len(names.full(peer["node"])) for peer in transport["peers"]), default=0)
+    for peer in transport["peers"]:
+        name = names.full(peer["node"])
+        for line in _describe_peer(transport, peer):
+            yield f"  {name:<{width}}  {line}"
+            name = ""
+    if rejections := transport.get("complaints"):
+        yield "complaints"
+        yield from (f"  {format_rejection(rejection)}" for rejection in rejections)
+
+
+def _describe_peer(transport: TransportStatus, peer: PeerStatus) -> Iterator[str]:
+    if not peer.get("session", True) or peer.get("gone"):  # knet reports neither key
+        yield "gone" if peer.get("gone") else "no session"
+        return
+    yield from map(_describe_link, peer["links"])
+    if _uses_unknown_key(transport, peer):
+        yield f"session uses key {peer['key']}, which this node does not have"
+
+
+def count_key_faults(transport: TransportStatus) -> int:
+    """Count the sources of rejected packets and the connected peers that use an unknown key."""
+    peers = [peer for peer in transport.get("peers", ()) if _uses_unknown_key(transport, peer)]
+    return len(peers) + len(transport.get("complaints", ()))
+
+
+def format_rejection(rejection: RejectionStatus) -> str:
+    """Format a source of rejected packets in the same way as the daemon's log."""
+    if rejection["reason"] == "protocol-version":
+        return f"Refused {rejection['source']}: {rejection['help']}"
+    node = rejection.get("node")
+    text = (
+        f"Invalid digest from {rejection['source']} link={rejection['link']} "
+        f"claims-node={node if node is not None else 'unknown'} reason={rejection['reason']}"
+    )
+    if rejection.get("theirs"):
+        text += f" theirs={rejection['theirs']} ours={rejection['ours']}"
+    return f"{text} packets={rejection['packets']} {rejection['seconds_ago']} s ago"
+
+
+def _describe_link(link: LinkStatus) -> str:
+    state = "up" if link["up"] else "DOWN, one way" if link["one_way"] else "DOWN"
+    latency = f"{link['latency_us'] / 1000:.2f} ms" if link["latency_us"] else "-"
+    text = f"link {link['link']}  {state:<5} {latency:>9}  MTU {link['mtu']}"
+    notes = (
+        link["up"] and link.get("is_active") and "in use",
+        link["up"] and link.get("degraded") and "degraded",
+        link["up"] and link.get("loss_percent") and f"{link['loss_percent']}% loss",
+        link["losses"] and f"{link['losses']} pings lost",
+    )
+    return f"{text}  {', '.join(str(note) for note in notes if note)}".rstrip()
+
+
+def _uses_unknown_key(transport: TransportStatus, peer: PeerStatus) -> bool:
+    """Return True if a connected ust peer has a session with a key that this node does not have."""
+    local_keys = {transport.get("key"), transport.get("key_next"), transport.get("key_previous")}
+    is_up = any(link["up"] for link in peer["links"])
+    key = peer.get("key")
+    return bool(is_up and key and key not in local_keys)
+
+
+# -- Releases --------------------------------------------------------------------------------------
+# Wording of the members' releases and the ring level, for `status`, `view` and `doctor`.
+
+
+def release_name(member: ReleaseStatus) -> str:
+    """Return the release number of a member, or "Corosync"."""
+    return "Corosync" if member["software"] == "corosync" else member["release"]
+
+
+def nodes_by_release(status: Status) -> dict[str, list[int]]:
+    """Group the members by the name of their release."""
+    groups: dict[str, list[int]] = {}
+    for member in status.get("releases", ()):
+        groups.setdefault(release_name(member), []).append(member["node"])
+    return groups
+
+
+def describe_releases(status: Status, name: Callable[[int], str]) -> str:
+    """Describe who runs what, as in `0.3.0 on a, b; Corosync on c`, or return "" if unknown."""
+    groups = nodes_by_release(status)
+    if len(groups) == 1:
+        return f"{next(iter(groups))} on all members"
+    return "; ".join(f"{text} on {', '.join(map(name, nodes))}" for text, nodes in groups.items())
+
+
+def describe_level(status: Status) -> str:
+    """Describe the ring level in use."""
+    level = status.get("ring_level")
+    return f"ring level {level}" if level else "ring level 0 (Corosync's protocol only)"
+
+
+# -- Rates -----------------------------------------------------------------------------------------
+# Computation of per-second rates from the counters in two status samples.
+
+
+_LABELS: Final = {
+    "transport port probes": "keepalive probes",
+    "transport unlisted": "packets from unknown peers dropped",
+    "dropped stranger": "packets from unknown nodes dropped",
+    "dropped no peer": "frames dropped: no peer connected",
+}
+
+
+def counters(status: Status) -> dict[str, int]:
+    """Return the counters in a status, keyed by their display labels."""
+    daemon = status.get("daemon", {})
+    transport = daemon.get("transport", {})
+    sections: dict[str, Mapping[str, object]] = {
+        "messages": status.get("messages") or {},
+        "ring": daemon.get("ring_counters", {}),
+        "transport": transport,
+        "dropped": transport.get("dropped", {}),
+    }
+    values = {}
+    for prefix, section in sections.items():
+        for name, value in section.items():
+            if isinstance(value, int):
+                label = f"{prefix} {name.replace('_', ' ')}"
+                values[_LABELS.get(label, label)] = value
+    return values
+
+
+def rates(before: Status, after: Status, seconds: float) -> dict[str, float]:
+    """Return the increase per second of each counter, omitting those that did not increase."""
+    old, new = counters(before), counters(after)
+    return {
+        name: round((value - old[name]) / seconds, 1)
+        for name, value in new.items()
+        if value > old.get(name, value)
+    }

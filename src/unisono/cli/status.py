@@ -14,10 +14,18 @@ from msgspec import to_builtins
 from unisono._base.errors import ConnectionLost, UnisonoError
 from unisono._os.command import EXIT_INTERRUPTED, CommandParser, between, printable, report_error
 from unisono.cli.events import format_event, read_events, without_short_pauses
-from unisono.cli.health import Names, describe_health, describe_own_exclusion, is_unhealthy
-from unisono.cli.peers import count_key_faults, describe_peers, describe_transport
-from unisono.cli.rates import rates
-from unisono.cli.releases import describe_level, describe_releases
+from unisono.cli.health import (
+    Names,
+    count_key_faults,
+    describe_health,
+    describe_level,
+    describe_own_exclusion,
+    describe_peers,
+    describe_releases,
+    describe_transport,
+    is_unhealthy,
+    rates,
+)
 from unisono.cli.target import Reading, Target, add_target
 from unisono.cli.watch.store_panel import HEALTHY, LABEL_WIDTH, format_panel, summarize_store
 from unisono.engine.client.sync.node import connect

@@ -25,12 +25,12 @@ from unisono.ais.commands.command import list_objects, read_status
 from unisono.ais.daemon.host import find_insecurity
 from unisono.ais.wire.versions import LEVELS
 from unisono.cli.admin import command as store
-from unisono.cli.demo.child_process import stop_all
 from unisono.cli.demo.local_cluster import (
     await_members,
     await_service,
     make_ais_daemons,
     make_daemons,
+    stop_all,
 )
 
 pytestmark = pytest.mark.long

@@ -28,8 +28,8 @@ from unisono.blackbox.dump_directory import (
 from unisono.blackbox.libqb import decode_libqb, encode_libqb
 from unisono.blackbox.recorder import HISTORY_CELLS, Blackbox, History
 from unisono.cli.blackbox import newest_dump
-from unisono.cli.doctor import last_minute
-from unisono.cli.doctor.last_minute import format_last_minute, read_last_minutes
+from unisono.cli.doctor import command as last_minute
+from unisono.cli.doctor.command import format_last_minute, read_last_minutes
 
 LOST = Log(LogEvent.TOKEN_LOST)
 LINK_DOWN = Log(LogEvent.LINK_DOWN, 2)

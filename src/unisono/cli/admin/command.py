@@ -1,31 +1,269 @@
 """The verbs of `unisono admin`."""
 
+import argparse
 import json
+import sys
 from argparse import Namespace
-from collections.abc import Callable, Sequence
-from contextlib import nullcontext
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, nullcontext
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
 from unisono._base.errors import StorageError, UnisonoError, UsageError
+from unisono._base.levels import Levels
 from unisono._base.limits import MIB
-from unisono._os.command import EXIT_FAILED, printable, report_error
+from unisono._os.command import (
+    EXIT_FAILED,
+    EXIT_USAGE,
+    CommandParser,
+    between,
+    printable,
+    report_error,
+)
 from unisono._os.linux.control_client import NotRunning
-from unisono.cli.admin.arguments import EXIT_UNAVAILABLE, parser
 from unisono.cli.admin.requests import download, reach_member, request
-from unisono.cli.admin.terminal import confirm, progress_bar
-from unisono.cli.admin.text import format_members, format_objects, format_status, format_value
+from unisono.cli.doctor.store_rules import format_wait
+from unisono.cli.main import list_commands
 from unisono.replication.admin import NO_OBJECTS
 from unisono.replication.status import StoreStatus
 from unisono.replication.storage.backup_file import save_backup
 from unisono.replication.storage.records import storage_errors
+from unisono.store.commands.client_command import add_location
 from unisono.store.server.admin import offline
 from unisono.store.server.admin.json_values import to_json
 from unisono.store.server.admin.overview import MemoryQuota
 from unisono.store.state.catalog import ObjectInfo, ObjectPage
 
-__all__ = ["parser", "run"]
+# -- Arguments -------------------------------------------------------------------------------------
+# The argument parser of `unisono admin`.
+
+
+EXIT_UNAVAILABLE: Final = 3
+TIMEOUT_SECONDS: Final = 30.0
+
+_FLAGS: Final = {
+    "json": "print the result as JSON",
+    "offline": "read the files even if the member is running; this needs no majority, but may miss "
+    "recent writes",
+    "salvage": "if the data is damaged, keep its intact part and lose the rest",
+    "yes": "do not ask for confirmation",
+}
+_OPERANDS: Final = {
+    "path": ("PATH", "data directory or backup file"),
+    "data_dir": ("DIR", "data directory of a member"),
+    "file": ("FILE", "backup file"),
+    "object": ("OBJECT", "name of the object"),
+    "name": ("NAME", "name of the member, as `members` prints it"),
+    "old": ("OLD", "name of the voter to remove"),
+    "new": ("NEW", "name of the running member that takes its place"),
+}
+_ARGUMENTS_VERBS: Final = {
+    "status": ("show the cluster's state, and why it is blocked", "member", "offline"),
+    "members": ("list the voters and spares", "member", "offline"),
+    "objects": ("list the replicated objects", "member", "offline timeout"),
+    "show": ("print the contents of an object", "member object", "offline timeout"),
+    "delete-object": ("delete an object and its data", "member object", "yes timeout"),
+    "quota": ("show or change the memory quota of the objects", "member", "set timeout"),
+    "verify": ("check all checksums and replay the log", "path", ""),
+    "backup": ("write a backup, even while the member runs", "member file", "offline timeout"),
+    "restore": ("create a data directory from a backup", "file data_dir", "owner yes"),
+    "end-lock-delay": ("grant locks without waiting for earlier holders", "member", "yes timeout"),
+    "add-member": ("make a running member a voter", "member name", "timeout"),
+    "remove-member": ("take away a member's vote", "member name", "timeout"),
+    "replace-member": ("replace a voter with a running member", "member old new", "timeout"),
+    "move-primary": ("make a voter the primary", "member name", "timeout"),
+    "raise-level": ("complete an upgrade, which rules out a rollback", "member", "yes timeout"),
+    "force-new-cluster": (
+        "start over from one member's data, without a majority",
+        "data_dir",
+        "salvage yes",
+    ),
+}
+"""The summary, operands and options of each verb."""
+
+
+class _VerbParser(argparse.ArgumentParser):
+    """Accepts options between the operands, although the first of those is optional."""
+
+    _is_parsing = False
+
+    def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
+        if self._is_parsing:  # before Python 3.12.8, the call below comes back here
+            return super().parse_known_args(args, namespace)
+        self._is_parsing = True
+        try:
+            return self.parse_known_intermixed_args(args, namespace)
+        finally:
+            self._is_parsing = False
+
+
+def parser() -> CommandParser:
+    """Return the argument parser."""
+    parser = CommandParser(
+        "admin",
+        "Inspect, back up and repair the data of replicated objects and locks, and change which "
+        "members vote on it. Without a PATH, the command finds the cluster like any other. If a "
+        "member is running in the given data directory, the command sends it a request, which "
+        "requires the same user or root. Otherwise it reads the files. Only `restore` and "
+        "`force-new-cluster` write to a data directory, and never to one that is in use.",
+        {
+            0: "the command succeeded",
+            EXIT_FAILED: "the command failed or was not confirmed, or `verify` found damage",
+            EXIT_USAGE: "the arguments are invalid",
+            EXIT_UNAVAILABLE: "`status` found that the member cannot commit, or misses a voter",
+        },
+    )
+    verbs = parser.add_subparsers(
+        dest="verb", required=True, metavar="VERB", parser_class=_VerbParser
+    )
+    for name, (summary, operands, options) in _ARGUMENTS_VERBS.items():
+        verb = verbs.add_parser(name, help=summary, description=f"{summary.capitalize()}.")
+        _add_arguments(verb, operands.split(), ["json", *options.split()])
+    for name, summary in list_commands("admin").items():
+        verbs.add_parser(name, help=summary)  # only listed here: they have their own parsers
+    parser.set_defaults(offline=False, timeout=TIMEOUT_SECONDS)
+    return parser
+
+
+def _add_arguments(verb: argparse.ArgumentParser, operands: list[str], options: list[str]) -> None:
+    if operands[0] == "member":
+        text = "data directory of a member, or a backup to inspect (default: connect as a client)"
+        verb.add_argument("path", nargs="?", type=Path, metavar="PATH", help=text)
+        add_location(verb.add_argument_group("connection"))
+        operands = operands[1:]
+    for name in operands:
+        metavar, text = _OPERANDS[name]
+        is_path = metavar in {"PATH", "DIR", "FILE"}
+        verb.add_argument(name, type=Path if is_path else _text, metavar=metavar, help=text)
+    for name in options:
+        if name in _FLAGS:
+            verb.add_argument(f"--{name}", action="store_true", help=_FLAGS[name])
+    if "owner" in options:
+        text = "the user that the member runs as (default: the owner of DIR, or of its parent)"
+        verb.add_argument("--owner", type=_text, metavar="USER", help=text)
+    if "set" in options:
+        verb.add_argument(
+            "--set",
+            type=between(1, 2**30, int),
+            metavar="MIB",
+            help="the new quota, in mebibytes",
+        )
+    if "timeout" in options:
+        verb.add_argument(
+            "--timeout",
+            type=between(0.1, 86_400.0, float),
+            default=TIMEOUT_SECONDS,
+            metavar="SECONDS",
+            help=f"how long to wait for the cluster (default: {TIMEOUT_SECONDS:g})",
+        )
+
+
+def _text(argument: str) -> str:
+    if not 0 < len(argument) <= 512 or not argument.isprintable():
+        raise argparse.ArgumentTypeError("expected 1 to 512 printable characters")
+    return argument
+
+
+# -- Terminal --------------------------------------------------------------------------------------
+# Progress bars and confirmation prompts.
+
+
+@contextmanager
+def progress_bar(label: str) -> Iterator[Callable[[int, int], None] | None]:
+    """Yield a `progress(done, total)` callback, or None if standard error is not a terminal."""
+    if not sys.stderr.isatty():
+        yield None
+        return
+    from rich.console import Console
+    from rich.progress import Progress
+
+    with Progress(console=Console(stderr=True), transient=True, redirect_stdout=False) as bar:
+        task = bar.add_task(label, total=None)
+        yield lambda done, total: bar.update(task, completed=done, total=total or None)
+
+
+def confirm(warning: str, *, is_confirmed: bool) -> None:
+    """Print a warning and, unless `is_confirmed`, prompt. Raises UsageError without consent."""
+    print(printable(warning), file=sys.stderr)
+    if is_confirmed:
+        return
+    if not sys.stdin.isatty():
+        raise UsageError("not confirmed: standard input is not a terminal; use --yes to confirm")
+    print("Type yes to continue: ", end="", file=sys.stderr, flush=True)
+    if sys.stdin.readline().strip() != "yes":
+        raise UsageError('not confirmed: the answer was not "yes"')
+
+
+# -- Text ------------------------------------------------------------------------------------------
+# The text output of `unisono admin`.
+
+
+def format_status(status: StoreStatus, *, is_live: bool) -> list[str]:
+    """Return the lines that describe a cluster and its members."""
+    condition = "blocked" if is_live else "offline"
+    rows = [
+        ("cluster", status.cluster or "not created yet"),
+        ("state", "available" if status.is_available else f"{condition}: {status.reason}"),
+        ("primary", status.primary or "-"),
+        ("view", status.view),
+        ("commit index", status.commit_index),
+        ("last index", status.last_index),
+        ("voters", f"{len(status.voters)} (intended: {status.size})"),
+        ("format level", _format_level(status)),
+        *((each.state, each.name) for each in status.missing_voters),
+        *(("waiting", format_wait(each)) for each in status.waits if each.text != status.reason),
+        *(("refused", each) for each in status.mismatches),
+    ]
+    if status.failover:
+        rows.append(("failover", status.failover))
+    if status.warning:
+        rows.append(("warning", status.warning))
+    if status.removed:
+        rows.append(("removed", ", ".join(status.removed)))
+    if status.clients:
+        counts = (f"{count} {name.replace('_', ' ')}" for name, count in status.clients.items())
+        rows.append(("clients", ", ".join(counts)))
+    return [*_format_table(rows), "", *format_members(status)]
+
+
+def _format_level(status: StoreStatus) -> str:
+    available = min((each.levels[1] if each.levels else 0 for each in status.members), default=0)
+    if available > status.level > 0:
+        return f"{status.level} (all members support {available}: see `unisono admin raise-level`)"
+    return str(status.level or "-")
+
+
+def format_members(status: StoreStatus) -> list[str]:
+    """Return a table of the members."""
+    rows = []
+    for each in status.members:
+        notes = ["this member"] * (each.id == status.member) + ["in memory"] * (not each.is_durable)
+        versions = each.release or "-", Levels(*each.levels) if each.levels else "-"
+        lag = "-" if each.lag is None else each.lag
+        rows.append((each.name, each.role, each.state, *versions, lag, each.id, ", ".join(notes)))
+    return _format_table([("NAME", "ROLE", "STATE", "RELEASE", "LEVELS", "LAG", "ID", ""), *rows])
+
+
+def format_objects(objects: Sequence[ObjectInfo]) -> list[str]:
+    """Return a table of the objects."""
+    rows = [(each.name, each.type_name, f"{each.size:,}") for each in objects]
+    return _format_table([("NAME", "TYPE", "BYTES"), *rows])
+
+
+def format_value(value: object) -> list[str]:
+    """Return the contents of an object as indented JSON that keeps non-ASCII text readable."""
+    return json.dumps(value, indent=2, ensure_ascii=False).split("\n")
+
+
+def _format_table(rows: Sequence[Sequence[object]]) -> list[str]:
+    cells = [[*map(str, row)] for row in rows]
+    widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
+    return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in cells]
+
+
+# -- Command ---------------------------------------------------------------------------------------
+
 
 T = TypeVar("T")
 

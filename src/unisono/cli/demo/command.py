@@ -11,11 +11,15 @@ from typing import Final
 
 from unisono._base.errors import UnisonoError
 from unisono._os.command import EXIT_FAILED, CommandParser, between
-from unisono.cli.demo.child_process import private_directory
-from unisono.cli.demo.processes import create_workers
-from unisono.cli.demo.runner import Runner
+from unisono.cli.demo.local_cluster import private_directory
+from unisono.cli.demo.runner import (
+    PlainView,
+    Runner,
+    TerminalView,
+    create_workers,
+    supports_live_output,
+)
 from unisono.cli.demo.scenario import play
-from unisono.cli.demo.view import PlainView, TerminalView, supports_live_output
 
 REPLICAS: Final = 3
 SECONDS_MIN: Final = 4

@@ -15,8 +15,7 @@ from typing import Final
 from uuid import uuid4
 
 from unisono._base.errors import UnisonoError
-from unisono.cli.demo.child_process import ChildProcess
-from unisono.cli.demo.local_cluster import free_network
+from unisono.cli.demo.local_cluster import ChildProcess, free_network
 from unisono.cli.demo.scenario import Scenario
 from unisono.fencing.wire.protocol import FAIL, SUCCESS
 

@@ -14,8 +14,8 @@ from typing import Final
 from unisono._base.errors import UnisonoError
 from unisono._base.ids import MS
 from unisono._os.command import EXIT_FAILED, CommandParser, between
-from unisono.cli.demo.child_process import ChildProcess, private_directory, stop_all
 from unisono.cli.demo.local_cluster import (
+    ChildProcess,
     Daemon,
     StoreMember,
     await_members,
@@ -23,6 +23,8 @@ from unisono.cli.demo.local_cluster import (
     make_ais_daemons,
     make_daemons,
     member_status,
+    private_directory,
+    stop_all,
 )
 from unisono.engine.client.instance import INSTANCE_VARIABLE
 from unisono.engine.config.timers import recommended_timeout_ns

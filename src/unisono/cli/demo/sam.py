@@ -14,8 +14,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
-from unisono.cli.demo.child_process import ChildProcess
-from unisono.cli.demo.local_cluster import await_members, make_daemons, member_status
+from unisono.cli.demo.local_cluster import ChildProcess, await_members, make_daemons, member_status
 from unisono.cli.demo.scenario import Scenario
 
 

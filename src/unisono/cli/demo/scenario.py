@@ -12,7 +12,7 @@ from typing import Final
 
 from unisono._base.errors import UnisonoError
 from unisono._os.command import EXIT_FAILED
-from unisono.cli.demo.child_process import (
+from unisono.cli.demo.local_cluster import (
     POLL_INTERVAL_SECONDS,
     START_SECONDS_MAX,
     ChildProcess,
@@ -20,7 +20,7 @@ from unisono.cli.demo.child_process import (
     require_program,
     stop_all,
 )
-from unisono.cli.demo.view import supports_live_output
+from unisono.cli.demo.runner import supports_live_output
 
 WAIT_SECONDS_MAX: Final = 30.0
 PAUSE_SECONDS: Final = 0.7

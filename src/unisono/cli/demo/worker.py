@@ -15,8 +15,7 @@ from pathlib import Path
 from typing import Final
 
 import unisono
-from unisono.cli.demo.source import Item, read_items
-from unisono.cli.demo.store import Report, Store, digest_items, encode_item
+from unisono.cli.demo.store import Item, Report, Store, digest_items, encode_item, read_items
 from unisono.store.embedded.peer_table import node_id_of, parse_peers
 
 GROUP: Final = "unisono-demo"

@@ -1,19 +1,38 @@
 """The arguments and output of `unisono doctor`."""
 
+from __future__ import annotations
+
 import json
+import os
 import re
 import shutil
 import sys
 import textwrap
+import threading
+import time
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final, TypedDict
 
 from msgspec import to_builtins
 
 from unisono._base.errors import UnisonoError
 from unisono._os.command import CommandParser, between, printable, report_error
+from unisono._os.process_identity import boot_id, start_ticks
+from unisono.blackbox.dump import PRIORITIES, Entry
+from unisono.blackbox.dump_directory import (
+    RELEVANT_SECONDS,
+    SUBDIRECTORY,
+    Save,
+    SaveKind,
+    incarnation_of,
+    list_saves,
+)
+from unisono.blackbox.libqb import decode_libqb
+from unisono.blackbox.recorder import NOTABLE_EVENTS
+from unisono.cli.blackbox import read_file
 from unisono.cli.doctor.daemons import (
     AIS,
     FENCING,
@@ -23,15 +42,214 @@ from unisono.cli.doctor.daemons import (
     check_ring,
     find_ring_process,
 )
-from unisono.cli.doctor.last_minute import LastMinute, format_last_minute, read_last_minutes
-from unisono.cli.doctor.member import MEMBER, PEER_REPORT_SECONDS, examine_member
-from unisono.cli.doctor.report import Finding, Report, State
-from unisono.cli.doctor.ring_rules import RECENT_MINUTES
+from unisono.cli.doctor.report import Cause, Commands, Finding, Report, State
+from unisono.cli.doctor.ring_rules import RECENT_MINUTES, examine
+from unisono.cli.doctor.store_rules import find_faults, find_risks, list_notes
+from unisono.cli.health import Names, format_rejection
 from unisono.cli.target import Reading, Target, add_target
 from unisono.cli.watch.store_panel import format_panel, summarize_store
 from unisono.engine.commands.local_config import state_directory
 from unisono.fencing.paths import find_fenced_instances
 from unisono.store.server.admin.overview import Overview
+
+if TYPE_CHECKING:
+    from unisono.engine.status import Status
+
+
+# -- Member ----------------------------------------------------------------------------------------
+# The condition of a member of the store, which may be on another host.
+
+
+MEMBER: Final = "member"
+PEER_REPORT_SECONDS: Final = 0.5
+"""The time that the other nodes get for the reports that the first query requests."""
+_RING_REMEDIES: Final = {
+    **dict.fromkeys(
+        (Cause.LATENCY, Cause.LOSS, Cause.MTU, Cause.ONE_WAY, Cause.PARTITION, Cause.CONGESTION),
+        "Check the network and the firewalls between these members, which use UDP",
+    ),
+    Cause.PAUSED: "Check that host's CPU load and limits, and that nothing blocks the event loop",
+    Cause.KEY_MISMATCH: "Give that member the same key and cluster name as the others",
+    Cause.CONFIG_MISMATCH: "Give all members the same cluster name, peers and timeouts",
+    Cause.VERSION_MISMATCH: "Upgrade or roll back that member",
+    Cause.CLOCK_OFFSET: "Enable NTP on every host",
+}
+"""The ring's faults that concern members. Their usual remedies assume a daemon."""
+
+
+def examine_member(reading: Reading, minutes: float) -> Report:
+    """Analyse a member's answer. Faults of its ring that have ended become notes."""
+    if (store := reading.store) is None:
+        remedy = "Check that the member is running, and its log; then check --url and --credentials"
+        if reading.is_denied:
+            remedy = "Use valid --credentials, or run this as a user that the member admits"
+        return Report(State.UNKNOWN, [Finding(reading.error, remedy, Cause.UNKNOWN)])
+    ring = _examine_ring(reading.ring, minutes) if reading.ring else []
+    findings = [*find_faults(store), *(x for x in ring if x.end is None), *find_risks(store)]
+    notes = [*list_notes(store), *(f"earlier: {x.text}" for x in ring if x.end is not None)]
+    if reading.ring and len(store.voters) < store.size:  # the log has never heard of these
+        missing = set(reading.ring.get("nodes", ())).difference(reading.ring.get("members", ()))
+        names = map(Names(reading.ring).short, sorted(missing))
+        remedy = "Start that member, or check its log and its network"
+        findings += [Finding(f"{name} is absent", remedy, Cause.VOTER_ABSENT) for name in names]
+    serving = State.DEGRADED if findings else State.HEALTHY
+    return Report(serving if store.is_ready else State.NOT_SERVING, findings, notes)
+
+
+def _examine_ring(status: Status, minutes: float) -> list[Finding]:
+    report = examine(status, Commands("unisono member", "unisono-member"), minutes)
+    relevant = [each for each in report.findings if each.cause in _RING_REMEDIES]
+    if not any(each.cause in (Cause.KEY_MISMATCH, Cause.VERSION_MISMATCH) for each in relevant):
+        for item in status.get("daemon", {}).get("transport", {}).get("complaints", ()):
+            is_version = item["reason"] == "protocol-version"
+            cause = Cause.VERSION_MISMATCH if is_version else Cause.KEY_MISMATCH
+            relevant.append(Finding(format_rejection(item), "", cause))
+    return [each._replace(remedy=_RING_REMEDIES[each.cause]) for each in relevant]
+
+
+# -- Last minute -----------------------------------------------------------------------------------
+# What an earlier unisonod saw before it ended, read from the blackbox that it saved.
+
+
+READ_SECONDS_MAX: Final = 10.0
+FRESH_BOOT_SECONDS: Final = 3600
+"""The uptime below which a save is shown however long the host has been off."""
+FREQUENT_MIN: Final = 10
+REPEATS_SHOWN: Final = 3
+"""How many of the first, and of the last, occurrences of a frequent event are shown."""
+_NOTABLE: Final = frozenset(event.name.lower() for event in NOTABLE_EVENTS)
+_ROUTINE: Final = ("blackbox_dumped", "sync_finished")
+_RAW_FIELDS: Final = re.compile(r" \([ab]=-?\d+( b=-?\d+)?\)$")
+
+
+class Moment(TypedDict):
+    """One line of a timeline."""
+
+    time: float
+    level: str
+    event: str
+    text: str
+    omitted: int
+    """The number of later events of the same kind that are left out."""
+
+
+class LastMinute(TypedDict):
+    """The last save of a daemon that has ended."""
+
+    file: str
+    saved: float
+    this_boot: bool
+    stopped: bool
+    events: list[Moment]
+
+
+def read_last_minutes(
+    state_dir: Path, minutes: float, pid: int = 0
+) -> tuple[list[LastMinute], list[str]]:
+    """Return at most one save from earlier boots and one from this boot, and notes on errors.
+
+    The saves of the running daemon, `pid`, are left out.
+    """
+    running = boot_id().hex(), incarnation_of(pid, start_ticks(pid))
+    directory = state_dir / SUBDIRECTORY
+    found: list[LastMinute] = []
+    errors: list[str] = []
+
+    def read() -> None:
+        try:
+            saves = list_saves(directory) if minutes and os.access(directory, os.F_OK) else []
+        except OSError as error:
+            errors.append(f"{directory}: {error.strerror}")
+            return
+        saves = [save for save in saves if save.process != running]
+        for this_boot in (False, True):
+            for save in _candidates(saves, minutes, this_boot=this_boot):
+                try:
+                    found.append(_read(directory, save, errors))
+                    break
+                except UnisonoError as error:
+                    errors.append(str(error))
+
+    reader = threading.Thread(target=read, daemon=True)  # a hung disk must not hide the findings
+    reader.start()
+    reader.join(READ_SECONDS_MAX)
+    if reader.is_alive():
+        errors.append(f"reading {directory} timed out")
+    return list(found), [f"a saved blackbox could not be read ({error})" for error in errors[:1]]
+
+
+def _candidates(saves: Sequence[Save], minutes: float, *, this_boot: bool) -> list[Save]:
+    """Return the saves worth showing, best first. An abrupt end outranks an orderly one."""
+    boot, now = boot_id().hex(), time.time()
+    stopped = {save.process for save in saves if save.kind is SaveKind.STOPPED}
+
+    def is_relevant(save: Save) -> bool:
+        age = now - save.unix_ms / 1000
+        is_recent = age <= minutes * 60
+        if this_boot:
+            return is_recent
+        is_awaited = age <= RELEVANT_SECONDS or time.monotonic() < FRESH_BOOT_SECONDS
+        return is_recent or (is_awaited and save.process not in stopped)
+
+    relevant = [save for save in saves if (save.boot_id == boot) == this_boot and is_relevant(save)]
+    return sorted(relevant, key=lambda save: (save.process in stopped, -save.number))
+
+
+def _read(directory: Path, save: Save, errors: list[str]) -> LastMinute:
+    path = directory / save.name
+    entries, damage = decode_libqb(read_file(path))
+    if damage:
+        errors.append(f"part of {path} is damaged")
+    return {
+        "file": str(path),
+        "saved": save.unix_ms / 1000,
+        "this_boot": save.boot_id == boot_id().hex(),
+        "stopped": save.kind is SaveKind.STOPPED,
+        "events": list(_summarise(list(filter(_is_shown, entries)))),
+    }
+
+
+def _is_shown(entry: Entry) -> bool:
+    if entry.function == "state_entered":
+        return entry.text.startswith("Entering gather")
+    is_notable = entry.function in _NOTABLE or entry.priority <= PRIORITIES.index("info")
+    return is_notable and entry.function not in _ROUTINE
+
+
+def _summarise(entries: Sequence[Entry]) -> Iterator[Moment]:
+    totals = Counter(entry.function for entry in entries)
+    seen: Counter[str] = Counter()
+    for entry in entries:
+        seen[entry.function] += 1
+        position, total = seen[entry.function], totals[entry.function]
+        omitted = total - 2 * REPEATS_SHOWN if total >= FREQUENT_MIN else 0
+        if not REPEATS_SHOWN < position <= REPEATS_SHOWN + omitted:
+            yield {
+                "time": entry.when_ns / 1e9,
+                "level": PRIORITIES[entry.priority],
+                "event": entry.function,
+                "text": _RAW_FIELDS.sub("", entry.text),
+                "omitted": omitted if position == REPEATS_SHOWN else 0,
+            }
+
+
+def format_last_minute(minute: LastMinute) -> Iterator[str]:
+    """Yield the lines of a timeline, followed by an empty one."""
+    end = "it ended" if minute["this_boot"] else "this host went down"
+    end = "it was stopped" if minute["stopped"] else end
+    saved = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(minute["saved"]))
+    yield f"The last minute that unisonod saved before {end} (at {saved}):"
+    for moment in minute["events"]:
+        seconds, millis = divmod(int(moment["time"] * 1000), 1000)
+        clock = time.strftime("%H:%M:%S", time.localtime(seconds))
+        more = f" [{moment['omitted']} more like this omitted]" if moment["omitted"] else ""
+        yield f"  {clock}.{millis:03d}  {printable(moment['text'])}{more}"
+    yield f"For details, run `unisono blackbox {printable(minute['file'])}`."
+    yield ""
+
+
+# -- Command ---------------------------------------------------------------------------------------
+
 
 EXIT_PROBLEMS_FOUND: Final = 1
 MINUTES_MAX: Final = 1_000_000

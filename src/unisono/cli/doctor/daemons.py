@@ -1,36 +1,182 @@
 """Determine the condition of each daemon, including one that does not report its status."""
 
+from __future__ import annotations
+
 import os
 import pwd
 import re
 import subprocess
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
-from unisono._base.errors import ClusterError, ClusterTimeout, ConnectionLost, CsError, UnisonoError
+from unisono._base.errors import (
+    ClusterError,
+    ClusterTimeout,
+    ConfigError,
+    ConnectionLost,
+    CsError,
+    UnisonoError,
+    WireError,
+)
+from unisono._daemon.host import LocalHost, SystemResolver
 from unisono._daemon.instance import Instance
 from unisono._os.command import find_program
 from unisono._os.linux.process import lock_holder
 from unisono.ais import blocking
 from unisono.ais.commands.command import list_objects
 from unisono.ais.paths import ais_status_endpoint
+from unisono.cli.doctor import process_rules, setup_rules
+from unisono.cli.doctor.evidence import Evidence
 from unisono.cli.doctor.host_network import inspect_network
-from unisono.cli.doctor.manager_rules import check_managers
-from unisono.cli.doctor.offline import add_host_checks
+from unisono.cli.doctor.network_rules import check_network
 from unisono.cli.doctor.process_rules import process_name
-from unisono.cli.doctor.report import Cause, Commands, Finding, Report, State
-from unisono.cli.doctor.ring_rules import RECENT_MINUTES, examine
-from unisono.cli.doctor.ring_status import await_reports, read_ring_status
+from unisono.cli.doctor.report import Cause, Commands, Finding, Report, State, find_tool, query
+from unisono.cli.doctor.ring_rules import RECENT_MINUTES, examine, is_reforming
 from unisono.cli.doctor.service_rules import examine_ais, examine_fencing
-from unisono.cli.doctor.tools import find_tool
-from unisono.cli.doctor.unit_rules import check_units, read_units, ring_unit, uses_sbd
-from unisono.engine.client.daemon_status import find_process, read_status
+from unisono.cli.doctor.unit_rules import (
+    check_managers,
+    check_units,
+    read_units,
+    ring_unit,
+    uses_sbd,
+)
+from unisono.engine.client.daemon_status import check_ring_status, find_process, read_status
 from unisono.engine.client.discovery import connect_stream, libqb_endpoint, status_endpoint
+from unisono.engine.client.sync.node import connect
 from unisono.engine.commands.local_config import configuration_file
+from unisono.engine.config.load import LoadedConfig, load
+from unisono.engine.node_setup import describe_setup, find_storage_problems
 from unisono.fencing.paths import FENCED_PID_FILES, FENCED_STATE_DIR, fenced_endpoint
+
+if TYPE_CHECKING:
+    from unisono.engine.status import Status
+
+
+# -- Ring status -----------------------------------------------------------------------------------
+# Reading the status of unisonod together with fresh reports from its peers.
+
+
+RING_STATUS_POLL_INTERVAL_SECONDS: Final = 0.1
+ABSENT_WAIT_SECONDS: Final = 1.0
+"""How long to wait for nodes whose links are down, which may still get an answer through."""
+WAIT_SECONDS_MAX: Final = 3.0
+
+
+def await_reports(instance: Path | None, asked_at: float) -> Status:
+    """Return the status once the peers have answered, or have had the time to.
+
+    Also wait for a check of the daemon's files that began after the monotonic time `asked_at`.
+
+    Raises:
+        UnisonoError: If the daemon is unreachable or does not respond.
+    """
+    start = time.monotonic()
+    while True:
+        status, now = read_ring_status(instance), time.monotonic()
+        is_ready = _is_complete(status, now - start) and _is_checked(status, now - asked_at)
+        if is_ready or now - start >= WAIT_SECONDS_MAX:
+            return status
+        time.sleep(RING_STATUS_POLL_INTERVAL_SECONDS)
+
+
+def read_ring_status(instance: Path | None) -> Status:
+    """Return the current status. This makes the daemon query its peers and check its files."""
+    try:
+        return cast("Status", check_ring_status(read_status(status_endpoint(instance))))
+    except (ConnectionLost, WireError):
+        # The daemon is absent or busy, or denies access. The stream protocol says which.
+        with connect(instance, protocol="stream") as node:
+            return cast("Status", node.status(diagnosis=True))
+
+
+def _is_checked(status: Status, seconds: float) -> bool:
+    check = status.get("self_check")
+    return check is None or (not check["is_pending"] and check["age_ms"] <= 1_000 * seconds)
+
+
+def _is_complete(status: Status, seconds: float) -> bool:
+    if "diagnosis" not in status:
+        return True
+    if is_reforming(status):
+        return False
+    matrix = status["diagnosis"]["matrix"]
+    answered = {row["node"] for row in matrix if row["age_ms"] <= 1_000 * seconds}
+    peers = status.get("daemon", {}).get("transport", {}).get("peers", ())
+    missing = [peer for peer in peers if peer["node"] not in answered]
+    if seconds >= ABSENT_WAIT_SECONDS:
+        is_mixed = not status.get("all_unisono")  # Corosync never answers
+        return is_mixed or not any(link["up"] for peer in missing for link in peer["links"])
+    return not missing
+
+
+# -- Offline ---------------------------------------------------------------------------------------
+# The checks of this host that need no answer from unisonod, and rely on its file instead.
+
+
+def add_host_checks(report: Report, commands: Commands, config: Path, pid: int) -> Report:
+    """Put this host's faults before the findings of `report`. `pid` is the daemon's, or 0."""
+    try:
+        loaded = _load(config, as_corosync=commands.unit == "corosync")
+    except (OSError, ConfigError):
+        evidence, causes, mistakes = Evidence({}, commands, 0), [], []
+        evidence.notes.append(
+            f"the network and disks could not be checked without a valid {config}"
+        )
+    else:
+        evidence = Evidence(_describe(loaded), commands, 0)
+        causes = list(_check_host(evidence, loaded))
+        mistakes = list(setup_rules.check_warnings(evidence, loaded.warnings))
+    causes += process_rules.check_kernel(evidence)
+    symptoms = list(report.findings)
+    if any(item.cause is Cause.INTERFACE_DOWN for item in causes):
+        symptoms = [item for item in symptoms if "local addresses: " not in item.text]
+    if pid:
+        is_frozen = report.state is State.FROZEN
+        found = list(process_rules.check_hang(evidence, pid)) if is_frozen else []
+        found += process_rules.check_process(evidence, pid, is_stalling=is_frozen and not found)
+        causes = found + causes
+        symptoms = [item for item in symptoms if not (found and item.cause is Cause.PAUSED)]
+    symptoms = [
+        item if item.cause is Cause.UNKNOWN else item._replace(nodes=evidence.local)
+        for item in symptoms
+    ]
+    notes = list(dict.fromkeys([*report.notes, *evidence.notes]))
+    return Report(report.state, causes + symptoms + mistakes, notes)
+
+
+def _load(config: Path, *, as_corosync: bool) -> LoadedConfig:
+    host = LocalHost()
+    with suppress(OSError, ValueError, KeyError):  # `inspect_network` reports an unusable `ip`
+        down = [item for item in query("ip", "address") if "UP" not in item["flags"]]
+        entries = [entry for interface in down for entry in interface["addr_info"]]
+        host.addresses = [*host.addresses, *(entry["local"] for entry in entries)]
+    text, resolver = config.read_bytes(), SystemResolver()
+    return load(text, str(config), (), resolver, host, environ=os.environ, as_corosync=as_corosync)
+
+
+def _describe(loaded: LoadedConfig) -> Status:
+    settings = loaded.settings
+    return {
+        "node_id": settings.node_id,
+        "nodes": [node.node_id for node in settings.nodes],
+        "names": {str(node.node_id): node.label for node in settings.nodes},
+        "setup": describe_setup(settings),
+    }
+
+
+def _check_host(evidence: Evidence, loaded: LoadedConfig) -> Iterator[Finding]:
+    yield from check_network(evidence, inspect_network(evidence.status))
+    for problem in find_storage_problems(loaded.settings, Instance(evidence.commands.instance)):
+        text = f"On this host, {problem}"
+        yield Finding(text, setup_rules.STORAGE_REMEDY, Cause.STORAGE, evidence.local)
+
+
+# -- Daemons ---------------------------------------------------------------------------------------
+
 
 PROBE_SECONDS: Final = 5.0
 """Time limit for a test request to unisono-aisd."""

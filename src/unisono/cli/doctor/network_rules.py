@@ -9,10 +9,8 @@ from collections.abc import Collection, Iterator
 from typing import Final
 
 from unisono.cli.doctor.evidence import Evidence, Period
-from unisono.cli.doctor.firewall import Extent, Packet, Verdict
-from unisono.cli.doctor.host_network import HostNetwork, LocalLink
-from unisono.cli.doctor.report import Cause, Finding
-from unisono.cli.doctor.tools import attempt
+from unisono.cli.doctor.host_network import Extent, HostNetwork, LocalLink, Packet, Verdict
+from unisono.cli.doctor.report import Cause, Finding, attempt
 from unisono.engine.status import Kind
 
 STRAY_PACKETS_MIN: Final = 2

@@ -10,8 +10,7 @@ from typing import Final
 from unisono._base.limits import MIB
 from unisono._os.linux.memory import CGROUPS, list_cgroups
 from unisono.cli.doctor.evidence import Evidence
-from unisono.cli.doctor.report import Cause, Finding
-from unisono.cli.doctor.tools import attempt
+from unisono.cli.doctor.report import Cause, Finding, attempt
 
 PROC: Final = Path("/proc")
 NEARLY_ALL: Final = 0.9

@@ -4,19 +4,194 @@ import asyncio
 import os
 import signal
 import sys
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import aclosing
-from typing import Final
+from pathlib import Path
+from typing import Final, TypeAlias
 
-from unisono._base.errors import UnisonoError
+from unisono._base.errors import ClusterError, ConnectionLost, CsError, UnisonoError
 from unisono._daemon.http_server import Server
+from unisono._daemon.metrics import Measured
 from unisono._daemon.scrape import MISSING_DEPENDENCY, PATH, serve_scrapes
-from unisono._os.command import CommandParser
+from unisono._os.command import CommandParser, printable
 from unisono._os.linux.listen_socket import Listener
 from unisono._os.linux.notify import Notifier
-from unisono.cli.limits import METRICS_MEMBER_TIMEOUT_SECONDS
-from unisono.cli.metrics.exporter import Exporter, reports_outage
+from unisono.cli.limits import (
+    METRICS_MEMBER_TIMEOUT_SECONDS,
+    METRICS_QUERY_INTERVAL_SECONDS,
+    METRICS_TIMEOUT_SECONDS,
+)
 from unisono.cli.target import Target, add_target
+from unisono.engine.client.aio import node as aio
+from unisono.engine.client.daemon_status import read_status
+from unisono.engine.metrics import UP
+from unisono.fencing.paths import fenced_endpoint
+from unisono.store.metrics import (
+    STORE_FAMILIES,
+    STORE_UP,
+    measure_down,
+    measure_status,
+    measure_store,
+)
+
+# -- Status cache ----------------------------------------------------------------------------------
+# A cache that limits how often scrapes query the daemon.
+#
+# At most one query is in flight, and its result is reused for a short time. An outage is logged once
+# when it starts and once when it ends.
+
+
+Measure: TypeAlias = Callable[[Path | None], Awaitable[list[Measured]]]
+"""A function that fetches the metrics of the daemon in an instance directory."""
+
+
+async def measure_daemon(instance: Path | None) -> list[Measured]:
+    """Fetch the metrics of unisonod. Raises UnisonoError if it is unreachable or times out."""
+    seconds = METRICS_TIMEOUT_SECONDS
+    try:
+        async with (
+            asyncio.timeout(seconds),
+            aio.connect(instance, protocol="stream", timeout=seconds) as node,
+        ):
+            status = await node.status()
+    except TimeoutError:
+        raise ClusterError(CsError.TIMEOUT) from None
+    return measure_status(status)
+
+
+async def measure_fenced(instance: Path | None) -> list[Measured]:
+    """Fetch the metrics of unisono-fenced, which sends its status to every client that connects."""
+    endpoint = fenced_endpoint(instance)
+    return measure_status(await asyncio.to_thread(read_status, endpoint, METRICS_TIMEOUT_SECONDS))
+
+
+class StatusCache:
+    """The most recent metrics of one daemon. Queries run in the caller's task group."""
+
+    __slots__ = (
+        "_updated_at", "_instance", "_is_down", "_loop", "_measure", "_query", "_tasks",
+        "_log",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        instance: Path | None,
+        tasks: asyncio.TaskGroup,
+        log: Callable[[str], None],
+        measure: Measure | None = None,
+    ) -> None:
+        """Create an empty cache.
+
+        Args:
+            instance: The daemon's instance directory, or None for the default.
+            tasks: The task group in which to run queries.
+            log: Called with a message when the daemon stops or resumes responding.
+            measure: The function that fetches the metrics. By default, unisonod is queried.
+        """
+        self._measure = measure
+        self._instance = instance
+        self._tasks = tasks
+        self._log = log
+        self._loop = asyncio.get_running_loop()
+        self._query: asyncio.Task[list[Measured]] | None = None
+        self._updated_at = 0.0
+        self._is_down = False
+
+    async def get(self) -> list[Measured]:
+        """Return recent metrics, or only `unisono_up 0` if the daemon does not respond."""
+        query = self._query
+        if query is None or (query.done() and self._is_expired()):
+            query = self._query = self._tasks.create_task(self._refresh())
+        # Cancelling one caller must not cancel the query that other callers are waiting for.
+        return await asyncio.shield(query)
+
+    def close(self) -> None:
+        """Cancel the query in flight, if there is one."""
+        if self._query is not None:
+            self._query.cancel()
+
+    def _is_expired(self) -> bool:
+        return self._loop.time() - self._updated_at >= METRICS_QUERY_INTERVAL_SECONDS
+
+    async def _refresh(self) -> list[Measured]:
+        try:
+            measured = await (self._measure or measure_daemon)(self._instance)
+        except (UnisonoError, OSError) as error:  # OSError: out of file descriptors
+            if not self._is_down:
+                self._log(f"cannot query the daemon: {error}")
+            self._is_down = True
+            return measure_down()
+        else:
+            if self._is_down:
+                self._log("the daemon is responding again")
+            self._is_down = False
+            return measured
+        finally:
+            self._updated_at = self._loop.time()
+
+
+# -- Exporter --------------------------------------------------------------------------------------
+# The combined metrics of a daemon and a member, each of which can fail by itself.
+
+
+class Exporter:
+    """Queries a target in the caller's task group."""
+
+    def __init__(
+        self,
+        target: Target,
+        tasks: asyncio.TaskGroup,
+        log: Callable[[str], None],
+        *,
+        is_fenced: bool,
+    ) -> None:
+        self._target = target
+        self._log = log
+        self._is_fenced = is_fenced
+        measure = measure_fenced if is_fenced else self._measure_daemon
+        self._daemon = StatusCache(target.instance, tasks, log, measure)
+        self._member = StatusCache(None, tasks, log, self._measure_member)
+        self._is_member_down = False
+
+    async def get(self) -> list[Measured]:
+        """Return recent metrics."""
+        if self._is_fenced:
+            return await self._daemon.get()
+        if not self._target.has_daemon():
+            return await self._member.get()
+        daemon, member = await asyncio.gather(self._daemon.get(), self._member.get())
+        return [*daemon, *(each for each in member if each.family in STORE_FAMILIES)]
+
+    async def _measure_daemon(self, instance: Path | None) -> list[Measured]:
+        try:
+            return await measure_daemon(instance)
+        except ConnectionLost as error:
+            raise ConnectionLost(self._target.explain(error)) from error
+
+    async def _measure_member(self, _instance: Path | None) -> list[Measured]:
+        if (reading := await self._target.read(diagnosis=False)) is None:
+            return []
+        if self._is_member_down != bool(reading.error):
+            self._is_member_down = bool(reading.error)
+            self._log(printable(reading.error) or "the member is responding again")
+        if self._target.is_optional(reading):
+            return []
+        ring = measure_status(reading.ring or {}) if reading.store else measure_down()
+        return [*ring, *measure_store(reading.store)]
+
+    def close(self) -> None:
+        """Cancel the queries in flight."""
+        self._daemon.close()
+        self._member.close()
+
+
+def reports_outage(measured: Sequence[Measured]) -> bool:
+    """Return True if the metrics say that the daemon or the member did not respond."""
+    return any(family in (UP, STORE_UP) and not samples[0].value for family, samples in measured)
+
+
+# -- Command ---------------------------------------------------------------------------------------
+
 
 EXIT_NO_METRICS: Final = 1
 

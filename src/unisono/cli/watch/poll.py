@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, cast
 from unisono._base.errors import ClusterError, CsError, UnisonoError
 from unisono.cli.limits import WATCH_TIMEOUT_SECONDS
 from unisono.cli.target import Target
-from unisono.cli.watch.history import History, Timestamp
+from unisono.cli.watch.snapshot import History, Timestamp
 from unisono.cli.watch.store_panel import summarize_store
 from unisono.engine.client.aio import node as aio
 from unisono.engine.client.daemon_status import check_ring_status, read_status

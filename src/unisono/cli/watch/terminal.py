@@ -19,9 +19,8 @@ from unisono._os.command import EXIT_INTERRUPTED, printable
 from unisono.cli.events import format_event, without_short_pauses
 from unisono.cli.health import format_duration
 from unisono.cli.target import Target
-from unisono.cli.watch.history import History
 from unisono.cli.watch.poll import now, poll
-from unisono.cli.watch.snapshot import Daemon, Link, Node, Snapshot
+from unisono.cli.watch.snapshot import Daemon, History, Link, Node, Snapshot
 from unisono.cli.watch.store_panel import format_panel
 
 STYLE_OK: Final = "green"

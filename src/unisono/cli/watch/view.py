@@ -1,16 +1,26 @@
 """`unisono view`: serve a live view of the cluster to a web browser."""
 
 import asyncio
+import json
 import secrets
 import signal
 import sys
-from collections.abc import Sequence
-from typing import Final
+import time
+from collections.abc import Callable, Sequence
+from hmac import compare_digest
+from importlib.resources import files
+from typing import Any, Final
 
 from unisono._base.errors import UnisonoError
+from unisono._daemon.http_server import Handler, HttpError, Request, Response, is_loopback
 from unisono._os.command import EXIT_FAILED, CommandParser
 from unisono._os.linux.listen_socket import UNIX, Listener
+from unisono.cli.events import Event
 from unisono.cli.target import Target, add_target
+from unisono.cli.watch.snapshot import Snapshot
+
+# -- View ------------------------------------------------------------------------------------------
+
 
 TOKEN_BYTES: Final = 16
 POLL_INTERVAL_SECONDS: Final = 1.0
@@ -55,8 +65,9 @@ def run(arguments: Sequence[str]) -> int:
 
 async def _serve(target: Target, listener: Listener) -> None:
     from unisono._daemon.http_server import Server
-    from unisono.cli.watch.history import History
-    from unisono.cli.watch.page_server import serve_page
+    from unisono.cli.watch.snapshot import History
+
+    pass
     from unisono.cli.watch.poll import now, poll
 
     stop = asyncio.Event()
@@ -83,3 +94,72 @@ def _format_address(address: str, token: str) -> str:
             f"then open http://localhost:8080/{token}/"
         )
     return f"{address}/{token}/\nOpen this address in a browser. Press Ctrl-C to stop."
+
+
+# -- Page server -----------------------------------------------------------------------------------
+# The HTTP handler of `unisono view`, which serves the static files and the current snapshot.
+#
+# All paths start with a secret token, and requests without it are rejected. So are requests whose
+# Host header is not a loopback name, which prevents DNS rebinding attacks.
+
+
+_FILES: Final = {
+    "": ("cli/watch/page/page.html", "text/html; charset=utf-8"),
+    "style.css": ("_base/style.css", "text/css; charset=utf-8"),
+    "watch.css": ("cli/watch/page/watch.css", "text/css; charset=utf-8"),
+    "dom.js": ("cli/watch/page/dom.js", "text/javascript; charset=utf-8"),
+    "matrix.js": ("cli/watch/page/matrix.js", "text/javascript; charset=utf-8"),
+    "charts.js": ("cli/watch/page/charts.js", "text/javascript; charset=utf-8"),
+    "store.js": ("cli/watch/page/store.js", "text/javascript; charset=utf-8"),
+    "watch.js": ("cli/watch/page/watch.js", "text/javascript; charset=utf-8"),
+}
+"""The resource path and content type of each static file, by URL path below the token."""
+SNAPSHOT_FILE: Final = "snapshot.json"
+_CONTENT_SECURITY_POLICY: Final = (
+    "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src data:; "
+    "base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+)
+_HEADERS: Final = (
+    ("Content-Security-Policy", _CONTENT_SECURITY_POLICY),
+    ("Cross-Origin-Resource-Policy", "same-origin"),
+    ("Referrer-Policy", "no-referrer"),
+    ("X-Content-Type-Options", "nosniff"),
+    ("Cache-Control", "no-store"),
+)
+
+
+def serve_page(token: str, get_snapshot: Callable[[], Snapshot]) -> Handler:
+    """Return a handler that serves the page at `/<token>/`, with data from `get_snapshot`."""
+    package = files("unisono")
+    contents = {
+        f"/{token}/{name}": Response(
+            package.joinpath(resource).read_bytes(), content_type, _HEADERS
+        )
+        for name, (resource, content_type) in _FILES.items()
+    }
+
+    async def handle_request(request: Request) -> Response:
+        if not is_loopback(request.host):
+            raise HttpError(403, "host not allowed: use the URL that `unisono view` printed")
+        start = f"/{token}/"
+        prefix = request.path[: len(start)]
+        if not compare_digest(prefix.encode("latin-1"), start.encode()):
+            raise HttpError(404, "invalid token: use the URL that `unisono view` printed")
+        if request.path == start + SNAPSHOT_FILE:
+            return _snapshot_response(get_snapshot())
+        if request.path not in contents:
+            raise HttpError(404, "file not found")
+        return contents[request.path]
+
+    return handle_request
+
+
+def _as_json(value: Any) -> dict[str, object]:
+    """Convert one level of a dataclass. `asdict` would copy the whole matrix and every series."""
+    members = {name: getattr(value, name) for name in value.__slots__}
+    return members | {"extent": value.extent} if isinstance(value, Event) else members
+
+
+def _snapshot_response(snapshot: Snapshot) -> Response:
+    body = json.dumps({**_as_json(snapshot), "now": time.time()}, default=_as_json)
+    return Response(body.encode(), "application/json", _HEADERS)

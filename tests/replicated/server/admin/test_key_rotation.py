@@ -20,7 +20,7 @@ from tests.replicated.server.gateway.test_authentication import (
 from unisono import Counter, PermissionDenied
 from unisono._os.linux.key_file import write_key_file
 from unisono.cli import keyring
-from unisono.cli.peers import count_key_faults
+from unisono.cli.health import count_key_faults
 from unisono.store.client.aio.driver import LoopDialer
 from unisono.store.client.aio.session import Session
 from unisono.store.client.remote import channel, dial
