@@ -7,8 +7,7 @@ import pytest
 
 from unisono import blocking, testing
 from unisono.contrib._common import read_snapshot, to_url
-from unisono.contrib._tooz.names import key_of, last_id
-from unisono.contrib._tooz.watch import GroupWatch
+from unisono.contrib._tooz import GroupWatch, key_of, last_id
 
 
 @pytest.fixture

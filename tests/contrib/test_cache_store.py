@@ -13,8 +13,8 @@ from tests.contrib import redis_behaviour
 from tests.contrib.cluster import wait_until
 from unisono import blocking, testing
 from unisono.contrib import _chunks
-from unisono.contrib._django import lock
-from unisono.contrib._django.store import Limits, Store, decode, encode
+from unisono.contrib import _django as lock
+from unisono.contrib._django import Limits, Store, decode, encode
 
 SMALL = Limits(bytes_max=20_000)
 PAGE = bytes(1_000)
@@ -66,7 +66,7 @@ def test_entries_in_use_survive(client: blocking.Cluster, limits: Limits) -> Non
     with patch.object(_chunks, "CHUNK_BYTES", 10):
         store.write({"chunked": bytes(20)}, inf)
     store.write(dict.fromkeys(["read", "counted", "touched", "idle"], 0), inf)
-    with patch("unisono.contrib._django.store.Timer"):
+    with patch("unisono.contrib._django.Timer"):
         for number in range(40):
             store.write({f"page/{number}": PAGE}, inf)
             if number % 4 == 0:

@@ -17,10 +17,10 @@ from kombu.exceptions import OperationalError
 
 from tests.contrib.cluster import wait_until
 from unisono import blocking
-from unisono.contrib._celery import channel as channel_module
 from unisono.contrib._celery import store as store_module
-from unisono.contrib._celery.routing import matches
+from unisono.contrib._celery import transport as channel_module
 from unisono.contrib._celery.store import CeleryStore
+from unisono.contrib._celery.transport import matches
 from unisono.contrib._common import close_connections, find_connection
 from unisono.contrib.celery import Backend, Scheduler
 from unisono.testing import Store

@@ -14,9 +14,16 @@ from django.core.exceptions import ImproperlyConfigured
 
 from unisono import blocking
 from unisono.contrib._common import close_connections, find_connection, to_url
-from unisono.contrib._django.lock import CacheLock, LockError, LockNotOwnedError
-from unisono.contrib._django.patterns import escape
-from unisono.contrib._django.store import Limits, Store, decode, encode
+from unisono.contrib._django import (
+    CacheLock,
+    Limits,
+    LockError,
+    LockNotOwnedError,
+    Store,
+    decode,
+    encode,
+    escape,
+)
 
 __all__ = [
     "CacheLock",

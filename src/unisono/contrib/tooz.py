@@ -16,13 +16,20 @@ from tooz.coordination import Characteristics, CoordAsyncResult
 
 from unisono import blocking
 from unisono._os import forks
-from unisono.contrib._tooz.errors import translated
-from unisono.contrib._tooz.groups import Groups, capabilities_of, members_of
-from unisono.contrib._tooz.lock import Lock
-from unisono.contrib._tooz.names import key_of, last_id, to_bytes
-from unisono.contrib._tooz.partitioner import Partitioner
-from unisono.contrib._tooz.settings import read_settings
-from unisono.contrib._tooz.watch import Change, GroupWatch
+from unisono.contrib._tooz import (
+    Change,
+    Groups,
+    GroupWatch,
+    Lock,
+    Partitioner,
+    capabilities_of,
+    key_of,
+    last_id,
+    members_of,
+    read_settings,
+    to_bytes,
+    translated,
+)
 
 __all__ = ["UnisonoDriver"]
 

@@ -1,0 +1,361 @@
+"""The parts of the Django cache backend that do not need Django."""
+
+from __future__ import annotations
+
+import logging
+import pickle
+import re
+import threading
+import time
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
+from importlib import import_module
+from math import inf
+from threading import Timer
+from types import SimpleNamespace
+from typing import Any, Final, NamedTuple, Self
+from uuid import uuid4
+
+from unisono import blocking
+from unisono.contrib._chunks import CHUNK_BYTES, LargeValues, list_parts, measure, split_batch
+
+# -- Lock ------------------------------------------------------------------------------------------
+# A lock with the interface of redis-py's: a key with a random token and a TTL.
+#
+# `unisono.Lock` cannot stand in for it, because applications rely on this one to outlive its process
+# until its timeout, and to expire while its process runs.
+
+
+def _find_redis_error(name: str) -> Any:
+    """Return redis-py's exception if it is installed, since unmodified applications catch that."""
+    with suppress(ImportError):
+        return getattr(import_module("redis.exceptions"), name)
+    return ValueError
+
+
+class LockError(_find_redis_error("LockError")):  # type: ignore[misc]  # an optional base
+    """A `CacheLock` was not acquired in time, or was used without being held."""
+
+
+class LockNotOwnedError(LockError, _find_redis_error("LockNotOwnedError")):  # type: ignore[misc]  # an optional base
+    """A `CacheLock` has expired or been deleted since it was acquired."""
+
+
+class CacheLock:
+    """The lock that `UnisonoCache.lock` returns. It is not reentrant, and fences no writes.
+
+    A `with` block raises `LockError` if it cannot acquire the lock, and ends with `release`.
+
+    Args:
+        locks: Returns the `Dict` of locks.
+        name: The key in it.
+        timeout: The seconds after which the lock expires, or None for never.
+        sleep: The seconds between attempts to acquire it.
+        blocking: Whether `acquire` waits.
+        blocking_timeout: The seconds for which it waits, or None for no limit.
+        thread_local: Whether only the thread that has acquired the lock can release it.
+    """
+
+    def __init__(
+        self,
+        locks: Callable[[], blocking.Dict[str, bytes]],
+        name: str,
+        timeout: float | None = None,
+        sleep: float = 0.1,
+        blocking: bool = True,
+        blocking_timeout: float | None = None,
+        *,
+        thread_local: bool = True,
+    ) -> None:
+        self._locks, self.name, self.timeout = locks, name, timeout
+        self.sleep, self.blocking, self.blocking_timeout = sleep, blocking, blocking_timeout
+        self.local = threading.local() if thread_local else SimpleNamespace()
+        self.local.token = None
+
+    def __enter__(self) -> Self:
+        if not self.acquire():
+            raise LockError(f"cannot acquire lock {self.name!r}: it is still held")
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
+
+    def acquire(
+        self,
+        sleep: float | None = None,
+        blocking: bool | None = None,
+        blocking_timeout: float | None = None,
+        token: str | bytes | None = None,
+    ) -> bool:
+        """Take the lock, and return False if another holder has kept it for too long.
+
+        `token` identifies the holder, and is random by default. The other arguments override those
+        of the constructor.
+        """
+        token = token.encode() if isinstance(token, str) else token or uuid4().hex.encode()
+        waits = self.blocking if blocking is None else blocking
+        seconds = self.blocking_timeout if blocking_timeout is None else blocking_timeout
+        deadline = inf if seconds is None else time.monotonic() + seconds
+        ttl = self.timeout or inf
+        while self.locked() or not self._locks().set(self.name, token, ttl=ttl, if_revision=0):
+            if not waits or (left := deadline - time.monotonic()) <= 0:
+                return False
+            time.sleep(min(left, self.sleep if sleep is None else sleep))
+        self.local.token = token
+        return True
+
+    def locked(self) -> bool:
+        """Return whether any process holds the lock."""
+        return self._locks().contains(self.name)
+
+    def owned(self) -> bool:
+        """Return whether this object holds the lock."""
+        return self._token is not None and self._locks().get(self.name) == self._token
+
+    def release(self) -> None:
+        """Release the lock. Raises `LockError`, or `LockNotOwnedError` if it has been lost."""
+        token = self._token
+        self._change(lambda entry: {"delete": [entry.key]})
+        if self._token == token:  # another thread may already have acquired it through this object
+            self.local.token = None
+
+    def extend(self, additional_time: float, replace_ttl: bool = False) -> bool:
+        """Add seconds to the remaining time, or replace it if `replace_ttl`, and return True.
+
+        Raises:
+            LockError: If the lock has no timeout, or has not been acquired.
+            LockNotOwnedError: If it has been lost.
+        """
+        if self.timeout is None:
+            raise LockError(f"cannot extend lock {self.name!r}: it has no timeout")
+
+        def renew(entry: Any) -> dict[str, Any]:
+            left = inf if entry.ttl is None else entry.ttl
+            ttl = additional_time if replace_ttl else additional_time + left
+            return {"expire": {entry.key: ttl} if ttl > 0 else {}}
+
+        self._change(renew)
+        return True
+
+    def reacquire(self) -> bool:
+        """Restart the timeout, and return True. Raises the errors of `extend`."""
+        return self.extend(self.timeout or 0, replace_ttl=True)
+
+    @property
+    def _token(self) -> bytes | None:
+        return getattr(self.local, "token", None)
+
+    def _change(self, plan: Callable[[Any], dict[str, Any]]) -> None:
+        """Commit the transaction that `plan` returns for the lock's entry."""
+        if (token := self._token) is None:
+            raise LockError(f"lock {self.name!r} has not been acquired")
+        entry = self._locks().entry(self.name)
+        # Without the revision, a holder that pauses here could release its successor's lock.
+        if not (
+            entry
+            and entry.value == token
+            and self._locks().transaction(require={self.name: entry.revision}, **plan(entry))
+        ):
+            raise LockNotOwnedError(f"lock {self.name!r} has expired or been deleted")
+
+
+# -- Patterns --------------------------------------------------------------------------------------
+# The patterns of Redis's KEYS command. Those of `fnmatch` lack escapes and negate differently.
+
+
+_SPECIAL: Final = re.compile(r"[*?[\\]")
+_TOKEN: Final = re.compile(r"\[(\^?)((?:\\.|[^]])*)]?|\\?(.)", re.DOTALL)
+_CLASS_ITEM: Final = re.compile(r"\\(.)|(.)(?:-(.))?", re.DOTALL)
+_WILDCARDS: Final = {"*": ".*", "?": "."}
+
+
+def escape(text: str) -> str:
+    """Return a pattern that matches only `text`."""
+    return _SPECIAL.sub(r"\\\g<0>", text)
+
+
+def find_prefix(pattern: str) -> str:
+    """Return a prefix of all strings that match."""
+    return _SPECIAL.split(pattern, maxsplit=1)[0]
+
+
+def compile_pattern(pattern: str) -> re.Pattern[str]:
+    """Return the equivalent regular expression."""
+    return re.compile(_TOKEN.sub(_translate, pattern), re.DOTALL)
+
+
+def _translate(token: re.Match[str]) -> str:
+    negation, items, character = token.groups()
+    if character:
+        return _WILDCARDS.get(token[0]) or re.escape(character)
+    ends = [sorted(filter(None, item)) for item in _CLASS_ITEM.findall(items)]
+    if not ends:
+        return "." if negation else "(?!)"
+    return f"[{negation}{''.join('-'.join(map(re.escape, each)) for each in ends)}]"
+
+
+# -- Store -----------------------------------------------------------------------------------------
+# Django's cache operations on a blocking `Dict`.
+#
+# Integers are stored as they are, so that the cluster can increment them. Everything else is pickled
+# here and is a byte string to the members.
+
+
+_logger: Final = logging.getLogger("unisono.contrib.django")
+
+_NATIVE_INTEGERS: Final = range(-(2**63), 2**63)
+_REPORT_SECONDS: Final = 0.1
+"""How long a process collects hits, which it then reports in one write."""
+_VALUE_SHARE_MAX: Final = 0.75
+"""The part of the cache that one value may take. A larger one would evict the entries in use."""
+_LIMITS_SECONDS: Final = 60.0
+"""How often a writer sets the limits again, since the cluster may have restarted without them."""
+
+
+def encode(value: object) -> int | bytes:
+    """Return the form in which `value` is stored."""
+    if type(value) is int and value in _NATIVE_INTEGERS:
+        return value
+    return pickle.dumps(value, pickle.HIGHEST_PROTOCOL)
+
+
+def decode(stored: int | bytes) -> Any:
+    """Reverse `encode`."""
+    if isinstance(stored, int):
+        return stored
+    return pickle.loads(stored)  # noqa: S301  # Django's cache API promises any picklable value
+
+
+class Limits(NamedTuple):
+    """The sizes above which entries are evicted. None means no limit."""
+
+    entries_max: int | None = None
+    bytes_max: int | None = None
+    cull_frequency: int = 3
+    """One in this many entries goes when `entries_max` is reached, or all of them if it is 0."""
+
+
+class Store(LargeValues):
+    """A view of a dict as a cache of encoded values, which any thread may use.
+
+    A `ttl` is in seconds and may be infinite. If it is not positive, the key expires immediately.
+
+    Hits on aging entries are reported in batches, as in BP-Wrapper (Ding et al., ICDE 2009), so a
+    read neither waits for a write nor fails with it.
+    """
+
+    def __init__(self, cluster: blocking.Cluster, name: str, limits: Limits) -> None:
+        super().__init__(cluster, name)
+        self.locks = LargeValues(cluster, f"{name}/locks")
+        """They are kept apart, because evicting a lock would admit a second holder."""
+        self._limits = limits
+        if limits.bytes_max:  # the members refuse a command that exceeds the whole cache
+            self._batch_bytes = min(self._batch_bytes, limits.bytes_max)
+        self._limited_at = self._report_at = -inf
+        self._hits: set[Any] = set()
+
+    def write(self, values: Mapping[str, int | bytes], ttl: float) -> list[str]:
+        """Set keys. Delete and return those whose values are too large for the cache."""
+        if ttl <= 0:
+            self.delete_many(values)
+            return []
+        if fitting := {key: value for key, value in values.items() if self._fits(value)}:
+            self._make_room(fitting)
+            self.set_many(fitting, ttl)
+        self.delete_many(skipped := [key for key in values if key not in fitting])
+        return skipped
+
+    def add(self, key: str, value: int | bytes, ttl: float) -> bool:
+        """Set `key` if it is absent, and return whether that has happened."""
+        if ttl <= 0:
+            return not self.entries.contains(key)
+        if not self._fits(value):
+            return False
+        self._make_room([key])
+        return self.set(key, value, ttl, if_revision=0)
+
+    def touch(self, key: str, ttl: float) -> bool:
+        """Change the expiry of `key`, and return whether it existed."""
+        return self.delete(key) if ttl <= 0 else self.expire(key, ttl)
+
+    def increment(self, key: str, amount: Any) -> Any:
+        """Atomically add `amount` to a value and return the sum. The key keeps its expiry.
+
+        Raises:
+            KeyError: If the key does not exist.
+        """
+        if type(amount) is int and amount in _NATIVE_INTEGERS:
+            with suppress(blocking.UsageError):  # the value is pickled
+                return self.entries.increment(key, amount, create=False)
+        while True:  # only this process can add to a pickled value
+            entry = self.entries.entry(key)
+            if entry is None or (stored := self.resolve(key, entry.value)) is None:
+                raise KeyError(key)
+            value = encode(total := decode(stored) + amount)
+            if max(measure(stored), measure(value)) > CHUNK_BYTES:
+                ttl = inf if entry.ttl is None else entry.ttl
+                if self.set(key, value, ttl, if_revision=entry.revision):
+                    return total
+            elif self.entries.set(key, value, if_revision=entry.revision):
+                return total
+
+    def delete_pattern(self, pattern: str) -> int:
+        """Delete the entries and locks that match a Redis pattern, and return their number."""
+        count, matches = 0, compile_pattern(pattern).fullmatch
+        for values in self, self.locks:
+            keys = [*filter(matches, values.entries._list_strings(find_prefix(pattern)))]
+            values.delete_many(keys)
+            count += len(keys)
+        return count
+
+    # -- eviction ----------------------------------------------------------------------------------
+
+    def _read(self, keys: list[Any]) -> dict[Any, Any]:
+        found, aging = self.entries._get_aging(keys)
+        for key in found if self._limits.entries_max else aging:  # members do not know that limit
+            self._hits.update(list_parts(key, found[key]))
+        if self._hits and (now := time.monotonic()) >= self._report_at:
+            self._report_at = now + _REPORT_SECONDS
+            with suppress(RuntimeError):  # the interpreter is exiting
+                Timer(_REPORT_SECONDS, self._report_in_background).start()
+        return found
+
+    def _report_in_background(self) -> None:
+        with suppress(blocking.UnisonoError):  # the keys are still aging at their next hit
+            self._report_hits()
+
+    def _report_hits(self) -> None:
+        hits = self._hits.copy()
+        self._hits -= hits
+        for keys in split_batch(dict.fromkeys(hits, 0)):
+            self.entries._use(keys)
+
+    def _fits(self, value: int | bytes) -> bool:
+        size, limit = measure(value), _VALUE_SHARE_MAX * (self._limits.bytes_max or inf)
+        if size > limit:
+            _logger.warning("Not caching %d bytes (maximum %d): raise MAX_BYTES", size, limit)
+        return size <= limit
+
+    def _make_room(self, keys: Collection[str]) -> None:
+        self._report_hits()
+        entries_max, bytes_max, _ = self._limits
+        if (now := time.monotonic()) - self._limited_at >= _LIMITS_SECONDS:
+            self.entries.set_limits(bytes_max=bytes_max, evict=True)
+            self._limited_at = now
+        if entries_max is not None and self.entries.count() + len(keys) > entries_max:
+            self._cull({*keys}, entries_max)
+
+    def _cull(self, kept: set[str], entries_max: int) -> None:
+        """Delete the least recently used entries if adding `kept` would exceed the limit.
+
+        Concurrent writers choose the same entries, so they do not multiply the loss.
+        """
+        if not (added := len(kept) - len(self.entries.get_many(kept))):
+            return
+        if len(self.entries._list_strings("")) + added <= entries_max:  # chunks do not count
+            return
+        oldest = sorted((x.created, x.key) for x in self.entries.entries() if type(x.key) is str)
+        if (excess := len(oldest) + added - entries_max) <= 0:
+            return
+        count = max(len(oldest) // (self._limits.cull_frequency or 1), excess)
+        self.delete_many([key for _, key in oldest if key not in kept][:count])

@@ -1,1 +1,0 @@
-"""The parts of the Django cache backend that do not need Django."""
