@@ -21,7 +21,7 @@ from unisono._base.ids import MS, SECOND, NodeId
 from unisono.engine.config.timers import recommended_timeout_ns
 from unisono.engine.net.ust.wire import PacketType
 from unisono.testing.simulator.checkers import Liveness
-from unisono.testing.simulator.fabric import packet_type
+from unisono.testing.simulator.network import packet_type
 
 RESULTS: Final = Path(__file__).with_suffix(".json")
 SIZES: Final = (3, 5, 8, 16, 32, 64)

@@ -18,7 +18,7 @@ from unisono.cli.status import describe
 from unisono.cli.watch.snapshot import summarize_status
 from unisono.engine.client.daemon_status import check_ring_status
 from unisono.engine.wire.announcement import Announcement
-from unisono.testing.simulator import secure_node
+from unisono.testing.simulator import secure_cluster as secure_node
 
 
 def status_beside(announcement: Announcement) -> Any:

@@ -8,11 +8,10 @@ from typing import Any
 
 from tests.simulation.attacker import Attacker
 from unisono._base.ids import MS, NodeId, RingId, RingSeq
-from unisono.testing.simulator.linked_node import Origin
+from unisono.testing.simulator.cluster import counterfeit
+from unisono.testing.simulator.linked_cluster import Origin
 from unisono.testing.simulator.network import NetworkOptions
-from unisono.testing.simulator.packet_crafting import counterfeit
-from unisono.testing.simulator.secure_cluster import SecureCluster
-from unisono.testing.simulator.secure_node import Keys
+from unisono.testing.simulator.secure_cluster import Keys, SecureCluster
 
 
 class AttackedCluster(SecureCluster):

@@ -21,11 +21,10 @@ from unisono.engine.net.ust.wire import (
     Flag,
     PacketType,
 )
-from unisono.testing.simulator.fabric import Fabric, packet_type
-from unisono.testing.simulator.linked_node import LinkedNode, Origin
-from unisono.testing.simulator.network import corrupted
+from unisono.testing.simulator.linked_cluster import LinkedNode, Origin
+from unisono.testing.simulator.network import Fabric, corrupted, packet_type
 from unisono.testing.simulator.scheduler import Scheduler
-from unisono.testing.simulator.secure_options import SimulatedKeys
+from unisono.testing.simulator.secure_cluster import SimulatedKeys
 
 CAPTURED_MAX: Final = 512
 """The number of captured packets kept for each packet type."""

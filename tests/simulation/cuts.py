@@ -21,8 +21,7 @@ from unisono.engine.services import ServiceManager
 from unisono.testing.simulator.checkers import Checker, Violation, group_checkers, ring_checkers
 from unisono.testing.simulator.cluster import Cluster, engine_settings, ring_settings
 from unisono.testing.simulator.network import NetworkOptions
-from unisono.testing.simulator.secure_cluster import SecureCluster
-from unisono.testing.simulator.secure_options import SecureOptions
+from unisono.testing.simulator.secure_cluster import SecureCluster, SecureOptions
 from unisono.testing.simulator.trace import GroupCommitted
 
 Cut: TypeAlias = tuple[NodeId, NodeId]

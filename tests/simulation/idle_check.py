@@ -16,7 +16,7 @@ from unisono.engine.services.readers import INCIDENT_END_NS
 from unisono.testing.simulator import trace
 from unisono.testing.simulator.cluster import Cluster
 from unisono.testing.simulator.node import SimulatedNode
-from unisono.testing.simulator.recording_cipher import RecordingCipher
+from unisono.testing.simulator.secure_cluster import RecordingCipher
 
 WARM_ROTATIONS: Final = 10
 """The token rotations allowed for becoming idle, in addition to `seqno_unchanged_const`."""

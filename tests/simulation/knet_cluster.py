@@ -17,11 +17,9 @@ from unisono.engine.core import Services
 from unisono.engine.net.knet.crypto import PacketCrypto
 from unisono.engine.net.knet.wire import Data, encode_packet
 from unisono.testing.simulator.checkers import Checker
-from unisono.testing.simulator.link_options import Addresses
-from unisono.testing.simulator.linked_cluster import LinkedCluster
-from unisono.testing.simulator.linked_node import LinkedNode, Origin
+from unisono.testing.simulator.cluster import counterfeit
+from unisono.testing.simulator.linked_cluster import Addresses, LinkedCluster, LinkedNode, Origin
 from unisono.testing.simulator.network import NetworkOptions
-from unisono.testing.simulator.packet_crafting import counterfeit
 from unisono.testing.simulator.stub_services import StubServices
 
 AUTHKEY_BYTES: Final = 256

@@ -22,9 +22,8 @@ from unisono.engine.net.knet.crypto import (
 from unisono.engine.net.knet.machine import KnetTransport
 from unisono.engine.net.links.link_config import Compression, LinkConfig
 from unisono.testing.simulator import trace
-from unisono.testing.simulator.files import READING_NS
-from unisono.testing.simulator.link_options import LinkOptions
-from unisono.testing.simulator.linked_node import LinkedNode
+from unisono.testing.simulator.linked_cluster import LinkedNode, LinkOptions
+from unisono.testing.simulator.node import READING_NS
 
 
 @dataclass(frozen=True, slots=True)

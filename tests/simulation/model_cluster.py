@@ -19,7 +19,7 @@ from unisono._base.ids import MS, NO_RING, SECOND, NodeId, Pid, RingId, RingSeq
 from unisono.engine.values import Reason
 from unisono.engine.wire import stream_protocol as stream
 from unisono.testing import Cluster
-from unisono.testing.simulated_socket import Direction, SimulatedSocket
+from unisono.testing.ipc_server import Direction, SimulatedSocket
 from unisono.testing.simulator.scheduler import Scheduler
 
 

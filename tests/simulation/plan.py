@@ -29,7 +29,7 @@ from unisono.engine.net.ust.sender_keys import CIPHERS
 from unisono.testing.simulator.cluster import ring_settings
 from unisono.testing.simulator.network import NetworkOptions
 from unisono.testing.simulator.quorum_options import draw_quorum
-from unisono.testing.simulator.secure_options import SecureOptions
+from unisono.testing.simulator.secure_cluster import SecureOptions
 
 RING: Final = "ring"
 SERVICES: Final = "services"

@@ -21,7 +21,7 @@ from unisono.engine.config.settings import QuorumSettings, RingSettings
 from unisono.testing.simulator import trace
 from unisono.testing.simulator.messages import size_of
 from unisono.testing.simulator.network import NetworkOptions
-from unisono.testing.simulator.secure_options import SecureOptions
+from unisono.testing.simulator.secure_cluster import SecureOptions
 
 PLAN: Final = "plan"
 """The keyword that marks a scenario block as a plan; see `script`."""

@@ -17,7 +17,7 @@ from tests.simulation.fault import (
     two_nodes,
 )
 from unisono._base.ids import MS, SECOND
-from unisono.testing.simulator.packet_crafting import KINDS
+from unisono.testing.simulator.cluster import KINDS
 
 EFFECTS_MAX: Final = 40
 SLEEP_NS_MAX: Final = 600 * SECOND

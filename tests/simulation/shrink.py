@@ -18,7 +18,7 @@ from tests.simulation.shrink_moves import compress_time, smaller_messages, witho
 from unisono._base.ids import MS
 from unisono.engine.config.settings import QuorumSettings, RingSettings
 from unisono.testing.simulator.network import NetworkOptions
-from unisono.testing.simulator.secure_options import SecureOptions
+from unisono.testing.simulator.secure_cluster import SecureOptions
 
 DEFAULT_SECONDS: Final = 60.0
 """The default time limit of a search."""

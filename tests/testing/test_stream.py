@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from unisono.engine.wire import stream_protocol
-from unisono.testing.simulated_socket import SOCKET_BYTES, Direction, SimulatedSocket
+from unisono.testing.ipc_server import SOCKET_BYTES, Direction, SimulatedSocket
 
 
 class SocketHarness:

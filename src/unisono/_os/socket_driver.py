@@ -24,7 +24,7 @@ from unisono._os.waiters import Waiters
 # -- Watched socket --------------------------------------------------------------------------------
 # The socket interface that the asyncio driver uses, and its implementation for real sockets.
 #
-# Another implementation is in `unisono.testing.simulated_socket`, for simulated daemons.
+# Another implementation is in `unisono.testing.ipc_server`, for simulated daemons.
 
 
 Watcher: TypeAlias = Callable[[], object] | None

@@ -43,27 +43,27 @@ from unisono.store.client.url import MEMBER_RUN_DIR
 from unisono.store.embedded.running_member import MemberSpec, parse_failover, starter
 from unisono.store.server.gateway.listeners import listener
 from unisono.store.wire.addresses import UNIX
-from unisono.testing.checked_replica import CheckedReplica
-from unisono.testing.client_network import ClientNetwork
-from unisono.testing.ipc_server import SimulatedIpcServer
-from unisono.testing.labels import Labels
+from unisono.testing.ipc_server import Direction, Labels, SimulatedIpcServer
 from unisono.testing.loop import Deadlock, VirtualLoop, task_owner, waiting_location
 from unisono.testing.process import Process, ProcessState
-from unisono.testing.simulated_disk import SimulatedDisk
-from unisono.testing.simulated_host import SimulatedHost
-from unisono.testing.simulated_member import SimulatedMember, start_simulated
-from unisono.testing.simulated_socket import Direction
+from unisono.testing.services import (
+    PORT,
+    ClientNetwork,
+    SimulatedMember,
+    StoreMembers,
+    start_simulated,
+)
+from unisono.testing.simulated_host import CheckedReplica, SimulatedDisk, SimulatedHost
 from unisono.testing.simulator import cluster as simulated
 from unisono.testing.simulator.checkers import Violation, group_checkers, ring_checkers
 from unisono.testing.simulator.cluster import engine_settings
 from unisono.testing.simulator.html_report import recording
 from unisono.testing.simulator.network import NetworkOptions
 from unisono.testing.simulator.trace import format_record
-from unisono.testing.store_members import PORT, StoreMembers
 
 if TYPE_CHECKING:
-    from unisono.testing.ais_daemons import AisDaemons
-    from unisono.testing.local_socket import LocalSocket
+    from unisono.testing.process import LocalSocket
+    from unisono.testing.services import AisDaemons
 
 _T = TypeVar("_T")
 
@@ -106,8 +106,7 @@ def _choose_world(failover: Failover) -> Callable[..., simulated.Cluster]:
     """Return the cheapest kind of simulation that can detect failures in this time."""
     if not failover.timeout_ns:
         return simulated.Cluster
-    from unisono.testing.simulator.secure_cluster import SecureCluster
-    from unisono.testing.simulator.secure_options import SecureOptions
+    from unisono.testing.simulator.secure_cluster import SecureCluster, SecureOptions
 
     link = LinkSettings(0, 0)
     options = SecureOptions(
@@ -211,7 +210,7 @@ class Cluster:
         self._boots = dict.fromkeys(node_ids, 0)
         self._ais: AisDaemons | None = None
         if ais:
-            from unisono.testing.ais_daemons import AisDaemons, describe
+            from unisono.testing.services import AisDaemons, describe
 
             self._ais = AisDaemons(
                 lambda node: self._create_process(node, 0, 0),

@@ -22,7 +22,7 @@ from weakref import WeakSet
 from unisono._base.errors import UsageError
 from unisono._base.ids import MS, SECOND, Nanos
 from unisono.store.embedded.loop_monitor import LIBRARY_PATHS
-from unisono.testing.simulated_socket import WatchableSocket
+from unisono.testing.ipc_server import WatchableSocket
 from unisono.testing.simulator.scheduler import Scheduler
 
 if TYPE_CHECKING:

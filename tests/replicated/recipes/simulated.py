@@ -16,7 +16,7 @@ from unittest.mock import patch
 from tests.replicated.recipes import page
 from tests.replicated.recipes.users import POISON, Users
 from unisono.testing import Cluster, Process
-from unisono.testing.client_network import ClientNetwork
+from unisono.testing.services import ClientNetwork
 
 FAULTS = ("restart", "kill", "kill_all", "crash", "break", "isolate", "depose", "split", "pause")
 HANDSHAKE_SECONDS = (0, 0.03, 0.1, 0.2)

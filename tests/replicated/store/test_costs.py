@@ -24,8 +24,8 @@ from unisono.replication.protocol.settings import BATCH_SECONDS
 from unisono.replication.protocol.storage import AppendEntries, Transaction
 from unisono.replication.storage.log_store import LogStore
 from unisono.testing import Cluster, Process
-from unisono.testing.simulated_disk import SimulatedDisk
-from unisono.testing.simulated_socket import Direction
+from unisono.testing.ipc_server import Direction
+from unisono.testing.simulated_host import SimulatedDisk
 
 pytestmark = pytest.mark.long
 

@@ -23,7 +23,8 @@ from unisono.store.server import member
 from unisono.store.server import member as capacity
 from unisono.store.state import dictionary as watch_history
 from unisono.store.state.catalog import Catalog
-from unisono.testing import Cluster, simulated_disk
+from unisono.testing import Cluster
+from unisono.testing import simulated_host as simulated_disk
 
 TUNING = Tuning(
     window_bytes=8 * KIB,

@@ -10,7 +10,7 @@ from typing import Final
 from unisono._base.ids import NodeId
 from unisono.engine.net.ust.wire import ANSWER_BYTES, HEADER_BYTES, HELLO_BYTES, MAGIC, PacketType
 from unisono.testing.simulator.checkers.checker import Checker
-from unisono.testing.simulator.fabric import packet_type
+from unisono.testing.simulator.network import packet_type
 from unisono.testing.simulator.trace import (
     Booted,
     Crashed,

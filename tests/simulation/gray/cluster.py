@@ -23,7 +23,7 @@ from unisono.testing.simulator import trace
 from unisono.testing.simulator.checkers import Checker, group_checkers, ring_checkers
 from unisono.testing.simulator.linked_cluster import LinkedCluster
 from unisono.testing.simulator.network import NetworkOptions
-from unisono.testing.simulator.secure_options import SecureOptions
+from unisono.testing.simulator.secure_cluster import SecureOptions
 
 POLL_NS: Final = 100 * MS
 """The default interval at which the probes write."""

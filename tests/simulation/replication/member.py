@@ -23,7 +23,7 @@ from unisono.replication.protocol.configuration import ProcessId, Reconfiguratio
 from unisono.replication.protocol.replica import Established
 from unisono.replication.protocol.settings import BATCH_SECONDS, TICK_SECONDS, ReplicaSettings
 from unisono.replication.protocol.storage import Transaction
-from unisono.testing.checked_replica import CheckedReplica
+from unisono.testing.simulated_host import CheckedReplica
 from unisono.testing.simulator.scheduler import Scheduler
 
 EPOCH_NS: Final = 1_700_000_000 * SECOND

@@ -8,7 +8,7 @@ from tests.simulation.replication.director import Director
 from tests.simulation.replication.generator import generate_plan
 from tests.simulation.replication.plan import Plan
 from unisono._base.ids import SECOND
-from unisono.testing.checked_replica import BrokenInvariant
+from unisono.testing.simulated_host import BrokenInvariant
 from unisono.testing.simulator.checkers.checker import Violation
 from unisono.testing.simulator.scheduler import Livelock, Scheduler
 

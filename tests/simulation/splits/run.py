@@ -33,7 +33,7 @@ from unisono._base.ids import MS, SECOND, NodeId
 from unisono.testing.simulator import trace
 from unisono.testing.simulator.checkers import Liveness, Violation
 from unisono.testing.simulator.checkers.votes import QuorumAgreement
-from unisono.testing.simulator.linked_node import LinkedNode
+from unisono.testing.simulator.linked_cluster import LinkedNode
 
 POLL_NS: Final = 100 * MS
 HOP_NS: Final = MS // 4

@@ -24,13 +24,10 @@ from unisono.engine.services import ServiceManager
 from unisono.engine.totem import Reconfigure
 from unisono.testing.simulator.checkers import Checker
 from unisono.testing.simulator.cluster import Cluster
-from unisono.testing.simulator.files import ConfigurationFile
-from unisono.testing.simulator.linked_node import LinkedNode
+from unisono.testing.simulator.linked_cluster import LinkedNode
 from unisono.testing.simulator.network import NetworkOptions
-from unisono.testing.simulator.node import SimulatedNode
-from unisono.testing.simulator.secure_cluster import SecureCluster
-from unisono.testing.simulator.secure_node import SecureNode
-from unisono.testing.simulator.secure_options import SecureOptions
+from unisono.testing.simulator.node import ConfigurationFile, SimulatedNode
+from unisono.testing.simulator.secure_cluster import SecureCluster, SecureNode, SecureOptions
 
 
 class _SharedFile(ConfigurationFile):

@@ -47,7 +47,7 @@ from unisono.testing.simulator.checkers import (
 from unisono.testing.simulator.cluster import Cluster, engine_settings, ring_settings
 from unisono.testing.simulator.network import Inlet, NetworkOptions
 from unisono.testing.simulator.node import SYNC
-from unisono.testing.simulator.secure_options import SecureOptions
+from unisono.testing.simulator.secure_cluster import SecureOptions
 
 ONE, TWO, THREE, FOUR = (NodeId(number) for number in range(1, 5))
 QUIET = NetworkOptions(delay_min_ns=100_000, delay_mean_ns=0)

@@ -14,8 +14,7 @@ from unisono._base.ids import MS, NodeId
 from unisono.testing.simulator import trace
 from unisono.testing.simulator.checkers import ring_checkers
 from unisono.testing.simulator.cluster import Cluster, ring_settings
-from unisono.testing.simulator.fault_timeline import FaultTimeline
-from unisono.testing.simulator.html_report import Recorder, render
+from unisono.testing.simulator.html_report import FaultTimeline, Recorder, render
 from unisono.testing.simulator.network import NetworkOptions
 
 SEED = 2

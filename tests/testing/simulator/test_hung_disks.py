@@ -5,7 +5,7 @@ import pytest
 from tests.simulation.main import main
 from unisono._base.ids import SECOND
 from unisono.engine.totem.ring_sequence import STEP, RingSequence
-from unisono.testing.simulator.state_disk import StateDisk
+from unisono.testing.simulator.node import StateDisk
 
 SEEDS = range(1, 61)
 pytestmark = pytest.mark.slow

@@ -14,8 +14,7 @@ from unisono._base.log_events import LogEvent
 from unisono.testing.simulator.checkers import Checker, ring_checkers
 from unisono.testing.simulator.cluster import ring_settings
 from unisono.testing.simulator.network import NetworkOptions
-from unisono.testing.simulator.secure_node import Keys
-from unisono.testing.simulator.secure_options import SecureOptions
+from unisono.testing.simulator.secure_cluster import Keys, SecureOptions
 
 ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
 QUIET_NETWORK = NetworkOptions(delay_min_ns=50_000, delay_mean_ns=10_000)

@@ -16,12 +16,10 @@ from unisono._base.ids import MS, SECOND, NodeId
 from unisono.engine.net.ust.sender_keys import CIPHERS
 from unisono.engine.net.ust.wire import Header, PacketType
 from unisono.testing.simulator import trace
-from unisono.testing.simulator.fabric import Fabric, packet_type
 from unisono.testing.simulator.html_report import Recorder
-from unisono.testing.simulator.network import NetworkOptions
-from unisono.testing.simulator.recording_cipher import RecordingCipher
+from unisono.testing.simulator.network import Fabric, NetworkOptions, packet_type
 from unisono.testing.simulator.scheduler import Scheduler
-from unisono.testing.simulator.secure_options import SecureOptions, SimulatedKeys
+from unisono.testing.simulator.secure_cluster import RecordingCipher, SecureOptions, SimulatedKeys
 
 ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
 QUIET_NETWORK = NetworkOptions(delay_min_ns=50_000, delay_mean_ns=10_000)

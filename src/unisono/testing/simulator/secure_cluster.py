@@ -1,20 +1,358 @@
 """A simulated cluster that uses the secure transport."""
 
+import gc
 from collections.abc import Callable, Iterable, Sequence
+from copy import deepcopy
+from dataclasses import dataclass
 from enum import IntEnum
-from typing import Final
+from functools import partial
+from random import Random
+from typing import Any, Final
 
-from unisono._base.ids import NodeId
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
+
+from unisono._base.crypto import ClusterKeys, derive
+from unisono._base.ids import Buffer, NodeId
 from unisono.engine.config.settings import RingSettings
 from unisono.engine.core import Services
+from unisono.engine.net.links.events import Paused
+from unisono.engine.net.links.link_config import LinkConfig
+from unisono.engine.net.ust.context import (
+    Context,
+    KeyReceived,
+    Keyring,
+    KeysChanged,
+    SessionEstablished,
+)
+from unisono.engine.net.ust.machine import SecureTransport
+from unisono.engine.net.ust.noise import StaticKeys
+from unisono.engine.net.ust.sender_keys import CIPHERS, Aead, Cipher
 from unisono.engine.net.ust.wire import PacketType
+from unisono.engine.ring_interface import KeyringView
+from unisono.testing.simulator import trace
 from unisono.testing.simulator.checkers import Checker
-from unisono.testing.simulator.fabric import packet_type
-from unisono.testing.simulator.linked_cluster import LinkedCluster
-from unisono.testing.simulator.network import NetworkOptions
-from unisono.testing.simulator.secure_node import SecureNode
-from unisono.testing.simulator.secure_options import SecureOptions, SimulatedKeys
+from unisono.testing.simulator.linked_cluster import (
+    Addresses,
+    LinkedCluster,
+    LinkedNode,
+    LinkOptions,
+)
+from unisono.testing.simulator.network import NetworkOptions, packet_type
 from unisono.testing.simulator.stub_services import StubServices
+
+# -- Secure options --------------------------------------------------------------------------------
+# The options and keys of the secure transport in a simulated run.
+#
+# All keys are derived from the seed and must not be used for anything else.
+
+
+AUTHKEY_BYTES: Final = 256
+CLUSTER: Final = "simulated"
+
+
+@dataclass(frozen=True, slots=True)
+class SecureOptions(LinkOptions):
+    """The secure transport settings that all nodes share."""
+
+    cipher: str = "aes256"
+    has_node_keys: bool = False
+    """Whether each node has its own key pair in addition to the authkey (security level 2)."""
+
+
+class SimulatedKeys(Addresses):
+    """The addresses, authkeys and node keys of one cluster."""
+
+    def __init__(self, seed: str, nodes: Sequence[NodeId]) -> None:
+        super().__init__(nodes)
+        self._seed = seed
+        self._authkeys: dict[int, bytes] = {}
+        self._derived: dict[int, ClusterKeys] = {}
+        self._private = {node: self._random(f"node {node}").randbytes(32) for node in nodes}
+        self._public = {
+            node: X25519PrivateKey.from_private_bytes(secret).public_key().public_bytes_raw()
+            for node, secret in self._private.items()
+        }
+
+    def _random(self, purpose: str) -> Random:
+        return Random(f"{self._seed}/keys/{purpose}")
+
+    def authkey(self, number: int) -> bytes:
+        """Return the authkey with the given number."""
+        if number not in self._authkeys:
+            self._authkeys[number] = self._random(f"authkey {number}").randbytes(AUTHKEY_BYTES)
+        return self._authkeys[number]
+
+    def keys(self, number: int) -> ClusterKeys:
+        """Return the cluster keys derived from the authkey with the given number."""
+        if number not in self._derived:
+            self._derived[number] = derive(self.authkey(number), CLUSTER)
+        return self._derived[number]
+
+    def secrets(self, numbers: Sequence[int]) -> list[tuple[str, bytes]]:
+        """Return the given authkeys, their derived keys and all node keys, with descriptions."""
+        found = [
+            (f"the private key of node {node}", secret) for node, secret in self._private.items()
+        ]
+        for number in numbers:
+            keys = self.keys(number)
+            found += [
+                ("authkey", self.authkey(number)),
+                ("psk", keys.psk),
+                ("mac1 key", keys.mac1),
+                ("cookie key", keys.cookie),
+            ]
+        return found
+
+    def static_keys(self, me: NodeId) -> dict[NodeId, StaticKeys]:
+        """Return the static keys that node `me` uses with each peer at security level 2."""
+        return {
+            node: StaticKeys(self._private[me], public)
+            for node, public in self._public.items()
+            if node != me
+        }
+
+
+# -- Recording cipher ------------------------------------------------------------------------------
+# An entropy source and cipher factory that report every key and nonce to the checkers.
+#
+# The entropy stream stands in for the kernel's random device. It is not part of a snapshot, so a node
+# that is rolled back never receives the same bytes twice.
+
+
+SECRET_BYTES: Final = 32
+"""The size of entropy requests that become keys. Nonces, IDs and salts are shorter."""
+
+PROBE_BYTES: Final = 16
+
+
+class RecordingCipher:
+    """The instrumented entropy source and ciphers of one process."""
+
+    def __init__(
+        self,
+        process: trace.Process,
+        event_trace: trace.Trace,
+        clock: Callable[[], int],
+        random: Random,
+        cipher: Cipher,
+    ) -> None:
+        self.decrypted: list[tuple[bytes, bytes]] = []
+        """The (key + nonce, plaintext) of each decryption since this list was last cleared."""
+        self._attributed: set[bytes] = set()
+        self._process = process
+        self._trace = event_trace
+        self._clock = clock
+        self._random = random
+        self._cipher = cipher
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> "RecordingCipher":
+        """Return `self`, because this object is not part of a node's snapshot."""
+        return self
+
+    def entropy(self, count: int) -> bytes:
+        """Return `count` random bytes, reporting them as a secret if they are key-sized."""
+        drawn = self._random.randbytes(count)
+        if count == SECRET_BYTES:
+            self._trace.emit(trace.Secret(self._process, "a generated key", drawn))
+        return drawn
+
+    def cipher(self, key: bytes) -> Aead:
+        """Return a cipher for `key` that records its use."""
+        self._trace.emit(trace.Secret(self._process, "an encryption key", key))
+        return _RecordingAead(self, self._cipher(key), bytes(key))
+
+    def record_encryption(self, key: bytes, nonce: bytes) -> None:
+        """Report an encryption to the checkers."""
+        self._trace.emit(trace.Sealed(self._clock(), self._process, key, nonce))
+
+    def seal_of(self, frame: bytes) -> bytes:
+        """Return the key and nonce from which `frame` was just decrypted, or b"" if not just one.
+
+        If several decryptions had the same plaintext, prefer one that has not been returned before,
+        since duplicates are decrypted before the receiver drops them.
+        """
+        seals = [seal for seal, content in self.decrypted if content.endswith(frame)]
+        fresh = [seal for seal in seals if seal not in self._attributed]
+        if not fresh and any(_is_fragment(content, frame) for _, content in self.decrypted):
+            return b""
+        for seal in (fresh or seals)[:1]:
+            self._attributed.add(seal)
+            return seal
+        return b""
+
+    def reset_attribution(self) -> None:
+        """Forget which frames were accepted, after the node has been rolled back."""
+        self._attributed.clear()
+
+
+class _RecordingAead:
+    """An AEAD wrapper that reports to a `RecordingCipher`."""
+
+    __slots__ = ("_aead", "_key", "_recording")
+
+    def __init__(self, recording: RecordingCipher, aead: Aead, key: bytes) -> None:
+        self._recording = recording
+        self._aead = aead
+        self._key = key
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> "_RecordingAead":
+        return self
+
+    def encrypt(self, nonce: bytes, data: Buffer, associated_data: Buffer, /) -> bytes:
+        self._recording.record_encryption(self._key, nonce)
+        return self._aead.encrypt(nonce, data, associated_data)
+
+    def decrypt(self, nonce: bytes, data: Buffer, associated_data: Buffer, /) -> bytes:
+        content = self._aead.decrypt(nonce, data, associated_data)
+        self._recording.decrypted.append((self._key + nonce, content))
+        return content
+
+
+def _is_fragment(content: bytes, frame: bytes) -> bool:
+    """Return True if `content` looks like a separately encrypted fragment of `frame`."""
+    return len(content) < len(frame) and content[-PROBE_BYTES:] in frame
+
+
+# -- Secure node -----------------------------------------------------------------------------------
+# A simulated node that uses the secure transport (`ust`).
+#
+# It supports key changes and snapshots, and reports every key and encryption to the checkers.
+
+
+_SHARED: Final = (AESGCM, ChaCha20Poly1305)
+"""Stateless cipher types that cannot be deep-copied, and are shared between snapshots instead."""
+
+
+@dataclass(frozen=True, slots=True)
+class Keys:
+    """A node's authkeys, by number (0 for none). Only `active` initiates handshakes."""
+
+    active: int = 1
+    next: int = 0
+    previous: int = 0
+
+    @property
+    def numbers(self) -> tuple[int, ...]:
+        """The numbers of all installed keys."""
+        return tuple(item for item in (self.active, self.next, self.previous) if item)
+
+
+class SecureNode(LinkedNode):
+    """A simulated node whose daemon uses the secure transport."""
+
+    link_options: SecureOptions
+    addresses: SimulatedKeys
+    keys = Keys()
+    """The keys installed on the node, which a running daemon may not have loaded yet."""
+    _context: Context
+    _recording: RecordingCipher
+    _snapshot: tuple[SecureTransport, Context] | None
+    """The transport state saved by the last `snapshot`."""
+
+    def _extra_handlers(self) -> dict[type, Callable[[Any], None]]:
+        return {
+            SessionEstablished: self._ignore,
+            KeyReceived: self._ignore,
+            KeyringView: self._ignore,
+        }
+
+    # -- lifecycle ---------------------------------------------------------------------------------
+
+    def _create_transport(
+        self, process: trace.Process, plan: LinkConfig, random: Random
+    ) -> SecureTransport:
+        """Create the transport with the currently installed keys."""
+        event_trace, clock = self.world.trace, self.world.scheduler
+        recording = self._recording = RecordingCipher(
+            process, event_trace, lambda: clock.now, random, CIPHERS[self.link_options.cipher]
+        )
+        self._snapshot = None
+        self._context = Context(
+            self.node,
+            CLUSTER,
+            self._keyring(),
+            recording.cipher,
+            recording.entropy,
+            random.randbytes(16),
+            static_keys=self.addresses.static_keys(self.node)
+            if self.link_options.has_node_keys
+            else {},
+        )
+        transport = SecureTransport(plan, self._context, self._clock.now)
+        self._report_keys(process)
+        return transport
+
+    def _keyring(self) -> Keyring:
+        keys, find = self.keys, self.addresses.keys
+        return Keyring(
+            find(keys.active),
+            find(keys.next) if keys.next else None,
+            find(keys.previous) if keys.previous else None,
+        )
+
+    def _report_keys(self, process: trace.Process) -> None:
+        event_trace, numbers = self.world.trace, self.keys.numbers
+        if event_trace.subscribers(trace.Secret):
+            for description, key in self.addresses.secrets(numbers):
+                event_trace.emit(trace.Secret(process, description, key))
+        kids = frozenset(self.addresses.keys(number).kid for number in numbers)
+        event_trace.emit(trace.KeysHeld(self._now, process, kids))
+
+    def set_keys(self, keys: Keys, *, live: bool) -> None:
+        """Install keys for the next start and, with `live`, load them into the running daemon."""
+        self.keys = keys
+        if live and self.transport is not None and not self.paused:
+            ring, held = self._keyring(), self._context.keyring
+            held.active, held.next, held.previous = ring.active, ring.next, ring.previous
+            self._report_keys(self.process)
+            self.submit_to_transport(KeysChanged())
+
+    # -- snapshots --------------------------------------------------------------------------------
+
+    def snapshot(self) -> None:
+        """Save a copy of the transport's state."""
+        if self.transport is not None:
+            self._snapshot = self._copy((self.transport, self._context))
+
+    def roll_back(self, *, noticed: bool) -> None:
+        """Restore the transport's state from the snapshot. The entropy stream is not rewound."""
+        if self.transport is None or self.paused or self._snapshot is None:
+            return
+        self.transport, self._context = self._copy(self._snapshot)
+        self._recording.reset_attribution()
+        self.world.trace.emit(trace.RolledBack(self._now, self.process, noticed))
+        if noticed:
+            self.submit_to_transport(Paused())
+        self._clock_changed()
+
+    def _copy(self, state: Any) -> Any:
+        """Return a deep copy that shares all cipher objects with the original."""
+        memo: dict[int, Any] = {}
+        level: list[object] = [state]
+        seen: set[int] = set()
+        while level:
+            unseen = [item for item in level if id(item) not in seen and not isinstance(item, type)]
+            seen.update(map(id, unseen))
+            memo.update((id(item), item) for item in unseen if isinstance(item, _SHARED))
+            level = gc.get_referents(*(item for item in unseen if not _is_external(item)))
+        return deepcopy(state, memo)
+
+    # -- input -------------------------------------------------------------------------------------
+
+    def _begin_read(self) -> None:
+        self._recording.decrypted.clear()
+
+    def _seal_of(self, datagram: bytes) -> bytes:
+        return self._recording.seal_of(datagram)
+
+
+def _is_external(item: object) -> bool:
+    return isinstance(item, RecordingCipher | partial) or callable(item)
+
+
+# -- Secure cluster --------------------------------------------------------------------------------
+
 
 _TYPES: Final = {kind.name.lower(): kind for kind in PacketType}
 

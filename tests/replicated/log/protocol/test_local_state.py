@@ -42,7 +42,7 @@ from unisono.replication.protocol.storage import (
     cut_into_chunks,
 )
 from unisono.replication.protocol.transfer import CatchUp, Donation, Fetch, is_busy
-from unisono.testing.simulated_disk import VirtualLog
+from unisono.testing.simulated_host import VirtualLog
 
 
 def executed(state: LocalState) -> list[bytes]:

@@ -37,7 +37,7 @@ from unisono.replication.protocol.messages import (
 )
 from unisono.replication.protocol.settings import ReplicaSettings, Tuning
 from unisono.replication.protocol.transfer import Donation
-from unisono.testing.checked_replica import CheckedReplica
+from unisono.testing.simulated_host import CheckedReplica
 
 M = TypeVar("M")
 VIEW = b"view 5"

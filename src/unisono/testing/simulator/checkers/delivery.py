@@ -7,8 +7,7 @@ obligations, and processes that move to different views need not agree.
 from typing import TypeAlias
 
 from unisono._base.ids import NodeId
-from unisono.testing.simulator.checkers.checker import Checker
-from unisono.testing.simulator.checkers.history import HistoryChecker, ViewChangeChecker
+from unisono.testing.simulator.checkers.checker import Checker, HistoryChecker, ViewChangeChecker
 from unisono.testing.simulator.messages import size_of
 from unisono.testing.simulator.trace import Crashed, Delivered, Installed, Process, Ring, Sent
 

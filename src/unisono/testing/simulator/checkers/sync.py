@@ -1,8 +1,7 @@
 """Checkers for service synchronisation and configuration reloads. See Corosync's exec/sync.c."""
 
 from unisono._base.ids import NodeId
-from unisono.testing.simulator.checkers.checker import Checker
-from unisono.testing.simulator.checkers.history import ViewChangeChecker
+from unisono.testing.simulator.checkers.checker import Checker, ViewChangeChecker
 from unisono.testing.simulator.trace import (
     Booted,
     Delivered,
