@@ -10,8 +10,7 @@ from types import NoneType
 from typing import Any, get_args, get_origin, get_type_hints
 
 from tools.pages import REFERENCE, finish
-from unisono.ais.wire import ckpt, clm, evt, lck, msg
-from unisono.ais.wire import objects as identity
+from unisono.ais.wire import ckpt, clm, evt, lck, msg, objects
 from unisono.ais.wire.messages import MESSAGES
 from unisono.ais.wire.objects import Response
 from unisono.ais.wire.stream import FrameKind, Goodbye, Hello, Welcome
@@ -29,7 +28,7 @@ FRAMES = {
     FrameKind.GOODBYE: ("daemon", "record `Goodbye`; the daemon then closes the connection"),
 }
 FLAGS = (
-    identity.Right, identity.CredentialFlag, ckpt.CheckpointFlag, ckpt.CreationFlag,
+    objects.Right, objects.CredentialFlag, ckpt.CheckpointFlag, ckpt.CreationFlag,
     evt.ChannelFlag,
     msg.QueueFlag, msg.GroupTrack, lck.LockFlag, clm.Track,
 )  # fmt: skip

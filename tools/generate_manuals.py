@@ -172,11 +172,7 @@ def group_parser(name: str) -> CommandParser:
 def programs() -> Iterator[Program]:
     """Yield the subcommands of `unisono`, followed by the daemons."""
     for name, command in COMMANDS.items():
-        own = (
-            import_module(command.module, "unisono.cli").parser()
-            if command.module
-            else group_parser(name)
-        )
+        own = import_module(command.module).parser() if command.module else group_parser(name)
         assert isinstance(own, CommandParser)
         yield Program(f"unisono {name}", command.summary, own, own.statuses)
     yield Program("unisonod", "cluster daemon", daemon.build_parser(), daemon.EXIT_STATUSES, 8)

@@ -10,7 +10,6 @@ from unisono._base.ids import NodeId, Pid, RingId, RingSeq
 from unisono._os.linux.endpoint import Endpoint
 from unisono.engine.client.cmap_client import TYPE_NAMES
 from unisono.engine.wire.ipc import cfg, cmap, cpg, qb, quorum, votequorum
-from unisono.engine.wire.ipc import cfg as cfg_status
 from unisono.engine.wire.ipc.votequorum import InfoFlag
 
 LINE = re.compile(r"(\S+) \((\w+)\) = (.*)")
@@ -127,11 +126,11 @@ class Connection:
                 address = socket.inet_aton(daemon.address(node))
                 return cfg.encode_get_node_addrs_reply(cfg.AF_INET, [address])
             case cfg.Request.NODESTATUSGET:
-                node, _ = cfg_status.decode_node_status_get(message)
+                node, _ = cfg.decode_node_status_get(message)
                 is_up = node in daemon.members
                 ends = (daemon.address(1), daemon.address(node))
-                link = cfg_status.Link(is_up, 1397, *ends, dynamic=False)
-                return cfg_status.encode_node_status_reply(node, [link], reachable=is_up)
+                link = cfg.Link(is_up, 1397, *ends, dynamic=False)
+                return cfg.encode_node_status_reply(node, [link], reachable=is_up)
         return None
 
     def _quorum(self, ident: int, message: memoryview) -> bytes | None:

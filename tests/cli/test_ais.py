@@ -9,7 +9,7 @@ import pytest
 from tests.ais.client.threaded import ThreadedCluster, in_thread
 from tests.support.cases import in_one_test
 from unisono import ais
-from unisono.ais.commands import command as audit
+from unisono.ais.commands import command
 from unisono.ais.commands.command import parse_line, run
 
 
@@ -109,7 +109,7 @@ def test_audit_ignores_journal_entries_of_other_units(
     )
     journal.chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
-    monkeypatch.setattr(audit, "LOG_FILE", tmp_path / "none")
+    monkeypatch.setattr(command, "LOG_FILE", tmp_path / "none")
     assert run(["audit", "--json"]) == 0
     (line,) = capsys.readouterr().out.splitlines()
     assert json.loads(line)["obj"] == "its"

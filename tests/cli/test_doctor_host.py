@@ -13,9 +13,7 @@ from tests.cli.view_status import START, healthy, incident, ring
 from tests.support.cases import in_one_test
 from unisono._os.linux.key_file import write_key_file
 from unisono.cli.demo.local_cluster import await_members, make_daemons, stop_all
-from unisono.cli.doctor import process_rules
-from unisono.cli.doctor import report as tools
-from unisono.cli.doctor import unit_rules as manager_rules
+from unisono.cli.doctor import process_rules, report, unit_rules
 from unisono.cli.doctor.daemons import RING, check_daemon
 from unisono.cli.doctor.evidence import Evidence
 from unisono.cli.doctor.host_network import (
@@ -174,7 +172,7 @@ def test_firewall_follows_the_rules_that_it_understands(rules, policy, extent):
 
 
 def test_missing_tools_are_noted(monkeypatch):
-    monkeypatch.setattr(tools, "find_tool", lambda _name: None)
+    monkeypatch.setattr(report, "find_tool", lambda _name: None)
     state, _, notes = examine(cluster(), SYSTEMD, network=inspect_network(cluster()))
     assert state == "healthy"
     assert "this host's network could not be checked (ip is not installed)" in notes
@@ -244,10 +242,10 @@ def test_limits_of_a_control_group_are_reported_once_they_are_reached(monkeypatc
 def test_sbd_start_delay_must_cover_the_effective_timers(delay, count, monkeypatch, tmp_path):
     """With default timers, crmsh assumes 2 s instead of 8 s, and so arrives at 12."""
     (file := tmp_path / "sbd").write_text(f"# sbd's settings\nSBD_DELAY_START={delay}\n")
-    monkeypatch.setattr(manager_rules, "SBD_FILES", [file])
-    monkeypatch.setattr(manager_rules, "read_cluster_options", dict)
+    monkeypatch.setattr(unit_rules, "SBD_FILES", [file])
+    monkeypatch.setattr(unit_rules, "read_cluster_options", dict)
     notes = []
-    found = list(manager_rules.check_managers({"failure_detection_ms": 8_030}, notes, has_sbd=True))
+    found = list(unit_rules.check_managers({"failure_detection_ms": 8_030}, notes, has_sbd=True))
     assert (len(found), notes) == (count, [])
 
 
@@ -268,9 +266,9 @@ def test_pacemaker_decides_which_value_applies(effective, overridden, count, mon
         "</configuration><status/></cib>"
     )
     monkeypatch.setenv("CIB_file", str(cib))
-    monkeypatch.setattr(manager_rules, "SBD_FILES", [])
+    monkeypatch.setattr(unit_rules, "SBD_FILES", [])
     notes = []
-    found = list(manager_rules.check_managers({"failure_detection_ms": 8_030}, notes, has_sbd=True))
+    found = list(unit_rules.check_managers({"failure_detection_ms": 8_030}, notes, has_sbd=True))
     assert (len(found), notes) == (count, [])
 
 

@@ -18,7 +18,7 @@ from unisono.cli.status import describe
 from unisono.cli.watch.snapshot import summarize_status
 from unisono.engine.client.daemon_status import check_ring_status
 from unisono.engine.wire.announcement import Announcement
-from unisono.testing.simulator import secure_cluster as secure_node
+from unisono.testing.simulator import secure_cluster
 
 
 def status_beside(announcement: Announcement) -> Any:
@@ -58,7 +58,7 @@ def test_refused_node_is_named_and_does_not_disturb_the_ring(
 ) -> None:
     observed = formed(transport, (1, 2, 4, 5))
     ring = observed.nodes[NodeId(1)].status()["ring"]
-    for module, name in ((secure_node, "Context"), (knet_node, "KnetContext")):
+    for module, name in ((secure_cluster, "Context"), (knet_node, "KnetContext")):
         monkeypatch.setattr(module, name, partial(getattr(module, name), announcement=DISTANT))
     observed.gray.start(NodeId(3))
     observed.gray.wait(15)

@@ -14,7 +14,7 @@ from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError
 from unisono._os.command import EXIT_PIPE_CLOSED
 from unisono.cli import main as umbrella
-from unisono.cli.demo import store as source
+from unisono.cli.demo import store
 
 
 def _run(*arguments: str) -> subprocess.CompletedProcess[str]:
@@ -112,23 +112,23 @@ def test_closed_stdout_exits_quietly() -> None:
 def test_demo_input_file_is_split_into_lines(tmp_path: Path) -> None:
     text = tmp_path / "text"
     text.write_bytes(b"one\ntwo")
-    assert source.read_items(text) == [(b"line 1", b"one\n"), (b"line 2", b"two")]
+    assert store.read_items(text) == [(b"line 1", b"one\n"), (b"line 2", b"two")]
 
 
 def test_demo_input_directory_splits_large_files(tmp_path: Path) -> None:
     (tmp_path / "small").write_bytes(b"s")
-    large = bytes(source.CHUNK_BYTES_MAX) + b"rest"
+    large = bytes(store.CHUNK_BYTES_MAX) + b"rest"
     (tmp_path / "large").write_bytes(large)
-    items = dict(source.read_items(tmp_path))
+    items = dict(store.read_items(tmp_path))
     assert items[b"small"] == b"s"
     assert items[b"large#0"] + items[b"large#1"] == large
 
 
 def test_empty_or_missing_demo_input_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(UsageError):
-        source.read_items(tmp_path)
+        store.read_items(tmp_path)
     with pytest.raises(UsageError):
-        source.read_items(tmp_path / "absent")
+        store.read_items(tmp_path / "absent")
 
 
 @in_one_test(

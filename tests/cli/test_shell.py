@@ -15,8 +15,7 @@ from tests.support import forked
 from tests.support.cases import in_one_test
 from tests.support.interrupts import interrupt_when_idle
 from unisono import ais
-from unisono.cli.demo import local_cluster as child_process
-from unisono.cli.demo import run
+from unisono.cli.demo import local_cluster, run
 
 SECONDS_MAX = 40.0
 
@@ -169,8 +168,8 @@ def test_run_reports_daemon_that_fails_to_start(
     program = tmp_path / "unisonod"
     program.write_text("#!/bin/sh\necho 'unisonod: this is the reason'\nexit 16\n")
     program.chmod(0o755)
-    monkeypatch.setattr(child_process, "find_program", lambda _name: str(program))
-    monkeypatch.setattr(child_process, "POLL_INTERVAL_SECONDS", 0.002)
+    monkeypatch.setattr(local_cluster, "find_program", lambda _name: str(program))
+    monkeypatch.setattr(local_cluster, "POLL_INTERVAL_SECONDS", 0.002)
     assert run.run(["1"]) == 1
     errors = capsys.readouterr().err
     assert "status 16" in errors

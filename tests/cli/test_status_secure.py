@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.cases import in_one_test
-from unisono.cli import health as peers
+from unisono.cli import health
 from unisono.cli.demo.local_cluster import Daemon, configuration, free_network, make_key
 from unisono.cli.health import Names
 
@@ -120,7 +120,7 @@ def _peer(*links: dict, **changes: object) -> dict:
 )
 def test_each_link_of_a_peer_gets_a_line(peer: dict, lines: list[str]) -> None:
     transport = {"kind": "ust", "key": "aa", "peers": [peer]}
-    assert list(peers.describe_peers(transport, Names({}))) == ["peers", *lines]
+    assert list(health.describe_peers(transport, Names({}))) == ["peers", *lines]
 
 
 @in_one_test(
@@ -135,12 +135,12 @@ def test_each_link_of_a_peer_gets_a_line(peer: dict, lines: list[str]) -> None:
 )
 def test_connected_peer_with_unknown_key_is_a_fault(changes: dict, count: int) -> None:
     transport = {"kind": "ust", "key": "aa", "key_next": "bb", "peers": [_peer(_link(), **changes)]}
-    assert peers.count_key_faults(transport) == count
+    assert health.count_key_faults(transport) == count
 
 
 def test_rejected_packets_count_as_faults() -> None:
-    assert peers.count_key_faults({"kind": "ust", "complaints": [{}, {}]}) == 2
-    assert peers.count_key_faults({"kind": "udpu"}) == 0
+    assert health.count_key_faults({"kind": "ust", "complaints": [{}, {}]}) == 2
+    assert health.count_key_faults({"kind": "udpu"}) == 0
 
 
 @in_one_test(
@@ -152,4 +152,4 @@ def test_rejected_packets_count_as_faults() -> None:
     ],
 )  # fmt: skip
 def test_transport_is_described_in_one_line(transport: dict, text: str) -> None:
-    assert peers.describe_transport(transport) == text
+    assert health.describe_transport(transport) == text

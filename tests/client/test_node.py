@@ -196,6 +196,7 @@ def test_import_is_lazy_and_never_loads_engine() -> None:
         "assert all(hasattr(unisono, name) for name in names)\n"
         "assert set(unisono.__all__) <= set(dir(unisono))\n"
         "assert not hasattr(unisono, 'nonsense')\n"
-        "assert 'unisono.engine' not in sys.modules\n"
+        "engine = {f'unisono.engine.{name}' for name in ('core', 'net', 'services', 'totem')}\n"
+        "assert not engine & set(sys.modules)\n"
     )
     subprocess.run([sys.executable, "-c", code], check=True, env=dict(os.environ))

@@ -19,11 +19,10 @@ from unisono.replication.protocol.log import Participant, ViewRecord
 from unisono.replication.protocol.messages import Takeover
 from unisono.replication.protocol.pair import Pair, Setup
 from unisono.replication.protocol.settings import ReplicaSettings
-from unisono.replication.takeover import command
+from unisono.replication.takeover import command, sources
 from unisono.replication.takeover import evidence as fencing_evidence
 from unisono.replication.takeover import pair as pair_monitor
 from unisono.replication.takeover import pair as pair_setup
-from unisono.replication.takeover import sources as source_watch
 from unisono.replication.takeover.pair import (
     CONFIRMED,
     WATCHED,
@@ -235,7 +234,7 @@ async def test_status_warns_unless_a_source_of_fencing_answers(
 ) -> None:
     voters = Voter(b"1", "node1"), Voter(b"2", "node2")
     configuration = Configuration(b"c", voters, 2, 2, True, 0, authority=Authority.FENCING)
-    monkeypatch.setattr(source_watch, "TICK_SECONDS", 0.001)
+    monkeypatch.setattr(sources, "TICK_SECONDS", 0.001)
 
     def warning() -> str:
         return monitor._pair.find_weakness(configuration)

@@ -19,7 +19,6 @@ from unisono.engine.client.aio.stream import StreamConnection
 from unisono.engine.client.core import CLIENT_INBOX_BYTES_MAX, State
 from unisono.engine.values import Batch, View
 from unisono.engine.wire import stream_protocol
-from unisono.engine.wire import stream_protocol as relay
 from unisono.engine.wire.stream_protocol import decode_batch, encode_batch
 
 SocketPair: TypeAlias = tuple[StreamConnection, socket.socket]
@@ -294,7 +293,7 @@ async def test_waiters_time_out() -> None:
         assert caught.value.code is CsError.TIMEOUT
 
 
-@pytest.mark.parametrize("answer", [b"", relay.OFFER])
+@pytest.mark.parametrize("answer", [b"", stream_protocol.OFFER])
 async def test_datagrams_are_sent_only_to_a_daemon_that_relays(
     pair: SocketPair, answer: bytes
 ) -> None:
@@ -310,8 +309,11 @@ async def test_datagrams_are_sent_only_to_a_daemon_that_relays(
 async def test_datagrams_bypass_the_inbox(pair: SocketPair) -> None:
     connection, peer = pair
     receiver = connection.receiver = Mock()
-    frame = relay.FRAME.pack(relay.FRAME.size + 1, relay.DATAGRAM, 2, 7) + b"d"
-    peer.send(stream_protocol.encode_answer(0, relay.OFFER) + frame + batch(b"x") + frame)
+    frame = (
+        stream_protocol.FRAME.pack(stream_protocol.FRAME.size + 1, stream_protocol.DATAGRAM, 2, 7)
+        + b"d"
+    )
+    peer.send(stream_protocol.encode_answer(0, stream_protocol.OFFER) + frame + batch(b"x") + frame)
     await connection.wait_for_change(connection.core.version, None)
     assert receiver.mock_calls == [*[call.on_datagram(b"d", (2, 7))] * 2, call.on_batch_end()]
     assert take_payloads(connection) == [b"x"]

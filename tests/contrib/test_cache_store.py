@@ -12,8 +12,7 @@ import pytest
 from tests.contrib import redis_behaviour
 from tests.contrib.cluster import wait_until
 from unisono import blocking, testing
-from unisono.contrib import _chunks
-from unisono.contrib import _django as lock
+from unisono.contrib import _chunks, _django
 from unisono.contrib._django import Limits, Store, decode, encode
 
 SMALL = Limits(bytes_max=20_000)
@@ -112,4 +111,4 @@ def test_patterns_match_as_in_redis(client: blocking.Cluster) -> None:
 @pytest.mark.parametrize("check", redis_behaviour.LOCK_CHECKS)
 def test_locks_behave_as_in_redis(client: blocking.Cluster, check: Any) -> None:
     locks: Any = client.open("locks", blocking.Dict)
-    check(partial(lock.CacheLock, lambda: locks, "job"), lambda: locks.entry("job").ttl, lock)
+    check(partial(_django.CacheLock, lambda: locks, "job"), lambda: locks.entry("job").ttl, _django)

@@ -18,7 +18,7 @@ from kombu.exceptions import OperationalError
 from tests.contrib.cluster import wait_until
 from unisono import blocking
 from unisono.contrib._celery import store as store_module
-from unisono.contrib._celery import transport as channel_module
+from unisono.contrib._celery import transport
 from unisono.contrib._celery.store import CeleryStore
 from unisono.contrib._celery.transport import matches
 from unisono.contrib._common import close_connections, find_connection
@@ -158,7 +158,7 @@ def test_lost_lease_is_a_connection_error(channel: Any) -> None:
 def test_crowded_worker_leaves_countdowns_in_the_store(
     store: Store, app: Celery, channel: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(channel_module, "HELD_MAX", 1)
+    monkeypatch.setattr(transport, "HELD_MAX", 1)
     for name, countdown in ("held", 900), ("returned", 900), ("due", None):
         app.send_task(name, countdown=countdown)
     received = consume(channel, Queue("celery"))

@@ -18,8 +18,7 @@ from unisono._base.crypto import derive, group_key
 from unisono._base.ids import MS, Nanos, NodeId, Pid, RingId, RingSeq
 from unisono._base.levels import Levels
 from unisono._base.log_events import LogEvent
-from unisono.blackbox import dump as dump_file
-from unisono.blackbox import dump as ring
+from unisono.blackbox import dump
 from unisono.engine import status
 from unisono.engine.config.changes import (
     FINGERPRINTED,
@@ -30,7 +29,7 @@ from unisono.engine.config.changes import (
 )
 from unisono.engine.config.settings import Failover, KnetSettings, QuorumSettings, RingSettings
 from unisono.engine.daemon import nodelist_check
-from unisono.engine.diagnosis import exchange as diagnosis
+from unisono.engine.diagnosis import exchange
 from unisono.engine.diagnosis.history import Incident, Subject
 from unisono.engine.net.health import reports as health
 from unisono.engine.net.knet import wire as knet
@@ -45,8 +44,7 @@ from unisono.engine.totem import wire as srp
 from unisono.engine.totem.joins import Refusal, make_refusal, make_relay
 from unisono.engine.totem.leases import TERM_TICKS, TICKS_PER_TIMEOUT
 from unisono.engine.totem.wire import encode_join
-from unisono.engine.wire import stream_protocol as batch
-from unisono.engine.wire import stream_protocol as relay
+from unisono.engine.wire import stream_protocol
 from unisono.engine.wire import stream_protocol as stream
 from unisono.engine.wire.announcement import Announcement
 from unisono.engine.wire.service import extension, keyring, reload
@@ -108,7 +106,7 @@ def _ring_messages() -> dict[str, bytes]:
     state = keyring.KeyState(9, KID, b"next", b"prev", (b"gone",))
     return {
         "hello": extension.encode_hello(hello),
-        "batch": extension.encode_batch(b"group", 77, batch.encode_batch([b"a", b"bc"])),
+        "batch": extension.encode_batch(b"group", 77, stream_protocol.encode_batch([b"a", b"bc"])),
         "held": extension.encode_held([b"a", b"bc"]),
         "key command": extension.encode_keyring(keyring.encode_key_command(command)),
         "key state": keyring.encode_key_state(state),
@@ -145,16 +143,16 @@ def _transport_packets() -> dict[str, bytes]:
 
 def _control_messages() -> dict[str, bytes]:
     report = health.Report({ONE: health.Entry(health.Verdict.SLOW, True)}, 5, 6)
-    cells = [diagnosis.Cell(1, 2, True, False, True, 3, 4, 5)]
-    row = diagnosis.encode_row(1, diagnosis.Request(2), 3, diagnosis.Summary(4, 5, 6, 7), cells)
+    cells = [exchange.Cell(1, 2, True, False, True, 3, 4, 5)]
+    row = exchange.encode_row(1, exchange.Request(2), 3, exchange.Summary(4, 5, 6, 7), cells)
     incident = Incident(1, Subject("loss", 2, 3), 4 * MS, 5 * MS, 6 * MS, 7, 8, "detail", 9)
     ongoing = replace(incident, subject=Subject("pause", 2, None), end=None)
     return {
         "health report": health.encode_report(health.Envelope(TWO, 3, 4, report)),
-        "diagnosis request": diagnosis.encode_request(1, Nanos(2)),
+        "diagnosis request": exchange.encode_request(1, Nanos(2)),
         "diagnosis row": b"".join(row),
-        "diagnosis incidents": b"".join(diagnosis.encode_incidents(1, [incident], Nanos(20 * MS))),
-        "diagnosis ongoing": b"".join(diagnosis.encode_incidents(1, [ongoing], Nanos(20 * MS))),
+        "diagnosis incidents": b"".join(exchange.encode_incidents(1, [incident], Nanos(20 * MS))),
+        "diagnosis ongoing": b"".join(exchange.encode_incidents(1, [ongoing], Nanos(20 * MS))),
         "nodelist check kinds": nodelist_check._MEMBERS + nodelist_check._UNLISTED,
     }
 
@@ -172,7 +170,7 @@ def describe_ring_protocol() -> Iterator[str]:
     yield f"extension kinds: {','.join(kinds)}"
     modules = {
         "extension": extension, "keyring": keyring, "reload": reload, "health": health,
-        "diagnosis": diagnosis, "nodelist check": nodelist_check, "ust header": header,
+        "diagnosis": exchange, "nodelist check": nodelist_check, "ust header": header,
         "ust handshake": handshake, "ust records": records, "ust fragments": fragments,
     }  # fmt: skip
     yield from (_definitions(name, module) for name, module in modules.items())
@@ -186,12 +184,12 @@ def describe_ring_protocol() -> Iterator[str]:
     yield from _hex({"commit token with leases": srp.encode_commit(commit), "lease": grant})
     yield f"lease types: {_numbers(lease.Kind)}; term in ticks: {TERM_TICKS}/{TICKS_PER_TIMEOUT}"
     yield f"topics: {_numbers(Topic)}"
-    yield _definitions("relay", relay)
-    yield f"relay types: {relay.OFFER!r} {relay.DATAGRAM} {relay.DATA} {relay.POLL} {relay.CREDIT}"
+    yield _definitions("relay", stream_protocol)
+    yield f"relay types: {stream_protocol.OFFER!r} {stream_protocol.DATAGRAM} {stream_protocol.DATA} {stream_protocol.POLL} {stream_protocol.CREDIT}"
 
 
 def describe_stream_protocol() -> Iterator[str]:
-    member, payloads = stream.Member(TWO, Pid(3), 4), batch.encode_batch([b"a", b"bc"])
+    member, payloads = stream.Member(TWO, Pid(3), 4), stream_protocol.encode_batch([b"a", b"bc"])
     samples = {
         "hello": stream.encode_hello(RELEASE),
         "join": stream.encode_join(b"group", rings=True),
@@ -213,16 +211,16 @@ def describe_stream_protocol() -> Iterator[str]:
 
 
 def describe_blackbox() -> Iterator[str]:
-    start = ring.encode_header(ring.RingHeader(64, b"b" * 16, 1, 2, 3, 4, 5))
-    line = ring.BlackboxRecord(1, 2, 3, 4, 5, 6, "function", text="text")
+    start = dump.encode_header(dump.RingHeader(64, b"b" * 16, 1, 2, 3, 4, 5))
+    line = dump.BlackboxRecord(1, 2, 3, 4, 5, 6, "function", text="text")
     yield from _hex(
         {
-            "dump": dump_file.encode_dump(start + b"cells", dump_file.DIED, 1, 2),
-            "event": ring.encode_record(1, 2, ring.BlackboxRecord(1, 2, 3, 4, 5)),
-            "line": ring.encode_record(1, 2, line),
+            "dump": dump.encode_dump(start + b"cells", dump.DIED, 1, 2),
+            "event": dump.encode_record(1, 2, dump.BlackboxRecord(1, 2, 3, 4, 5)),
+            "line": dump.encode_record(1, 2, line),
         }
     )
-    yield from (_definitions("ring", ring), _definitions("dump", dump_file))
+    yield from (_definitions("ring", dump), _definitions("dump", dump))
 
 
 def list_status_keys() -> Iterator[str]:
@@ -250,12 +248,12 @@ LAYOUTS: dict[str, Describe] = {
     "ring-level-2.txt": describe_ring_protocol,
     "ring-level-3.txt": describe_store_vote,
     f"stream-level-{stream.STREAM_LEVELS.high}.txt": describe_stream_protocol,
-    f"blackbox-{ring.VERSION}-dump-{dump_file.VERSION}.txt": describe_blackbox,
+    f"blackbox-{dump.VERSION}-dump-{dump.VERSION}.txt": describe_blackbox,
 }
 """The formats that must not change at all, by the file that records them."""
 EXTENSIBLE: dict[str, Describe] = {
     f"status-level-{stream.STREAM_LEVELS.high}.txt": list_status_keys,
-    f"blackbox-{ring.VERSION}-events.txt": list_events,
+    f"blackbox-{dump.VERSION}-events.txt": list_events,
 }
 """The formats that may gain entries within a level."""
 

@@ -26,7 +26,7 @@ from unisono.fencing.core.last_runs import encode_announcement
 from unisono.fencing.core.operations import Operation, decode_operation, encode_operation
 from unisono.fencing.core.records import Records
 from unisono.fencing.core.versions import GROUP_LEVELS, STATE_LEVELS, HostVersion
-from unisono.fencing.daemon import state_files as replay_file
+from unisono.fencing.daemon import state_files
 from unisono.fencing.daemon.hypervisors.libvirt_hypervisor import DomainSet, _set_directory
 from unisono.fencing.daemon.owners_file import COPY_NAME, FILE_NAME, OwnersFile, StateDirectory
 from unisono.fencing.daemon.sealed_hosts import GROUP_SUFFIX, PURPOSE
@@ -93,7 +93,7 @@ async def test_state_directory_is_unchanged(tmp_path: Path) -> None:
 
     owners = await asyncio.to_thread(load)
     assert await owners.save()
-    replays = replay_file.ReplayFile(tmp_path / replay_file.REPLAY_FILE_FILE_NAME, print)
+    replays = state_files.ReplayFile(tmp_path / state_files.REPLAY_FILE_FILE_NAME, print)
     replays.add(b"f" * FINGERPRINT_BYTES)
     assert replays._task is not None
     await replays._task

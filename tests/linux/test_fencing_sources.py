@@ -12,7 +12,6 @@ from unisono._base.errors import ConfigError
 from unisono._base.ids import SECOND
 from unisono._os import wall_clock
 from unisono.replication.takeover import sources
-from unisono.replication.takeover import sources as source_watch
 from unisono.replication.takeover.evidence import Evidence, Reading
 from unisono.replication.takeover.sources import (
     Command,
@@ -268,7 +267,7 @@ async def wait_until(is_met: Callable[[], object]) -> None:
 async def test_broken_source_is_reported_until_it_is_repaired(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, script: str, error: str
 ) -> None:
-    monkeypatch.setattr(source_watch, "TICK_SECONDS", 0.001)
+    monkeypatch.setattr(sources, "TICK_SECONDS", 0.001)
     source = make_source(tmp_path, f"[ -e repaired ] && exit; {script}")
     async with watching(source, [HOST], {}) as watch:
         await wait_until(lambda: watch.problems)

@@ -5,9 +5,7 @@ from typing import Final
 
 from tests.mutants.mutant import Mutant
 from tests.simulation.replication import pair_scenarios as scenarios
-from unisono.replication.protocol import planning as reconfiguration
-from unisono.replication.protocol import view_change
-from unisono.replication.protocol import view_change as refill
+from unisono.replication.protocol import planning, view_change
 from unisono.replication.protocol.local_state import LocalState
 from unisono.replication.protocol.pair import Pair
 from unisono.replication.protocol.replica import ReplicaCore
@@ -32,7 +30,7 @@ PAIR: Final[dict[Mutant, Callable[[], None]]] = {
     Mutant(
         "pair-never-re-forms",
         "The survivor stays the sole voter.",
-        reconfiguration,
+        planning,
         "plan_configuration",
         ', sole=b""',
         "",
@@ -176,7 +174,7 @@ PAIR: Final[dict[Mutant, Callable[[], None]]] = {
     Mutant(
         "stale-voter-refills",
         "A stale voter repairs the survivor that has lost its disk.",
-        refill,
+        view_change,
         "plan_refill",
         "current.is_durable and doubtful - copies",
         "False",
@@ -184,7 +182,7 @@ PAIR: Final[dict[Mutant, Callable[[], None]]] = {
     Mutant(
         "current-voter-never-refills",
         "A current voter refuses a peer with an empty disk.",
-        refill,
+        view_change,
         "_find_possible_survivors",
         "best.is_current or ",
         "",

@@ -4,9 +4,6 @@ from typing import Final
 
 from tests.mutants.mutant import Mutant
 from unisono.replication.protocol import configuration, local_state, planning, view_change
-from unisono.replication.protocol import planning as reconfiguration
-from unisono.replication.protocol import view_change as bootstrap
-from unisono.replication.protocol import view_change as refill
 from unisono.replication.protocol.client import Client
 from unisono.replication.protocol.configuration import Configuration
 from unisono.replication.protocol.executor import Executor
@@ -483,7 +480,7 @@ REPLICATION: Final = (
     Mutant(
         "majority-bootstraps",
         "A majority of empty members starts a new cluster.",
-        bootstrap,
+        view_change,
         "plan_bootstrap",
         "len(candidates) < size or not is_complete",
         "not is_complete",
@@ -491,7 +488,7 @@ REPLICATION: Final = (
     Mutant(
         "majority-commits-bootstrap",
         "A bootstrap record needs only a majority of its voters.",
-        bootstrap,
+        view_change,
         "plan_bootstrap",
         "is_unanimous=True",
         "is_unanimous=False",
@@ -499,7 +496,7 @@ REPLICATION: Final = (
     Mutant(
         "founder-bootstraps-again",
         "A member starts another cluster while voters of its first bootstrap are absent.",
-        bootstrap,
+        view_change,
         "plan_bootstrap",
         ":= _find_absent_founders(reports)",
         ":= []",
@@ -523,7 +520,7 @@ REPLICATION: Final = (
     Mutant(
         "bootstrap-ignores-silent",
         "A cluster is bootstrapped while a member has not reported.",
-        bootstrap,
+        view_change,
         "plan_bootstrap",
         " or not is_complete",
         "",
@@ -531,7 +528,7 @@ REPLICATION: Final = (
     Mutant(
         "bootstrap-beside-damage",
         "A member that lost a damaged store counts as new.",
-        bootstrap,
+        view_change,
         "plan_bootstrap",
         "any(report.is_damaged for report in reports.values())",
         "False",
@@ -539,7 +536,7 @@ REPLICATION: Final = (
     Mutant(
         "refill-without-data",
         "A durable cluster continues after losing most disks.",
-        refill,
+        view_change,
         "_fill_places",
         "2 * with_data < size",
         "False",
@@ -555,7 +552,7 @@ REPLICATION: Final = (
     Mutant(
         "any-copy-has-data",
         "A copy of one member's store stands in for the others.",
-        refill,
+        view_change,
         "_fill_places",
         "voter.id == report.copy_of",
         "bool(report.copy_of)",
@@ -579,7 +576,7 @@ REPLICATION: Final = (
     Mutant(
         "memory-votes-on-disk",
         "A member without a disk becomes a voter of a durable cluster.",
-        reconfiguration,
+        planning,
         "can_vote",
         "report.is_durable == is_durable",
         "True",

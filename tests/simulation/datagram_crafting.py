@@ -9,7 +9,7 @@ from struct import Struct, unpack_from
 from typing import Final
 
 from unisono._base.ids import NodeId, RingId, RingSeq
-from unisono.engine.totem import wire as srp
+from unisono.engine.totem import wire
 
 _HEADER_FIELDS: Final = {
     "magic": (0, "<H"),
@@ -20,7 +20,7 @@ _HEADER_FIELDS: Final = {
     "target": (9, "<I"),
 }
 _FIELDS: Final[dict[int, dict[str, tuple[int, str]]]] = {
-    srp.TYPE_TOKEN: {
+    wire.TYPE_TOKEN: {
         "seq": (13, "<I"),
         "token_seq": (17, "<I"),
         "aru": (21, "<I"),
@@ -32,7 +32,7 @@ _FIELDS: Final[dict[int, dict[str, tuple[int, str]]]] = {
         "retrans_flg": (49, "<I"),
         "rtr_entries": (53, "<I"),
     },
-    srp.TYPE_MCAST: {
+    wire.TYPE_MCAST: {
         "system_from": (13, "<I"),
         "seq": (17, "<I"),
         "rep": (25, "<I"),
@@ -43,22 +43,22 @@ _FIELDS: Final[dict[int, dict[str, tuple[int, str]]]] = {
         "msg_count": (51, "<H"),
         "msg_len": (53, "<H"),
     },
-    srp.TYPE_MERGE_DETECT: {"system_from": (13, "<I"), "rep": (17, "<I"), "ring_seq": (21, "<Q")},
-    srp.TYPE_JOIN: {
+    wire.TYPE_MERGE_DETECT: {"system_from": (13, "<I"), "rep": (17, "<I"), "ring_seq": (21, "<Q")},
+    wire.TYPE_JOIN: {
         "system_from": (13, "<I"),
         "proc_entries": (17, "<I"),
         "failed_entries": (21, "<I"),
         "ring_seq": (25, "<Q"),
     },
-    srp.TYPE_COMMIT: {
+    wire.TYPE_COMMIT: {
         "token_seq": (13, "<I"),
         "rep": (17, "<I"),
         "ring_seq": (21, "<Q"),
         "memb_index": (33, "<I"),
         "addr_entries": (37, "<I"),
     },
-    srp.TYPE_HOLD_CANCEL: {"rep": (13, "<I"), "ring_seq": (17, "<Q")},
-    srp.TYPE_ACK: {"rep": (13, "<I"), "ring_seq": (17, "<Q"), "seq": (25, "<I")},
+    wire.TYPE_HOLD_CANCEL: {"rep": (13, "<I"), "ring_seq": (17, "<Q")},
+    wire.TYPE_ACK: {"rep": (13, "<I"), "ring_seq": (17, "<Q"), "seq": (25, "<I")},
 }
 
 
@@ -72,16 +72,16 @@ def forge(kind: str, fields: Mapping[str, int]) -> bytes:
     ring = RingId(NodeId(fields.get("rep", 0)), RingSeq(fields.get("ring_seq", 0)))
     match kind:
         case "join":
-            return srp.encode_join(srp.Join(sender, [sender], [], ring.seq))
+            return wire.encode_join(wire.Join(sender, [sender], [], ring.seq))
         case "merge":
-            return srp.encode_merge_detect(srp.MergeDetect(sender, ring))
+            return wire.encode_merge_detect(wire.MergeDetect(sender, ring))
         case "cancel":
-            return srp.encode_hold_cancel(srp.HoldCancel(ring, sender))
+            return wire.encode_hold_cancel(wire.HoldCancel(ring, sender))
         case "token":
             seq = fields.get("seq", 0)
             token_seq = fields.get("token_seq", 0)
-            token = srp.Token(sender, ring, seq, token_seq, seq, NodeId(0), 0, 0, 0, [])
-            return srp.encode_token(token)
+            token = wire.Token(sender, ring, seq, token_seq, seq, NodeId(0), 0, 0, 0, [])
+            return wire.encode_token(token)
         case _:
             raise ValueError(f"cannot forge {kind!r}: expected join, merge, cancel or token")
 

@@ -29,7 +29,6 @@ from unisono._base.ids import MS, SECOND, Nanos
 from unisono._os import forks
 from unisono._os.linux.syscalls import pidfd_open
 from unisono.sam import guardian, machine
-from unisono.sam import machine as messages
 from unisono.sam.lease import Lease
 from unisono.sam.machine import (
     DESCRIPTOR,
@@ -297,7 +296,7 @@ class _Run:
 
     def _start(self, run: int) -> None:
         driver, policy = self._driver, self._driver._policy
-        handshake = messages.encode_handshake(run, policy.interval_ns / SECOND, driver.data)
+        handshake = machine.encode_handshake(run, policy.interval_ns / SECOND, driver.data)
         self._process = Process(driver._program, handshake, self._lease_end, policy.grace_ns)
         self._process.set_warning_signal(self._machine.warn_signal)
 
@@ -357,13 +356,13 @@ class _Run:
             self._process.extend(self._lease_end)
 
     def _on_message(self, process: Process, message: bytes) -> None:
-        match messages.decode(message):
-            case messages.Store(data):
+        match machine.decode(message):
+            case machine.Store(data):
                 self._driver.data = data
-            case messages.SetWarningSignal(number):
+            case machine.SetWarningSignal(number):
                 self._machine.receive(machine.WarningSignalSet(number), _now())
                 process.set_warning_signal(number)
-            case messages.GiveUp():
+            case machine.GiveUp():
                 self._machine.receive(machine.GaveUp(), _now())
         self._machine.receive(machine.Heartbeat(), _now())
 

@@ -16,7 +16,6 @@ from unisono._base.errors import CsError, UsageError, WireError
 from unisono._base.ids import NodeId, Pid, RingId, RingSeq
 from unisono._base.limits import CMAP_VALUE_BYTES_MAX
 from unisono.engine.wire.ipc import cfg, cmap, cpg, qb, quorum, votequorum
-from unisono.engine.wire.ipc import cfg as cfg_status
 
 VECTORS = Path(__file__).parents[2] / "vectors" / "ipc"
 TOKEN = re.compile(r"\[([zu]):(\d+)\]|([0-9a-f]{2})")
@@ -206,13 +205,11 @@ def recode_addrs(m: memoryview) -> bytes:
 
 
 def recode_node_status(m: memoryview) -> bytes:
-    error, node_status = cfg_status.decode_node_status_reply(m)
+    error, node_status = cfg.decode_node_status_reply(m)
     if node_status is None:
-        return cfg_status.encode_node_status_failure(error)
+        return cfg.encode_node_status_failure(error)
     links = list(node_status.links.values())
-    return cfg_status.encode_node_status_reply(
-        node_status.node_id, links, reachable=node_status.reachable
-    )
+    return cfg.encode_node_status_reply(node_status.node_id, links, reachable=node_status.reachable)
 
 
 CFG_REQUESTS: dict[int, Recode] = {
@@ -220,7 +217,7 @@ CFG_REQUESTS: dict[int, Recode] = {
     4: lambda m: cfg.encode_reply_to_shutdown(cfg.decode_reply_to_shutdown(m)),
     5: lambda m: cfg.encode_get_node_addrs(cfg.decode_get_node_addrs(m)),
     6: empty_request(cfg.encode_local_get),
-    9: lambda m: cfg_status.encode_node_status_get(*cfg_status.decode_node_status_get(m)),
+    9: lambda m: cfg.encode_node_status_get(*cfg.decode_node_status_get(m)),
     10: lambda m: cfg.encode_trackstart(cfg.decode_trackstart(m)),
     11: empty_request(cfg.encode_trackstop),
 }

@@ -13,7 +13,7 @@ import pytest
 
 from unisono import UsageError
 from unisono.blocking import Counter, Dict
-from unisono.store.embedded import blocking_api as loop_thread
+from unisono.store.embedded import blocking_api
 from unisono.store.embedded.blocking_api import LoopThread
 from unisono.testing import Store
 
@@ -122,7 +122,7 @@ def test_result_that_an_interrupted_caller_misses_is_undone() -> None:
 
 
 def test_exit_does_not_wait_for_a_stuck_loop(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(loop_thread, "EXIT_SECONDS_MAX", 0.01)
+    monkeypatch.setattr(blocking_api, "EXIT_SECONDS_MAX", 0.01)
     with closing(LoopThread(lambda: asyncio.sleep(0))) as loop:
         released = threading.Event()
         loop._schedule(released.wait)

@@ -3,7 +3,7 @@
 from typing import Any, NamedTuple
 
 from unisono._base.control import Credentials
-from unisono._base.ids import MS, ClientId, Nanos, NodeId, RingId, RingSeq, Seq
+from unisono._base.ids import MS, ClientId, Nanos, NodeId, Pid, RingId, RingSeq, Seq
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.core import NodeCore
 from unisono.engine.ipc_interface import (
@@ -12,7 +12,6 @@ from unisono.engine.ipc_interface import (
     HoldClient,
     Notify,
     PauseClients,
-    Pid,
     ReadersBehind,
     ReleaseClient,
     ResumeClients,

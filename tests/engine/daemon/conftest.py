@@ -34,7 +34,7 @@ from unisono.engine.config.settings import (
     TransportSettings,
 )
 from unisono.engine.daemon.node import Node
-from unisono.engine.driver import config_reloader as config_files
+from unisono.engine.driver import config_reloader
 from unisono.engine.driver.config_reloader import Load, no_config_file
 from unisono.engine.net.links import link
 from unisono.engine.net.ust import peer
@@ -63,7 +63,7 @@ def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
         ring = replace(loaded.settings.ring, start_delay_ns=MS, join_ns=5 * MS)
         return replace(loaded, settings=replace(loaded.settings, ring=ring))
 
-    monkeypatch.setattr(config_files, "load", load_with_short_delays)
+    monkeypatch.setattr(config_reloader, "load", load_with_short_delays)
     monkeypatch.setattr(peer, "HELLO_RETRY_NS_MIN", 10 * MS)
     monkeypatch.setattr(link, "FAST_PING_NS", 5 * MS)
 

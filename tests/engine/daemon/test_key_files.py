@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
-from unisono._base import crypto as cluster_keys
+from unisono._base import crypto
 from unisono._base.crypto import derive
 from unisono._base.errors import ConfigError
 from unisono._base.ids import NodeId
@@ -140,9 +140,9 @@ def test_keyring_repr_shows_only_fingerprints(secure: SecureSettings) -> None:
 
 
 def test_configuration_and_crypto_agree_on_key_sizes() -> None:
-    assert security.KEY_BYTES_MIN == cluster_keys.AUTHKEY_BYTES_MIN
-    assert security.KEY_BYTES_MAX == cluster_keys.AUTHKEY_BYTES_MAX
-    assert security.PUBLIC_KEY_BYTES == cluster_keys.KEY_BYTES
+    assert security.KEY_BYTES_MIN == crypto.AUTHKEY_BYTES_MIN
+    assert security.KEY_BYTES_MAX == crypto.AUTHKEY_BYTES_MAX
+    assert security.PUBLIC_KEY_BYTES == crypto.KEY_BYTES
 
 
 # -- per-node keys ---------------------------------------------------------------------------------

@@ -16,7 +16,7 @@ from unisono._base.log_events import LogEvent
 from unisono._daemon import disk_writer
 from unisono._daemon.logs import failure_text
 from unisono.engine.config.settings import WatchdogSettings
-from unisono.engine.daemon import state_files as ring_id_file
+from unisono.engine.daemon import state_files
 from unisono.engine.daemon.state_files import RingIdFile
 from unisono.engine.ipc_interface import Service, ShutDown
 
@@ -149,7 +149,7 @@ async def test_failed_ring_sequence_write_is_logged_once_and_retried(ring, monke
     with monkeypatch.context() as patch:
 
         def refuse(_store: RingIdFile, _seq: int) -> None:
-            raise ring_id_file.RingIdFileError("disk is full")
+            raise state_files.RingIdFileError("disk is full")
 
         patch.setattr(RingIdFile, "store", refuse)
         node.start()

@@ -10,8 +10,6 @@ from unisono.engine.config.settings import Settings
 from unisono.engine.net.links import link
 from unisono.engine.net.ust import peer
 from unisono.store.embedded import running_member
-from unisono.store.embedded import running_member as embedded_settings
-from unisono.store.embedded import running_member as membership
 from unisono.store.embedded.running_member import make_settings
 
 
@@ -31,9 +29,9 @@ def ring_timing(monkeypatch: pytest.MonkeyPatch) -> None:
         return replace(settings, ring=ring)
 
     monkeypatch.setattr(running_member, "make_settings", make_test_settings)
-    monkeypatch.setattr(embedded_settings, "recommended_timeout_ns", lambda _count: 0)
-    monkeypatch.setattr(membership, "INCOMPLETE_REFRESH_SECONDS", 0.02)
-    monkeypatch.setattr(membership, "COMPLETE_REFRESH_SECONDS", 0.02)
+    monkeypatch.setattr(running_member, "recommended_timeout_ns", lambda _count: 0)
+    monkeypatch.setattr(running_member, "INCOMPLETE_REFRESH_SECONDS", 0.02)
+    monkeypatch.setattr(running_member, "COMPLETE_REFRESH_SECONDS", 0.02)
     monkeypatch.setattr(peer, "HELLO_RETRY_NS_MIN", 10 * MS)
     monkeypatch.setattr(link, "FAST_PING_NS", 5 * MS)
 
@@ -41,4 +39,4 @@ def ring_timing(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def fast_failover(ring_timing: None, monkeypatch: pytest.MonkeyPatch) -> None:
     """Exclude a killed member soon, but still tolerate a busy host."""
-    monkeypatch.setattr(embedded_settings, "recommended_timeout_ns", lambda _count: SECOND)
+    monkeypatch.setattr(running_member, "recommended_timeout_ns", lambda _count: SECOND)

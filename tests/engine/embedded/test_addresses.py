@@ -6,8 +6,7 @@ import unisono
 from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError
 from unisono._os.linux.sockets import source_address_for
-from unisono.store.embedded import peer_table as addresses
-from unisono.store.embedded import peer_table as names
+from unisono.store.embedded import peer_table
 from unisono.store.embedded.peer_table import (
     Peer,
     find_local_address,
@@ -93,7 +92,7 @@ def test_zero_or_several_local_peers_require_listen() -> None:
 def test_dual_stack_name_uses_its_first_address(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(addresses, "is_local", lambda _address: True)
+    monkeypatch.setattr(peer_table, "is_local", lambda _address: True)
     name = Peer("localhost", 7000)
     assert find_local_address([name], None, {name: ("::1", "127.0.0.1")}) == Peer("::1", 7000)
     with pytest.raises(UsageError, match="several peers"):
@@ -119,7 +118,7 @@ def test_loopback_hostname_is_replaced_by_the_external_address(
 ) -> None:
     own, other, unknown = Peer("one", 7000), Peer("two", 7000), Peer("three", 7000)
     monkeypatch.setattr(
-        names, "source_address_for", {"192.0.2.7": "192.0.2.5", "192.0.2.1": None}.get
+        peer_table, "source_address_for", {"192.0.2.7": "192.0.2.5", "192.0.2.1": None}.get
     )
     alone = {own: ("127.0.1.1",), HERE: (HERE.host,)}
     assert replace_loopback_addresses(alone) == alone

@@ -4,7 +4,7 @@ import logging
 import threading
 from contextvars import ContextVar
 
-from unisono.store.embedded import member_log as background_log
+from unisono.store.embedded import member_log
 from unisono.store.embedded.member_log import BackgroundLog
 
 request: ContextVar[str] = ContextVar("request", default="")
@@ -23,8 +23,8 @@ class HungHandler(logging.Handler):
 
 
 async def test_hung_handler_costs_only_the_records_beyond_the_limit(monkeypatch):
-    monkeypatch.setattr(background_log, "RECORDS_MAX", 2)
-    monkeypatch.setattr(background_log, "FLUSH_SECONDS_MAX", 30)
+    monkeypatch.setattr(member_log, "RECORDS_MAX", 2)
+    monkeypatch.setattr(member_log, "FLUSH_SECONDS_MAX", 30)
     logger, handler = logging.Logger("test"), HungHandler()  # noqa: LOG001  not registered
     logger.addHandler(handler)
     log = BackgroundLog(logger)

@@ -10,8 +10,7 @@ import unisono
 from tests.engine.embedded.cluster import unique_addresses
 from unisono import Counter
 from unisono._base.errors import ConfigError
-from unisono.store.embedded import peer_table as names
-from unisono.store.embedded import running_member
+from unisono.store.embedded import peer_table, running_member
 from unisono.store.embedded.peer_table import NotResolved, Peer, PeerTable
 
 KEY = "0123456789abcdef" * 4
@@ -53,7 +52,7 @@ async def test_member_waits_until_dns_lists_it(monkeypatch: pytest.MonkeyPatch) 
     (address,) = unique_addresses(1)
     host, _, port = address.partition(":")
     answers = iter([["203.0.113.1"], ["203.0.113.1"]])
-    monkeypatch.setattr(names, "look_up", lambda *_: next(answers, [host]))
+    monkeypatch.setattr(peer_table, "look_up", lambda *_: next(answers, [host]))
     monkeypatch.setattr(running_member, "RESOLVE_RETRY_SECONDS", 0.001)
     async with (
         asyncio.timeout(60),
@@ -119,7 +118,7 @@ async def test_pod_waits_while_its_name_resolves_to_its_former_address(
         options = {"listen": f"shop-1.shop:{port}"}
     answers = iter([[FORMER]] * 3)
     monkeypatch.setattr(socket, "gethostname", lambda: "shop-1")
-    monkeypatch.setattr(names, "look_up", lambda *_: next(answers, [host]))
+    monkeypatch.setattr(peer_table, "look_up", lambda *_: next(answers, [host]))
     monkeypatch.setattr(running_member, "RESOLVE_RETRY_SECONDS", 0.001)
     async with unisono.embedded("shop", key=KEY, timeout=100, **options):
         assert next(answers, None) is None

@@ -16,8 +16,7 @@ from unisono._base.ids import SECOND, NodeId
 from unisono.engine.config.settings import Settings
 from unisono.engine.core import NodeCore
 from unisono.replication.links import Links
-from unisono.store.embedded import member as direct
-from unisono.store.embedded import running_member
+from unisono.store.embedded import member, running_member
 
 
 async def open_counters(nodes: Sequence[unisono.Cluster]) -> list[Counter]:
@@ -77,8 +76,8 @@ async def test_read_waits_for_a_write_that_has_arrived_only_elsewhere(
 
 
 def test_datagram_reaches_only_the_open_channel_of_its_group() -> None:
-    target = direct.DirectChannels(Mock())
-    source = direct.DirectChannels(
+    target = member.DirectChannels(Mock())
+    source = member.DirectChannels(
         lambda _, data: target.on_datagram(memoryview(data)[2:], NodeId(1))
     )
     first, second = Mock(), Mock()

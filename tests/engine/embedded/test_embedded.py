@@ -27,8 +27,7 @@ from unisono.engine.diagnosis import Observer
 from unisono.engine.net.ust.context import PeersReceived
 from unisono.engine.net.ust.wire import Peers
 from unisono.engine.values import Reason
-from unisono.store.embedded import peer_table as names
-from unisono.store.embedded import running_member as membership
+from unisono.store.embedded import peer_table, running_member
 from unisono.store.embedded.node import EmbeddedNode
 from unisono.store.embedded.peer_table import PeerTable
 from unisono.store.embedded.running_member import _MemberHandle
@@ -226,8 +225,8 @@ async def test_exception_in_background_work_stops_the_member(
 async def test_exception_in_a_deferred_peer_update_stops_the_member(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(membership, "COMPLETE_REFRESH_SECONDS", 2 * SECONDS_MAX)
-    monkeypatch.setattr(membership, "INCOMPLETE_REFRESH_SECONDS", 2 * SECONDS_MAX)
+    monkeypatch.setattr(running_member, "COMPLETE_REFRESH_SECONDS", 2 * SECONDS_MAX)
+    monkeypatch.setattr(running_member, "INCOMPLETE_REFRESH_SECONDS", 2 * SECONDS_MAX)
     async with unisono.embedded("test", listen=unique_addresses(1)[0]) as node:
         handle = cast(_MemberHandle, cast(EmbeddedNode, node._node)._ring_member)
         assert handle._member is not None and handle._tracker is not None
@@ -242,7 +241,7 @@ async def test_peer_refresh_survives_running_out_of_descriptors(
 ) -> None:
     async with unisono.embedded("test", listen=unique_addresses(1)[0]) as node:
         resolve = Mock(side_effect=OSError(errno.EMFILE, "Too many open files"))
-        monkeypatch.setattr(names, "replace_loopback_addresses", resolve)
+        monkeypatch.setattr(peer_table, "replace_loopback_addresses", resolve)
         await until(node, lambda _: resolve.call_count >= 2)
 
 
@@ -265,7 +264,7 @@ async def test_peer_is_found_after_its_name_moves(
 ) -> None:
     here, there, elsewhere = (address.rpartition(":")[0] for address in unique_addresses(3))
     found = {"one.test": here, "two.test": there}
-    monkeypatch.setattr(names, "look_up", lambda name, _family: [found[name]])
+    monkeypatch.setattr(peer_table, "look_up", lambda name, _family: [found[name]])
     peers = [f"{name}:{PORT}" for name in found]
     one, two = (
         unisono.embedded("test", listen=peer, peers=peers, key_file=tmp_path / "key")

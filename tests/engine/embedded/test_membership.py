@@ -8,7 +8,7 @@ import pytest
 from tests.engine.embedded.test_peer_table import OTHERS, SEED, make_members
 from unisono._base.ids import MS, NodeId
 from unisono.engine.config.timers import recommended_timeout_ns
-from unisono.store.embedded import running_member as membership
+from unisono.store.embedded import running_member
 from unisono.store.embedded.member import Member
 from unisono.store.embedded.peer_table import NameResolver, node_id_of
 from unisono.store.embedded.running_member import PeerTracker, make_settings
@@ -37,7 +37,7 @@ class FormingMember:
 async def test_forming_ring_stops_waiting_for_unconnected_members(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(membership, "UNCONNECTED_WAIT_SECONDS", 0)
+    monkeypatch.setattr(running_member, "UNCONNECTED_WAIT_SECONDS", 0)
     members = make_members()
     members.learn(OTHERS[:2], 0.0)
     heard, silent, gone = map(node_id_of, (SEED, *OTHERS[:2]))

@@ -19,9 +19,8 @@ from unisono.engine.ring_interface import Guarantee, LinkState, Multicast
 from unisono.engine.services import Role, ServiceManager, is_allowed
 from unisono.engine.services.cmap import Cmap
 from unisono.engine.services.service import ServiceContext
+from unisono.engine.wire.ipc import cfg, cmap
 from unisono.engine.wire.ipc import cfg as cfg_ipc
-from unisono.engine.wire.ipc import cfg as cfg_status
-from unisono.engine.wire.ipc import cmap
 from unisono.engine.wire.ipc.qb import decode_status, encode_request
 from unisono.engine.wire.service import cfg as wire
 from unisono.engine.wire.service import cmap as cmap_wire
@@ -183,16 +182,16 @@ def test_ring_and_node_status_match_corosync_layout() -> None:
     assert len(rings) == 10_272
     assert bytes(rings[32:44]) == b"0 10.77.0.1\0"
     assert bytes(rings[2080:2083]) == b"OK\0"
-    node = client.get(cfg_status.encode_node_status_get(2))
+    node = client.get(cfg.encode_node_status_get(2))
     assert len(node) == 4_200
     assert node[32] == 1
     assert bytes(node[48 : 48 + 512]).rstrip(b"\0") == b"10.77.0.1"
     bus.form([1])
     bus.settle()
-    assert client.get(cfg_status.encode_node_status_get(2))[32] == 0
-    unknown = client.get(cfg_status.encode_node_status_get(99))
+    assert client.get(cfg.encode_node_status_get(2))[32] == 0
+    unknown = client.get(cfg.encode_node_status_get(99))
     assert (len(unknown), decode_status(unknown)) == (32, CsError.FAILED_OPERATION)
-    later = client.get(cfg_status.encode_node_status_get(1, 2))
+    later = client.get(cfg.encode_node_status_get(1, 2))
     assert (len(later), decode_status(later)) == (32, CsError.NOT_SUPPORTED)
 
 
@@ -207,9 +206,9 @@ def test_link_with_heartbeats_is_reported_regardless_of_membership(is_member: bo
     engine._context.settings = replace(engine.settings, transport=knet)
     engine.cfg.link_states = lambda: {NodeId(2): {0: LinkState(is_up, 1397)}}
     client = RequestClient(bus, 1, Service.CFG)
-    reply = client.get(cfg_status.encode_node_status_get(2))
+    reply = client.get(cfg.encode_node_status_get(2))
     assert bytes(reply[48 + 256 : 48 + 256 + 10]) == b"10.77.0.2\0"
-    _, node = cfg_status.decode_node_status_reply(memoryview(reply))
+    _, node = cfg.decode_node_status_reply(memoryview(reply))
     assert node is not None and node.reachable == is_up
     assert (node.links[0].connected, node.links[0].mtu) == (is_up, 1397)
     rings = client.get(encode_request(cfg_ipc.Request.RINGSTATUSGET))
@@ -221,8 +220,8 @@ def test_link_keeps_number_after_earlier_link_is_removed() -> None:
     engine = bus.nodes[NodeId(1)].engine
     nodes = tuple(replace(one, addresses=("", *one.addresses)) for one in engine.settings.nodes)
     engine._context.settings = replace(engine.settings, nodes=nodes)
-    reply = RequestClient(bus, 1, Service.CFG).get(cfg_status.encode_node_status_get(2))
-    _, notifications = cfg_status.decode_node_status_reply(memoryview(reply))
+    reply = RequestClient(bus, 1, Service.CFG).get(cfg.encode_node_status_get(2))
+    _, notifications = cfg.decode_node_status_reply(memoryview(reply))
     assert notifications is not None and list(notifications.links) == [1]
 
 

@@ -8,7 +8,7 @@ import pytest
 from tests.engine.totem.ring import SETTINGS, Ring
 from unisono._base.errors import WireError
 from unisono._base.ids import MS, NodeId, RingId, RingSeq
-from unisono.engine.totem import wire as srp
+from unisono.engine.totem import wire
 from unisono.engine.totem.ordering import Slices
 from unisono.engine.totem.sort_queue import SortQueue
 
@@ -25,14 +25,14 @@ class TalkingRing(Ring):
         )
         self.size = size
         self.offered: Counter[int] = Counter()
-        self.seen: list[srp.RingMessage] = []
+        self.seen: list[wire.RingMessage] = []
         self.form()
         while min(self.offered[number] for number in self.machines) < 5:
             self.talk(1)
         self.seen.clear()
 
     def arrive(self, source: int, target: int, what: bytes) -> None:
-        self.seen.append(srp.decode(what))
+        self.seen.append(wire.decode(what))
         super().arrive(source, target, what)
 
     def talk(self, rounds: int) -> None:
@@ -58,15 +58,15 @@ class TalkingRing(Ring):
         assert all(each == self.deliveries[1] for each in self.deliveries.values())
 
 
-def is_loaded(message: srp.RingMessage) -> bool:
-    return isinstance(message, srp.Token) and bool(message.cargo)
+def is_loaded(message: wire.RingMessage) -> bool:
+    return isinstance(message, wire.Token) and bool(message.cargo)
 
 
 @pytest.mark.parametrize("count", [2, 3, 4])
 def test_each_message_costs_one_datagram(count: int) -> None:
     ring = TalkingRing(count)
     ring.talk(10)
-    assert len(ring.seen) - ring.count(srp.MergeDetect) == ring.count(srp.Token) == 10 * count
+    assert len(ring.seen) - ring.count(wire.MergeDetect) == ring.count(wire.Token) == 10 * count
     ring.finish()
 
 
@@ -83,8 +83,8 @@ def test_full_token_is_unloaded_without_gaps() -> None:
     ring = TalkingRing(8)
     ring.talk(5)
     assert any(map(is_loaded, ring.seen))
-    assert ring.count(srp.Mcast)
-    assert all(each.aru == each.seq for each in ring.seen if isinstance(each, srp.Token))
+    assert ring.count(wire.Mcast)
+    assert all(each.aru == each.seq for each in ring.seen if isinstance(each, wire.Token))
     ring.finish()
 
 
@@ -103,7 +103,7 @@ def test_cargo_does_not_wait_in_a_token_held_for_acknowledgements() -> None:
     ring.offered[2] += 1
     ring.send(2, b"safe", safe=True)
     ring.finish()
-    assert ring.count(srp.Ack) == 4
+    assert ring.count(wire.Ack) == 4
 
 
 @pytest.mark.long
@@ -112,40 +112,40 @@ def test_ring_without_multicasts_announces_itself() -> None:
     end = ring.now + 40 * MS
     while ring.now < end:
         ring.talk(1)
-    assert ring.count(srp.MergeDetect)
-    assert not ring.count(srp.Mcast)
+    assert ring.count(wire.MergeDetect)
+    assert not ring.count(wire.Mcast)
 
 
-def mcast(body: bytes = b"body", ring: RingId = RING, seq: int = 1) -> srp.Mcast:
-    message = srp.Mcast(ONE, ONE, seq, 1, ring, 0, False, b"")
-    message.datagram = srp.encode_mcast_header(message) + body
+def mcast(body: bytes = b"body", ring: RingId = RING, seq: int = 1) -> wire.Mcast:
+    message = wire.Mcast(ONE, ONE, seq, 1, ring, 0, False, b"")
+    message.datagram = wire.encode_mcast_header(message) + body
     return message
 
 
 def test_malformed_cargo_is_rejected() -> None:
-    token = srp.Token(ONE, RING, 1, 1, 0, ONE, 0, 0, 0, [], cargo=[mcast()])
-    good = srp.encode_token(token)
-    assert srp.decode(good) == token
+    token = wire.Token(ONE, RING, 1, 1, 0, ONE, 0, 0, 0, [], cargo=[mcast()])
+    good = wire.encode_token(token)
+    assert wire.decode(good) == token
     foreign, nested = mcast(ring=RingId(ONE, RingSeq(8))), replace(mcast(), datagram=good)
-    bad = [srp.encode_token(replace(token, cargo=[each])) for each in (foreign, nested)]
-    bad += [good[:size] for size in range(srp.TOKEN_LAYOUT.size + 1, len(good))]
+    bad = [wire.encode_token(replace(token, cargo=[each])) for each in (foreign, nested)]
+    bad += [good[:size] for size in range(wire.TOKEN_LAYOUT.size + 1, len(good))]
     for datagram in (*bad, good + b"\0"):
         with pytest.raises(WireError):
-            srp.decode(datagram)
+            wire.decode(datagram)
 
 
 def test_malformed_slice_is_rejected() -> None:
-    good, end = srp.encode_slices(mcast(bytes(2_000)), ONE)[0], srp.SLICE_LAYOUT.size - 2
+    good, end = wire.encode_slices(mcast(bytes(2_000)), ONE)[0], wire.SLICE_LAYOUT.size - 2
     for datagram in (good[:end], good + b"\0", good[:end] + b"\2\2", good[:end] + b"\0\xff"):
         with pytest.raises(WireError):
-            srp.decode(datagram)
+            wire.decode(datagram)
 
 
 def test_slices_are_kept_for_the_earliest_gaps_only() -> None:
     slices, store = Slices(), SortQueue(RING)
     for seq in range(100, 0, -1):
-        assert slices.receive(srp.Slice(RING, seq, 1, 2, b"b"), store) is None
-    assert slices.receive(srp.Slice(RING, 1, 0, 2, b"a"), store) == b"ab"
+        assert slices.receive(wire.Slice(RING, seq, 1, 2, b"b"), store) is None
+    assert slices.receive(wire.Slice(RING, 1, 0, 2, b"a"), store) == b"ab"
     store.add(mcast(seq=2))
     slices.prune(store)
     assert sorted(slices.received) == list(range(3, 31))

@@ -12,8 +12,7 @@ from tests.simulation.fast_path import compare_receiving, compare_sending
 from tests.support.cases import examples, in_one_test, one_in
 from unisono._base.ids import NodeId
 from unisono.engine.ring_interface import Delivered, Guarantee, Multicast, SendAll, SubmitResult
-from unisono.engine.totem import Totem
-from unisono.engine.totem import wire as srp
+from unisono.engine.totem import Totem, wire
 from unisono.engine.totem.totempg import packet_capacity
 
 GROUP = b"g"
@@ -45,7 +44,7 @@ class ComparingRing(Ring):
 
     def inject(self, number: int, datagram: bytes) -> None:
         machine = self.machines[number]
-        if srp.HEADER_LAYOUT.unpack_from(datagram)[2] == srp.TYPE_MCAST:
+        if wire.HEADER_LAYOUT.unpack_from(datagram)[2] == wire.TYPE_MCAST:
             compare_receiving(machine, datagram, None, self.now)
             if self.random.random() < 0.5:
                 delivered = machine.try_fast_receive(datagram, None, self.now)
@@ -90,7 +89,7 @@ def test_fast_path_matches_general_path_under_random_events(
                 ring.run(milliseconds)
             case "lose", [float(chance)]:
                 ring.lose = lambda _s, _t, message, chance=chance: (
-                    isinstance(message, srp.Mcast) and ring.random.random() < chance
+                    isinstance(message, wire.Mcast) and ring.random.random() < chance
                 )
     ring.lose = lambda *_: False
     ring.run_until(ring.all_have(sent))

@@ -36,8 +36,7 @@ from unisono.engine.ring_interface import (
     SubmitResult,
     SyncFinished,
 )
-from unisono.engine.totem import TABLE, Input, Reconfigure, Start, State, Totem
-from unisono.engine.totem import wire as srp
+from unisono.engine.totem import TABLE, Input, Reconfigure, Start, State, Totem, wire
 from unisono.engine.totem.leases import DELAYS_PER_TOKEN
 from unisono.engine.totem.recovery import Recovery
 from unisono.engine.totem.token_visit import (
@@ -198,7 +197,7 @@ def test_token_header_names_its_target() -> None:
     sent = [item for effects in ring.effects.values() for item in effects]
     tokens = [item for item in sent if isinstance(item, SendTo)]
     assert {type(decode(bytes(item.datagram))) for item in tokens} == {CommitToken, Token}
-    assert all(srp.target_of(item.datagram) == item.target for item in tokens)
+    assert all(wire.target_of(item.datagram) == item.target for item in tokens)
 
 
 def test_requested_gather_reforms_ring_with_same_members() -> None:
@@ -483,10 +482,10 @@ def test_invalid_acks_are_ignored() -> None:
     ring.send(2, b"ledger", safe=True)
     seq = two._ordering.last_seq
     for sender, position in ((2, seq), (4, seq), (3, seq - 1), (3, seq + STORED_MESSAGES_MAX)):
-        ring.inject(2, srp.encode_ack(Ack(two.ring, NodeId(sender), position)))
+        ring.inject(2, wire.encode_ack(Ack(two.ring, NodeId(sender), position)))
     ring.run(3)
     assert (2, b"ledger") not in ring.deliveries[2]
-    ring.inject(2, srp.encode_ack(Ack(two.ring, NodeId(3), seq)))
+    ring.inject(2, wire.encode_ack(Ack(two.ring, NodeId(3), seq)))
     assert (2, b"ledger") in ring.deliveries[2]
 
 
@@ -606,8 +605,8 @@ def test_node_that_fails_to_receive_is_excluded() -> None:
 def test_stale_join_is_ignored() -> None:
     ring = Ring(3)
     ring.form()
-    stale = srp.encode_join(Join(NodeId(2), [NodeId(2)], [], RingSeq(1)))
-    accuses = srp.encode_join(
+    stale = wire.encode_join(Join(NodeId(2), [NodeId(2)], [], RingSeq(1)))
+    accuses = wire.encode_join(
         Join(NodeId(2), [NodeId(1), NodeId(2)], [NodeId(1)], RingSeq(ring.machines[1].ring.seq))
     )
     ring.inject(1, stale)
@@ -638,7 +637,7 @@ def test_duplicate_commit_token_creates_only_one_regular_token() -> None:
     def spy(number: int, effect: object) -> None:
         keep(number, effect)
         if number == 2 and isinstance(effect, SendTo):
-            if isinstance(decode(effect.datagram), srp.CommitToken):
+            if isinstance(decode(effect.datagram), wire.CommitToken):
                 commits.append(bytes(effect.datagram))
                 ring.transmit(2, effect.target, bytes(effect.datagram))
 
@@ -651,7 +650,7 @@ def test_duplicate_commit_token_creates_only_one_regular_token() -> None:
         if isinstance(effect, SendTo) and isinstance(message := decode(effect.datagram), Token)
         and message.token_seq == 0 and message.ring == ring.machines[1].ring
     ]  # fmt: skip
-    assert len({srp.encode_token(token) for token in initial}) == 1
+    assert len({wire.encode_token(token) for token in initial}) == 1
 
 
 def test_commit_token_filled_in_by_an_earlier_incarnation_is_ignored() -> None:
@@ -667,9 +666,9 @@ def test_commit_token_filled_in_by_an_earlier_incarnation_is_ignored() -> None:
     ring.lose = lose
     ring.run_until(lambda: bool(held))
     machine, commit = ring.machines[2], held[0]
-    genuine = srp.encode_commit(commit)
+    genuine = wire.encode_commit(commit)
     commit.entries[1].ring = RingId(NodeId(2), RingSeq(77))
-    machine.receive(srp.encode_commit(commit), NodeId(1), ring.now)
+    machine.receive(wire.encode_commit(commit), NodeId(1), ring.now)
     states = [machine.state]
     machine.receive(genuine, NodeId(1), ring.now)
     assert [*states, machine.state] == [State.COMMIT, State.RECOVERY]
@@ -715,7 +714,7 @@ def test_lost_tokens_are_retransmitted_quickly_during_ring_formation() -> None:
 def test_joins_are_discarded_after_process_pause() -> None:
     ring = Ring(2)
     ring.form()
-    join = srp.encode_join(Join(NodeId(2), [NodeId(1), NodeId(2)], [], RingSeq(99)))
+    join = wire.encode_join(Join(NodeId(2), [NodeId(1), NodeId(2)], [], RingSeq(99)))
     ring.now += 800 * MS
     ring.machines[1].receive(join, None, ring.now)
     effects = ring.machines[1].drain(ring.now)
@@ -788,7 +787,7 @@ def test_request_that_overtakes_token_skips_one_hold() -> None:
     two = ring.machines[2]
     ring.run_until(lambda: two._hold.token is not None)
     ring.run_until(lambda: two._hold.token is None)  # the hold has expired
-    ring.inject(2, srp.encode_hold_cancel(HoldCancel(two.ring, NodeId(3))))
+    ring.inject(2, wire.encode_hold_cancel(HoldCancel(two.ring, NodeId(3))))
     visits = two.counters["token_visits"]
     ring.run_until(lambda: two.counters["token_visits"] == visits + 1)
     assert two._hold.token is None
@@ -804,7 +803,7 @@ def test_satisfied_request_does_not_cancel_hold() -> None:
     two = ring.machines[2]
     ring.run_until(lambda: two._hold.token is not None)
     ring.run_until(lambda: two._hold.token is None)
-    ring.inject(2, srp.encode_hold_cancel(HoldCancel(two.ring, NodeId(3))))
+    ring.inject(2, wire.encode_hold_cancel(HoldCancel(two.ring, NodeId(3))))
     ring.send(3, b"second")
     ring.run_until(ring.all_have(2))
     three = ring.machines[3]
@@ -1086,7 +1085,7 @@ def test_hold_cancel_ends_batching() -> None:
     count_visits(ring, {1: 20_000, 2: 20_000}, 5)
     one = ring.machines[1]
     ring.run_until(lambda: one._visit.batching.token is not None)
-    ring.inject(1, srp.encode_hold_cancel(HoldCancel(one.ring, NodeId(3))))
+    ring.inject(1, wire.encode_hold_cancel(HoldCancel(one.ring, NodeId(3))))
     one.expire(ring.now)
     assert one._visit.batching.token is None
 
@@ -1117,7 +1116,7 @@ def test_idle_ring_keeps_rotating_and_sends_merge_detects() -> None:
     merge = [
         effect
         for effect in ring.effects[1]
-        if isinstance(effect, SendAll) and isinstance(decode(effect.datagrams[0]), srp.MergeDetect)
+        if isinstance(effect, SendAll) and isinstance(decode(effect.datagrams[0]), wire.MergeDetect)
     ]
     assert merge
 
@@ -1172,7 +1171,7 @@ def test_unlisted_node_cannot_join() -> None:
     ring.machines[1] = Totem(SETTINGS, NodeId(1), 1, known=[NodeId(1), NodeId(2)])
     ring.machines[1].submit(Start(), 0)
     ring.form()
-    ring.inject(1, srp.encode_join(Join(NodeId(9), [NodeId(9)], [], RingSeq(50))))
+    ring.inject(1, wire.encode_join(Join(NodeId(9), [NodeId(9)], [], RingSeq(50))))
     assert ring.machines[1].state is State.OPERATIONAL
     assert len(ring.logged(1, LogEvent.NODE_UNKNOWN)) == 1
 
@@ -1180,7 +1179,7 @@ def test_unlisted_node_cannot_join() -> None:
 def test_source_address_mismatch_is_logged() -> None:
     ring = Ring(2)
     ring.form()
-    join = srp.encode_join(Join(NodeId(1), [NodeId(1)], [], RingSeq(4)))
+    join = wire.encode_join(Join(NodeId(1), [NodeId(1)], [], RingSeq(4)))
     for source, count in ((None, 0), (NodeId(1), 0), (NodeId(2), 1)):
         ring.machines[2].receive(join, source, ring.now)
         ring.run_effects(2)
@@ -1189,7 +1188,7 @@ def test_source_address_mismatch_is_logged() -> None:
 
 def leave_of_node_3(ring_seq: int) -> bytes:
     one, two, three = map(NodeId, (1, 2, 3))
-    return srp.encode_join(Join(three, [one, two], [three], RingSeq(ring_seq), leave=True))
+    return wire.encode_join(Join(three, [one, two], [three], RingSeq(ring_seq), leave=True))
 
 
 @pytest.mark.parametrize("node", [1, 3])
@@ -1218,10 +1217,10 @@ def test_implausible_ring_seq_is_approached_in_steps() -> None:
     ring = Ring(2)
     ring.form()
     absurd = RingSeq(4 * RING_SEQ_TRUSTED_MAX)
-    ring.inject(1, srp.encode_join(Join(NodeId(3), [NodeId(3)], [], absurd)))
+    ring.inject(1, wire.encode_join(Join(NodeId(3), [NodeId(3)], [], absurd)))
     assert len(ring.logged(1, LogEvent.RING_SEQ_CLAMPED)) == 1
     assert ring.machines[1]._ring._token_ring_seq == RING_SEQ_TRUSTED_MAX
-    ring.inject(1, srp.encode_join(Join(NodeId(3), [NodeId(3)], [], absurd)))
+    ring.inject(1, wire.encode_join(Join(NodeId(3), [NodeId(3)], [], absurd)))
     assert ring.machines[1]._ring._token_ring_seq == RING_SEQ_TRUSTED_MAX + RING_SEQ_STEP_MAX
 
 
@@ -1246,7 +1245,7 @@ def test_random_datagrams_never_raise(datagrams: list[bytes], kind: int) -> None
     ring.form()
     for datagram in datagrams:
         ring.inject(1, datagram)
-        ring.inject(1, srp.HEADER_LAYOUT.pack(srp.MAGIC, 3, kind, 2, 1, 0) + datagram)
+        ring.inject(1, wire.HEADER_LAYOUT.pack(wire.MAGIC, 3, kind, 2, 1, 0) + datagram)
     ring.send(1, b"still alive")
     ring.run_until(lambda: (1, b"still alive") in ring.deliveries[1])
 
@@ -1303,8 +1302,8 @@ def test_rings_with_different_failed_lists_merge_without_a_timeout() -> None:
     seq = RingSeq(ring.machines[1].ring.seq)
     machines = [NodeId(1), NodeId(2), NodeId(3), NodeId(4)]
     for number, blamed in ((1, 3), (2, 4)):
-        ring.inject(number, srp.encode_join(Join(NodeId(blamed), machines, [], seq)))
-        ring.inject(number, srp.encode_join(Join(NodeId(blamed), machines, [NodeId(number)], seq)))
+        ring.inject(number, wire.encode_join(Join(NodeId(blamed), machines, [], seq)))
+        ring.inject(number, wire.encode_join(Join(NodeId(blamed), machines, [NodeId(number)], seq)))
         assert ring.machines[number]._ring._failed == [blamed]
     for _ in range(100):
         if not ring.in_flight:

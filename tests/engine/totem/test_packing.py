@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from unisono._base.errors import WireError
 from unisono._base.ids import NodeId
 from unisono.engine.limits import MULTICAST_BYTES_MAX, SEND_QUEUE_BYTES_MAX
-from unisono.engine.totem import wire as pg
+from unisono.engine.totem import wire
 from unisono.engine.totem.totempg import FRAGMENT_BYTES_MIN, Assembler, SendQueue, packet_capacity
 
 CAPACITY = packet_capacity(1500)
@@ -40,7 +40,7 @@ def texts(assembler: Assembler, bodies: list[bytes]) -> list[bytes]:
     found = []
     for body in bodies:
         for text in assembler.accept(ME, memoryview(body)):
-            _groups, start = pg.decode_prefix(text)
+            _groups, start = wire.decode_prefix(text)
             found.append(bytes(text[start:]))
     return found
 
@@ -58,7 +58,7 @@ def test_packing_round_trip(sizes: list[int], mtu: int, dense: bool) -> None:
     for message in messages:
         queue.push(b"a", message, safe=False)
     bodies = packets_of(queue)
-    assert all(len(body) <= capacity + pg.PACKET_HEADER_BYTES for body in bodies)
+    assert all(len(body) <= capacity + wire.PACKET_HEADER_BYTES for body in bodies)
     assert texts(Assembler(), bodies) == messages
     assert queue.bytes_waiting == 0
 
@@ -130,7 +130,7 @@ def test_endless_message_uses_bounded_memory() -> None:
     piece = bytes(60_000)
     for number in range(2 * MULTICAST_BYTES_MAX // len(piece)):
         continuation = 0 if number == 0 else (number - 1) % 255 + 1
-        header = pg.encode_packet_header(number % 255 + 1, continuation, [len(piece)])
+        header = wire.encode_packet_header(number % 255 + 1, continuation, [len(piece)])
         assert assembler.accept(ME, memoryview(header + piece)) == []
         held = sum(partial.bytes_held for partial in assembler.partial.values())
         assert held <= MULTICAST_BYTES_MAX
@@ -148,7 +148,7 @@ def test_each_origin_has_its_own_reassembly_buffer() -> None:
             packet = queue.next_packet()
             assert packet is not None
             for text in assembler.accept(node, memoryview(b"".join(packet.buffers))):
-                found[node] = bytes(text[pg.decode_prefix(text)[1] :])
+                found[node] = bytes(text[wire.decode_prefix(text)[1] :])
     assert found == {node: payload(node, 4000) for node in queues}
 
 
@@ -174,7 +174,7 @@ def test_packet_is_safe_if_any_message_is_safe() -> None:
 @given(st.binary(max_size=80))
 def test_random_packet_raises_only_wire_error(body: bytes) -> None:
     try:
-        _fragmented, _continuation, parts = pg.decode_packet(memoryview(body))
+        _fragmented, _continuation, parts = wire.decode_packet(memoryview(body))
     except WireError:
         return
     assert sum(map(len, parts)) + 8 + 2 * len(parts) == len(body)
@@ -183,7 +183,7 @@ def test_random_packet_raises_only_wire_error(body: bytes) -> None:
 @given(st.binary(max_size=40))
 def test_random_prefix_raises_only_wire_error(message: bytes) -> None:
     try:
-        groups, start = pg.decode_prefix(message)
+        groups, start = wire.decode_prefix(message)
     except WireError:
         return
     assert start <= len(message)
@@ -191,11 +191,11 @@ def test_random_prefix_raises_only_wire_error(message: bytes) -> None:
 
 
 def test_truncated_prefix_is_rejected() -> None:
-    prefix = pg.encode_prefix(b"unisono")
+    prefix = wire.encode_prefix(b"unisono")
     for length in range(len(prefix)):
         with pytest.raises(WireError):
-            pg.decode_prefix(prefix[:length])
-    assert pg.decode_prefix(prefix + b"x") == ([b"unisono"], len(prefix))
+            wire.decode_prefix(prefix[:length])
+    assert wire.decode_prefix(prefix + b"x") == ([b"unisono"], len(prefix))
 
 
 def test_repeat_partial_finishes_message_then_resends_it() -> None:

@@ -13,8 +13,7 @@ from hypothesis import strategies as st
 from tests.support.cases import in_one_test, one_in
 from unisono._base.errors import WireError
 from unisono._base.ids import NodeId, RingId, RingSeq
-from unisono.engine.totem import wire as pg
-from unisono.engine.totem import wire as srp
+from unisono.engine.totem import wire
 
 VECTORS = Path(__file__).parents[2] / "vectors" / "totem"
 CAPTURES = sorted(p.name for p in VECTORS.glob("*.jsonl") if ".app." not in p.name)
@@ -27,43 +26,43 @@ def records(name: str) -> list[dict[str, Any]]:
     return [json.loads(line) for line in (VECTORS / name).read_text().splitlines()]
 
 
-def encode(message: srp.RingMessage) -> bytes:
+def encode(message: wire.RingMessage) -> bytes:
     """Encode a message of any type."""
     match message:
-        case srp.Token():
-            return srp.encode_token(message)
-        case srp.Mcast():
-            return srp.encode_mcast_header(message) + encode_body(message)
-        case srp.MergeDetect():
-            return srp.encode_merge_detect(message)
-        case srp.Join():
-            return srp.encode_join(message)
-        case srp.CommitToken():
-            return srp.encode_commit(message)
-        case srp.HoldCancel():
-            return srp.encode_hold_cancel(message)
-        case srp.Ack():
-            return srp.encode_ack(message)
+        case wire.Token():
+            return wire.encode_token(message)
+        case wire.Mcast():
+            return wire.encode_mcast_header(message) + encode_body(message)
+        case wire.MergeDetect():
+            return wire.encode_merge_detect(message)
+        case wire.Join():
+            return wire.encode_join(message)
+        case wire.CommitToken():
+            return wire.encode_commit(message)
+        case wire.HoldCancel():
+            return wire.encode_hold_cancel(message)
+        case wire.Ack():
+            return wire.encode_ack(message)
 
 
-def encode_body(message: srp.Mcast) -> bytes:
+def encode_body(message: wire.Mcast) -> bytes:
     """Decode and re-encode the body of an mcast."""
-    body = memoryview(message.datagram)[srp.MCAST_HEADER_BYTES :]
+    body = memoryview(message.datagram)[wire.MCAST_HEADER_BYTES :]
     if message.encapsulated:
-        return encode(srp.decode(body))
-    fragmented, continuation, parts = pg.decode_packet(body)
-    header = pg.encode_packet_header(fragmented, continuation, [len(part) for part in parts])
+        return encode(wire.decode(body))
+    fragmented, continuation, parts = wire.decode_packet(body)
+    header = wire.encode_packet_header(fragmented, continuation, [len(part) for part in parts])
     return header + b"".join(parts)
 
 
-def fields_of(message: srp.RingMessage) -> dict[str, Any]:
+def fields_of(message: wire.RingMessage) -> dict[str, Any]:
     """Return a message's fields under the names that the captures use."""
 
     def ring(value: Any) -> dict[str, int]:
         return {"rep": value.rep, "seq": value.seq}
 
     match message:
-        case srp.Token():
+        case wire.Token():
             return {
                 "seq": message.seq,
                 "token_seq": message.token_seq,
@@ -74,7 +73,7 @@ def fields_of(message: srp.RingMessage) -> dict[str, Any]:
                 "fcc": message.fcc,
                 "retrans_flg": message.retrans_flg,
             }
-        case srp.Mcast():
+        case wire.Mcast():
             return {
                 "system_from": message.system_from,
                 "seq": message.seq,
@@ -82,9 +81,9 @@ def fields_of(message: srp.RingMessage) -> dict[str, Any]:
                 "ring_id": ring(message.ring),
                 "guarantee": message.guarantee,
             }
-        case srp.MergeDetect():
+        case wire.MergeDetect():
             return {"system_from": message.system_from, "ring_id": ring(message.ring)}
-        case srp.Join():
+        case wire.Join():
             return {
                 "system_from": message.system_from,
                 "ring_seq": message.ring_seq,
@@ -92,7 +91,7 @@ def fields_of(message: srp.RingMessage) -> dict[str, Any]:
                 "failed_list": message.failed,
                 "leave": message.leave,
             }
-        case srp.CommitToken():
+        case wire.CommitToken():
             return {
                 "token_seq": message.token_seq,
                 "ring_id": ring(message.ring),
@@ -108,9 +107,9 @@ def fields_of(message: srp.RingMessage) -> dict[str, Any]:
                     for entry in message.entries
                 ],
             }
-        case srp.HoldCancel():
+        case wire.HoldCancel():
             return {"ring_id": ring(message.ring)}
-        case srp.Ack():
+        case wire.Ack():
             raise AssertionError("Corosync sends none")
 
 
@@ -118,7 +117,7 @@ def fields_of(message: srp.RingMessage) -> dict[str, Any]:
 def test_captured_datagrams_decode_to_recorded_fields(name: str) -> None:
     for record in records(name):
         recorded = record["decoded"]
-        decoded = fields_of(srp.decode(bytes.fromhex(record["hex"])))
+        decoded = fields_of(wire.decode(bytes.fromhex(record["hex"])))
         assert decoded == {key: recorded[key] for key in decoded}
 
 
@@ -126,7 +125,7 @@ def test_captured_datagrams_decode_to_recorded_fields(name: str) -> None:
 def test_captured_datagrams_round_trip(name: str) -> None:
     for record in records(name):
         datagram = bytes.fromhex(record["hex"])
-        assert encode(srp.decode(datagram)) == datagram
+        assert encode(wire.decode(datagram)) == datagram
 
 
 @pytest.mark.parametrize(
@@ -146,13 +145,13 @@ def test_truncated_datagrams_are_rejected(name: str) -> None:
                 decode_whole(datagram[:length])
 
 
-ACK = srp.encode_ack(srp.Ack(RingId(NodeId(1), RingSeq(8)), NodeId(2), 77))
+ACK = wire.encode_ack(wire.Ack(RingId(NodeId(1), RingSeq(8)), NodeId(2), 77))
 
 
 def test_ack_round_trips_and_is_rejected_if_truncated() -> None:
-    assert srp.decode(ACK) == srp.Ack(RingId(NodeId(1), RingSeq(8)), NodeId(2), 77)
+    assert wire.decode(ACK) == wire.Ack(RingId(NodeId(1), RingSeq(8)), NodeId(2), 77)
     with pytest.raises(WireError):
-        srp.decode(ACK[:-1])
+        wire.decode(ACK[:-1])
 
 
 def one_of_each_kind() -> list[bytes]:
@@ -176,13 +175,13 @@ def test_corrupted_field_raises_only_wire_error(datagram: bytes, at: int, value:
 
 def decode_whole(datagram: bytes) -> None:
     """Decode a datagram down to the parts of its innermost packet."""
-    message = srp.decode(datagram)
-    if isinstance(message, srp.Mcast):
-        body = memoryview(datagram)[srp.MCAST_HEADER_BYTES :]
+    message = wire.decode(datagram)
+    if isinstance(message, wire.Mcast):
+        body = memoryview(datagram)[wire.MCAST_HEADER_BYTES :]
         if message.encapsulated:
             decode_whole(bytes(body))
         else:
-            pg.decode_packet(body)
+            wire.decode_packet(body)
 
 
 def test_big_endian_datagrams_are_rejected() -> None:
@@ -191,5 +190,5 @@ def test_big_endian_datagrams_are_rejected() -> None:
     assert swapped
     for record in swapped:
         with pytest.raises(WireError, match="big-endian"):
-            srp.decode(bytes.fromhex(record["hex"]))
-        assert srp.decode(bytes.fromhex(record["hex_le"]))
+            wire.decode(bytes.fromhex(record["hex"]))
+        assert wire.decode(bytes.fromhex(record["hex_le"]))

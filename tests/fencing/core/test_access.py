@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.cases import in_one_test
 from unisono._base.ids import SECOND
-from unisono.fencing.core import admission as replays
+from unisono.fencing.core import admission
 from unisono.fencing.core.access import Access, Source
 from unisono.fencing.core.admission import ActiveRequests, RateLimiter, ReplayCache
 from unisono.fencing.core.backend import Inventory, Machine, Outcome, Result, find
@@ -81,8 +81,8 @@ def test_rate_limit_applies_per_source() -> None:
 def test_queries_do_not_evict_power_requests_from_replay_cache(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(replays, "FENCING_QUERY_REPLAY_CACHE_MAX", 3)
-    monkeypatch.setattr(replays, "FENCING_POWER_REPLAY_CACHE_MAX", 2)
+    monkeypatch.setattr(admission, "FENCING_QUERY_REPLAY_CACHE_MAX", 3)
+    monkeypatch.setattr(admission, "FENCING_POWER_REPLAY_CACHE_MAX", 2)
     stored: list[bytes] = []
     served = ReplayCache([b"before".ljust(20)], stored.append)
     assert not served.add(OFF, b"before".ljust(20) + b"more")
@@ -106,10 +106,10 @@ def test_answered_request_is_suppressed_temporarily() -> None:
 async def test_each_fallback_address_is_tried_once(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(replays, "FENCING_ADDRESSES_MAX", 3)
+    monkeypatch.setattr(admission, "FENCING_ADDRESSES_MAX", 3)
     current, key = ActiveRequests(), (OFF, 5, "web")
 
-    def callback(number: int) -> replays.Callback:
+    def callback(number: int) -> admission.Callback:
         async def call() -> bool:
             return number == 2
 

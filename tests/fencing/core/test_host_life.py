@@ -16,7 +16,7 @@ from tests.fencing.core.test_evidence import ALL, Script
 from tests.fencing.core.test_ownership import BOTH, move, play
 from unisono._base.errors import CommitUnknown, UsageError
 from unisono.fencing.core.backend import Outcome
-from unisono.fencing.daemon import hook as autostart
+from unisono.fencing.daemon import hook
 from unisono.fencing.daemon.hook import Autostart, HookService
 from unisono.fencing.wire.protocol import OFF
 
@@ -165,7 +165,7 @@ async def boot(s: Script, number: int, *, is_daemon_first: bool = False) -> Libv
 @pytest.fixture
 def _marked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "vm1.xml").symlink_to("../vm1.xml")
-    monkeypatch.setattr(autostart, "AUTOSTART_LINKS", tmp_path)
+    monkeypatch.setattr(hook, "AUTOSTART_LINKS", tmp_path)
 
 
 def in_both_orders(test: Callable[[bool], None]) -> Callable[[bool], None]:

@@ -43,8 +43,7 @@ from unisono.fencing.paths import fenced_control_path
 from unisono.fencing.wire.protocol import OFF
 from unisono.replication.protocol.configuration import Authority
 from unisono.replication.protocol.log import ORIGIN, make_entry
-from unisono.replication.takeover import pair as pair_setup
-from unisono.replication.takeover import sources as source_watch
+from unisono.replication.takeover import pair, sources
 from unisono.replication.takeover.evidence import Reading
 from unisono.replication.takeover.sources import Host
 
@@ -190,7 +189,7 @@ class Manager:
 
 async def test_fencing_in_the_first_reading_is_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("TICK_SECONDS", "LOST_SECONDS"):
-        monkeypatch.setattr(source_watch, name, 0)
+        monkeypatch.setattr(sources, name, 0)
     group: Any = Group()
     manager = Manager()
     group.deliver(2, HostInventory(7, 0, 0, "host2", []))
@@ -372,10 +371,10 @@ async def test_confirm_tells_each_part_and_fails_if_one_refuses(
     told: list[str],
 ) -> None:
     path, confirmations = server
-    settings = pair_setup.PairSettings(Authority.FENCING, Host(2, peer))
-    report = pair_setup.FencingReport(Nanos(5))
-    monkeypatch.setattr(pair_setup, "read_pair_settings", lambda _: settings)
-    monkeypatch.setattr(pair_setup, "prepare_confirmation", AsyncMock(return_value=report))
+    settings = pair.PairSettings(Authority.FENCING, Host(2, peer))
+    report = pair.FencingReport(Nanos(5))
+    monkeypatch.setattr(pair, "read_pair_settings", lambda _: settings)
+    monkeypatch.setattr(pair, "prepare_confirmation", AsyncMock(return_value=report))
     if not has_daemon:
         path.rename(path.with_name("other"))
     arguments = ["confirm", host, "--yes", "--json", "--instance", str(path.parent)]
@@ -384,5 +383,5 @@ async def test_confirm_tells_each_part_and_fails_if_one_refuses(
     assert [each.split()[0].rstrip(":") for each in answers["done"]] == told
     assert len(answers["refused"]) == status
     assert bool(confirmations.created) == ("unisono-fenced" in told)
-    file = pair_setup.ReportFile(path.parent, pair_setup.CONFIRMED)
+    file = pair.ReportFile(path.parent, pair.CONFIRMED)
     assert (await asyncio.to_thread(file.read) == report) == ("replicas" in told)

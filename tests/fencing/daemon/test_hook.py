@@ -20,9 +20,8 @@ from unisono.fencing.core.cluster import Cluster
 from unisono.fencing.core.decision import PowerState
 from unisono.fencing.core.hook_script import render_hook
 from unisono.fencing.core.records import MachineRecord
-from unisono.fencing.daemon import cluster_mode as decommissioning
+from unisono.fencing.daemon import cluster_mode, reachability
 from unisono.fencing.daemon import hook as hook_monitor
-from unisono.fencing.daemon import reachability as link_probe
 from unisono.fencing.daemon.hook import HookMonitor
 from unisono.fencing.daemon.hypervisors.hypervisor import NullHypervisor
 from unisono.fencing.daemon.local_backend import LocalBackend
@@ -113,8 +112,8 @@ def test_stop_is_final_unless_the_hook_can_be_withdrawn_later(
 ) -> None:
     def is_final(**values: object) -> bool:
         for name, value in values.items():
-            monkeypatch.setattr(decommissioning, name, value)
-        return asyncio.run(decommissioning.is_final_stop())
+            monkeypatch.setattr(cluster_mode, name, value)
+        return asyncio.run(cluster_mode.is_final_stop())
 
     assert not is_final(UNITS_DIRECTORY=tmp_path, SYSTEM_STATE_SECONDS_MAX=None)
     monkeypatch.setenv("RUNTIME_DIRECTORY", "/run/unisono-fenced")
@@ -259,6 +258,6 @@ async def test_refused_connection_shows_that_a_host_is_up() -> None:
 async def test_lack_of_descriptors_does_not_make_a_host_unreachable(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(link_probe, "local_addresses", list)  # it would fail before any probe
+    monkeypatch.setattr(reachability, "local_addresses", list)  # it would fail before any probe
     with pytest.raises(OSError, match="Too many open files"), descriptors_left(0):
         await is_reachable(["127.0.0.9"])

@@ -12,8 +12,7 @@ from unisono._daemon.daemon import STATUS_RUNNING, StartupError
 from unisono._daemon.instance import Instance
 from unisono.fencing import paths as fenced_paths
 from unisono.fencing.core.configuration import load
-from unisono.fencing.daemon import main as host_claim
-from unisono.fencing.daemon import report_exchange as report_channel
+from unisono.fencing.daemon import main, report_exchange
 from unisono.fencing.daemon.main import choose_name, claim
 from unisono.fencing.paths import find_fenced_instances
 
@@ -29,7 +28,7 @@ sys.stdin.read()
 
 @pytest.fixture(autouse=True)
 def private_host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (fenced_paths, host_claim):
+    for module in (fenced_paths, main):
         monkeypatch.setattr(module, "FENCED_RUN_DIR", tmp_path / "run")
     monkeypatch.setattr(fenced_paths, "FENCED_STATE_DIR", tmp_path / "state")
     for name in ("run", "state", "db", "state-web"):
@@ -95,8 +94,8 @@ def test_daemon_on_the_same_host_is_not_taken_for_another_host(
         SimpleNamespace(address=address, interface_index=2, is_loopback=False)
         for address in ("192.0.2.1", "fe80::1")
     ]
-    monkeypatch.setattr(report_channel, "local_addresses", lambda: own)
-    channel = report_channel.ReportChannel()
+    monkeypatch.setattr(report_exchange, "local_addresses", lambda: own)
+    channel = report_exchange.ReportChannel()
     channel.receiver = receiver = Mock()
     channel.refresh()
     for source in ("192.0.2.1", "fe80::1%eth0", "192.0.2.2"):

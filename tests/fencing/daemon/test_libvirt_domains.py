@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.support.descriptors import descriptors_left
-from unisono.fencing.daemon.hypervisors import libvirt_hypervisor as libvirt_domains
+from unisono.fencing.daemon.hypervisors import libvirt_hypervisor
 from unisono.fencing.daemon.hypervisors.hypervisor import HypervisorError
 from unisono.fencing.daemon.hypervisors.libvirt_hypervisor import (
     DomainSet,
@@ -33,17 +33,17 @@ def test_unreadable_pid_file_does_not_show_that_qemu_has_exited(tmp_path: Path) 
 def test_migration_of_a_forgotten_domain_is_found_in_its_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, last: str, found: list[str]
 ) -> None:
-    monkeypatch.setattr(libvirt_domains, "LOG_DIRECTORY", tmp_path)
+    monkeypatch.setattr(libvirt_hypervisor, "LOG_DIRECTORY", tmp_path)
     at = "2026-01-01 10:00:00.000+0000"
     run = f"{at}: starting up libvirt\n-uuid {UUID} \\\n{at}: shutting down, reason="
     (tmp_path / "web.log").write_text(f"{run}migrated\n{run}{last}\n")
-    assert libvirt_domains.find_logged_migrations(10) == found
+    assert libvirt_hypervisor.find_logged_migrations(10) == found
 
 
 def test_failed_start_is_found_in_the_log_after_a_restart_of_libvirtd(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(libvirt_domains, "LOG_DIRECTORY", tmp_path)
+    monkeypatch.setattr(libvirt_hypervisor, "LOG_DIRECTORY", tmp_path)
     libvirt: Any = SimpleNamespace(VIR_DOMAIN_SHUTOFF_UNKNOWN=0, VIR_DOMAIN_SHUTOFF_FAILED=6)
 
     def find(reason: int) -> bool:

@@ -8,7 +8,7 @@ import pytest
 
 from tests.cli.conftest import instance
 from unisono._base.errors import ClusterError
-from unisono.fencing.daemon import host_group as node_list
+from unisono.fencing.daemon import host_group
 from unisono.fencing.daemon.host_group import read_addresses
 
 __all__ = ["instance"]
@@ -16,7 +16,7 @@ __all__ = ["instance"]
 
 @pytest.mark.long
 async def test_name_comes_with_the_address_that_the_daemon_resolved(instance: Path) -> None:
-    with patch.object(node_list, "read_node_addresses", return_value={1: ["host1.invalid"]}):
+    with patch.object(host_group, "read_node_addresses", return_value={1: ["host1.invalid"]}):
         name, address = await read_addresses(1, str(instance))
     assert name == "host1.invalid"
     assert ip_address(address).is_loopback

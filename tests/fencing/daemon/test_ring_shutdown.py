@@ -15,7 +15,7 @@ from unisono._base.errors import ClusterError, CsError
 from unisono.cli.demo.local_cluster import Daemon, await_members, make_daemons
 from unisono.engine.client.service import Service
 from unisono.engine.wire.ipc import cfg
-from unisono.fencing.daemon import cluster_mode as ring_shutdown
+from unisono.fencing.daemon import cluster_mode
 
 pytestmark = pytest.mark.long
 
@@ -50,9 +50,9 @@ def daemon(tmp_path: Path) -> Iterator[Daemon]:
 
 @pytest.fixture
 async def group(daemon: Daemon, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Group]:
-    monkeypatch.setattr(ring_shutdown, "VOTE_SECONDS_MAX", 0.05)
+    monkeypatch.setattr(cluster_mode, "VOTE_SECONDS_MAX", 0.05)
     group: Any = Group()
-    task = asyncio.create_task(ring_shutdown.follow_shutdowns(group, str(daemon.directory)))
+    task = asyncio.create_task(cluster_mode.follow_shutdowns(group, str(daemon.directory)))
     await group.is_resumed.wait()  # it has subscribed, and no vote is under way
     yield group
     task.cancel()

@@ -20,9 +20,7 @@ from unisono._daemon.metrics import Sample
 from unisono._os.linux.control_server import EVERYONE, ControlServer
 from unisono.cli.metrics.command import measure_fenced
 from unisono.fencing.core.admission import FINGERPRINT_BYTES
-from unisono.fencing.daemon import local_backend
-from unisono.fencing.daemon import responder as health_check
-from unisono.fencing.daemon import state_files as replay_file
+from unisono.fencing.daemon import local_backend, responder, state_files
 from unisono.fencing.daemon.config_file import read_configuration
 from unisono.fencing.daemon.hypervisors.hypervisor import NullHypervisor
 from unisono.fencing.daemon.listener import Sessions
@@ -239,7 +237,7 @@ async def test_replay_is_rejected_after_restart(files: Files, start: Start) -> N
 
 
 def test_replay_file_is_trimmed_on_load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(replay_file, "FENCING_POWER_REPLAY_CACHE_MAX", 2)
+    monkeypatch.setattr(state_files, "FENCING_POWER_REPLAY_CACHE_MAX", 2)
     assert FENCING_POWER_REPLAY_CACHE_MAX > 2
     path = tmp_path / FILE_NAME
     assert read_fingerprints(path) == []
@@ -253,7 +251,7 @@ def test_replay_file_is_trimmed_on_load(tmp_path: Path, monkeypatch: pytest.Monk
 async def test_replay_file_recovers_from_full_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(replay_file, "FENCING_POWER_REPLAY_CACHE_MAX", 2)
+    monkeypatch.setattr(state_files, "FENCING_POWER_REPLAY_CACHE_MAX", 2)
     path, last_logged = tmp_path / FILE_NAME, list[str]()
     fingerprints = [bytes((n,)) * FINGERPRINT_BYTES for n in range(8)]
     write = os.write
@@ -265,7 +263,7 @@ async def test_replay_file_recovers_from_full_disk(
 
     await add(fingerprints[0])
     with monkeypatch.context() as full:
-        full.setattr(replay_file.os, "write", lambda file, data: write(file, data[:7]))
+        full.setattr(state_files.os, "write", lambda file, data: write(file, data[:7]))
         await add(fingerprints[1])
     assert [text for text in last_logged if "No space left" in text] == last_logged != []
     await add(fingerprints[2])
@@ -337,7 +335,7 @@ async def test_status_reveals_a_hypervisor_that_is_connected_but_hangs(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     service = await start()
-    monkeypatch.setattr(health_check, "INTERVAL_SECONDS_MIN", 0)
+    monkeypatch.setattr(responder, "INTERVAL_SECONDS_MIN", 0)
 
     async def is_responding() -> bool:
         checks = service.status()["fencing"]["hypervisor_checks"]

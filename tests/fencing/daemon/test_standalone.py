@@ -26,8 +26,7 @@ from unisono.fencing.core.last_runs import (
     digest,
     make_tag,
 )
-from unisono.fencing.daemon import report_exchange
-from unisono.fencing.daemon import state_files as last_runs_file
+from unisono.fencing.daemon import report_exchange, state_files
 from unisono.fencing.daemon.hypervisors.hypervisor import Ending
 from unisono.fencing.daemon.hypervisors.libvirt_hypervisor import read_logged_reason
 from unisono.fencing.daemon.report_exchange import ReportChannel
@@ -312,13 +311,13 @@ async def test_failed_write_leaves_no_outdated_record(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lines: list[str] = []
-    await asyncio.to_thread((tmp_path / last_runs_file.LAST_RUNS_FILE_FILE_NAME).write_text, "{")
+    await asyncio.to_thread((tmp_path / state_files.LAST_RUNS_FILE_FILE_NAME).write_text, "{")
     file = await asyncio.to_thread(LastRunsFile, tmp_path, lines.append)
     record = file.stored.records[UUID] = LastRun("test", UUID, Run.ENDED)
     await file.flush()
     record.run = Run.ELSEWHERE
     with monkeypatch.context() as patch:
-        patch.setattr(last_runs_file, "write_atomically", Mock(side_effect=OSError(errno.ENOSPC)))
+        patch.setattr(state_files, "write_atomically", Mock(side_effect=OSError(errno.ENOSPC)))
         await file.flush()
     assert not (await asyncio.to_thread(LastRunsFile, tmp_path, pytest.fail)).stored.records
     await file.flush()

@@ -11,7 +11,7 @@ import unisono
 from tests.replicated.support.lab import Members, open_items, read_all, run_alone, simulate
 from unisono import Dict, Unavailable, UsageError
 from unisono.store.client.aio.dictionary import DictMirror
-from unisono.store.server import watches as key_watches
+from unisono.store.server import watches
 from unisono.store.state import tables
 from unisono.testing import Store
 
@@ -19,7 +19,7 @@ from unisono.testing import Store
 def test_download_is_consistent_although_keys_change(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each transaction writes all keys, and takes several pages."""
     monkeypatch.setattr(tables, "KEYS_PER_PAGE_MAX", 2)
-    monkeypatch.setattr(key_watches, "KEY_PAGE_BYTES", 10)
+    monkeypatch.setattr(watches, "KEY_PAGE_BYTES", 10)
 
     async def work(items: Dict, _cluster: unisono.Cluster) -> None:
         await items.update(dict.fromkeys("abcdefgh", 0))

@@ -37,7 +37,6 @@ from unisono.replication.protocol.log import LogEntry, decode_view_record
 from unisono.replication.protocol.storage import SnapshotHeader
 from unisono.replication.protocol.transfer import Trailer
 from unisono.replication.storage import records
-from unisono.replication.storage import records as database
 from unisono.replication.storage.maintenance import read_log
 from unisono.store.state import catalog as catalog_module
 from unisono.store.state import operations
@@ -82,7 +81,7 @@ def describe_layouts() -> list[str]:
             SnapshotHeader,
         ),
     )
-    return [versions, *database.SCHEMA, *layouts]
+    return [versions, *records.SCHEMA, *layouts]
 
 
 def _list_parameters(method: Any) -> list[Parameter]:

@@ -13,12 +13,12 @@ import unisono
 from tests.replicated.server.gateway.test_authentication import HOST, Site, visit
 from unisono._base.errors import ConfigError, StorageError
 from unisono.replication import store
-from unisono.store.server.gateway import listeners as local_socket
+from unisono.store.server.gateway import listeners
 
 
 @pytest.fixture(autouse=True)
 def _poll_often(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(local_socket, "POLL_SECONDS", 0.01)
+    monkeypatch.setattr(listeners, "POLL_SECONDS", 0.01)
     monkeypatch.setattr(store, "FILE_CHECK_SECONDS", 0.01)
 
 

@@ -8,9 +8,7 @@ from typing import Any
 import pytest
 
 from tests.replicated.support.lab import NAME, Requests, list_events, restore
-from unisono.store.state import dictionary as watch_history
-from unisono.store.state import tables, timers
-from unisono.store.state import tables as sorted_list
+from unisono.store.state import dictionary, tables, timers
 from unisono.store.state.catalog import Catalog
 from unisono.store.state.dictionary import DictState
 from unisono.store.state.operations import Tick
@@ -206,8 +204,8 @@ class Comparison:
 
 def compare(seed: int) -> None:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(sorted_list, "BLOCK_ITEMS_MAX", 2)
-        patch.setattr(watch_history, "WATCH_HISTORY_BYTES_MAX", 800)
+        patch.setattr(tables, "BLOCK_ITEMS_MAX", 2)
+        patch.setattr(dictionary, "WATCH_HISTORY_BYTES_MAX", 800)
         patch.setattr(tables, "PAGE_ENTRIES_MAX", 2)
         Comparison(Random(seed)).run()
 
@@ -237,7 +235,7 @@ BUGS = {
     ),
     "timers are lost in a transfer": (tables.NumberTable, "load", lambda *_: None),
     "expiry is not reported": _wrap(
-        watch_history.WatchHistory,
+        dictionary.WatchHistory,
         "record",
         lambda f, self, events, base: f(self, ("delete", *events[1:]), base),
     ),

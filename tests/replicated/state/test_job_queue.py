@@ -9,8 +9,7 @@ from tests.mutants.mutant import Mutant
 from tests.replicated.state.queue_model import QueueModel
 from unisono.replication.levels import LEVELS
 from unisono.store import limits
-from unisono.store.state import job_queue
-from unisono.store.state import tables as sorted_list
+from unisono.store.state import job_queue, tables
 from unisono.store.state.commands import CommandContext
 from unisono.store.state.job_queue import JobIndexes, QueueState
 from unisono.store.state.leases import LeaseTable
@@ -88,7 +87,7 @@ def check_result(model: QueueModel, name: str, call: tuple[Any, ...], result: An
 
 def check_seed(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """One replica runs batches. The other runs single commands, and restarts from snapshots."""
-    monkeypatch.setattr(sorted_list, "BLOCK_ITEMS_MAX", 4 ** (seed % 3) + 1)
+    monkeypatch.setattr(tables, "BLOCK_ITEMS_MAX", 4 ** (seed % 3) + 1)
     monkeypatch.setattr(limits, "JOB_PROMPT_RETURNS_MAX", 1)
     monkeypatch.setattr(limits, "JOB_INTERRUPTIONS_MAX", 3)
     random, one, two, model = Random(seed), Replica(), Replica(), QueueModel()

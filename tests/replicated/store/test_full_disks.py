@@ -20,11 +20,9 @@ from unisono.replication.protocol.local_state import WriteQueue
 from unisono.replication.protocol.settings import ReplicaSettings, Space, Tuning
 from unisono.replication.protocol.storage import AppendEntries, StageChunk, Transaction, Volume
 from unisono.store.server import member
-from unisono.store.server import member as capacity
-from unisono.store.state import dictionary as watch_history
+from unisono.store.state import dictionary
 from unisono.store.state.catalog import Catalog
-from unisono.testing import Cluster
-from unisono.testing import simulated_host as simulated_disk
+from unisono.testing import Cluster, simulated_host
 
 TUNING = Tuning(
     window_bytes=8 * KIB,
@@ -39,7 +37,7 @@ VALUE_BYTES = 3 * KIB
 STOPPED = "a healthy majority has stopped committing"
 
 
-class SizedStore(simulated_disk.VirtualStore):
+class SizedStore(simulated_host.VirtualStore):
     """A store that needs room for all that it holds, and for two copies of a transaction."""
 
     def __init__(self, world: "World", *arguments) -> None:
@@ -83,9 +81,9 @@ class World:
     def scaled_down(self) -> Iterator[None]:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(member, "ReplicaSettings", partial(ReplicaSettings, tuning=TUNING))
-            patch.setattr(simulated_disk, "VirtualStore", partial(SizedStore, self))
-            patch.setattr(watch_history, "WATCH_HISTORY_BYTES_MAX", 16 * KIB)
-            patch.setattr(capacity, "read_memory_limit", lambda: self.memory_limit_bytes)
+            patch.setattr(simulated_host, "VirtualStore", partial(SizedStore, self))
+            patch.setattr(dictionary, "WATCH_HISTORY_BYTES_MAX", 16 * KIB)
+            patch.setattr(member, "read_memory_limit", lambda: self.memory_limit_bytes)
             yield
 
     def run(self, scenario) -> None:

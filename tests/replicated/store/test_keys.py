@@ -20,9 +20,8 @@ from tests.replicated.support.lab import (
     simulate,
 )
 from unisono import Compacted, Dict, LeaseLost, Put, QuotaExceeded, blocking
-from unisono.store.server import watches as key_watches
+from unisono.store.server import watches
 from unisono.store.state import dictionary, tables, timers
-from unisono.store.state import dictionary as watch_history
 from unisono.testing import Store
 
 
@@ -99,8 +98,8 @@ def test_reads_deletions_and_watches_share_one_prefix_rule() -> None:
 
 def test_waiting_watch_outlasts_the_history(monkeypatch: pytest.MonkeyPatch) -> None:
     """A watch that is not read falls behind, whereas one that waits follows other keys' changes."""
-    monkeypatch.setattr(watch_history, "WATCH_HISTORY_BYTES_MAX", 800)
-    monkeypatch.setattr(key_watches, "WATCH_HISTORY_BYTES_MIN", 800)
+    monkeypatch.setattr(dictionary, "WATCH_HISTORY_BYTES_MAX", 800)
+    monkeypatch.setattr(watches, "WATCH_HISTORY_BYTES_MIN", 800)
 
     async def work(items: Dict, _cluster: unisono.Cluster) -> None:
         unread, waiting = await items.watch("rare"), await items.watch("rare")
@@ -160,7 +159,7 @@ def test_increment_sets_the_ttl_only_of_a_new_key() -> None:
 
 
 def test_pages_neither_miss_nor_repeat_anything(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in dictionary, tables, key_watches:
+    for module in dictionary, tables, watches:
         monkeypatch.setattr(module, "KEY_PAGE_BYTES", 50)
 
     async def work(items: Dict, cluster: unisono.Cluster) -> None:

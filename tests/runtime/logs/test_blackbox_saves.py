@@ -13,7 +13,7 @@ import pytest
 from unisono._base.ids import MS, SECOND
 from unisono._base.log_events import Log, LogEvent
 from unisono._os.process_identity import boot_id
-from unisono.blackbox import crash_dumper as spawn
+from unisono.blackbox import crash_dumper
 from unisono.blackbox.control import BURST_MAX, NEVER, SaveSchedule
 from unisono.blackbox.crash_dumper_process import SaveWriter
 from unisono.blackbox.dump import HEADER_BYTES, DamageReport, Entry, decode_cells, read_newest
@@ -28,7 +28,7 @@ from unisono.blackbox.dump_directory import (
 from unisono.blackbox.libqb import decode_libqb, encode_libqb
 from unisono.blackbox.recorder import HISTORY_CELLS, Blackbox, History
 from unisono.cli.blackbox import newest_dump
-from unisono.cli.doctor import command as last_minute
+from unisono.cli.doctor import command
 from unisono.cli.doctor.command import format_last_minute, read_last_minutes
 
 LOST = Log(LogEvent.TOKEN_LOST)
@@ -188,10 +188,10 @@ def test_blackbox_command_prefers_the_newer_of_dump_and_save(recorders, tmp_path
 
 
 def test_shutdown_does_not_wait_for_an_unkillable_dumper(monkeypatch):
-    monkeypatch.setattr(spawn, "pidfd_send_signal", lambda *_: None)
-    monkeypatch.setattr(spawn, "KILL_TIMEOUT_SECONDS", 0)
+    monkeypatch.setattr(crash_dumper, "pidfd_send_signal", lambda *_: None)
+    monkeypatch.setattr(crash_dumper, "KILL_TIMEOUT_SECONDS", 0)
     child = os.posix_spawnp("sleep", ["sleep", "30"], {})
-    spawn.reap_child(child, 0)
+    crash_dumper.reap_child(child, 0)
     assert os.waitpid(child, os.WNOHANG) == (0, 0)
     os.kill(child, 9)
     os.waitpid(child, 0)
@@ -237,7 +237,7 @@ def test_doctor_leaves_out_the_running_daemon(recorders, tmp_path):
 
 
 def test_doctor_shows_an_old_save_only_on_request(tmp_path, monkeypatch):
-    monkeypatch.setattr(last_minute, "FRESH_BOOT_SECONDS", 0)
+    monkeypatch.setattr(command, "FRESH_BOOT_SECONDS", 0)
     old = store(tmp_path, "a" * 32, age_ms=8 * DAY_MS)
     assert (shown(tmp_path), shown(tmp_path, 20_000)) == ([], [str(old)])
 
@@ -253,8 +253,8 @@ def test_doctor_falls_back_from_a_damaged_save(tmp_path):
 def test_doctor_does_not_wait_for_a_hung_disk(tmp_path, monkeypatch):
     store(tmp_path, "a" * 32)
     recovered = threading.Event()
-    monkeypatch.setattr(last_minute, "READ_SECONDS_MAX", 0)
-    monkeypatch.setattr(last_minute, "list_saves", lambda _path: recovered.wait(30) and [])
+    monkeypatch.setattr(command, "READ_SECONDS_MAX", 0)
+    monkeypatch.setattr(command, "list_saves", lambda _path: recovered.wait(30) and [])
     _, [note] = read_last_minutes(tmp_path, 10)
     recovered.set()
     assert "timed out" in note

@@ -7,7 +7,7 @@ from dataclasses import replace
 from tests.runtime.logs.conftest import SECONDS_MAX, SILENT
 from unisono._base.config.log_settings import LoggingSettings, SubsystemLogging
 from unisono._base.log_events import Level, Log, LogEvent
-from unisono._daemon import logs as daemon_log
+from unisono._daemon import logs
 from unisono._daemon.logs import LogFile
 
 
@@ -230,7 +230,7 @@ def test_hanging_target_is_reported_once(make_log, monkeypatch):
     monkeypatch.setattr(LogFile, "emit", lambda *_: entered.set() or released.wait(30))
     write(log, "hangs")
     assert entered.wait(30)
-    monkeypatch.setattr(daemon_log, "SLOW_SECONDS", 0)
+    monkeypatch.setattr(logs, "SLOW_SECONDS", 0)
     log.on_log(Log(LogEvent.TOKEN_LOST))
     log.on_log(Log(LogEvent.CONSENSUS_TIMEOUT))
     released.set()
@@ -246,7 +246,7 @@ def test_end_of_a_stall_is_reported_without_further_events(make_log, monkeypatch
     log.on_stall = stalls.append
     log.call_later = lambda _seconds, callback: timers.append(callback)
     write_status = {"path": "log", "pending_ms": 1_000}
-    monkeypatch.setattr(daemon_log.DaemonLog, "disk_writes", lambda _: [write_status])
+    monkeypatch.setattr(logs.DaemonLog, "disk_writes", lambda _: [write_status])
     log.on_log(Log(LogEvent.TOKEN_LOST))
     for write_status["pending_ms"] in (2_000, 0):
         timers.pop()()

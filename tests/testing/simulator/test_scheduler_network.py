@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from unisono._base.ids import MS, SECOND, NodeId, RingId, RingSeq
-from unisono.engine.totem import wire as srp
+from unisono.engine.totem import wire
 from unisono.testing.simulator.network import (
     REPLAYS_MAX,
     DatagramKind,
@@ -118,8 +118,8 @@ def test_one_way_cut_leaves_reverse_direction_open() -> None:
 
 def test_rule_applies_count_times() -> None:
     scheduler, network, received = build()
-    join = srp.encode_join(srp.Join(ONE, [ONE], [], RingSeq(1)))
-    token = srp.encode_hold_cancel(srp.HoldCancel(RingId(ONE, RingSeq(1)), ONE))
+    join = wire.encode_join(wire.Join(ONE, [ONE], [], RingSeq(1)))
+    token = wire.encode_hold_cancel(wire.HoldCancel(RingId(ONE, RingSeq(1)), ONE))
     network.add_rule(Rule(DatagramKind.JOIN, ONE, None, 2, "drop"))
     for _ in range(3):
         network.send(ONE, TWO, join)
@@ -129,7 +129,7 @@ def test_rule_applies_count_times() -> None:
 
 
 def test_join_without_node_id_is_classified_as_leave() -> None:
-    leave = srp.encode_join(srp.Join(ONE, [TWO], [ONE], RingSeq(1), True))
+    leave = wire.encode_join(wire.Join(ONE, [TWO], [ONE], RingSeq(1), True))
     assert kind_of(leave) is DatagramKind.LEAVE
     assert kind_of(b"short") is None
 
@@ -289,8 +289,8 @@ def test_flapping_link_is_down_half_the_time() -> None:
 
 def test_loss_filter_drops_only_matching_datagrams() -> None:
     scheduler, network, received = build()
-    join = srp.encode_join(srp.Join(ONE, [ONE], [], RingSeq(1)))
-    cancel = srp.encode_hold_cancel(srp.HoldCancel(RingId(ONE, RingSeq(1)), ONE))
+    join = wire.encode_join(wire.Join(ONE, [ONE], [], RingSeq(1)))
+    cancel = wire.encode_hold_cancel(wire.HoldCancel(RingId(ONE, RingSeq(1)), ONE))
     loss_filter = LossFilter(DatagramKind.JOIN, ONE, None, 1.0)
     network.add_loss_filter(loss_filter)
     for source, target in ((ONE, TWO), (ONE, THREE), (TWO, ONE)):

@@ -5,7 +5,7 @@ import pytest
 from tests.simulation.datagram_crafting import alter
 from tests.simulation.script import COMMANDS, Script, ScriptError
 from unisono._base.ids import NO_RING
-from unisono.engine.totem import wire as srp
+from unisono.engine.totem import wire
 
 
 @pytest.fixture
@@ -116,9 +116,9 @@ def test_replay_delivers_modified_datagram(script: Script) -> None:
 
 
 def test_alter_supports_relative_values() -> None:
-    datagram = srp.encode_hold_cancel(srp.HoldCancel(NO_RING))
-    message = srp.decode(alter(datagram, {"ring_seq": "+8", "sender": "0x10"}))
-    assert isinstance(message, srp.HoldCancel)
+    datagram = wire.encode_hold_cancel(wire.HoldCancel(NO_RING))
+    message = wire.decode(alter(datagram, {"ring_seq": "+8", "sender": "0x10"}))
+    assert isinstance(message, wire.HoldCancel)
     assert (message.ring.seq, message.sender) == (8, 16)
     assert len(alter(datagram, {"size": "20"})) == 20
 

@@ -22,12 +22,7 @@ from typing import Any, Final
 
 from unisono._base.errors import CsError
 from unisono.ais.client.values import Name, encoded
-from unisono.ais.sa import locks, messages, timers
-from unisono.ais.sa import tables as checkpoints
-from unisono.ais.sa import tables as events
-from unisono.ais.sa import tables as lifecycle
-from unisono.ais.sa import tables as limits
-from unisono.ais.sa import tables as membership
+from unisono.ais.sa import locks, messages, tables, timers
 from unisono.ais.sa.constants import CONSTANTS
 from unisono.ais.sa.functions import CALLS, Function, call, call_async, service_of
 from unisono.ais.sa.service import VERSION
@@ -37,7 +32,7 @@ from unisono.ais.wire.msg import Send
 __all__ = ["VERSION", "SaAisErrorT", "message", "usage"]
 SaAisErrorT = CsError
 """The standard's error codes, which have the same values as Corosync's."""
-_MODULES: Final = (checkpoints, events, lifecycle, limits, locks, membership, messages)
+_MODULES: Final = (tables, tables, tables, tables, locks, tables, messages)
 """The modules whose import registers their functions in `CALLS`."""
 _CALLS: Final = {**CALLS, **timers.CALLS}
 

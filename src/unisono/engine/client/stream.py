@@ -18,7 +18,6 @@ from unisono.engine.client.core import AddResult, Core, MemberEntry, State, as_b
 from unisono.engine.client.receive_buffer import ReceiveBuffer
 from unisono.engine.values import GroupMember, Ring
 from unisono.engine.wire import stream_protocol
-from unisono.engine.wire import stream_protocol as relay
 from unisono.engine.wire.stream_protocol import BATCH_HEADER_BYTES as HEADER_BYTES
 from unisono.engine.wire.stream_protocol import (
     WORD_BYTES,
@@ -144,7 +143,7 @@ class BatchingCore(Core):
         return self.commits.sent + len(self._pending)
 
     def _declare_replica(self) -> None:
-        self._queue_query(0, stream_protocol.QueryType.REPLICA, relay.OFFER)
+        self._queue_query(0, stream_protocol.QueryType.REPLICA, stream_protocol.OFFER)
 
     def request_status(self, *, diagnosis: bool = False) -> int:
         """Queue a status query, whose response is JSON, and return its request ID."""
@@ -183,7 +182,7 @@ class BatchingCore(Core):
                 self._on_ring(Ring(ring, tuple(nodes)))
             case stream_protocol.Reply(_, error):
                 self._on_reply(error)
-            case stream_protocol.Answer(0, _, relay.OFFER):
+            case stream_protocol.Answer(0, _, stream_protocol.OFFER):
                 self.has_relay = True
             case stream_protocol.Answer(request_id, error, body):
                 self._on_response(request_id, error, bytes(body))
@@ -272,9 +271,11 @@ class StreamCore(BatchingCore):
     def add_datagram(self, target: tuple[int, int], data: bytes) -> None:
         """Queue a datagram for a member, unless the daemon has no relay or is not reading."""
         if self.has_relay and self.unsent_bytes < _DATAGRAMS_UNSENT_BYTES_MAX:
-            length = relay.FRAME.size + len(data)
+            length = stream_protocol.FRAME.size + len(data)
             self.unsent_bytes += length
-            self._output.append(relay.FRAME.pack(length, relay.DATAGRAM, *target) + data)
+            self._output.append(
+                stream_protocol.FRAME.pack(length, stream_protocol.DATAGRAM, *target) + data
+            )
 
     def _queue_join(self) -> None:
         self._queue_frame(stream_protocol.encode_join(self.name, rings=self._rings))
@@ -314,7 +315,7 @@ class StreamCore(BatchingCore):
         pieces = islice(previous._output, 1 if previous._start else 0, None)
         unsent = b"".join(dropwhile(lambda piece: isinstance(piece, memoryview), pieces))
         for frame in stream_protocol.split_frames(memoryview(unsent))[0]:
-            if frame[relay.KIND_OFFSET] == relay.DATAGRAM:
+            if frame[stream_protocol.KIND_OFFSET] == stream_protocol.DATAGRAM:
                 continue
             sent = stream_protocol.decode_to_daemon(frame)
             if isinstance(sent, stream_protocol.Send):
@@ -348,7 +349,7 @@ class StreamCore(BatchingCore):
             return False
         handled = self._handled
         for frame in frames[handled:] if handled else frames:
-            if self.has_relay and frame[relay.KIND_OFFSET] == relay.DATAGRAM:
+            if self.has_relay and frame[stream_protocol.KIND_OFFSET] == stream_protocol.DATAGRAM:
                 self._on_datagram(frame)
             elif (batch := stream_protocol.split_batch(frame)) is None:
                 self._on_record(stream_protocol.decode_to_client(frame))
@@ -361,7 +362,7 @@ class StreamCore(BatchingCore):
         return handled > len(self.datagrams)
 
     def _on_datagram(self, frame: memoryview) -> None:
-        if not (data := bytes(frame[relay.FRAME.size :])):
+        if not (data := bytes(frame[stream_protocol.FRAME.size :])):
             raise WireError(f"DATAGRAM frame of {len(frame)} bytes has no payload")
-        _, _, node, pid = relay.FRAME.unpack_from(frame)
+        _, _, node, pid = stream_protocol.FRAME.unpack_from(frame)
         self.datagrams.append((data, (node, pid)))

@@ -29,7 +29,6 @@ from unisono.engine.commands.options import (
     tool_parser,
 )
 from unisono.engine.wire.ipc import cfg, qb
-from unisono.engine.wire.ipc import cfg as cfg_status
 
 SHUTDOWN_ATTEMPTS_MAX: Final = 30
 KILL_REASON: Final = b"Killed by corosync-cfgtool"
@@ -104,12 +103,12 @@ class Links:
             }
 
     @property
-    def local_links(self) -> Mapping[int, cfg_status.Link]:
+    def local_links(self) -> Mapping[int, cfg.Link]:
         """The local links, read from a remote node's entry: the local entry lists only one."""
         others = [status.links for node, status in self.nodes.items() if node != self.local]
         return others[-1] if others else self.nodes[self.local].links
 
-    def address(self, link: cfg_status.Link) -> str:
+    def address(self, link: cfg.Link) -> str:
         """Return a link's local address. With udp and udpu, Corosync reports the remote one."""
         return link.source if link.destination else self._addresses[0]
 
@@ -119,9 +118,9 @@ def _is_node_id(key: str) -> bool:
     return len(words) == 4 and words[2].isdecimal() and words[3] == "nodeid"
 
 
-def _query_node_status(service: Service, node: int) -> cfg_status.NodeStatus:
-    request = cfg_status.encode_node_status_get(node)
-    status = service.query(request, cfg_status.decode_node_status_reply)
+def _query_node_status(service: Service, node: int) -> cfg.NodeStatus:
+    request = cfg.encode_node_status_get(node)
+    status = service.query(request, cfg.decode_node_status_reply)
     assert status is not None
     return status
 
@@ -173,7 +172,7 @@ def _link_state(links: Links, node: int, number: int) -> str:
     return "connected" if link is not None and link.connected else "disconnected"
 
 
-def _links_to_json(links: Links, selected: Mapping[int, cfg_status.Link]) -> dict[str, Any]:
+def _links_to_json(links: Links, selected: Mapping[int, cfg.Link]) -> dict[str, Any]:
     return {
         "node_id": links.local,
         "transport": links.transport,
@@ -213,7 +212,7 @@ def _show_nodes(options: argparse.Namespace) -> int:
     return 0
 
 
-def _node_to_json(status: cfg_status.NodeStatus) -> dict[str, Any]:
+def _node_to_json(status: cfg.NodeStatus) -> dict[str, Any]:
     names = ("source", "destination", "connected", "mtu")
     links = {
         number: {name: getattr(link, name) for name in names}

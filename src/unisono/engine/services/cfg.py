@@ -28,7 +28,7 @@ from unisono.engine.services.service import (
     ServiceContext,
     constant_reply,
 )
-from unisono.engine.wire.ipc import cfg as cfg_status
+from unisono.engine.wire.ipc import cfg
 from unisono.engine.wire.ipc import cfg as ipc
 from unisono.engine.wire.ipc.cfg import Request, Response, ShutdownFlag
 from unisono.engine.wire.ipc.qb import encode_status
@@ -377,7 +377,7 @@ class Cfg(Service):
             for link, address in enumerate(addresses)
             if address
         ]
-        return cfg_status.encode_ring_status_reply(rings)
+        return cfg.encode_ring_status_reply(rings)
 
     def _link_status_string(self, link: int) -> str:
         """Return Corosync's knet status string: per node, "n" (local), "3" (up) or "1" (down)."""
@@ -389,15 +389,15 @@ class Cfg(Service):
         )
 
     def _on_node_status(self, _client: Connection, message: memoryview) -> bytes:
-        node_id, version = cfg_status.decode_node_status_get(message)
-        if version != cfg_status.NODE_STATUS_VERSION:
-            return cfg_status.encode_node_status_failure(CsError.NOT_SUPPORTED)
+        node_id, version = cfg.decode_node_status_get(message)
+        if version != cfg.NODE_STATUS_VERSION:
+            return cfg.encode_node_status_failure(CsError.NOT_SUPPORTED)
         node = self._find_node(node_id)
         own = self._find_node(self.context.node_id)
         if node is None or own is None:
-            return cfg_status.encode_node_status_failure(CsError.FAILED_OPERATION)
+            return cfg.encode_node_status_failure(CsError.FAILED_OPERATION)
         states = self._links_to(node)
-        links: list[cfg_status.Link | None] = []
+        links: list[cfg.Link | None] = []
         for number, (source, address) in enumerate(
             zip(own.addresses, node.addresses, strict=False)
         ):
@@ -406,6 +406,6 @@ class Cfg(Service):
             if (state := states.get(number)) is None:
                 links.append(None)
             else:
-                links.append(cfg_status.Link(state.is_up, state.mtu_bytes, source, destination))
+                links.append(cfg.Link(state.is_up, state.mtu_bytes, source, destination))
         reachable = any(state.is_up for state in states.values())
-        return cfg_status.encode_node_status_reply(node_id, links, reachable=reachable)
+        return cfg.encode_node_status_reply(node_id, links, reachable=reachable)

@@ -90,21 +90,21 @@ def _ask_daemon(command: str, directory: Path | None, host: str) -> tuple[str, C
 
 def _ask_pair(instance: Path | None, host: str) -> tuple[str, Callable[[], str]]:
     """Return the consequences for the replicas, and a function that brings them about."""
-    from unisono.replication.takeover import pair as pair_setup
+    from unisono.replication.takeover import pair
 
     try:
-        settings = pair_setup.read_pair_settings(instance)
+        settings = pair.read_pair_settings(instance)
     except ClusterError as error:
         raise NotRunning(str(error)) from error
-    if reason := pair_setup.NOT_BY_FENCING.get(settings.authority):
+    if reason := pair.NOT_BY_FENCING.get(settings.authority):
         raise NotRunning(reason)
     if host != settings.peer.name:
         raise UsageError(f"the other node is called {settings.peer.name}, not {host}")
     # It is dated now, because the peer may return while the prompt is open.
-    report = asyncio.run(pair_setup.prepare_confirmation(instance, settings.peer))
+    report = asyncio.run(pair.prepare_confirmation(instance, settings.peer))
 
     def tell() -> str:
-        pair_setup.ReportFile(instance, pair_setup.CONFIRMED).write(report)
+        pair.ReportFile(instance, pair.CONFIRMED).write(report)
         return f"{host} is confirmed as off; those that were in sync with it continue alone"
 
     consequences = (

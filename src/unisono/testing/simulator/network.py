@@ -18,7 +18,7 @@ from typing import Final, TypeAlias
 
 from unisono._base.ids import MS, NO_NODE, SECOND, NodeId
 from unisono.engine.net.ust.wire import HEADER_BYTES, MAGIC, PacketType
-from unisono.engine.totem import wire as srp
+from unisono.engine.totem import wire
 from unisono.testing.simulator.scheduler import Scheduler
 
 # -- Network ---------------------------------------------------------------------------------------
@@ -42,14 +42,14 @@ Link: TypeAlias = tuple[NodeId, NodeId]
 class DatagramKind(IntEnum):
     """The ring's message types. LEAVE is a join message whose header has no node ID."""
 
-    TOKEN = srp.TYPE_TOKEN
-    MCAST = srp.TYPE_MCAST
-    MERGE = srp.TYPE_MERGE_DETECT
-    JOIN = srp.TYPE_JOIN
-    COMMIT = srp.TYPE_COMMIT
-    CANCEL = srp.TYPE_HOLD_CANCEL
-    RECEIPT = srp.TYPE_ACK
-    SLICE = srp.TYPE_SLICE
+    TOKEN = wire.TYPE_TOKEN
+    MCAST = wire.TYPE_MCAST
+    MERGE = wire.TYPE_MERGE_DETECT
+    JOIN = wire.TYPE_JOIN
+    COMMIT = wire.TYPE_COMMIT
+    CANCEL = wire.TYPE_HOLD_CANCEL
+    RECEIPT = wire.TYPE_ACK
+    SLICE = wire.TYPE_SLICE
     LEAVE = 100
 
 
@@ -131,10 +131,10 @@ Inlet: TypeAlias = Callable[[bytes, NodeId], None]
 
 def kind_of(datagram: bytes) -> DatagramKind | None:
     """Return the ring message type of `datagram`, or None if it is not a ring message."""
-    if len(datagram) < srp.HEADER_LAYOUT.size:
+    if len(datagram) < wire.HEADER_LAYOUT.size:
         return None
-    _, _, number, _, sender, _ = srp.HEADER_LAYOUT.unpack_from(datagram)
-    if number == srp.TYPE_JOIN and sender == NO_NODE:
+    _, _, number, _, sender, _ = wire.HEADER_LAYOUT.unpack_from(datagram)
+    if number == wire.TYPE_JOIN and sender == NO_NODE:
         return DatagramKind.LEAVE
     return _KINDS.get(number)
 

@@ -11,7 +11,7 @@ from typing import Final
 from unisono._base.errors import WireError
 from unisono._base.ids import NO_RING, Buffer, NodeId, RingId, RingSeq
 from unisono.engine.services import ServiceManager
-from unisono.engine.totem import wire as srp
+from unisono.engine.totem import wire
 from unisono.engine.wire.service import votequorum
 from unisono.engine.wire.service.header import GROUP_SERVICES, GROUP_SYNC, ID
 from unisono.testing.simulator import trace
@@ -23,11 +23,11 @@ _TOKEN_FACTS: Final = Struct("<13xIII4xIQ12xi")
 _MCAST_FACTS: Final = Struct("<17xI4xIQ8x")
 """Extracts seq and the ring ID."""
 _COMMIT_FACTS: Final = Struct("<17xIQ12x")
-assert _TOKEN_FACTS.size == srp.TOKEN_LAYOUT.size
-assert _MCAST_FACTS.size == srp.MCAST_LAYOUT.size
-assert _COMMIT_FACTS.size == srp.COMMIT_LAYOUT.size
-_MCAST: Final = bytes((srp.TYPE_MCAST,))
-_SLICE: Final = bytes((srp.TYPE_SLICE,))
+assert _TOKEN_FACTS.size == wire.TOKEN_LAYOUT.size
+assert _MCAST_FACTS.size == wire.MCAST_LAYOUT.size
+assert _COMMIT_FACTS.size == wire.COMMIT_LAYOUT.size
+_MCAST: Final = bytes((wire.TYPE_MCAST,))
+_SLICE: Final = bytes((wire.TYPE_SLICE,))
 UNREPORTED_MAX: Final = 1_024
 _new: Final = tuple.__new__
 """Constructs the most frequent facts in half the time of the NamedTuple constructor."""
@@ -103,7 +103,7 @@ class PacketObserver:
         """Observe a token or commit token that the node sends to its successor."""
         if not self._token_listeners:
             return
-        if datagram[_KIND] == srp.TYPE_TOKEN:
+        if datagram[_KIND] == wire.TYPE_TOKEN:
             seq, token_seq, aru, rep, ring_seq, rtr = _TOKEN_FACTS.unpack_from(datagram)
             ring = self._ring
             if ring.seq != ring_seq or ring.rep != rep:
@@ -119,12 +119,12 @@ class PacketObserver:
             )
             for listener in self._token_listeners:
                 listener(fact)
-        elif datagram[_KIND] == srp.TYPE_COMMIT:
+        elif datagram[_KIND] == wire.TYPE_COMMIT:
             self.identify(RingId(*_COMMIT_FACTS.unpack_from(datagram)))
 
     def sent(self, datagrams: list[bytes]) -> None:
         """Observe datagrams that the node multicasts."""
-        if not self._mcast_sent_listeners or datagrams[0][_KIND] != srp.TYPE_MCAST:
+        if not self._mcast_sent_listeners or datagrams[0][_KIND] != wire.TYPE_MCAST:
             return
         now, process = self._scheduler.now, self.process
         for datagram in datagrams:
@@ -141,7 +141,7 @@ class PacketObserver:
         for carried in _cargo_of(datagram):
             self.read(carried)
         if datagram[_KIND : _KIND + 1] == _SLICE and _is_first_slice(datagram):
-            self.read(datagram[srp.SLICE_LAYOUT.size :])  # the node may come to have all of it
+            self.read(datagram[wire.SLICE_LAYOUT.size :])  # the node may come to have all of it
         if datagram[_KIND : _KIND + 1] == _MCAST and self._mcast_received_listeners:
             self._unreported.append(datagram)
             if len(self._unreported) >= UNREPORTED_MAX:
@@ -153,7 +153,7 @@ class PacketObserver:
         unpack = _MCAST_FACTS.unpack_from
         seqs = []
         for datagram in self._unreported:
-            if len(datagram) >= srp.MCAST_HEADER_BYTES:
+            if len(datagram) >= wire.MCAST_HEADER_BYTES:
                 seq, rep, ring_seq = unpack(datagram)
                 if ring_seq == ring.seq and rep == ring.rep:
                     seqs.append(seq)
@@ -229,18 +229,20 @@ class PacketObserver:
 
 
 def _is_first_slice(datagram: bytes) -> bool:
-    return len(datagram) > srp.SLICE_LAYOUT.size and not srp.SLICE_LAYOUT.unpack_from(datagram)[-2]
+    return (
+        len(datagram) > wire.SLICE_LAYOUT.size and not wire.SLICE_LAYOUT.unpack_from(datagram)[-2]
+    )
 
 
 def _cargo_of(datagram: bytes) -> list[bytes]:
     """Return the messages in a datagram if it is a well-formed token."""
-    if not srp.is_loaded_token(datagram):
+    if not wire.is_loaded_token(datagram):
         return []
     try:
-        token = srp.decode(datagram)
+        token = wire.decode(datagram)
     except WireError:
         return []
-    assert isinstance(token, srp.Token)
+    assert isinstance(token, wire.Token)
     return [bytes(message.datagram) for message in token.cargo]
 
 

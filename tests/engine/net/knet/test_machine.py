@@ -34,7 +34,7 @@ from unisono.engine.net.links.events import (
     Unreachable,
 )
 from unisono.engine.net.links.link_config import LinkConfig
-from unisono.engine.net.ust import wire as ust
+from unisono.engine.net.ust import wire
 from unisono.engine.ring_interface import RingInstalled, SendAll, SendTo
 from unisono.engine.totem.wire import MergeDetect, encode_merge_detect
 
@@ -388,7 +388,7 @@ def test_reload_requests_back_off_under_forged_packets() -> None:
 @in_one_test(
     ("packet", "reason"),
     [
-        (bytes((ust.MAGIC, ust.VERSION << 4)) + bytes(60), "secure-peer"),
+        (bytes((wire.MAGIC, wire.VERSION << 4)) + bytes(60), "secure-peer"),
         (encode_merge_detect(MergeDetect(NodeId(1), RingId(NodeId(1), RingSeq(4)))), "plain-peer"),
         (bytes(range(80)), "crypto-differs"),
         (b"\x01\x01" + bytes(20), ""),

@@ -11,7 +11,7 @@ from typing import Any
 from unittest.mock import patch
 
 from unisono._base.ids import MS, SECOND, NodeId
-from unisono.replication import links as endpoint
+from unisono.replication import links
 from unisono.replication.interfaces import DIRECT_BYTES_MAX
 from unisono.replication.links import MARKER, Links
 from unisono.replication.protocol.configuration import ProcessId
@@ -56,7 +56,7 @@ class Process:
         self.stack.close()
         with (
             patch("asyncio.get_running_loop", lambda: self),
-            patch.object(endpoint, "random_bytes", self.world.random.randbytes),
+            patch.object(links, "random_bytes", self.world.random.randbytes),
         ):
             self.links = Links(
                 deliver=self._deliver,

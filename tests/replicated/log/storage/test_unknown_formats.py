@@ -25,7 +25,6 @@ from unisono._base.errors import StorageError
 from unisono.replication.levels import LEVELS
 from unisono.replication.protocol.storage import Change, Contents, StageChunk, Transaction
 from unisono.replication.storage import backup_file, records
-from unisono.replication.storage import records as database
 from unisono.replication.storage.maintenance import backup, force_new_cluster, read_log, restore
 from unisono.replication.store import open_store
 
@@ -87,7 +86,7 @@ def test_member_needs_no_copy_to_read_a_wal_without_its_index(
 ) -> None:
     model = create_crashed(tmp_path)
     (tmp_path / "main.db-shm").unlink()
-    monkeypatch.delattr(database, "TemporaryDirectory")
+    monkeypatch.delattr(records, "TemporaryDirectory")
     assert load(tmp_path) == model.contents
 
 

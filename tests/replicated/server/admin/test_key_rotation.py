@@ -26,9 +26,9 @@ from unisono.store.client.aio.session import Session
 from unisono.store.client.remote import channel, dial
 from unisono.store.commands import credentials
 from unisono.store.server import keyring as member_keyring
-from unisono.store.server.admin import live as key_rotation
+from unisono.store.server.admin import live
 from unisono.store.server.certificates import NEVER, Authority
-from unisono.store.server.gateway import budget as limits
+from unisono.store.server.gateway import budget
 from unisono.store.wire.permissions import UNRESTRICTED
 
 NEW = KEY[::-1]
@@ -38,10 +38,10 @@ NEW = KEY[::-1]
 def _hurry(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dial, "CREDENTIALS_POLL_SECONDS", 0)
     monkeypatch.setattr(channel, "IDLE_TICKS", 1)
-    monkeypatch.setattr(limits, "REVOCATION_POLL_SECONDS", 0.01)
+    monkeypatch.setattr(budget, "REVOCATION_POLL_SECONDS", 0.01)
     monkeypatch.setattr(member_keyring, "POLL_SECONDS", 0.01)
-    monkeypatch.setattr(key_rotation, "SETTLE_SECONDS", 0)
-    monkeypatch.setattr(key_rotation, "SURVEY_SECONDS", 25)
+    monkeypatch.setattr(live, "SETTLE_SECONDS", 0)
+    monkeypatch.setattr(live, "SURVEY_SECONDS", 25)
 
 
 def put(path: Path, data: bytes) -> Path:

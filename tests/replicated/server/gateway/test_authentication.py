@@ -32,9 +32,7 @@ from unisono.store.client.keeper import Keeper
 from unisono.store.client.remote import dial
 from unisono.store.commands import credentials as command
 from unisono.store.server.certificates import NEVER, Authority
-from unisono.store.server.gateway import budget as limits
-from unisono.store.server.gateway import listeners, server
-from unisono.store.server.gateway import listeners as access
+from unisono.store.server.gateway import budget, listeners, server
 from unisono.store.server.gateway.budget import Budget
 from unisono.store.server.gateway.listeners import Handshakes, _Handshake
 from unisono.store.server.gateway.server import Gateway
@@ -135,7 +133,7 @@ async def test_client_cannot_pose_as_a_member(site: Site) -> None:
 @pytest.mark.long
 async def test_own_context_checks_the_host_name(site: Site) -> None:
     context = tls.load_credentials(site.pem)
-    async with site.serve(tls=access.create_member_context(KEY)):
+    async with site.serve(tls=listeners.create_member_context(KEY)):
         async with site.client(credentials=context) as client:
             await visit(client)
         context.check_hostname = True
@@ -149,7 +147,7 @@ async def test_own_context_checks_the_host_name(site: Site) -> None:
 async def test_revocation_disconnects_and_refuses(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "REVOCATION_POLL_SECONDS", 0.01)
+    monkeypatch.setattr(budget, "REVOCATION_POLL_SECONDS", 0.01)
     async with site.serve() as gateway, site.client() as client:
         await visit(client)
         assert await asyncio.to_thread(site.run, "web", "--revoke") == 0
@@ -164,7 +162,7 @@ async def test_revocation_disconnects_and_refuses(
 async def test_revocation_list_is_still_followed_after_a_lack_of_threads(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "REVOCATION_POLL_SECONDS", 0.01)
+    monkeypatch.setattr(budget, "REVOCATION_POLL_SECONDS", 0.01)
     async with site.serve(), site.client() as client:
         await visit(client)
         with patch("asyncio.to_thread", side_effect=RuntimeError("can't start new thread")) as call:
@@ -205,8 +203,8 @@ async def test_strangers_do_not_lock_out_a_client(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An idle handshake from a quiet address outlasts a flood, and a new client gets through."""
-    monkeypatch.setattr(limits, "HANDSHAKES_MAX", 4)
-    monkeypatch.setattr(limits, "HANDSHAKE_SECONDS_MAX", 3_600)
+    monkeypatch.setattr(budget, "HANDSHAKES_MAX", 4)
+    monkeypatch.setattr(budget, "HANDSHAKE_SECONDS_MAX", 3_600)
 
     def connect(source: str, data: bytes = b"") -> socket.socket:
         stream = socket.create_connection((HOST, site.port), source_address=(source, 0))
@@ -225,7 +223,7 @@ async def test_strangers_do_not_lock_out_a_client(
             assert gateway.counters["dropped_handshakes"] >= 18
             with pytest.raises(BlockingIOError):
                 quiet.recv(1)
-            monkeypatch.setattr(limits, "HANDSHAKE_SECONDS_MAX", 0.001)
+            monkeypatch.setattr(budget, "HANDSHAKE_SECONDS_MAX", 0.001)
             await asyncio.to_thread(connect, f"{LOOP}.73.4")
             await until(lambda: gateway.counters["expired_handshakes"])
 
@@ -272,7 +270,7 @@ async def test_handshakes_of_a_starved_member_are_charged_their_elapsed_time(
     monkeypatch.setattr(f"{Handshakes.__module__}.monotonic", count(step=60).__next__)
     monkeypatch.setattr(Budget, "charge", charge := Mock())
     async with site.serve(), site.client():
-        charge.assert_any_call(limits.HANDSHAKE_CHARGE_SECONDS_MAX)
+        charge.assert_any_call(budget.HANDSHAKE_CHARGE_SECONDS_MAX)
 
 
 async def test_redial_does_not_wait_for_a_thread_to_start(site: Site) -> None:

@@ -20,7 +20,6 @@ from unisono.store.commands import credentials as command
 from unisono.store.server.certificates import NEVER, Authority, read_permissions
 from unisono.store.server.clients import EMBEDDED_NAME, name_certificate
 from unisono.store.server.gateway import connection, listeners, writes
-from unisono.store.server.gateway import connection as reads
 from unisono.store.server.gateway.listeners import UnixAccounts
 from unisono.store.state.operations import Evict
 from unisono.store.wire import tls
@@ -122,7 +121,13 @@ def test_grant_that_would_not_apply_is_refused(users: Any) -> None:
 @pytest.mark.long
 async def test_closed_connections_leave_nothing_behind(site: Site) -> None:
     """They are freed without the garbage collector, which does not know their true size."""
-    kinds = {connection.Connection, reads.Reads, writes.Writes, connection.Stream, tls.TlsStream}
+    kinds = {
+        connection.Connection,
+        connection.Reads,
+        writes.Writes,
+        connection.Stream,
+        tls.TlsStream,
+    }
     path, context = site.local.removeprefix("unix:"), tls.load_credentials(site.pem)
     doors = connections.Doors(path, (HOST, site.port), context)
 

@@ -15,8 +15,7 @@ from unisono._base.errors import WireError
 from unisono.store import limits as _limits
 from unisono.store.limits import COMMANDS_PER_BATCH_MAX
 from unisono.store.server import queries
-from unisono.store.server.gateway import budget as limits
-from unisono.store.server.gateway import writes
+from unisono.store.server.gateway import budget, writes
 from unisono.store.server.gateway.server import Gateway
 from unisono.store.server.queries import Need
 from unisono.store.state import collection_types
@@ -126,11 +125,11 @@ async def test_invalid_messages_end_the_connection(scene: Scene) -> None:
 
 @beside_a_good_client
 async def test_silent_clients_are_disconnected(scene: Scene) -> None:
-    scene.patch.setattr(limits, "IDLE_SECONDS_MAX", 40)
+    scene.patch.setattr(budget, "IDLE_SECONDS_MAX", 40)
     visits = await scene.client.open("visits", Counter)
     rogues = [await Rogue.connect(says_hello=bool(number)) for number in range(3)]
     rogues[1].send(b"\x10\0")
-    for closed, seconds in enumerate((limits.HELLO_SECONDS_MAX + 2, limits.SILENCE_SECONDS_MAX, 5)):
+    for closed, seconds in enumerate((budget.HELLO_SECONDS_MAX + 2, budget.SILENCE_SECONDS_MAX, 5)):
         await visits.get()
         await asyncio.sleep(seconds)
         assert [each.link.is_open for each in rogues] == [each > closed for each in range(3)]
@@ -153,7 +152,7 @@ def test_client_that_does_not_read_is_dropped(limit: str, monkeypatch: pytest.Mo
         await asyncio.sleep(1)
         assert (len(scene.gateway.connections), scene.gateway.counters["slow_clients"]) == (1, 1)
 
-    monkeypatch.setattr(limits, limit, 400_000)
+    monkeypatch.setattr(budget, limit, 400_000)
     run(monkeypatch)
 
 
@@ -176,7 +175,7 @@ async def test_slow_reader_gets_everything_and_delays_nobody(scene: Scene) -> No
 @pytest.mark.long
 @beside_a_good_client
 async def test_unread_pings_take_bounded_memory(scene: Scene) -> None:
-    scene.patch.setattr(limits, "WRITE_BYTES", 100)
+    scene.patch.setattr(budget, "WRITE_BYTES", 100)
     rogue = await Rogue.connect()
     rogue.stop_reading()
     rogue.send(messages.encode_frame(messages.Ping(2**62)) * 12_000)
@@ -201,8 +200,8 @@ def test_costly_commands_get_a_share_of_the_loop(
         for _round in range(20):
             await asyncio.sleep(1)
             assert await time_of(visits.add()) < 0.1
-        rate, burst = getattr(limits, share)
-        in_flight = rogues * limits.REQUESTS_IN_FLIGHT_MAX * 0.05
+        rate, burst = getattr(budget, share)
+        in_flight = rogues * budget.REQUESTS_IN_FLIGHT_MAX * 0.05
         assert 0.9 * 20 * rate < _cpu[0] - before < 1.1 * 20 * rate + burst + in_flight
         assert scene.gateway.counters["throttled_requests"]
 
@@ -263,7 +262,7 @@ async def test_one_identity_cannot_fill_the_session_table(scene: Scene) -> None:
 
 @beside_a_good_client
 async def test_long_polls_are_bounded_per_identity(scene: Scene) -> None:
-    scene.patch.setattr(limits, "IDENTITY_POLL_BYTES_MAX", 11 * limits.POLL_OVERHEAD_BYTES)
+    scene.patch.setattr(budget, "IDENTITY_POLL_BYTES_MAX", 11 * budget.POLL_OVERHEAD_BYTES)
     rogues = [await Rogue.connect() for _ in range(3)]
     for rogue in rogues * 5:
         rogue.read("leases", b"", "ended", rogue.lease)
@@ -273,7 +272,7 @@ async def test_long_polls_are_bounded_per_identity(scene: Scene) -> None:
 
 @beside_a_good_client
 async def test_wait_is_charged_for_each_queue(scene: Scene) -> None:
-    scene.patch.setattr(limits, "IDENTITY_POLL_BYTES_MAX", 11 * limits.POLL_OVERHEAD_BYTES)
+    scene.patch.setattr(budget, "IDENTITY_POLL_BYTES_MAX", 11 * budget.POLL_OVERHEAD_BYTES)
     (await Rogue.connect()).read("Queue", b"jobs", "wait", *(b"%d" % each for each in range(11)))
     await asyncio.sleep(0.1)
     assert scene.gateway.counters["refused_polls"] == 1
@@ -301,7 +300,7 @@ def test_costly_reads_get_a_share_of_the_loop(
                 rogue.read("test", b"visits", method)
             await keep_busy(visits, 2)
         before, seconds = len(rogue.answers), await time_of(keep_busy(visits, 100))
-        rate = getattr(limits, f"{share}_SHARE").rate
+        rate = getattr(budget, f"{share}_SHARE").rate
         assert 0.8 < (len(rogue.answers) - before) * 0.01 / (seconds * rate) < 1.2
 
     handler = queries.Handler(burn if method == "burn" else poll, True, Need.READ)
@@ -326,7 +325,7 @@ async def test_lone_client_is_throttled_only_once_another_is_waiting(scene: Scen
     await visits.add()
     before, last = _cpu[0], send_work()
     seconds = await time_of(keep_busy(visits, 50))
-    assert (_cpu[0] - before) / seconds == pytest.approx(limits.CONNECTION_SHARE.rate, abs=0.15)
+    assert (_cpu[0] - before) / seconds == pytest.approx(budget.CONNECTION_SHARE.rate, abs=0.15)
     assert await time_of(rogue.answer(last)) < 0.7
 
 
@@ -335,7 +334,7 @@ async def test_lone_identity_lets_the_loop_run_between_its_connections(scene: Sc
     rogues = [await Rogue.connect() for _ in range(20)]
     *_, connection = scene.gateway.connections
     await asyncio.sleep(0.1)
-    connection.identity.budget.charge(limits.IDENTITY_SHARE.burst_seconds / 2)
+    connection.identity.budget.charge(budget.IDENTITY_SHARE.burst_seconds / 2)
     readings = [_cpu[0]]
 
     def burn(_query: queries.Query) -> None:
@@ -366,7 +365,7 @@ async def test_backlog_of_short_writes_is_not_free(scene: Scene) -> None:
     for rogue in rogues * 30:
         rogue.burn(0.02)
     await asyncio.sleep(1)
-    assert sum(len(each.answers) for each in rogues) <= 2 * 10 * limits.REQUESTS_IN_FLIGHT_MAX
+    assert sum(len(each.answers) for each in rogues) <= 2 * 10 * budget.REQUESTS_IN_FLIGHT_MAX
 
 
 @beside_a_good_client
@@ -376,7 +375,7 @@ async def test_lone_writer_keeps_to_its_share_of_the_other_members(scene: Scene)
     for _ in range(100):
         rogue.burn(0.05)
     await asyncio.sleep(4)
-    assert 0 < len(rogue.answers) <= 4 * limits.CONNECTION_SHARE.rate / 0.05 + 10
+    assert 0 < len(rogue.answers) <= 4 * budget.CONNECTION_SHARE.rate / 0.05 + 10
 
 
 @beside_a_good_client

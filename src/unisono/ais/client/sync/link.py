@@ -1,4 +1,4 @@
-# Generated from ../aio/notices.py by tools/generate_blocking.py.
+# Generated from ../aio/link.py by tools/generate_blocking.py.
 """A session's connection to the AIS daemon, with reconnection and exactly-once requests.
 
 After a reconnection, open objects and subscriptions are restored before any other request is sent.

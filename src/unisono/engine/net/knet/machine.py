@@ -68,7 +68,7 @@ from unisono.engine.net.links.events import (
 from unisono.engine.net.links.link_config import Compression, LinkConfig
 from unisono.engine.net.links.links import FRAME_UNIT_BYTES
 from unisono.engine.net.links.rejected_packets import Reason, RejectedPackets, classify
-from unisono.engine.net.ust import wire as ust
+from unisono.engine.net.ust import wire
 from unisono.engine.ring_interface import LeaseReceived, LinkStates, SendAll, SendTo
 from unisono.engine.totem.wire import target_of
 from unisono.engine.wire.announcement import decode_announcement, encode_announcement
@@ -85,7 +85,7 @@ if TYPE_CHECKING:
 def classify_for_knet(packet: Buffer) -> Reason:
     """Guess from a packet's first bytes why it was rejected."""
     reason = classify(packet)
-    if reason is Reason.CORRUPT_OR_FORGED and len(packet) >= ust.HEADER_BYTES:
+    if reason is Reason.CORRUPT_OR_FORGED and len(packet) >= wire.HEADER_BYTES:
         return Reason.SECURE_PEER
     if reason is Reason.UNENCRYPTED_PEER:
         return Reason.PLAIN_PEER

@@ -19,7 +19,6 @@ from unisono._base.errors import CommitUnknown, LeaseLost, Unavailable, UnisonoE
 from unisono._base.holds import CLOCK_RATE_RATIO_MAX, GRACE_SHARE_MAX, LEASE_EXPIRED, Hold
 from unisono._os import forks
 from unisono.store.client import fences
-from unisono.store.client import fences as deadlines
 from unisono.store.client.fences import (
     KIND,
     Fence,
@@ -450,7 +449,7 @@ class Lock:
     def _acquire(self, wait: bool, seconds: float | None) -> bool:
         try:
             if seconds:
-                with deadlines.timeout(seconds):
+                with fences.timeout(seconds):
                     is_acquired = self._persist(waits=bool(wait))
             else:
                 is_acquired = self._persist(waits=bool(wait) and seconds is None)
@@ -537,7 +536,7 @@ class Lock:
         claim.hold.poll()
         claim.hold.watchers += 1
         try:
-            if not claim.ended.wait(deadlines.seconds_left()):
+            if not claim.ended.wait(fences.seconds_left()):
                 raise Unavailable(f"timed out while lock {self._name!r} was still held")
         finally:
             claim.hold.watchers -= 1

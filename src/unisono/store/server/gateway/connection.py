@@ -30,7 +30,7 @@ from unisono._os.socket_driver import Socket
 from unisono.replication.admin import describe_call
 from unisono.store.limits import RESULT_BYTES_MAX
 from unisono.store.server.clients import Principal
-from unisono.store.server.gateway import budget as limits
+from unisono.store.server.gateway import budget
 from unisono.store.server.gateway.budget import Budget, Identity
 from unisono.store.server.gateway.host import Host, Peer
 from unisono.store.server.gateway.writes import Writes
@@ -91,7 +91,7 @@ class Reads:
             self.ready.append((read, handler.function, 0, None))
             self._peer.wake()
             return
-        self._peer.identity.add_in_flight(len(read.arguments) + limits.READ_OVERHEAD_BYTES)
+        self._peer.identity.add_in_flight(len(read.arguments) + budget.READ_OVERHEAD_BYTES)
         position = self._writes.finished + self._writes.count
         accepted = read, handler.function, position, self._loop.time()
         if self.batch is None:
@@ -109,7 +109,7 @@ class Reads:
             query.administer(action, read.name if need is Need.ADMIN else None)
 
     def _on_confirmed(self, batch: list[Accepted], unknown: CommitUnknown | None) -> None:
-        size, self.batch = limits.READ_OVERHEAD_BYTES * len(batch), None
+        size, self.batch = budget.READ_OVERHEAD_BYTES * len(batch), None
         for read, _, _, _ in batch:
             size += len(read.arguments)
         self._peer.identity.add_in_flight(-size)
@@ -127,7 +127,7 @@ class Reads:
 
     def answer_ready(self, ends_at: float) -> None:
         """Run handlers until the stopwatch has passed `ends_at`."""
-        while self.ready and self._peer.stream.unsent_bytes <= limits.WRITE_BYTES:
+        while self.ready and self._peer.stream.unsent_bytes <= budget.WRITE_BYTES:
             read, function, _, started_at = self.ready.popleft()
             self.count -= 1
             self.size -= len(read.arguments)
@@ -173,7 +173,7 @@ class Reads:
         self.ready.clear()
         self.woken.clear()
         self._host.fan_out.cancel(self._wake_next, self._peer.identity)
-        for _ in range(min(len(self._open), limits.CANCELS_PER_TURN_MAX)):
+        for _ in range(min(len(self._open), budget.CANCELS_PER_TURN_MAX)):
             if isinstance(task := self._open.popitem()[1], asyncio.Task):
                 task.cancel()
         if self._open:
@@ -183,9 +183,9 @@ class Reads:
 
     def _start_poll(self, read: messages.Read, poll: Coroutine[Any, Any, Any], topics: int) -> None:
         identity = self._peer.identity
-        size = limits.POLL_OVERHEAD_BYTES * topics
-        size += limits.DECODED_BYTES_PER_BYTE * len(read.arguments)
-        if identity.poll_bytes + size > limits.IDENTITY_POLL_BYTES_MAX:
+        size = budget.POLL_OVERHEAD_BYTES * topics
+        size += budget.DECODED_BYTES_PER_BYTE * len(read.arguments)
+        if identity.poll_bytes + size > budget.IDENTITY_POLL_BYTES_MAX:
             poll.close()
             self._host.counters["refused_polls"] += 1
             raise ClusterError(CsError.NO_RESOURCES, f"{identity.name} has too many waiting calls")
@@ -227,7 +227,7 @@ class Reads:
 
     def schedule_wakeups(self) -> None:
         """Ask for a turn if long polls are waiting for one."""
-        if self.woken and self._peer.stream.unsent_bytes <= limits.WRITE_BYTES:
+        if self.woken and self._peer.stream.unsent_bytes <= budget.WRITE_BYTES:
             self._host.fan_out.wait(self._wake_next, self._peer.identity)
 
     def _wake_next(self) -> None:
@@ -363,7 +363,7 @@ class Connection:
         self._loop = asyncio.get_running_loop()
         self._now = self._loop.time
         self._pid = client.pid
-        self._budget = Budget(limits.CONNECTION_SHARE, host.connection_demand)
+        self._budget = Budget(budget.CONNECTION_SHARE, host.connection_demand)
         self._shared = identity.renewal_budget
         """The identity's budget that applies. It changes with the first request for data."""
         self._unbilled, self._bill_at = 0.0, -inf
@@ -403,9 +403,9 @@ class Connection:
     def spend(self, seconds: float) -> None:
         """Record CPU time that is free if no other client is waiting."""
         self._unbilled += seconds
-        if (now := self._now()) < self._bill_at and self._unbilled < limits.UNBILLED_SECONDS_MAX:
+        if (now := self._now()) < self._bill_at and self._unbilled < budget.UNBILLED_SECONDS_MAX:
             return
-        seconds, self._unbilled, self._bill_at = self._unbilled, 0.0, now + limits.BILLING_SECONDS
+        seconds, self._unbilled, self._bill_at = self._unbilled, 0.0, now + budget.BILLING_SECONDS
         if self.identity.is_privileged:
             self.host.member.note_demand()
         else:
@@ -449,14 +449,14 @@ class Connection:
                 if self._has_input:
                     self._handle_frames()
                 if reads.ready:
-                    reads.answer_ready(started_at + limits.TURN_SECONDS)
+                    reads.answer_ready(started_at + budget.TURN_SECONDS)
             if stream.unsent_bytes or self._is_status_due:
                 self._write()
         finally:
             seconds, self._is_serving = stopwatch.stop(started_at), False
         self.spend(seconds)
-        if seconds > limits.STEP_SECONDS_MAX:
-            self.charge(seconds * limits.LONG_TURN_PART)
+        if seconds > budget.STEP_SECONDS_MAX:
+            self.charge(seconds * budget.LONG_TURN_PART)
         if self._has_input or reads.ready or reads.woken or not stream.is_reading:
             self._schedule_rest()
 
@@ -467,7 +467,7 @@ class Connection:
         if not (self._has_input or stream.is_reading):
             stream.set_reading(is_reading=True)
         self.reads.schedule_wakeups()
-        has_answers = self.reads.ready and stream.unsent_bytes <= limits.WRITE_BYTES
+        has_answers = self.reads.ready and stream.unsent_bytes <= budget.WRITE_BYTES
         if self._awaited is None and (has_answers or (self._has_input and self._has_room)):
             self._awaited = self._budget if self._budget.is_contended else self._shared
             if self._awaited.is_exhausted:
@@ -485,10 +485,10 @@ class Connection:
         reads, writes = self.reads, self.writes
         return (
             self.stream.is_open
-            and self.stream.unsent_bytes <= limits.WRITE_BYTES
-            and writes.count < limits.REQUESTS_IN_FLIGHT_MAX
-            and reads.count + writes.renewals < limits.READS_IN_FLIGHT_MAX
-            and reads.size + writes.size < limits.REQUEST_BYTES_IN_FLIGHT_MAX
+            and self.stream.unsent_bytes <= budget.WRITE_BYTES
+            and writes.count < budget.REQUESTS_IN_FLIGHT_MAX
+            and reads.count + writes.renewals < budget.READS_IN_FLIGHT_MAX
+            and reads.size + writes.size < budget.REQUEST_BYTES_IN_FLIGHT_MAX
         )
 
     def _on_disconnected(self) -> None:
@@ -501,7 +501,7 @@ class Connection:
 
     def _handle_frames(self) -> None:
         try:
-            for _ in range(limits.FRAMES_PER_TURN_MAX):
+            for _ in range(budget.FRAMES_PER_TURN_MAX):
                 if (message := self._deferred) is None:
                     if (frame := self.stream.decoder.next()) is None:
                         self._has_input = False
@@ -576,7 +576,7 @@ class Connection:
 
     def send(self, message: messages.FromMember, *, may_serve: bool = True) -> None:
         """Send a message. If it `may_serve`, reads may be answered before it returns."""
-        if self.stream.unsent_bytes <= limits.BACKLOG_BYTES_MAX:
+        if self.stream.unsent_bytes <= budget.BACKLOG_BYTES_MAX:
             self.stream.queue(messages.encode_frame(message))
         if may_serve:
             self.wake()
@@ -596,7 +596,7 @@ class Connection:
 
     def _write(self) -> None:
         stream = self.stream
-        if stream.unsent_bytes > limits.BACKLOG_BYTES_MAX:
+        if stream.unsent_bytes > budget.BACKLOG_BYTES_MAX:
             self.host.counters["slow_clients"] += 1
             self.close("the client has fallen too far behind")
             return
@@ -629,10 +629,10 @@ class Connection:
         if self.identity.is_privileged:
             return inf
         if self.hello is None:
-            return limits.HELLO_SECONDS_MAX
+            return budget.HELLO_SECONDS_MAX
         if self.buffered_bytes:
-            return limits.SILENCE_SECONDS_MAX
-        return limits.IDLE_SECONDS_MAX if self._pid is None else inf
+            return budget.SILENCE_SECONDS_MAX
+        return budget.IDLE_SECONDS_MAX if self._pid is None else inf
 
     def check_liveness(self, seconds: float) -> None:
         """Close the connection if the client has been silent too long. Call it every `seconds`."""

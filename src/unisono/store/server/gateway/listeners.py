@@ -46,7 +46,7 @@ from unisono.replication.driver import LOG
 from unisono.replication.interfaces import FilesLost
 from unisono.store.server.certificates import Authority
 from unisono.store.server.clients import Principal, ServeOptions, name_certificate
-from unisono.store.server.gateway import budget as limits
+from unisono.store.server.gateway import budget
 from unisono.store.server.gateway.budget import Budget, Demand
 from unisono.store.server.gateway.host import Host
 from unisono.store.server.gateway.server import Gateway
@@ -98,7 +98,7 @@ class Handshakes:
         self.choose_context = choose_context
         self.on_authenticated = on_authenticated
         self.counters, self.audit = host.counters, host.member.audit
-        self.budget = Budget(limits.HANDSHAKE_SHARE, Demand(), is_lifo=True)
+        self.budget = Budget(budget.HANDSHAKE_SHARE, Demand(), is_lifo=True)
         self._count_max = count_max
         self._count = 0
         self._by_source: dict[object, dict[_Handshake, None]] = {}
@@ -138,7 +138,7 @@ class _Handshake:
         self._tls: TlsStream | None = None
         """Created when the first bytes arrive, so that an idle peer costs only a descriptor."""
         self._timer = self._loop.call_later(
-            limits.HANDSHAKE_SECONDS_MAX, self.fail, "expired_handshakes"
+            budget.HANDSHAKE_SECONDS_MAX, self.fail, "expired_handshakes"
         )
         self._loop.add_reader(self._descriptor, self._on_ready)
         forks.watch(self)
@@ -198,7 +198,7 @@ class _Handshake:
             tls = self._tls
             owner.on_authenticated(WatchedSocket(tls), tls, self._host)
         # A share of CPU time could be all that a starved process gets, and leave none for the ring.
-        owner.budget.charge(min(monotonic() - started_at, limits.HANDSHAKE_CHARGE_SECONDS_MAX))
+        owner.budget.charge(min(monotonic() - started_at, budget.HANDSHAKE_CHARGE_SECONDS_MAX))
 
 
 def _check_established(stream: socket.socket) -> None:
@@ -447,7 +447,7 @@ class TlsDoor:
             self._on_keys()
         default = revoked_path(source) if isinstance(source, Path) else None
         if file := options.revoked_file or default:
-            path, seconds = _locate(file), limits.REVOCATION_POLL_SECONDS
+            path, seconds = _locate(file), budget.REVOCATION_POLL_SECONDS
             apply = partial(self._on_revoked, path)
             await stack.enter_async_context(follow_file(path, read_revoked, apply, seconds))
 
@@ -534,8 +534,8 @@ def listen(gateway: Gateway, options: ServeOptions) -> AbstractAsyncContextManag
 async def _listen(gateway: Gateway, options: ServeOptions) -> AsyncGenerator[None, None]:
     # Clients must leave enough descriptors for the ring, the store and the application.
     descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    gateway.connections_max = min(limits.CONNECTIONS_MAX, descriptors * 5 // 8)
-    handshakes_max = min(limits.HANDSHAKES_MAX, descriptors // 8)
+    gateway.connections_max = min(budget.CONNECTIONS_MAX, descriptors * 5 // 8)
+    handshakes_max = min(budget.HANDSHAKES_MAX, descriptors // 8)
     targets = {address: parse_address(address) for address in options.addresses}
     async with AsyncExitStack() as stack:
         await _listen_locally(gateway, options, targets, stack)
@@ -585,7 +585,7 @@ class _Accepting:
         self._stream, self._release = stream, release
         stream.listen(socket.SOMAXCONN)
         self.acceptor = Acceptor(
-            stream, on_accept, batch_max=limits.ACCEPTS_PER_TURN_MAX, watches_path=False
+            stream, on_accept, batch_max=budget.ACCEPTS_PER_TURN_MAX, watches_path=False
         )
         self.acceptor.start()
         forks.watch(self)

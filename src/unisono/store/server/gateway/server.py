@@ -23,7 +23,7 @@ from unisono._os.socket_driver import Socket, Watcher
 from unisono._os.wall_clock import wall_time
 from unisono.replication.driver import KeyMissing
 from unisono.store.server.clients import EMBEDDED_NAME, ClientInfo, Principal
-from unisono.store.server.gateway import budget as limits
+from unisono.store.server.gateway import budget
 from unisono.store.server.gateway.budget import Budget, Demand, Identity, find_memory_hogs
 from unisono.store.server.gateway.connection import SEND_FLAGS, Connection
 from unisono.store.server.member import Member
@@ -158,7 +158,7 @@ class Gateway:
         self.is_public = is_public
         """Whether it serves other processes, rather than only the member's own."""
         self.stopwatch = member.stopwatch
-        self.read_buffer = memoryview(bytearray(limits.READ_BYTES))
+        self.read_buffer = memoryview(bytearray(budget.READ_BYTES))
         """Serves all connections, since each read is copied out immediately."""
         self.origin = lease_host.get().identify()
         """The member's own process."""
@@ -167,10 +167,10 @@ class Gateway:
         self.counters: Counter[str] = Counter()
         """How many clients were turned away, throttled or disconnected, by reason."""
         self.connections: dict[Connection, None] = {}
-        self.connections_max = limits.CONNECTIONS_MAX
+        self.connections_max = budget.CONNECTIONS_MAX
         self.connection_demand = member.connection_demand
         self._identity_demand = member.identity_demand
-        self.fan_out = Budget(limits.FAN_OUT_SHARE, self.connection_demand)
+        self.fan_out = Budget(budget.FAN_OUT_SHARE, self.connection_demand)
         self._loop = asyncio.get_running_loop()
         self._identities: dict[str, Identity[Connection]] = {}
         self._own_identity: Identity[Connection] = Identity(
@@ -188,7 +188,7 @@ class Gateway:
         self.is_stopping = True
         self.on_status()
         self._serve_urgent()
-        deadline = self._loop.time() + limits.DRAIN_SECONDS_MAX
+        deadline = self._loop.time() + budget.DRAIN_SECONDS_MAX
         while self.connections and self.member.is_synced and self._loop.time() < deadline:
             await asyncio.sleep(DRAIN_POLL_SECONDS)
             if not any(each.is_busy for each in self.connections):
@@ -265,7 +265,7 @@ class Gateway:
         if len(self.connections) >= self.connections_max:
             self.counters["excess_clients"] += 1
             reason = f"too many clients on this member (maximum {self.connections_max})"
-            if self.connections_max < limits.CONNECTIONS_MAX:
+            if self.connections_max < budget.CONNECTIONS_MAX:
                 reason += ": raise its limit on open files"
             largest = max(self._identities.values(), key=lambda each: len(each.connections))
             if len(largest.connections) <= len(identity.connections) + 1:

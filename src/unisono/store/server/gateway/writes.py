@@ -15,7 +15,7 @@ from unisono._base.errors import (
 )
 from unisono._os.wall_clock import wall_time
 from unisono.store.limits import REMOTE_SESSIONS_MAX
-from unisono.store.server.gateway import budget as limits
+from unisono.store.server.gateway import budget
 from unisono.store.server.gateway.host import Peer
 from unisono.store.server.lease_expiry import Notices
 from unisono.store.server.member import Execution
@@ -101,7 +101,7 @@ class Writes:
         self._table = self._member.catalog.leases
 
     def _count_in_flight(self, count: int, size: int = 0) -> None:
-        size = count * (size + limits.REQUEST_OVERHEAD_BYTES)
+        size = count * (size + budget.REQUEST_OVERHEAD_BYTES)
         self.count += count
         self.size += size
         self.finished += count < 0
@@ -148,7 +148,7 @@ class Writes:
             self._scope,
         )
         self._is_connecting = True
-        peer.identity.budget.charge(limits.SESSION_SECONDS)
+        peer.identity.budget.charge(budget.SESSION_SECONDS)
         self._count_in_flight(1)
         self._member.submit(operation, partial(self._on_connected, request, operation))
 
@@ -220,7 +220,7 @@ class Writes:
     def _on_executed(self, write: messages.Write, lease: int, execution: Execution) -> None:
         seconds = execution.cpu_seconds
         backlog = seconds * self._peer.identity.writes
-        if seconds > limits.STEP_SECONDS_MAX or backlog > limits.BACKLOG_SECONDS_MAX:
+        if seconds > budget.STEP_SECONDS_MAX or backlog > budget.BACKLOG_SECONDS_MAX:
             self._peer.charge(seconds)  # on every member, the ring or any other writer has to wait
         else:
             self._peer.spend(seconds)
