@@ -65,18 +65,18 @@ SPREAD_ACROSS_WORKERS = (
 """Tests that may run on any worker. In other files, tests share addresses and stay on one worker.
 """
 LONGEST = (
-    "tests/interop/fencing_guide/test_guide.py",
+    "tests/interop/fencing/guide/test_guide.py",
     "tests/servers/test_service.py",
     "tests/servers/test_packages.py",
     "tests/upgrade/test_rolling.py",
     "tests/contrib/test_patroni.py",
-    "tests/interop/test_quorum_device_scenarios.py",
-    "tests/interop/test_pacemaker_rounds.py",
-    "tests/interop/test_move.py",
-    "tests/interop/test_fencing_cluster.py",
-    "tests/interop/test_fencing_two_hosts.py",
-    "tests/interop/test_votequorum.py",
-    "tests/interop/test_pacemaker_guests.py",
+    "tests/interop/engine/test_quorum_device_scenarios.py",
+    "tests/interop/engine/test_pacemaker_rounds.py",
+    "tests/interop/engine/test_move.py",
+    "tests/interop/fencing/test_fencing_cluster.py",
+    "tests/interop/fencing/test_fencing_two_hosts.py",
+    "tests/interop/engine/test_votequorum.py",
+    "tests/interop/fencing/test_pacemaker_guests.py",
 )
 """Files that take a minute or more. They start first, so that no worker is idle at the end."""
 GC_THRESHOLD = 20_000
@@ -141,15 +141,15 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 
 @cache
-def _directory_of(path: Path) -> str:
-    """Return the directory of a test file, relative to `tests`."""
-    return str(path.parent.relative_to(TESTS)) if TESTS in path.parents else ""
+def _daemon_directory(path: Path) -> str:
+    """Return the entry of `DAEMON_DIRECTORIES` that contains a test file, or ""."""
+    return next((each for each in DAEMON_DIRECTORIES if TESTS / each in path.parents), "")
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
-        directory = _directory_of(item.path)
+        directory = _daemon_directory(item.path)
         if directory == "interop":
             item.add_marker(pytest.mark.interop)
         marks = {mark.name for mark in item.iter_markers()}

@@ -2,7 +2,8 @@
 
 Usage: python -m tools.generate_everyday_faults_plot [--check]
 
-To measure again, save the output of `python -m tests.interop.everyday_faults --json` as `RESULTS`.
+To measure again, replace `RESULTS` with the output of
+`python -m tests.interop.engine.everyday_faults --json`.
 """
 
 import json
@@ -11,10 +12,10 @@ from collections.abc import Iterator
 from math import ceil
 from typing import Any, Final
 
-from tests.interop.everyday_faults.scoring import TARGETS
+from tests.interop.engine.everyday_faults.scoring import TARGETS
 from tools.pages import ROOT, finish
 
-RESULTS: Final = ROOT / "tests" / "interop" / "everyday_faults" / "results.json"
+RESULTS: Final = ROOT / "tests" / "interop" / "engine" / "everyday_faults" / "results.json"
 FIGURE: Final = ROOT / "docs" / "_static" / "everyday-faults.svg"
 SUMMARY: Final = ROOT / "docs" / "explanation" / "everyday-faults.inc"
 PANEL_WIDTH, HEIGHT = 290, 356

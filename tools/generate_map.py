@@ -71,7 +71,7 @@ This is `await items.set("key", "value")`, from a client of a backup. Paths are 
    {_server/gateway/writes.py Writes._on_executed} sends it, and
    {engine/client/remote/writer.py on_answer} completes the call.
 
-`python -m tests.replicated.write_path --functions` lists everything that runs.
+`python -m tests.store.write_path --functions` lists everything that runs.
 
 ## One host failure
 

@@ -19,7 +19,7 @@ AREAS: Final = {
     "upgrade": r"tests/upgrade/",
     "fencing": r"fencing",
     "ais": r"[/_]ais[/_.]",
-    "store": r"replicat|store|test_pair|two_nodes|contrib/|client/programs",
+    "store": r"replicat|store|test_pair|contrib/|cli/test_(admin|disaster)",
     "ring": r"",
 }
 """A test belongs to the first area whose pattern occurs in the path of its file."""

@@ -9,10 +9,11 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from tests.replicated.conftest import shrink_chunks
-from tests.replicated.recipes import simulated
-from tests.replicated.state import test_batching, test_dictionary, test_fuzzing
-from tests.replicated.store import (
+from tests.simulation.replication.generator import generate_plan
+from tests.simulation.replication.intruders import run_intruder_seed
+from tests.simulation.replication.run import run_seed
+from tests.store.conftest import shrink_chunks
+from tests.store.integration import (
     test_full_disks,
     test_key_faults,
     test_leases,
@@ -23,10 +24,9 @@ from tests.replicated.store import (
     test_slow_members,
     test_survival,
 )
-from tests.replicated.support.workload import disable_direct_channel
-from tests.simulation.replication.generator import generate_plan
-from tests.simulation.replication.intruders import run_intruder_seed
-from tests.simulation.replication.run import run_seed
+from tests.store.recipes import simulated
+from tests.store.state import test_batching, test_dictionary, test_fuzzing
+from tests.store.support.workload import disable_direct_channel
 from tests.testing import test_kv_store
 from tests.testing.simulator.full_stack import run_on_full_stack
 from unisono.testing import Process

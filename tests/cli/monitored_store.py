@@ -6,8 +6,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from tests.cli.member_process import SECONDS_MAX, Member, command, member
-from tests.engine.embedded.cluster import unique_addresses
+from tests.store.commands.member_process import SECONDS_MAX, Member, command, member
+from tests.store.embedded.cluster import unique_addresses
 from unisono import blocking
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.client.fake_daemon import daemon_in_thread
+from tests.engine.client.fake_daemon import daemon_in_thread
 from tests.support import forked
 from tests.support.cases import in_one_test
 from tests.support.interrupts import interrupt_when_idle

@@ -14,7 +14,7 @@ import pytest
 from rich.console import Console, Group
 
 from tests.cli.view_status import healthy, history_of, incident, troubled
-from tests.client.fake_daemon import daemon_in_thread
+from tests.engine.client.fake_daemon import daemon_in_thread
 from tests.support import forked
 from unisono.cli.watch.terminal import render
 

@@ -14,7 +14,7 @@ import pytest
 
 from tests.cli.monitored_store import run_store
 from tests.cli.scrapes import NAMES
-from tests.engine.embedded.cluster import unique_addresses
+from tests.store.embedded.cluster import unique_addresses
 
 ROOT = Path(__file__).resolve().parents[2]
 RULES = ROOT / "packaging" / "prometheus" / "alerts.yml"

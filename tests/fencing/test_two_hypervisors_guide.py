@@ -6,8 +6,8 @@ import re
 import pytest
 
 from tests.acceptance.plugin import area_of
-from tests.interop.fencing_guide import test_guide
-from tests.interop.fencing_guide.page import PAGE, REAL, STAND_INS, TYPED, read_sections
+from tests.interop.fencing.guide import test_guide
+from tests.interop.fencing.guide.page import PAGE, REAL, STAND_INS, TYPED, read_sections
 from tests.support.cases import in_one_test
 
 STEPS_MAX = 12

@@ -14,7 +14,7 @@ from typing import Any, Final
 from uuid import uuid4
 
 from tests.interop.conf import corosync_conf
-from tests.interop.fencing_chaos.host import CommandFailed, Host, wait_until
+from tests.interop.fencing.chaos.host import CommandFailed, Host, wait_until
 from tests.interop.libvirt_host import CONFIGURATION, URI, USERS
 from tests.interop.netns import Network
 from unisono.engine.client.daemon_status import read_status

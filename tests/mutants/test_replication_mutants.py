@@ -8,7 +8,7 @@ from tests.mutants.mutant import Mutant
 from tests.mutants.replication import REPLICATION
 from tests.support import forked
 
-PROTOCOL_TESTS = Path(__file__).parents[1] / "replicated" / "log" / "protocol"
+PROTOCOL_TESTS = Path(__file__).parents[1] / "replication" / "protocol"
 
 
 def run_protocol_tests() -> int:

@@ -5,8 +5,8 @@ from collections.abc import Callable
 import pytest
 
 from tests.mutants.mutant import Mutant
-from tests.replicated.server.gateway import test_gateway as gateway
-from tests.replicated.state import test_requests as requests
+from tests.store.server.gateway import test_gateway as gateway
+from tests.store.state import test_requests as requests
 from unisono.store.server.lease_expiry import LeaseExpiry
 from unisono.store.state.catalog import Catalog
 

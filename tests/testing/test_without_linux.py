@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.client.programs.host import SECONDS_MAX, open_host, wait_for
+from tests.store.programs.host import SECONDS_MAX, open_host, wait_for
 from tests.support import without_linux
 from tests.support.loopback import LOOP
 from unisono import blocking

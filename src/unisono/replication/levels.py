@@ -9,7 +9,7 @@ stays at their level. It must also accept operations of the previous level after
 they may be in flight. Logs keep such operations until a snapshot replaces them, and a replica
 refuses a log with a level that it lacks, so the lowest level should not rise.
 
-tests/replicated/formats records what each level means.
+tests/store/formats records what each level means.
 """
 
 from typing import Final

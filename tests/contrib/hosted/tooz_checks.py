@@ -311,5 +311,5 @@ def test_invalid_option_is_refused() -> None:
 
 @pytest.mark.parametrize("forker", ["python", "c"])
 def test_forked_child_leaves_membership_and_lock_to_parent(url: str, forker: str) -> None:
-    program = "-m", "tests.client.forks.programs", "tooz_coordinator"
+    program = "-m", "tests.system.forks.programs", "tooz_coordinator"
     subprocess.run([sys.executable, *program, forker, url], check=True, timeout=120)

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.base.config.texts import HOST, RESOLVER, conf
+from tests.engine.config.texts import HOST, RESOLVER, conf
 from tests.engine.daemon.conftest import LONG_TIMEOUTS, SECONDS_MAX, SHORT, Ring, run_cli
 from tests.engine.daemon.test_node_secure import SecureRing
 from tests.support import forked

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from tests.base.wire.test_ipc import load
 from tests.engine.services.bus import Bus, Node, cluster, settings
 from tests.engine.services.test_commands import RequestClient, value
+from tests.engine.wire.test_ipc import load
 from tests.support.cases import in_one_test
 from unisono._base.config.directive import ValueType
 from unisono._base.control import Credentials, DumpReport, DumpRequested

@@ -3,7 +3,7 @@
 from dataclasses import replace
 from pathlib import Path
 
-from tests.cli.simulated_daemon import read_keys
+from tests.engine.commands.simulated_daemon import read_keys
 from tests.engine.services.bus import Bus, Node, cluster
 from tests.engine.services.test_cmap import MapClient
 from unisono._base.config.directive import ValueType

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.base.config.hosts import StaticHost, StaticResolver
+from tests.engine.config.hosts import StaticHost, StaticResolver
 from tests.engine.services.bus import Bus, Node
 from tests.engine.services.libvotequorum import DeviceProgram
 from tests.support.cases import one_in

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from tests.base.config.hosts import StaticHost
-from tests.base.config.texts import conf, errors_of, node, read
+from tests.engine.config.hosts import StaticHost
+from tests.engine.config.texts import conf, errors_of, node, read
 from tests.engine.services.bus import Bus, Node
 from tests.engine.services.libvotequorum import VotequorumClient
 from tests.engine.services.quorum_world import World, partitions

@@ -4,9 +4,9 @@ import json
 from collections.abc import Iterator
 from dataclasses import replace
 
-from tests.base.wire.test_ipc import VECTORS, load
 from tests.engine.services.bus import Bus, Node, cluster, settings
 from tests.engine.services.libvotequorum import DeviceProgram, VotequorumClient
+from tests.engine.wire.test_ipc import VECTORS, load
 from tests.support.cases import in_one_test
 from unisono._base.config.directive import ValueType
 from unisono._base.control import Credentials

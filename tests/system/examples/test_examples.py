@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.client.fake_daemon import FakeDaemon, daemon_in_thread
+from tests.engine.client.fake_daemon import FakeDaemon, daemon_in_thread
 from tests.support import forked
 from tests.system.examples.program import EXAMPLES, SECONDS_MAX, Program
 

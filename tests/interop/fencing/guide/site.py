@@ -1,0 +1,231 @@
+"""The machines of the guide to two hypervisors, as they are before its first step.
+
+The VMs have no operating system. Their commands run in namespaces beside them, where web1 is a
+Pacemaker cluster of one node. The BMCs are OpenIPMI's simulator. They record what they are told to
+do, and the test itself cuts and restores the power.
+"""
+
+import shlex
+import sys
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import Final
+from uuid import uuid4
+
+from tests.interop.fencing.chaos.evidence import FIRMWARE, MEMORY_MIB, Process, processes_on
+from tests.interop.fencing.chaos.host import Host
+from tests.interop.fencing.chaos.managers import DOMAIN, QEMU
+from tests.interop.fencing.guide.page import PLACES, REWRITES, Block, Command
+from tests.interop.fencing.test_fencing_how_to import matches_documented
+from tests.interop.libvirt_host import CONFIGURATION, USERS
+from tests.interop.netns import Network, run
+from tests.interop.two_hypervisors import BIN, BMC, BMC_COMMANDS, shell, write
+
+ROOT: Final = Path(__file__).parents[4]
+ADDRESSES: Final = {"kvm1": 1, "kvm2": 2, "web1": 11, "web2": 12, "bmcs": 100}
+"""The last byte of each machine's address."""
+MACHINES_MAX: Final = len(ADDRESSES) + 2
+"""A reinstalled host and a rebuilt VM are new machines."""
+_NAMES: Final = "127.0.0.1 localhost\n" + "".join(
+    f"192.0.2.{byte} {name}.example.org {name}\n" for name, byte in ADDRESSES.items()
+)
+_INSTALL_SYSTEM: Final = """
+set -e
+hostname {name}.example.org
+ip link set eth0 down
+ip link set eth0 name br0 address 02:00:00:00:00:{byte:02x} up
+ip address flush dev br0
+ip address add 192.0.2.{byte}/24 dev br0
+ip route add default dev br0
+mkdir /run/usr /run/usr-work
+mount -t overlay lab -o lowerdir=/usr,upperdir=/run/usr,workdir=/run/usr-work /usr
+mount -t tmpfs lab /sys/fs/cgroup  # Corosync would move itself to the real root group
+mount --bind {logs} /var/log
+rm -rf /etc/systemd/system /etc/fence_virt.conf /etc/machine-id /lib/systemd/system/dbus.service
+mkdir -p /etc/systemd/system/multi-user.target.wants
+echo {identity} >/etc/machine-id
+{{ echo '#!{python} -IS'; cat {systemctl}; }} >/usr/bin/systemctl
+chmod 755 /usr/bin/systemctl
+"""
+_LIBVIRT_UNITS: Final = {
+    "libvirtd": "Type=notify\nExecStart=libvirtd --listen\n",
+    "libvirt-guests": "After=libvirtd.service\n"
+    "ExecStop=sh -c 'for vm in $(virsh list --name); do virsh destroy $vm; done'\n",
+}
+"""Debian has these in libvirt-daemon-system, which would reconfigure the machine of the tests."""
+_UNPACK: Final = {
+    "./unisono_*.deb": f"""
+        ln -sf {BIN}/unisono* /usr/bin
+        cp -r {ROOT}/packaging/systemd/unisono*.service /lib/systemd/system""",
+    "pacemaker": """
+        mkdir -p /etc/corosync/uidgid.d /var/log/corosync
+        install -d -o hacluster -g haclient /var/log/pacemaker /var/lib/pacemaker
+        cd /var/lib/pacemaker; install -d -o hacluster -g haclient blackbox cib cores pengine
+        cat >/etc/corosync/corosync.conf <<END
+totem {
+version: 2
+cluster_name: debian
+}
+quorum {
+provider: corosync_votequorum
+}
+nodelist {
+node {
+name: node1
+nodeid: 1
+ring0_addr: 127.0.0.1
+}
+}
+END
+        systemctl enable --now corosync pacemaker""",
+    "pcs": """
+        mkdir -p -m 700 /var/lib/pcsd /var/log/pcsd
+        echo PCSD_WORKER_COUNT=1 >>/etc/default/pcsd
+        systemctl enable --now pcsd""",
+    **dict.fromkeys(("python3-libvirt", "fence-agents-ipmilan", "fence-virt", "rsync"), ""),
+}
+"""What installing each package does, apart from providing programs that this machine has."""
+_CHASSIS: Final = """case "$2 $3" in
+"set power") echo $4 >$1; echo $1 >>/run/switched ;;
+get*) echo $3:$(cat $1) ;;
+esac"""
+
+
+class Site:
+    def __init__(self, directory: Path, stack: ExitStack) -> None:
+        """Create the machines, which log to `directory`. `stack` removes them."""
+        self._directory = directory
+        self._stack = stack
+        self._network = stack.enter_context(closing(Network(MACHINES_MAX)))
+        self._unused = iter(self._network.numbers)
+        self.machines: dict[str, Host] = {}
+        (directory / "firmware").write_bytes(FIRMWARE)
+        for name in ADDRESSES:
+            self.install_system(name)
+        self.start_bmc("kvm1")
+        self.start_bmc("kvm2")
+        self.shell("web1", _UNPACK["pacemaker"].replace("node1", "web1"))
+
+    def shell(self, name: str, script: str) -> str:
+        """Run a script on a machine and return its output, or raise CommandFailed."""
+        return shell(self.machines[name], script)
+
+    # -- Machines ----------------------------------------------------------------------------------
+
+    def install_system(self, name: str) -> None:
+        """Create and boot a machine with a fresh disk, which has libvirt if it is a host."""
+        if name in self.machines:
+            self.cut_power(name)
+        number = next(self._unused)
+        namespace, logs = self._network.host(number), self._directory / f"{name}-{number}"
+        logs.mkdir()
+        machine = self.machines[name] = Host(number, namespace, self._directory, {})
+        self._stack.callback(machine.power_off)
+        script = _INSTALL_SYSTEM.format(
+            name=name, byte=ADDRESSES[name], logs=logs, identity=uuid4().hex,
+            python=sys.executable, systemctl=Path(__file__).with_name("systemctl.py"),
+        )  # fmt: skip
+        run(namespace.command("sh", "-c", script))
+        machine.disk("/etc/hosts").write_text(_NAMES)
+        self.boot(name)
+        if name in PLACES["hosts"]:
+            self._install_libvirt(machine)
+
+    def _install_libvirt(self, host: Host) -> None:
+        for file, text in CONFIGURATION.items():
+            identity = f'host_uuid = "{uuid4()}"\n' if file == "libvirtd.conf" else ""
+            write(host, f"/etc/libvirt/{file}", text + identity)
+        for file, line in USERS.items():
+            write(host, f"/etc/{file}", Path("/etc", file).read_text() + line)
+        for unit, text in _LIBVIRT_UNITS.items():
+            write(host, f"/usr/lib/systemd/system/{unit}.service", text)
+        shell(host, "systemctl enable --now libvirtd libvirt-guests")
+
+    def boot(self, name: str) -> None:
+        machine = self.machines[name]
+        self._network.switch.ip(f"link set port{machine.number} up")
+        machine.power_on()
+        self.shell(name, "chmod 1777 /dev/shm; mkdir /run/lock; systemctl boot")
+
+    def cut_power(self, *names: str) -> None:
+        for name in names:
+            # The network namespace outlives the processes, and would go on answering.
+            self._network.switch.ip(f"link set port{self.machines[name].number} down")
+        for name in names:
+            self.machines[name].power_off()
+
+    def start_bmc(self, name: str) -> None:
+        n, bmcs = ADDRESSES[name], self.machines["bmcs"]
+        write(bmcs, "/run/chassis", _CHASSIS)
+        write(bmcs, "/run/commands", BMC_COMMANDS)
+        write(bmcs, f"/run/bmc{n}", BMC.format(n).replace("10.77.0.", "192.0.2."))
+        shell(bmcs, f"echo 1 >/run/power{n}; touch /run/switched")
+        self.connect_bmc(name)
+        argv = ("ipmi_sim", "-n", "-c", f"/run/bmc{n}", "-f", "/run/commands", "-s", "/run")
+        bmcs.spawn("bmc", argv)
+
+    def connect_bmc(self, name: str) -> None:
+        self.shell("bmcs", f"ip address add 192.0.2.10{ADDRESSES[name]}/24 dev br0")
+
+    def disconnect_bmc(self, name: str) -> None:
+        self.shell("bmcs", f"ip address delete 192.0.2.10{ADDRESSES[name]}/24 dev br0")
+
+    def take_fenced_hosts(self) -> set[str]:
+        """Return the hosts whose BMCs have been told to switch the power since the last call."""
+        switched = self.shell("bmcs", "cat /run/switched; : >/run/switched")
+        return {f"kvm{file[-1]}" for file in switched.split()}
+
+    # -- VMs ---------------------------------------------------------------------------------------
+
+    def define(self, vm: str, *hosts: str) -> None:
+        """Define a VM with a new UUID."""
+        firmware, file = self._directory / "firmware", self._directory / f"{vm}.xml"
+        file.write_text(
+            DOMAIN.format(name=vm, uuid=uuid4(), memory=MEMORY_MIB, firmware=firmware, qemu=QEMU)
+        )
+        for host in hosts:
+            self.shell(host, f"virsh define {file}")
+
+    def processes(self) -> dict[tuple[str, str], tuple[int, int, int]]:
+        """Return the identity of each QEMU process by VM and host, without asking any daemon."""
+        found: dict[tuple[str, str], Process] = {
+            (process.name, host): process
+            for host in PLACES["hosts"]
+            for process in processes_on(self.machines[host])
+        }
+        return {key: process.identity for key, process in found.items()}
+
+    # -- The guide's commands ----------------------------------------------------------------------
+
+    def follow(self, block: Block) -> None:
+        """Run commands, which must succeed and print what the guide shows."""
+        for command in block:
+            for name in PLACES[command.place]:
+                print(f"[{name}]# {command.line}")
+                output = self._execute(name, command)
+                print(output)
+                shown = command.output.strip()
+                assert not shown or matches_documented(shown, output), command
+
+    def _execute(self, name: str, command: Command) -> str:
+        match command.line.split():
+            case ["apt", "install", *packages]:
+                return "".join(self.shell(name, _UNPACK[package]) for package in packages)
+            case ["rsync", "-aR", *paths, destination] if destination.endswith(":/"):
+                source, target = self.machines[name], self.machines[destination[:-2]]
+                copy = 'cd "$0"; target=$1; shift; cp -a --parents "$@" "$target"'
+                roots = str(source.disk("/")), str(target.disk("/"))
+                return run(["sh", "-ec", copy, *roots, *(path.lstrip("/") for path in paths)])
+            case ["reboot" | "poweroff"]:
+                output = self.shell(name, "systemctl shutdown")
+                self.cut_power(name)
+                return output
+            case ["apt" | "rsync" | "reboot" | "poweroff", *_]:
+                raise AssertionError(f"no stand-in for: {command.line}")
+            case _:
+                line = command.line
+        for documented, actual in REWRITES.items():
+            line = line.replace(documented, actual)
+        if command.typed == "yes\n":  # such questions are asked only on a terminal
+            line = f"script -qec {shlex.quote(line)} /dev/null"
+        return self.shell(name, f"printf %s {shlex.quote(command.typed)} | {line}")

@@ -1,0 +1,102 @@
+"""The requests and wake-ups that common workloads take."""
+
+import asyncio
+import sys
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from types import FrameType
+from typing import Any
+from unittest.mock import Mock
+
+from tests.store.client.test_calls import Site, simulated
+from unisono import Queue, blocking
+from unisono.store.server.gateway.server import open_pipe
+from unisono.store.wire import messages
+
+
+@simulated
+async def test_concurrent_jobs_share_writes(site: Site) -> None:
+    jobs = await site.client.open("jobs", Queue[int])
+
+    async def work() -> None:
+        for number in range(3):
+            await jobs.put(number)
+            async with jobs.reserve():
+                pass
+
+    await asyncio.gather(*(work() for _ in range(100)))
+    assert site.count(messages.Write) <= 45
+    assert not site.count(messages.Read)
+
+
+@simulated
+async def test_hand_over_takes_one_write_and_one_read(site: Site) -> None:
+    async def work() -> None:
+        async with site.client.lock("report"):
+            pass
+
+    site.seen.clear()
+    await asyncio.gather(*(work() for _ in range(20)))
+    assert (site.count(messages.Write), site.count(messages.Read)) == (2 + 20, 19)
+
+
+@simulated
+async def test_lone_release_is_sent_without_yielding(site: Site) -> None:
+    await (lock := site.client.lock("report")).acquire()
+    waiting = asyncio.create_task(site.client.lock("report").acquire())
+    await asyncio.sleep(0.1)
+    lock.release()
+    assert site.client._session.core.writer.sent
+    assert await waiting
+
+
+def test_round_trip_within_a_loop_takes_one_callback() -> None:
+    loop = Mock(is_closed=lambda: False)
+    (member, client), buffer = open_pipe(loop), bytearray(2)
+    client.watch_readable(lambda: client.recv_into(memoryview(buffer)))
+    member.watch_readable(
+        lambda: member.recv_into(memoryview(buffer)) and member.sendmsg([buffer.upper()], (), 0)
+    )
+    for call in loop.call_soon.call_args_list:
+        call.args[0]()
+    loop.reset_mock()
+    client.sendmsg([b"hi"], (), 0)
+    loop.call_soon.call_args.args[0]()
+    assert (bytes(buffer), loop.call_soon.call_count) == (b"HI", 1)
+
+
+@simulated
+async def test_uncontended_lock_takes_two_writes(site: Site) -> None:
+    site.seen.clear()
+    async with site.client.lock("report"):
+        assert len(site.seen) == 1
+    assert [type(message) for _, message in site.seen] == [messages.Write] * 2
+
+
+def trace_calls(call: Callable[[], object]) -> list[str]:
+    """Return the Python functions and the socket operations that the calling thread runs."""
+    names: list[str] = []
+
+    def record(frame: FrameType, event: str, function: Any) -> None:
+        if event == "call":
+            names.append(frame.f_code.co_name)
+        elif event == "c_call" and function.__name__.startswith(("send", "recv")):
+            names.append(function.__qualname__)
+
+    sys.setprofile(record)
+    try:
+        call()
+    finally:
+        sys.setprofile(None)
+    return names
+
+
+def test_blocking_call_sends_and_receives_once(tmp_path: Path) -> None:
+    """The cheapest of several calls is one during which no timer was due."""
+    with blocking.embedded("costs", data_dir=tmp_path) as cluster:
+        items = cluster.open("items", blocking.Dict)
+        for call in (partial(items.set, "a", "b"), partial(items.get, "a")):
+            names = min((trace_calls(call) for _ in range(20)), key=len)
+            assert [each for each in names if "." in each] == ["socket.send", "socket.recv_into"]
+            assert len(names) <= 2 + 45

@@ -1,0 +1,147 @@
+"""Tests of `unisono data get`, `set`, `delete` and `watch`."""
+
+import io
+import json
+import shlex
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
+from decimal import Decimal
+from pathlib import Path
+from typing import TypeAlias
+
+import pytest
+
+import unisono
+from tests.store.commands.member_process import Member, member
+from unisono import blocking
+from unisono.blocking import Dict
+from unisono.store.commands.data import dead_letters, delete, get, watch
+from unisono.store.commands.data import set as set_key
+from unisono.store.commands.member import ready
+
+Run: TypeAlias = Callable[[str], tuple[int, str]]
+COMMANDS = {"get": get, "set": set_key, "delete": delete, "watch": watch, "ready": ready}
+COMMANDS["dead-letters"] = dead_letters
+PAGE = Path(__file__).resolve().parents[3] / "docs" / "how-to" / "run-a-member.md"
+
+
+@pytest.fixture(scope="module")
+def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Member]:
+    with member("--serve", f"unix:{tmp_path_factory.mktemp('keys')}/member.sock") as running:
+        yield running
+
+
+@pytest.fixture
+def run(
+    running: Member, capsysbinary: pytest.CaptureFixture[bytes], monkeypatch: pytest.MonkeyPatch
+) -> Run:
+    """Return a function that runs a command line, and returns its exit status and output."""
+    monkeypatch.setenv("UNISONO_URL", running.address)
+
+    def run(line: str) -> tuple[int, str]:
+        name, *arguments = shlex.split(line)
+        status = COMMANDS[name].run(["--timeout", "60", *arguments])
+        return status, capsysbinary.readouterr().out.decode(errors="surrogateescape")
+
+    return run
+
+
+def test_documented_session(run: Run) -> None:
+    session = PAGE.read_text().partition("## Read and write from the shell")[2].split("```")[1]
+    steps = session.split("$ unisono data ")[1:]
+    assert len(steps) > 3
+    for line, _, output in (step.partition("\n") for step in steps):
+        assert run(line) == (0, output)
+
+
+@pytest.mark.long
+def test_revisions_make_writes_conditional(run: Run) -> None:
+    revision = json.loads(run("set cas a 1 --revision 0 --json")[1])["revision"]
+    assert run("set cas a 2 --revision 0") == (1, "")
+    assert run(f"set cas a 3 --revision {revision}") == (0, "")
+    assert run(f"delete cas a --revision {revision}") == (1, "")
+    entry = json.loads(run("get cas a --json")[1])
+    assert (entry["value"], entry["created"]) == ("3", revision)
+    assert run(f"delete cas a --revision {entry['revision']}") == (0, "")
+    assert run("get cas a") == (1, "")
+
+
+def test_prefixes_select_the_same_keys_for_all_commands(run: Run) -> None:
+    for key in ("jobs/b", "jobs", "jobs/a", "old/jobs/c"):
+        run(f"set tree {key} 'x\ty'")
+    assert run("get tree jobs/ --prefix") == (0, 'jobs/a\t"x\\ty"\njobs/b\t"x\\ty"\n')
+    assert run("delete tree jobs/ --prefix --json") == (0, '{"deleted": 2}\n')
+    listing = json.loads(run("get tree --json")[1])
+    assert [each["key"] for each in listing["entries"]] == ["jobs", "old/jobs/c"]
+    lines = run("watch tree jobs/ --prefix --after 0 --count 4")[1].splitlines()
+    assert [line.split()[1] for line in lines] == ["put", "put", "delete", "delete"]
+    assert json.loads(run("watch tree jobs --after 0 --count 1 --json")[1])["key"] == "jobs"
+
+
+def test_watch_reports_an_expiry(run: Run) -> None:
+    revision = json.loads(run("set short a 1 --ttl 0.01 --json")[1])["revision"]
+    assert run(f"watch short a --after {revision} --count 1") == (0, f"{revision + 1}\texpire\ta\n")
+    assert run("watch short a --after 2 --count 1") == (3, "")
+
+
+def test_values_that_json_lacks_are_tagged(run: Run) -> None:
+    with blocking.connect() as client:
+        client.open("typed", Dict).set("a", [datetime(2030, 1, 2, tzinfo=UTC), Decimal("1.10")])
+    expected = [{"$datetime": "2030-01-02T00:00:00+00:00"}, {"$decimal": "1.10"}]
+    assert json.loads(run("get typed a")[1]) == expected
+
+
+def test_bytes_pass_through_unchanged(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"\xff\0\n")))
+    assert run("set files a - --type bytes") == (0, "")
+    assert run("get files a") == (0, "\udcff\0\n")
+    with pytest.raises(SystemExit, match="2"):
+        run("set files a '{' --type json")
+
+
+def test_reading_creates_no_dict(run: Run) -> None:
+    assert [*map(run, ("get absent", "get absent a", "delete absent a"))] == [
+        (0, ""),
+        (1, ""),
+        (1, ""),
+    ]
+    with blocking.connect() as cluster:
+        assert cluster.open("absent", blocking.Counter).add() == 1
+
+
+def test_watch_finishes_the_last_revision(run: Run) -> None:
+    with blocking.connect() as cluster:
+        cluster.open("pair", Dict).update({"host": "db2", "port": 5433})
+    run("set pair end 0")
+    lines = run("watch pair --after 0 --count 1")[1].splitlines()
+    assert [line.split()[2] for line in lines] == ["host", "port"]
+
+
+@pytest.mark.long
+def test_timeout_tells_whether_the_change_was_sent(
+    run: Run, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    assert run(f"set frozen a 1 --url unix:{tmp_path}/absent --timeout 0.1") == (69, "")
+
+    async def time_out(*_arguments: object, **_options: object) -> None:
+        raise unisono.CommitUnknown("timed out")
+
+    monkeypatch.setattr(unisono.Dict, "set", time_out)
+    assert run("set frozen a 1") == (75, "")
+
+
+def test_dead_letters_are_listed_retried_and_purged(run: Run, running: Member) -> None:
+    with blocking.connect(running.address, timeout=60) as cluster:
+        jobs = cluster.open("mail", blocking.Queue)
+        first, second, healthy = (jobs.put(each, attempts=1) for each in "abc")
+        for _ in range(2):
+            with pytest.raises(OSError, match="down"), jobs.reserve():
+                raise OSError("down")
+        while jobs.count() > 1:
+            pass
+        assert run(f"dead-letters list mail {first}") == (0, f"{first}\t1\tOSError: down\ta\n")
+        assert run(f"dead-letters purge mail {first} {healthy}") == (1, "")
+        assert run(f"dead-letters retry mail {first}") == (0, "Dead letters retried: 1\n")
+        assert json.loads(run("dead-letters list mail --json")[1])["id"] == second
+        assert json.loads(run("dead-letters purge mail --json")[1]) == {"purged": 1}
+        assert (jobs.count(), [*jobs.failed()]) == (2, [])

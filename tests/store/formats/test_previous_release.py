@@ -1,0 +1,70 @@
+"""The files of release 0.3.0 are refused by version, and not one byte of them changes.
+
+`golden/files-0.3.0.xz` has a backup and the data directory of a running member, as that release
+wrote them. tests/upgrade also runs its members, daemons and clients.
+"""
+
+import lzma
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from msgspec import msgpack
+
+from tests.store.formats.recorder import GOLDEN
+from tests.support.file_tree import read_tree
+from unisono import StorageError, admin
+from unisono.cli.admin import command
+from unisono.testing import Cluster
+
+
+@pytest.fixture
+def root(tmp_path: Path) -> Iterator[Path]:
+    """Provide a directory with `data` and `backup`, which the test must leave as it is."""
+    files = msgpack.decode(lzma.decompress((GOLDEN / "files-0.3.0.xz").read_bytes()))
+    (tmp_path / "backup").write_bytes(files.pop("backup"))
+    (tmp_path / "data").mkdir(mode=0o700)
+    for name, data in files.items():
+        (tmp_path / "data" / name).write_bytes(data)
+    before = read_tree(tmp_path)
+    yield tmp_path
+    assert read_tree(tmp_path) == before
+
+
+def test_member_refuses_the_directory(root: Path) -> None:
+    cluster = Cluster(1)
+
+    async def main() -> None:
+        with pytest.raises(StorageError, match=r"^version mismatch: .* storage format level 3,"):
+            async with cluster.member(1, data_dir=root / "data") as member:
+                await member.ready()
+
+    cluster.run(main())
+
+
+def test_library_refuses_the_backup(root: Path) -> None:
+    with pytest.raises(StorageError, match=r"^version mismatch: .* storage format level 2,"):
+        admin.restore_backup(root / "backup", root / "restored")
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "status data",
+        "verify data",
+        "verify backup",
+        "show data dict",
+        "show backup dict",
+        "backup data copy",
+        "restore --yes backup restored",
+        "force-new-cluster --yes data",
+        "force-new-cluster --yes --salvage data",
+    ],
+)
+def test_command_prints_one_refusal(
+    root: Path, line: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.chdir(root)
+    assert command.run(line.split()) == 1
+    (error,) = capsys.readouterr().err.splitlines()
+    assert error.startswith("unisono admin: version mismatch: ")

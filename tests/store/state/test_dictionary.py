@@ -1,0 +1,258 @@
+"""Compare `Dict` with a simple model, one log entry at a time."""
+
+from collections.abc import Callable
+from functools import partial
+from random import Random
+from typing import Any
+
+import pytest
+
+from tests.store.support.lab import NAME, Requests, list_events, restore
+from unisono.store.state import dictionary, tables, timers
+from unisono.store.state.catalog import Catalog
+from unisono.store.state.dictionary import DictState
+from unisono.store.state.operations import Tick
+from unisono.store.state.timers import Timers
+from unisono.store.wire.keys import HEADER, encode_key
+from unisono.store.wire.plain_values import decode, encode
+
+KEYS = ["a", "a/1", "a/2", "a0", "b", "b/1", encode_key(7), encode_key((1, "x"))]
+TTL_MS = 100
+STEPS = 80
+
+
+class Model:
+    """A dictionary of `[value, revision, created, lease]`, without indexes or bounds."""
+
+    def __init__(self) -> None:
+        self.items: dict[Any, list[Any]] = {}
+        self.revision = 1
+        self.events: list[tuple[str, Any, Any, int]] = []
+        self.keys_max: int | None = None
+        self.evicts = False
+        self.timers: dict[Any, int | None] = {}
+        """When each key was first seen by a tick."""
+        self.leases: set[int] = set()
+
+    def revision_of(self, key: Any) -> int:
+        return int(self.items[key][1]) if key in self.items else 0
+
+    def set_expiry(self, key: Any, ttl_ms: int | None, lease: int | None) -> None:
+        self.timers.pop(key, None)
+        self.items[key][3] = lease
+        if ttl_ms == TTL_MS:
+            self.timers[key] = None
+
+    def promote(self, key: Any) -> None:
+        if self.evicts and key in self.items:
+            self.items[key][2] = self.revision
+
+    def write(self, puts: dict[Any, Any], expiries: dict[Any, Any], deletes: list[Any]) -> Any:
+        if any(lease and lease not in self.leases for _, lease in expiries.values()):
+            return "LeaseLost"
+        deletes = [key for key in deletes if key in self.items]
+        count = len({*self.items, *puts}) - len(deletes)
+        if self.keys_max is not None and puts:
+            excess = count - max(self.keys_max, len(self.items))
+            if (len(puts) > self.keys_max) if self.evicts else excess > 0:
+                return "QuotaExceeded"
+            others = [key for key in self.items if key not in puts and key not in deletes]
+            others.sort(key=lambda key: (self.items[key][2], KEYS.index(key)))
+            deletes += others[: max(excess, 0)]
+        self.remove(deletes, "delete", is_change=bool(puts))
+        for key, value in puts.items():
+            self.items.setdefault(key, [0, 0, self.revision, None])[:2] = value, self.revision
+            self.events.append(("put", key, value, self.revision))
+            self.promote(key)
+            if key in expiries:
+                self.set_expiry(key, *expiries[key])
+        return self.revision
+
+    def remove(self, keys: list[Any], kind: str, *, is_change: bool = False) -> None:
+        self.revision += bool(keys) or is_change
+        for key in keys:
+            self.set_expiry(key, None, None)
+            del self.items[key]
+            self.events.append((kind, key, None, self.revision))
+
+    def end_lease(self, lease: int) -> None:
+        self.leases.remove(lease)
+        self.remove([key for key, item in self.items.items() if item[3] == lease], "expire")
+
+    def tick(self, now: int) -> None:
+        due = [key for key, at in self.timers.items() if at and now > at + TTL_MS]
+        self.timers = {key: at or now for key, at in self.timers.items()}
+        self.remove(due, "expire")
+
+
+class Comparison:
+    """Applies random operations to the model and to two replicas, one of which gets replaced."""
+
+    def __init__(self, random: Random) -> None:
+        self.random, self.model, self.log = random, Model(), Requests(2)
+        self.leases = [999]
+        self.now = 0
+
+    def call(self, *calls: tuple[Any, ...]) -> Any:
+        return self.log.call(*calls)[0]
+
+    def sample(self, count_max: int) -> list[Any]:
+        return self.random.sample(KEYS, self.random.randint(0, count_max))
+
+    def set_many(self) -> None:
+        puts = [(self.random.choice(KEYS), self.random.randint(0, 999)) for _ in range(3)]
+        self.call(*(("put", key, encode(value)) for key, value in puts))
+        for key, value in puts:
+            self.model.write({key: value}, {}, [])
+
+    def transact(self) -> None:
+        random, model = self.random, self.model
+        required = {key: model.revision_of(key) - (random.random() < 0.2) for key in self.sample(1)}
+        puts = {key: "x" * random.randint(0, 9) for key in self.sample(3)}
+        options = [[TTL_MS, None], [-1, None], [None, random.choice(self.leases[-2:])]]
+        expiries = {key: random.choice(options) for key in puts if random.random() < 0.6}
+        deletes = [key for key in self.sample(1) if key not in puts]
+        encoded = {key: encode(value) for key, value in puts.items()}
+        result = self.call(("transaction", required, encoded, expiries, dict.fromkeys(deletes)))
+        is_met = all(model.revision_of(key) == each for key, each in required.items())
+        assert result == (model.write(puts, expiries, deletes) if is_met else None)
+
+    def expire(self) -> None:
+        key, ttl_ms = self.random.choice(KEYS), self.random.choice([TTL_MS, -1])
+        if self.random.random() < 0.5:
+            assert self.call(("expire", key, ttl_ms)) == (key in self.model.items)
+        else:
+            self.call(("transaction", {}, {}, {key: [ttl_ms, None]}, {}))
+        self.model.promote(key)
+        if key in self.model.items:
+            self.model.set_expiry(key, ttl_ms, None)
+
+    def use(self) -> None:
+        self.call(("use", keys := dict.fromkeys(self.sample(3))))
+        self.model.revision += self.model.evicts
+        for key in keys:
+            self.model.promote(key)
+
+    def use_lease(self) -> None:
+        lease = self.random.choice(self.leases[-2:])
+        if lease not in self.model.leases:
+            self.leases += self.log.call(("grant", 1), kind="leases")
+            self.model.leases.add(self.leases[-1])
+        elif self.random.random() < 0.5:
+            assert self.log.call(("revoke", lease), kind="leases") == [True]
+            self.model.end_lease(lease)
+
+    def delete_prefix(self) -> None:
+        prefix = self.random.choice(["", "a", "a/", "b/", "c"])
+        keys = [
+            key for key in self.model.items if (key if type(key) is str else "").startswith(prefix)
+        ]
+        result = self.call(("delete_prefix", prefix) if prefix else ("clear",))
+        assert result == ([len(keys), None] if prefix else len(keys))
+        self.model.remove(keys, "delete")
+
+    def set_limits(self) -> None:
+        model = self.model
+        model.keys_max, model.evicts = self.random.choice([None, 2, 5]), self.random.random() < 0.7
+        self.call(("set_limits", model.keys_max, None, model.evicts))
+
+    def tick(self) -> None:
+        items = self.log.items
+        self.now += self.random.choice([1, 60, 101])
+        tick = Tick(NAME, items.timers.tick_id, self.now, items.timers.serial, 0)
+        self.log.append(tick)
+        self.log.append(Tick(NAME, tick.previous, self.now + 999, tick.serial, 0))  # outdated
+        self.model.tick(self.now)
+
+    def transfer(self) -> None:
+        donor, recipient = self.log.catalogs
+        restore(recipient, donor)
+
+    def check(self, catalog: Catalog) -> None:
+        items, model = catalog.read_builtin("Dict", NAME), self.model
+        assert ({*items._items}, items.history.revision) == ({*model.items}, model.revision)
+        for key, (value, revision, created, lease) in model.items.items():
+            assert items.entry(0, key)[1] == HEADER.pack(revision, created, lease or 0) + encode(
+                value
+            )
+        index = items._items
+        assert [*index.scan("")] == [key for key in KEYS if key in model.items]
+        for prefix in "a", "a/", "b":
+            expected = [key for key in model.items if type(key) is str and key.startswith(prefix)]
+            assert [*index.scan(prefix)] == sorted(expected)
+            assert index.count_prefix(prefix) == len(expected)
+        attached = {each.id for each in catalog.leases.live.values() if each.holdings}
+        assert attached == {item[3] for item in model.items.values()} - {None}
+        events = {
+            (kind, key, value and decode(value), revision)
+            for kind, key, value, revision in list_events(items)
+        }
+        assert events == {event for event in model.events if event[3] > items.history._compacted}
+        items.check_invariants()
+
+    def run(self) -> None:
+        steps = [self.set_many, self.expire, self.delete_prefix, self.set_limits, self.transfer]
+        steps += [self.use_lease, self.tick, self.transact] * 3 + [self.use]
+        for _ in range(STEPS):
+            self.random.choice(steps)()
+            first, second = self.log.catalogs
+            self.check(first)
+            self.check(second)
+            assert first.used_bytes == second.used_bytes
+        assert [*first.snapshot()] == [*second.snapshot()]
+
+
+def compare(seed: int) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(tables, "BLOCK_ITEMS_MAX", 2)
+        patch.setattr(dictionary, "WATCH_HISTORY_BYTES_MAX", 800)
+        patch.setattr(tables, "PAGE_ENTRIES_MAX", 2)
+        Comparison(Random(seed)).run()
+
+
+def test_dict_matches_the_model_for_a_few_seeds() -> None:
+    for seed in range(2):
+        compare(seed)
+
+
+def _wrap(cls: type, name: str, change: Callable[..., Any]) -> tuple[type, str, Any]:
+    original = getattr(cls, name)
+    return cls, name, lambda self, *rest, **named: change(partial(original, **named), self, *rest)
+
+
+BUGS = {
+    "expires early": (timers, "_find_margin_ms", lambda _: -60),
+    "update drops the expiry": _wrap(
+        DictState,
+        "_commit",
+        lambda f, self, puts, old, *rest: f(
+            self, puts, dict.fromkeys(puts, (-1, None)) | old, *rest
+        ),
+    ),
+    "key stays on its old lease": (DictState, "_leave_lease", lambda *_: None),
+    "evicts the newest key": _wrap(
+        tables.Table, "list_ranked", lambda f, *rest: reversed([*f(*rest)])
+    ),
+    "timers are lost in a transfer": (tables.NumberTable, "load", lambda *_: None),
+    "expiry is not reported": _wrap(
+        dictionary.WatchHistory,
+        "record",
+        lambda f, self, events, base: f(self, ("delete", *events[1:]), base),
+    ),
+    "outdated tick counts": _wrap(
+        Timers,
+        "advance",
+        lambda f, self, tick, *rest: f(
+            self, Tick(NAME, self.tick_id, tick.clock_ms, tick.serial, 0), *rest
+        ),
+    ),
+}
+
+
+@pytest.mark.mutant
+@pytest.mark.long
+@pytest.mark.parametrize("bug", BUGS)
+def test_generator_catches_planted_bug(monkeypatch: pytest.MonkeyPatch, bug: str) -> None:
+    monkeypatch.setattr(*BUGS[bug])
+    with pytest.raises((AssertionError, LookupError)):
+        [*map(compare, range(20))]

@@ -1,0 +1,187 @@
+"""The state machine of a queue, under random commands, batches and snapshots."""
+
+from random import Random
+from typing import Any
+
+import pytest
+
+from tests.mutants.mutant import Mutant
+from tests.store.state.queue_model import QueueModel
+from unisono.replication.levels import LEVELS
+from unisono.store import limits
+from unisono.store.state import job_queue, tables
+from unisono.store.state.commands import CommandContext
+from unisono.store.state.job_queue import JobIndexes, QueueState
+from unisono.store.state.leases import LeaseTable
+from unisono.store.state.operations import Tick
+from unisono.store.wire.payloads import Failure
+
+
+class Replica:
+    """A queue, and the leases 1 and 2."""
+
+    def __init__(self) -> None:
+        self.time = 0
+        self.queue = QueueState(table := LeaseTable([]), 0)
+        assert [table.grant(8).id for _ in range(2)] == [1, 2]
+
+    def run(self, lease: int, name: str, *calls: tuple[Any, ...], token_base: int = 0) -> list[Any]:
+        context = CommandContext(1, token_base, lease=lease, time=self.time)
+        run = name, len(calls[0]), [each for call in calls for each in call]
+        results = self.queue.run_commands(context, [run], LEVELS.high, 2**40)
+        return [repr(each.error) if type(each) is Failure else each for each in results]
+
+    def end_lease(self, lease: int, count: int = 1000) -> None:
+        self.queue.end_lease(lease, count, 1, 0)
+
+    def advance(self, ms: int, token_base: int = 0) -> None:
+        tick = Tick(
+            b"",
+            self.queue.timers.tick_id,
+            self.queue.timers.clock_ms + ms,
+            self.queue.timers.serial,
+            0,
+        )
+        self.queue.tick(tick, b"", 1, token_base)
+
+    def run_out_timers(self) -> None:
+        self.advance(0)
+        self.advance(10**7)
+
+    def copy(self) -> "Replica":
+        loader = (other := Replica()).queue.load()
+        for record in self.queue.snapshot():
+            loader.add(record)
+        return other
+
+
+def sample_call(random: Random, name: str, model: QueueModel) -> tuple[Any, ...]:
+    pick = random.choice
+    ticket, job = random.randrange(5), pick([*model.jobs, 1000])
+    held = [(x.holder[1], x.holder[0], number) for number, x in model.jobs.items() if x.holder]
+    arguments: dict[str, list[Any]] = {
+        "put": [b"job", pick((0, 0, 0, 50)), pick((1, 2, 2, 2)), 20, pick((0, 0, 1, 255))],
+        "reserve": [ticket, pick((None, 100))],
+        "take": [random.sample(range(6), random.randint(1, 3)), pick((None, 100))],
+        "fail": [ticket, b"e" * random.randrange(600), random.random() < 0.5],
+        "postpone": [ticket, b"full"],
+        "set_limits": [pick((None, 20)), pick((None, 3000))],
+        "finish": [*pick([*held, *[(ticket, model.lease, job)] * 3])],
+        "release": [ticket, pick((0, 50))],
+        "purge": [random.random() < 0.7, pick((None, job, job))],
+    }
+    call = arguments.get("put" if name == "follow_up" else name, [job])
+    if random.random() < 0.1:
+        call[random.randrange(len(call))] = pick((-1, None, 3.0, True, "x", [], [[]], 2**70))
+    return tuple(call)
+
+
+def check_result(model: QueueModel, name: str, call: tuple[Any, ...], result: Any) -> None:
+    if type(result) is str:
+        assert result.startswith(("UsageError", "Quota"))
+        return
+    if result and name in ("reserve", "take"):
+        result = result[0] if name == "reserve" else [row[0] for row in result]
+    assert result == getattr(model, name)(*call)
+
+
+def check_seed(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """One replica runs batches. The other runs single commands, and restarts from snapshots."""
+    monkeypatch.setattr(tables, "BLOCK_ITEMS_MAX", 4 ** (seed % 3) + 1)
+    monkeypatch.setattr(limits, "JOB_PROMPT_RETURNS_MAX", 1)
+    monkeypatch.setattr(limits, "JOB_INTERRUPTIONS_MAX", 3)
+    random, one, two, model = Random(seed), Replica(), Replica(), QueueModel()
+    names = [*QueueState.list_commands(LEVELS.high), "put", "put", "reserve", "fail"]
+    for step in range(400):
+        model.lease, name = random.randint(1, 2), random.choice(names)
+        calls = [sample_call(random, name, model) for _ in range(random.randint(1, 3))]
+        for call, result in zip(calls, one.run(model.lease, name, *calls), strict=True):
+            assert [result] == two.run(model.lease, name, call)
+            check_result(model, name, call, result)
+        model.end_lease(count := int(step % 3 == 0))
+        for replica in one, two:
+            replica.end_lease(model.lease, count)
+        for each in (one, two, model) if step % 11 == 0 else ():
+            each.run_out_timers()
+        one.queue.check_invariants()
+        found = {x["id"]: (x["state"], x["attempt"]) for x in one.queue.export()}
+        assert found == {number: (job.state, job.attempt) for number, job in model.jobs.items()}
+        two = two if step % 20 else two.copy()
+        assert [*one.queue.snapshot()] == [*two.queue.snapshot()]
+    for job in model.jobs:
+        one.run(1, "discard", (job,))
+    assert one.queue.measure() == 0
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_replicas_agree_with_the_model(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    check_seed(seed, monkeypatch)
+
+
+BUGS = {
+    "lowest priority first": (JobIndexes, "add_tickets", "max(lanes)", "min(lanes)"),
+    "transfer loses priorities": (QueueState, "index_loaded", "priority, jobs", "0, jobs"),
+    "release counts": (QueueState, "release", "row.attempt - 1", "row.attempt"),
+    "interruptions count": (QueueState, "_end_attempt", " - old.interruptions", ""),
+    "prefetched job is buried": (QueueState, "take", "is_running=False", "is_running=True"),
+    "late finish ignores takeover": (QueueState, "finish", "row.state == RESERVED", "False"),
+    "purge takes reserved jobs": (QueueState, "purge", "DELAYED)", "DELAYED, RESERVED)"),
+    "purge takes later jobs": (QueueState, "purge", "last.__ge__", "bool"),
+}
+
+
+@pytest.mark.mutant
+@pytest.mark.parametrize("bug", BUGS)
+def test_model_finds_bug(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(job_queue, "_finish_all", None, raising=False)  # a decorator names it
+    with Mutant(bug, bug, *BUGS[bug]).applied(), pytest.raises(AssertionError):
+        list(map(check_seed, range(3), [monkeypatch] * 3))
+
+
+def test_dying_consumers_bury_only_a_job_that_they_were_running() -> None:
+    replica, pauses = Replica(), []
+    replica.run(1, "put", (b"killer", 0, 2, 0), (b"prefetched", 0, 2, 0))
+    for _ in range(limits.JOB_INTERRUPTIONS_MAX):
+        replica.run(1, "reserve", (1, None))
+        replica.run(1, "take", ([2], None))
+        replica.end_lease(1)
+        pauses.append([timer.ttl_ms for job in (1, 2) if (timer := replica.queue.timers.find(job))])
+        replica.run_out_timers()
+    assert [job["state"] for job in replica.queue.export()] == ["dead", "ready"]
+    assert pauses[:3] == [[], [], []]
+    assert all(one != other for one, other in pauses[3:-1]), "they would always die together"
+    assert min(pauses[-2]) >= 1_800_000
+
+
+def test_batch_of_purges_takes_one_step() -> None:
+    replica = Replica()
+    replica.run(1, "put", *[(b"job", 0, 1, 0)] * 300)
+    assert replica.run(1, "purge", (False, None), (False, None)) == [[256, 300], [0, 300]]
+
+
+def test_age_reveals_a_starving_priority() -> None:
+    replica = Replica()
+    for replica.time, priority in (100, 0), (200, 9):
+        replica.run(1, "put", (b"job", 0, 1, 0, priority))
+    assert replica.queue.summarize().due_at == 100
+
+
+def test_restore_neither_reuses_ids_nor_restarts_delays() -> None:
+    replica = Replica()
+    replica.run(1, "put", (b"delayed", 100, 5, 0))
+    replica.advance(0)
+    replica.advance(200, token_base=1000)
+    assert replica.run(1, "put", (b"new", 0, 5, 0), token_base=1000) == [1001]
+    assert replica.run(1, "reserve", (1, None))[0][1] == b"delayed"
+
+
+def test_summary_counts_each_state_and_survives_a_transfer() -> None:
+    replica = Replica()
+    replica.time = 100
+    replica.run(1, "put", (b"late", 60_000, 1, 0), *[(b"job", 0, 1, 0)] * 9)
+    replica.run(1, "reserve", *((ticket, None) for ticket in range(5)))
+    replica.run(1, "fail", *((ticket, b"", False) for ticket in range(3)))
+    assert replica.copy().queue.summarize() == (4, 1, 2, 3, 100)
+    replica.advance(0)
+    replica.advance(70_000)
+    assert replica.queue.summarize() == (5, 0, 2, 3, 160), "a delay is not part of the age"
