@@ -341,8 +341,8 @@ class _Reader:
         self._namespaces: dict[bytes, Namespace] = {}
         self._locations: dict[bytes, Location] = {}
         self._rules: dict[int, NodeRule] = {}
-        for section in parsed.sections:
-            self._add_section(section)
+        for each in parsed.sections:
+            self._add_section(each)
         self._check_policies()
 
     def _block(self, path: str) -> Block:
@@ -353,11 +353,11 @@ class _Reader:
     ) -> tuple[Entry, ...]:
         """Parse all values of a repeatable key as policy entries."""
         entries = []
-        for _, text, location in (each for each in block.all if each[0] == name):
+        for _, value, location in (each for each in block.all if each[0] == name):
             try:
-                entries.append(read(text, self._accounts))
+                entries.append(read(value, self._accounts))
             except ValueError as error:
-                reason = f"found {printable(text)}: {error}"
+                reason = f"found {printable(value)}: {error}"
                 self._report.error(location, f"{block.path}.{name}", reason)
         if len(entries) > AIS_POLICY_ENTRIES_MAX:
             reason = f"too many entries: {len(entries)} (maximum {AIS_POLICY_ENTRIES_MAX})"

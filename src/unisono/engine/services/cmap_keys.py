@@ -311,9 +311,9 @@ class LinkStatistics:
         for start, gauges, counters in self._groups(prefix):
             for name, kind, value in gauges:
                 yield start + name, kind, value
-            for name, count in counters.items():
+            for name, total in counters.items():
                 key = start + name
-                yield key, _type_of(name), max(0, count - self._baseline.get(key, 0))
+                yield key, _type_of(name), max(0, total - self._baseline.get(key, 0))
 
     def clear(self) -> None:
         """Reset the reported counters to zero."""

@@ -327,11 +327,11 @@ class LinkTraffic:
             "rx_data_bytes": self.rx_data_bytes,
         }
         for direction in ("tx", "rx"):
-            for field in ("packets", "bytes"):
+            for unit in ("packets", "bytes"):
                 total = sum(
-                    counts[f"{direction}_{packet_type}_{field}"] for packet_type in PACKET_TYPES
+                    counts[f"{direction}_{packet_type}_{unit}"] for packet_type in PACKET_TYPES
                 )
-                counts[f"{direction}_total_{field}"] = total
+                counts[f"{direction}_total_{unit}"] = total
         return counts
 
 
