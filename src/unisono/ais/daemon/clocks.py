@@ -1,4 +1,7 @@
-"""The daemon's readings of the clocks that `ais.services.clock` describes."""
+"""The daemon's readings of the cluster's clocks, and a timer for the state's next deadline.
+
+`unisono.ais.services.context` describes the clocks.
+"""
 
 import asyncio
 from collections.abc import Callable
@@ -9,7 +12,8 @@ from unisono._os.wall_clock import wall_time
 from unisono.ais.services.context import CLOCK_TOLERANCE_NS, ClusterClock, Context
 from unisono.ais.wire.objects import END
 
-# -- Clocks ----------------------------------------------------------------------------------------
+_SLACK_SECONDS: Final = 0.001
+"""A margin for event loop timers, which can fire slightly early."""
 
 
 class Clocks:
@@ -75,14 +79,6 @@ class Clocks:
 
     def _monotonic(self) -> int:
         return int(self._loop.time() * SECOND)
-
-
-# -- Deadline timer --------------------------------------------------------------------------------
-# A timer for the replicated state's next deadline.
-
-
-_SLACK_SECONDS: Final = 0.001
-"""A margin for event loop timers, which can fire slightly early."""
 
 
 class DeadlineTimer:

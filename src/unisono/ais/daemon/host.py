@@ -1,4 +1,11 @@
-"""The daemon's dependencies on its host, which the simulator replaces."""
+"""The daemon's dependencies on its host: user names, the boot time and the ring's configuration.
+
+`Host`, at the end, collects them so that the simulator can replace them.
+
+The queries about the ring block. They work with both unisonod and Corosync, and raise
+`ClusterError` if the ring daemon is unavailable. The `nodelist.node.N` and `totem` keys are
+described in cmap_keys(7) and corosync.conf(5).
+"""
 
 import asyncio
 import time
@@ -12,21 +19,68 @@ from unisono._base.ids import default_host_name
 from unisono._base.levels import Levels
 from unisono._daemon.host import group_name, user_name
 from unisono._os.blocking_calls import BlockingCalls
-from unisono.ais.daemon import admission as peer
-from unisono.ais.daemon.admission import Admission
+from unisono.ais.daemon.admission import Admission, is_running
 from unisono.ais.wire.clm import UNKNOWN_TIME, ClusterNode
 from unisono.ais.wire.objects import Principal
 from unisono.ais.wire.versions import LEVELS
 from unisono.engine.client.cmap_client import CmapClient
 
-# -- Ring info -------------------------------------------------------------------------------------
-# Blocking queries about the nodes and security of the ring.
-#
-# They work with both unisonod and Corosync, and raise `ClusterError` if the daemon is unavailable.
-# The `nodelist.node.N` and `totem` keys are described in cmap_keys(7) and corosync.conf(5).
-
-
 NODELIST: Final = "nodelist.node."
+LOOKUPS_MAX: Final = 4
+"""The maximum number of concurrent name lookups."""
+
+
+class Names(NamedTuple):
+    """Functions that map a user or group ID to its name, or to an empty string."""
+
+    user: Callable[[int], str]
+    group: Callable[[int], str]
+
+    def describe(self, principal: Principal) -> Principal:
+        """Return the principal with its names filled in. This may block."""
+        groups = tuple(fsencode(name) for gid in principal.groups if (name := self.group(gid)))
+        user, group = fsencode(self.user(principal.uid)), fsencode(self.group(principal.gid))
+        return principal._replace(user=user, group=group, group_names=groups)
+
+
+HOST_NAMES: Final = Names(user_name, group_name)
+
+
+class UserNames:
+    """A stage that adds user and group names to admitted connections, for realms that need them.
+
+    Lookups run in threads, so a slow directory service delays only new connections. Nothing is read
+    from a client until its names are known.
+    """
+
+    def __init__(self, names: Names, on_admitted: Callable[[socket, Principal], None]) -> None:
+        self._names = names
+        self._forward = on_admitted
+        self._calls = BlockingCalls("names", LOOKUPS_MAX)
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def on_admitted(self, stream: socket, principal: Principal) -> None:
+        """Start resolving the names of an admitted client."""
+        task = asyncio.create_task(self._look_up(stream, principal))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _look_up(self, stream: socket, principal: Principal) -> None:
+        try:
+            principal = await self._calls.run(self._names.describe, principal)
+        except UnisonoError:
+            pass  # too many lookups; without names, the client is treated as unmapped
+        except asyncio.CancelledError:
+            stream.close()
+            raise
+        self._forward(stream, principal)
+
+    async def close(self) -> None:
+        """Cancel the lookups in progress."""
+        for task in (tasks := list(self._tasks)):
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+        self._calls.close()
 
 
 def boot_time() -> int:
@@ -89,76 +143,13 @@ def find_insecurity(instance: str | None, status: dict[str, Any] | None) -> str:
     return "neither totem.crypto_hash nor totem.secauth is set"
 
 
-# -- User names ------------------------------------------------------------------------------------
-# Resolution of user and group names, for realms that compare names.
-#
-# Lookups run in threads, so a slow directory service delays only new connections. Nothing is read
-# from a client until its names are known.
-
-
-LOOKUPS_MAX: Final = 4
-"""The maximum number of concurrent lookups."""
-
-
-class Names(NamedTuple):
-    """Functions that map a user or group ID to its name, or to an empty string."""
-
-    user: Callable[[int], str]
-    group: Callable[[int], str]
-
-    def describe(self, principal: Principal) -> Principal:
-        """Return the principal with its names filled in. This may block."""
-        groups = tuple(fsencode(name) for gid in principal.groups if (name := self.group(gid)))
-        user, group = fsencode(self.user(principal.uid)), fsencode(self.group(principal.gid))
-        return principal._replace(user=user, group=group, group_names=groups)
-
-
-HOST_NAMES: Final = Names(user_name, group_name)
-
-
-class UserNames:
-    """A stage that adds names to admitted connections before passing them on."""
-
-    def __init__(self, names: Names, on_admitted: Callable[[socket, Principal], None]) -> None:
-        self._names = names
-        self._forward = on_admitted
-        self._calls = BlockingCalls("names", LOOKUPS_MAX)
-        self._tasks: set[asyncio.Task[None]] = set()
-
-    def on_admitted(self, stream: socket, principal: Principal) -> None:
-        """Start resolving the names of an admitted client."""
-        task = asyncio.create_task(self._look_up(stream, principal))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-
-    async def _look_up(self, stream: socket, principal: Principal) -> None:
-        try:
-            principal = await self._calls.run(self._names.describe, principal)
-        except UnisonoError:
-            pass  # too many lookups; without names, the client is treated as unmapped
-        except asyncio.CancelledError:
-            stream.close()
-            raise
-        self._forward(stream, principal)
-
-    async def close(self) -> None:
-        """Cancel the lookups in progress."""
-        for task in (tasks := list(self._tasks)):
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
-        self._calls.close()
-
-
-# -- Host ------------------------------------------------------------------------------------------
-
-
 class Host(NamedTuple):
     """The host facilities that the service uses. The defaults are the real ones."""
 
     names: Names = HOST_NAMES
     admission: type[Admission] = Admission
     boot_time: Callable[[], int] = boot_time
-    is_running: Callable[[int, int], bool] = peer.is_running
+    is_running: Callable[[int, int], bool] = is_running
     levels: Levels = LEVELS
     """The format levels that the installed release supports."""
     # Blocking queries to the ring daemon of the given instance:

@@ -1,4 +1,4 @@
-"""The command line and main loop of unisono-aisd.
+"""The command line, configuration file and main loop of unisono-aisd.
 
 The options match those of unisonod. SIGHUP reloads the configuration, either completely or not at
 all, and SIGTERM stops the daemon. `-t` only reads files.
@@ -41,14 +41,17 @@ from unisono.ais.paths import ais_endpoint, ais_status_endpoint
 from unisono.ais.services.configuration import DaemonSettings, load
 from unisono.replication.sealed.group import read_group_keys
 
-# -- Config file -----------------------------------------------------------------------------------
-# Loading of the configuration file and the group keys.
-#
-# A key file that other users can read is rejected. Relative paths are resolved against the directory
-# in which the daemon was started.
-
-
+NAME: Final = "unisono-aisd"
 DEFAULT_FILE: Final = "/etc/unisono-aisd.conf"
+EXIT_STATUSES: Final = exit_statuses(
+    NAME,
+    {
+        STATUS_FAILURE: "invalid arguments or configuration, or an unauthenticated ring",
+        STATUS_NO_STATE_DIR: "the socket directory or the state directory cannot be used",
+        EXIT_FATAL_ERROR: "internal error; see the log",
+        STATUS_TRY_AGAIN: "the ring daemon rejected the connection; a later start may succeed",
+    },
+)
 
 
 class Configuration(NamedTuple):
@@ -60,41 +63,20 @@ class Configuration(NamedTuple):
     warnings: list[str]
 
 
-def read_configuration(path: Path, directory: Path) -> Configuration:
-    """Read and validate the configuration and its keys.
-
-    Raises:
-        ConfigErrors: If a file is unreadable or invalid.
-    """
-    try:
-        with path.open("rb") as stream:
-            text = stream.read(CONFIG_BYTES_MAX + 1)
-    except OSError as error:
-        raise ConfigErrors([f"cannot read {path}: {error.strerror}"]) from error
-    settings, warnings = load(text, str(path), SystemResolver())
-    warnings += warn_of_untrusted(path)
-    if settings.state_dir:
-        settings = settings._replace(state_dir=str(directory / settings.state_dir))
-    try:
-        return Configuration(settings, read_group_keys(directory / settings.key_file), warnings)
-    except ConfigError as error:
-        raise ConfigErrors([str(error)]) from error
-
-
-# -- Main ------------------------------------------------------------------------------------------
-
-
-NAME: Final = "unisono-aisd"
-EXIT_STATUSES: Final = exit_statuses(
-    NAME,
-    {
-        STATUS_FAILURE: "invalid arguments or configuration, or an unauthenticated ring",
-        STATUS_NO_STATE_DIR: "the socket directory or the state directory cannot be used",
-        EXIT_FATAL_ERROR: "internal error; see the log",
-        STATUS_TRY_AGAIN: "the ring daemon rejected the connection; a later start may succeed",
-    },
-)
 Read = Callable[[], Configuration]
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run `unisono-aisd` and return its exit status."""
+    options = build_parser().parse_args(arguments)
+    if options.version:
+        print(f"{NAME} {VERSION}")
+        return 0
+    pid_file = options.pid_file or (None if options.instance else f"/run/{NAME}/pid")
+    daemon = Daemon(
+        NAME, options.instance, foreground=options.foreground, ready_state="open", pid_file=pid_file
+    )
+    return daemon.run(partial(_start, options))
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -116,17 +98,28 @@ def build_parser() -> argparse.ArgumentParser:
     return parser
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
-    """Run `unisono-aisd` and return its exit status."""
-    options = build_parser().parse_args(arguments)
-    if options.version:
-        print(f"{NAME} {VERSION}")
-        return 0
-    pid_file = options.pid_file or (None if options.instance else f"/run/{NAME}/pid")
-    daemon = Daemon(
-        NAME, options.instance, foreground=options.foreground, ready_state="open", pid_file=pid_file
-    )
-    return daemon.run(partial(_start, options))
+def read_configuration(path: Path, directory: Path) -> Configuration:
+    """Read and validate the configuration and its keys.
+
+    Relative paths are resolved against `directory`, in which the daemon was started. A key file
+    that other users can read is rejected.
+
+    Raises:
+        ConfigErrors: If a file is unreadable or invalid.
+    """
+    try:
+        with path.open("rb") as stream:
+            text = stream.read(CONFIG_BYTES_MAX + 1)
+    except OSError as error:
+        raise ConfigErrors([f"cannot read {path}: {error.strerror}"]) from error
+    settings, warnings = load(text, str(path), SystemResolver())
+    warnings += warn_of_untrusted(path)
+    if settings.state_dir:
+        settings = settings._replace(state_dir=str(directory / settings.state_dir))
+    try:
+        return Configuration(settings, read_group_keys(directory / settings.key_file), warnings)
+    except ConfigError as error:
+        raise ConfigErrors([str(error)]) from error
 
 
 def _start(options: argparse.Namespace, daemon: Daemon) -> int:
@@ -182,24 +175,6 @@ async def _serve(
             status.close()
 
 
-class _ReplicaLog(logging.Handler):
-    """Passes the replication library's warnings, such as those about damage, to the log."""
-
-    def __init__(self, write: LogFunction) -> None:
-        super().__init__(logging.WARNING)
-        self._write = write
-
-    def emit(self, record: logging.LogRecord) -> None:
-        level = Level.ERROR if record.levelno >= logging.ERROR else Level.WARNING
-        self._write(level, "AIS", self.format(record))
-
-
-def _exit_status(error: Exception) -> int:
-    if isinstance(error, StorageError):
-        return STATUS_NO_STATE_DIR
-    return STATUS_FAILURE if isinstance(error, ConfigError) else STATUS_TRY_AGAIN
-
-
 class _Process:
     """The signal handlers and lifetime of a running service."""
 
@@ -251,3 +226,21 @@ class _Process:
     def _replace(self, configuration: Configuration) -> None:
         self._service.configure(configuration.settings)
         self._log.configure(configuration.settings.logging)
+
+
+def _exit_status(error: Exception) -> int:
+    if isinstance(error, StorageError):
+        return STATUS_NO_STATE_DIR
+    return STATUS_FAILURE if isinstance(error, ConfigError) else STATUS_TRY_AGAIN
+
+
+class _ReplicaLog(logging.Handler):
+    """Passes the replication library's warnings, such as those about damage, to the log."""
+
+    def __init__(self, write: LogFunction) -> None:
+        super().__init__(logging.WARNING)
+        self._write = write
+
+    def emit(self, record: logging.LogRecord) -> None:
+        level = Level.ERROR if record.levelno >= logging.ERROR else Level.WARNING
+        self._write(level, "AIS", self.format(record))

@@ -1,6 +1,8 @@
 """The local replica of the AIS state and its queue of pending writes.
 
-This module implements the daemon's duties listed in docs/explanation/ais.md.
+`SharedState` is the state machine that the replicated log drives. It batches the clients' requests
+into log entries, applies committed entries, and decides when clients can be served. It implements
+the daemon's duties listed in docs/explanation/ais.md.
 """
 
 import asyncio
@@ -76,10 +78,10 @@ from unisono.ais.wire.series import split_run
 from unisono.ais.wire.versions import LEVELS, NO_LEVEL, UnsupportedLevel, check_level
 from unisono.engine.values import Gap, View
 from unisono.replication.admin import AIS_LOG_NAME, LOG, NO_OBJECTS, LogAdmin, serve_admin
-from unisono.replication.driver import ReplicaDriver
 from unisono.replication.interface import (
     LogEntry,
     Position,
+    ReplicaDriver,
     SnapshotReceiver,
     Synced,
     ViewRecord,
@@ -87,102 +89,9 @@ from unisono.replication.interface import (
     create_driver,
     open_store,
 )
-from unisono.replication.interface import ReplicaDriver as SharedStateReplicaDriver
-
-# -- Local settings --------------------------------------------------------------------------------
-# The cluster-wide settings in this node's configuration, and when they replace the state's.
-
-
-class LocalSettings:
-    """Compares the local settings with those in the replicated state."""
-
-    def __init__(self, settings: Settings, *, is_trusted: bool) -> None:
-        self._settings = settings
-        self.is_trusted = is_trusted
-        """Whether this node may change the cluster's settings."""
-        self.encoded = encode(Settings, settings)
-        self.digest = sha256(self.encoded).digest()
-
-    def should_replace(self, state: State) -> bool:
-        """Return True if the local settings should replace the cluster's, and may do so.
-
-        Settings are stored with the state. An operator who edits every file and restarts the
-        daemons expects that to take effect, even without a new `ais.version`.
-        """
-        ours, theirs = self._settings, state.context.settings
-        if ours.version != theirs.version:
-            return self.is_trusted and ours.version > theirs.version
-        return self.is_trusted and ours != theirs and state.daemons.agree_on_settings(self.digest)
-
-    def conflict_with(self, settings: Settings) -> bool:
-        """Return True if `settings` differ from the local ones but have the same version."""
-        return settings.version == self._settings.version and settings != self._settings
-
-
-# -- Ring probe ------------------------------------------------------------------------------------
-# Detection of a ring daemon that hangs without closing its connection.
-#
-# The other nodes soon exclude such a daemon and release the locks of its node's clients. It reports
-# nothing itself, so the only evidence that it works is a write that commits. Lock holders cannot wait
-# that long, and count down a lease.
-
 
 CHECKS_PER_TIMEOUT: Final = 4
-
-
-class RingProbe:
-    """Requests a write whenever there has been none for a while, and reports one that stalls."""
-
-    def __init__(self, request_write: Callable[[], None], on_stall: Callable[[], None]) -> None:
-        self._request_write = request_write
-        self._on_stall = on_stall
-        self._pending_checks: int | None = None
-        """The number of checks that the pending write has outlasted, or None without one."""
-        self._has_written = False
-
-    def begin_write(self) -> None:
-        """Start timing a write."""
-        self._pending_checks = 0
-
-    def end_write(self) -> None:
-        """Record that the write has finished."""
-        self._pending_checks, self._has_written = None, True
-
-    async def run(self, timeout: float) -> None:
-        """Check until cancelled. A hang is reported within about twice `timeout` seconds.
-
-        Counting checks instead of seconds keeps a pause of this process from looking like a stall.
-        """
-        while True:
-            await asyncio.sleep(timeout / CHECKS_PER_TIMEOUT)
-            if self._pending_checks is not None:
-                self._pending_checks += 1
-                if self._pending_checks == CHECKS_PER_TIMEOUT + 1:
-                    self._on_stall()
-            elif not self._has_written:
-                self._pending_checks = 0  # a replica that is out of sync never starts the write
-                self._request_write()
-            self._has_written = False
-
-
-# -- Ais log ---------------------------------------------------------------------------------------
-# `unisono admin` for the AIS daemon's log, which has voters and backups but no objects.
-
-
-@asynccontextmanager
-async def serve_admin_socket(
-    state_dir: Path | None, driver: ReplicaDriver
-) -> AsyncGenerator[None, None]:
-    """Let `unisono admin` back up the running replica and change its voters."""
-    if state_dir is None or run_inline.get():  # simulations have no real sockets
-        yield
-        return
-    admin = LogAdmin(driver, AIS_LOG_NAME, NO_OBJECTS["ais"])
-    async with serve_admin(state_dir, admin, partial(LOG.warning, "Administrator %s: %s")):
-        yield
-
-
-# -- Shared state ----------------------------------------------------------------------------------
+"""The number of times that `RingProbe` checks for progress within the stall timeout."""
 
 
 class SharedState:
@@ -271,7 +180,7 @@ class SharedState:
         self._scheduled_send: asyncio.Handle | None = None
         self.leases = Leases(node, self.state, self._write_own)
         self._probe = RingProbe(self._request_tick, self._on_stall)
-        self.driver: SharedStateReplicaDriver | None = None
+        self.driver: ReplicaDriver | None = None
         self._node: AisNode
 
     @property
@@ -806,3 +715,83 @@ class _Receiver(Snapshot):
 
     def finish(self) -> None:
         self._install(self)
+
+
+class LocalSettings:
+    """The cluster-wide settings in this node's configuration, and when they replace the state's."""
+
+    def __init__(self, settings: Settings, *, is_trusted: bool) -> None:
+        self._settings = settings
+        self.is_trusted = is_trusted
+        """Whether this node may change the cluster's settings."""
+        self.encoded = encode(Settings, settings)
+        self.digest = sha256(self.encoded).digest()
+
+    def should_replace(self, state: State) -> bool:
+        """Return True if the local settings should replace the cluster's, and may do so.
+
+        Settings are stored with the state. An operator who edits every file and restarts the
+        daemons expects that to take effect, even without a new `ais.version`.
+        """
+        ours, theirs = self._settings, state.context.settings
+        if ours.version != theirs.version:
+            return self.is_trusted and ours.version > theirs.version
+        return self.is_trusted and ours != theirs and state.daemons.agree_on_settings(self.digest)
+
+    def conflict_with(self, settings: Settings) -> bool:
+        """Return True if `settings` differ from the local ones but have the same version."""
+        return settings.version == self._settings.version and settings != self._settings
+
+
+class RingProbe:
+    """Detects a ring daemon that hangs without closing its connection.
+
+    The other nodes soon exclude such a daemon and release the locks of its node's clients. It
+    reports nothing itself, so the only evidence that it works is a write that commits. The probe
+    therefore requests a write whenever there has been none for a while, and reports one that
+    stalls. Lock holders cannot wait that long, and count down a lease.
+    """
+
+    def __init__(self, request_write: Callable[[], None], on_stall: Callable[[], None]) -> None:
+        self._request_write = request_write
+        self._on_stall = on_stall
+        self._pending_checks: int | None = None
+        """The number of checks that the pending write has outlasted, or None without one."""
+        self._has_written = False
+
+    def begin_write(self) -> None:
+        """Start timing a write."""
+        self._pending_checks = 0
+
+    def end_write(self) -> None:
+        """Record that the write has finished."""
+        self._pending_checks, self._has_written = None, True
+
+    async def run(self, timeout: float) -> None:
+        """Check until cancelled. A hang is reported within about twice `timeout` seconds.
+
+        Counting checks instead of seconds keeps a pause of this process from looking like a stall.
+        """
+        while True:
+            await asyncio.sleep(timeout / CHECKS_PER_TIMEOUT)
+            if self._pending_checks is not None:
+                self._pending_checks += 1
+                if self._pending_checks == CHECKS_PER_TIMEOUT + 1:
+                    self._on_stall()
+            elif not self._has_written:
+                self._pending_checks = 0  # a replica that is out of sync never starts the write
+                self._request_write()
+            self._has_written = False
+
+
+@asynccontextmanager
+async def serve_admin_socket(
+    state_dir: Path | None, driver: ReplicaDriver
+) -> AsyncGenerator[None, None]:
+    """Let `unisono admin` back up the running replica and change its voters."""
+    if state_dir is None or run_inline.get():  # simulations have no real sockets
+        yield
+        return
+    admin = LogAdmin(driver, AIS_LOG_NAME, NO_OBJECTS["ais"])
+    async with serve_admin(state_dir, admin, partial(LOG.warning, "Administrator %s: %s")):
+        yield
