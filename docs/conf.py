@@ -58,8 +58,8 @@ html_static_path = ["_static"]
 _FULL_NAMES = {
     "AbstractAsyncContextManager": "contextlib.AbstractAsyncContextManager",
     "AbstractContextManager": "contextlib.AbstractContextManager",
-    "Cluster": "unisono.engine.client.{api}.cluster.Cluster",
-    "DictMirror": "unisono.store.client.{api}.key_mirror.DictMirror",
+    "Cluster": "unisono.store.client.{api}.cluster.Cluster",
+    "DictMirror": "unisono.store.client.{api}.dictionary.DictMirror",
     "GroupMember": "unisono.GroupMember",  # not the member of an AIS queue group
     "SSLContext": "ssl.SSLContext",
     "timedelta": "datetime.timedelta",

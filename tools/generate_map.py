@@ -1,4 +1,4 @@
-"""Generate docs/map.md from the import contracts and the package docstrings.
+"""Generate docs/map.md and its picture from pyproject.toml and the packages' docstrings.
 
 Usage: python -m tools.generate_map [--check]
 """
@@ -15,69 +15,96 @@ from tools.pages import ROOT, finish
 SOURCE = ROOT / "src" / "unisono"
 TARGET = ROOT / "docs" / "map.md"
 
+PICTURE = ROOT / "docs" / "_static" / "packages.svg"
+PRODUCTS = ("engine", "store", "replication", "fencing", "ais", "sam", "blackbox")
+CAPTIONS = {
+    "testing": "the simulator",
+    "cli": "status, doctor, view, admin, demos",
+    "contrib": "Celery, Django, Patroni, tooz",
+    "store": "dicts, queues, locks",
+    "ais": "the SA Forum services",
+    "fencing": "fence_virt",
+    "replication": "the replicated log",
+    "sam": "supervision",
+    "engine": "Corosync: Totem, transports, CPG, CMAP, quorum, tools",
+    "_daemon": "life cycle, logs, HTTP",
+    "blackbox": "the recorder and its dumps",
+    "_os": "wrappers of the system",
+    "_base": "definitions without I/O",
+}
+"""What the picture says of each package."""
+WIDTH, MARGIN, GAP, ROW_HEIGHT, PROGRAM_HEIGHT = 800, 16, 8, 40, 30
+STYLE = """\
+text { font: 14px sans-serif; fill: #1b2a38; text-anchor: middle; }
+tspan, .name { font-family: monospace; font-weight: bold; }
+.name { font-size: 13px; fill: #fff; }
+.product { fill: #fdeed3; stroke: #b57a16; }
+.other { fill: #f7f9fb; stroke: #b8c6d2; }
+.program { fill: #33536f; }"""
+
 PAGE = """\
 <!-- Written by tools/generate_map.py from the docstrings; do not edit. -->
 # Source code overview
 
-`src/unisono` is layered. A package imports only from the layers below it, and packages in the same
-layer do not import each other; `lint-imports` enforces this. A leading underscore marks a package
-as private.
+Each product is one package in `src/unisono`, with its own formats, client, server and commands.
 
-```text
-{layers}
-```
+![The packages in layers, with each of the five programs in its package](_static/packages.svg)
+
+The products are amber, and the five programs are dark blue. A package imports only from the rows
+below it, which `lint-imports` enforces. The three packages with an underscore hold what several
+products share. The public API is what the [reference](reference/python.md) lists.
 
 Packages marked *sans-I/O* use no sockets, clocks, files or random numbers, so the simulator runs
-the same code as the daemon. [Sans-I/O](explanation/machines.md) describes their interface.
+the same code as the daemon. [Sans-I/O](explanation/machines.md) describes their interface, and
+`tests/scenarios` shows, as plain text, how a cluster reacts when nodes and links fail.
 
-{packages}
+## The products
 
-## Where to start reading
+{products}
 
-* `engine/totem/context.py` has the states of a ring member and the transitions between them.
-* `engine/totem/ordering.py` is the ordering protocol; `token_visit.py` adds our optimisations.
-* `engine/services/cpg/` implements process groups on top of the ring.
-* `store/client/aio/cluster.py` is the entry point of the Python API.
-* `tests/scenarios/` shows, as plain text, how a cluster reacts when nodes and links fail.
+## The other packages
+
+{others}
 {walks}"""
 
 WALKS = """
 ## One write
 
-This is `await items.set("key", "value")`, from a client of a backup. Paths are below `replicated/`.
+This is `await items.set("key", "value")`, from a client of a backup.
 
-1. **The client** encodes the command in {engine/client/aio/dictionary.py Dict.set}, and
-   {engine/client/aio/session.py Session.write} adds the deadline and the tokens of enclosing locks.
-   {engine/client/remote/core.py ClientCore.submit} queues it, and {engine/client/remote/writer.py flush}
-   batches and numbers it. It keeps the batch until it is answered.
-2. **The gateway** of its member reads the frame in {_server/gateway/connection.py
-   Connection.serve}. {_server/gateway/writes.py Writes.write} checks its number and the client's
-   permissions, and {_server/member.py Member.write} submits it to the log.
+1. **The client** encodes the command in {store/client/aio/dictionary.py Dict.set}, and
+   {store/client/aio/session.py Session.write} adds the deadline and the tokens of enclosing locks.
+   {store/client/remote/core.py ClientCore.submit} queues it, and {store/client/remote/writer.py
+   flush} batches and numbers it. It keeps the batch until it is answered.
+2. **The gateway** of its member reads the frame in {store/server/gateway/connection.py
+   Connection.serve}. {store/server/gateway/writes.py Writes.write} checks its number and the
+   client's permissions, and {store/server/member.py Member.write} submits it to the log.
 3. **The backup** sends it to the primary at the end of this iteration of the event loop, in
-   {_log/driver.py ReplicaDriver._flush}. The request comes from {_log/protocol/replica.py
-   ReplicaCore.take_direct}, and travels through {_log/links/link.py Link.flush}, beside the ring.
-4. **The primary** appends it and sends it to all backups, in {_log/protocol/normal_operation.py
-   Primary.send}. There, {_log/protocol/normal_operation.py Backup.on_prepare} appends it too.
-5. **Each member stores it.** {_log/protocol/local_state.py LocalState.take_transaction} collects
-   what is new, and {_log/storage/log_store.py LogStore.write} runs in a thread. A small entry takes
-   one sync, in {_log/storage/journal.py JournalWriter.append}.
-6. **It commits** once {_log/protocol/normal_operation.py ActiveView.on_stored} has counted the
-   disks of a majority.
-7. **Each member executes it.** {_log/protocol/executor.py Executor.execute} passes it to
-   {_state/catalog.py Catalog.apply}, which accepts it once and checks its fencing tokens.
-   {_state/commands.py ObjectState.run_commands} calls {_state/dictionary.py DictState.put}.
-8. **The answer returns.** {_server/member.py Member.apply} acts on the catalog's effects, such as
-   waking watches, and keeps the outcome for the gateway.
-   {_server/gateway/writes.py Writes._on_executed} sends it, and
-   {engine/client/remote/writer.py on_answer} completes the call.
+   {replication/driver.py ReplicaDriver._flush}. The request comes from
+   {replication/protocol/replica.py ReplicaCore.take_direct}, and travels through
+   {replication/links.py Link.flush}, beside the ring.
+4. **The primary** appends it and sends it to all backups, in
+   {replication/protocol/normal_operation.py Primary.send}. There,
+   {replication/protocol/normal_operation.py Backup.on_prepare} appends it too.
+5. **Each member stores it.** {replication/protocol/local_state.py LocalState.take_transaction}
+   collects what is new, and {replication/storage/log_store.py LogStore.write} runs in a thread. A
+   small entry takes one sync, in {replication/storage/journal.py JournalWriter.append}.
+6. **It commits** once {replication/protocol/normal_operation.py ActiveView.on_stored} has counted
+   the disks of a majority.
+7. **Each member executes it.** {replication/protocol/executor.py Executor.execute} passes it to
+   {store/state/catalog.py Catalog.apply}, which accepts it once and checks its fencing tokens.
+   {store/state/commands.py ObjectState.run_commands} calls {store/state/dictionary.py
+   DictState.put}.
+8. **The answer returns.** {store/server/member.py Member.apply} acts on the catalog's effects, such
+   as waking watches, and keeps the outcome for the gateway. {store/server/gateway/writes.py
+   Writes._on_executed} sends it, and {store/client/remote/writer.py on_answer} completes the call.
 
 `python -m tests.store.write_path --functions` lists everything that runs.
 
 ## One host failure
 
 The host of the primary loses power. One of its member's clients is on another host and has a write
-in flight. Another was on the same host, and held a lock. Paths are below `replicated/`, unless they
-start with `_engine`.
+in flight. Another was on the same host, and held a lock.
 
 1. **The others notice.** Their pings go unanswered, and {engine/net/health/peer.py
    PeerHealth.judge} gives up on the node. {engine/net/health/exclusions.py Exclusions.update}
@@ -85,33 +112,33 @@ start with `_engine`.
 2. **A new ring forms**, through the transitions in `engine/totem/ring.py`. It waits for
    {engine/totem/leases.py Gate.awaited}, until the lost node must have given up its quorum.
    {engine/totem/recovery.py Recovery} then gives all survivors the same messages.
-3. **The group changes.** {engine/services/cpg.py Cpg.sync_activate} removes the node's
-   processes, and {_log/driver.py ReplicaDriver._handle} passes the new members to
-   {_log/protocol/replica.py ReplicaCore.on_members}, which proposes a view.
+3. **The group changes.** {engine/services/cpg.py Cpg.sync_activate} removes the node's processes,
+   and {replication/driver.py ReplicaDriver._handle} passes the new members to
+   {replication/protocol/replica.py ReplicaCore.on_members}, which proposes a view.
 4. **The replicas change their view.** Each stores its promise and reports its log.
-   {_log/protocol/view_change.py ViewChange.decide} needs a majority, and chooses the most recent
-   log and a new primary. A replica that lacks entries gets them through
-   {_log/protocol/transfer.py Fetch}.
-5. **Writes resume** when {_log/protocol/normal_operation.py ActiveView.on_started} has committed
-   the view's record, and with it all earlier entries. The members send their own pending requests
-   again, from {_log/protocol/client.py start_view}.
-6. **The surviving client moves.** {engine/client/remote/channel.py Channel.on_timer} finds its member
-   silent, and dials the next. There, {_server/gateway/writes.py Writes.resume} takes over its
-   session, which fences the old connection. The client resends its write, and
-   {_server/gateway/writes.py Writes.write} repeats the reply if the write had committed.
-7. **The lock moves.** Nothing renews the dead client's lease, so {_server/lease_expiry.py
-   LeaseExpiry} commits its expiry. {_state/lock_table.py LockTable.end_lease} grants the lock to
-   the next waiter, with a higher fencing token.
-8. **The host returns.** {_log/protocol/local_state.py LocalState.load} recovers its member's
-   identity and log. {_log/protocol/catch_up.py CatchUp} fetches what it has missed while the others
-   keep writing, and another view change takes it in.
+   {replication/protocol/view_change.py ViewChange.decide} needs a majority, and chooses the most
+   recent log and a new primary. A replica that lacks entries gets them through
+   {replication/protocol/transfer.py Fetch}.
+5. **Writes resume** when {replication/protocol/normal_operation.py ActiveView.on_started} has
+   committed the view's record, and with it all earlier entries. The members send their own pending
+   requests again, from {replication/protocol/client.py start_view}.
+6. **The surviving client moves.** {store/client/remote/channel.py Channel.on_timer} finds its
+   member silent, and dials the next. There, {store/server/gateway/writes.py Writes.resume} takes
+   over its session, which fences the old connection. The client resends its write, and
+   {store/server/gateway/writes.py Writes.write} repeats the reply if the write had committed.
+7. **The lock moves.** Nothing renews the dead client's lease, so {store/server/lease_expiry.py
+   LeaseExpiry} commits its expiry. {store/state/lock_table.py LockTable.end_lease} grants the lock
+   to the next waiter, with a higher fencing token.
+8. **The host returns.** {replication/protocol/local_state.py LocalState.load} recovers its member's
+   identity and log. {replication/protocol/transfer.py CatchUp} fetches what it has missed while the
+   others keep writing, and another view change takes it in.
 """
 
 
 def cite(match: re.Match[str]) -> str:
     """Return the Markdown for a `{path name}` in a walk. Exit if the file does not define it."""
     path, name = match.groups()
-    file = SOURCE / ("" if path.startswith("_engine") else "replicated") / path
+    file = SOURCE / path
     source = file.read_text() if file.exists() else ""
     for part in name.split("."):
         if not re.search(rf"\b(class|def) {part}\b", source):
@@ -119,35 +146,92 @@ def cite(match: re.Match[str]) -> str:
     return f"`{name}` (`{path}`)"
 
 
-def read_summary(package: Path) -> str:
-    """Return the first paragraph of a package's or module's docstring, on one line."""
+def read_docstring(package: Path) -> list[str]:
+    """Return the paragraphs of a package's or module's docstring."""
     file = package / "__init__.py" if package.is_dir() else package.with_suffix(".py")
-    docstring = ast.get_docstring(ast.parse(file.read_text())) or ""
-    return " ".join(docstring.split("\n\n")[0].split())
+    return (ast.get_docstring(ast.parse(file.read_text())) or "").split("\n\n")
 
 
-def describe(package: Path, sans_io: set[str], depth: int = 0) -> Iterator[str]:
-    """Yield Markdown list items for a package and its direct subpackages."""
+def describe(package: Path, sans_io: set[str]) -> str:
+    """Return a Markdown list item with the summary of a package."""
     name = ".".join(package.relative_to(SOURCE.parent).parts)
     note = " *(sans-I/O)*" if name in sans_io else ""
-    yield f"{'  ' * depth}* `{package.name}`: {read_summary(package)}{note}"
-    if depth == 0:
-        for init in sorted(package.glob("*/__init__.py")):
-            yield from describe(init.parent, sans_io, depth + 1)
+    return f"* `{package.name}`: {' '.join(read_docstring(package)[0].split())}{note}"
+
+
+def describe_parts(package: Path, sans_io: set[str]) -> Iterator[str]:
+    for init in sorted(package.glob("*/__init__.py")):
+        yield describe(init.parent, sans_io)
+
+
+def describe_product(package: Path, sans_io: set[str]) -> str:
+    """Return the section on a product. Exit unless its docstring ends with three of its files."""
+    summary, *_, reading = read_docstring(package)
+    files = re.findall(r"(?m)^\* `(\S+\.py)`", reading)
+    if len(files) != 3 or not all((package / file).exists() for file in files):
+        sys.exit(f"the docstring of {package} must end with three files to read first")
+    section = [f"### `{package.name}`", f"{summary} Read these first:", reading]
+    if parts := "\n".join(describe_parts(package, sans_io)):
+        section += ["Its packages are:", parts]
+    return "\n\n".join(section)
+
+
+def draw_package(name: str, programs: list[str], box: tuple[int, int, int, int]) -> Iterator[str]:
+    x, y, width, height = box
+    kind = "product" if name in PRODUCTS else "other"
+    middle = x + width // 2
+    yield f'<rect x="{x}" y="{y}" width="{width}" height="{height}" rx="6" class="{kind}"/>'
+    yield f'<text x="{middle}" y="{y + 25}"><tspan>{name}</tspan>: {CAPTIONS[name]}</text>'
+    for index, program in enumerate(programs):
+        top, half = y + ROW_HEIGHT - 3 + index * PROGRAM_HEIGHT, 4 * len(program) + 12
+        size = f'width="{2 * half}" height="24" rx="12"'
+        yield f'<rect x="{middle - half}" y="{top}" {size} class="program"/>'
+        yield f'<text x="{middle}" y="{top + 16}" class="name">{program}</text>'
+
+
+def draw(layers: list[list[str]], programs: dict[str, str]) -> str:
+    """Return the picture of the packages. `programs` has the package of each program."""
+    shapes: list[str] = []
+    y = MARGIN
+    for layer in layers:
+        if not (names := [name for name in layer if (SOURCE / name).is_dir()]):
+            continue
+        own = {name: [each for each in programs if programs[each] == name] for name in names}
+        height = ROW_HEIGHT + PROGRAM_HEIGHT * max(map(len, own.values()))
+        step = (WIDTH - 2 * MARGIN + GAP) // len(names)
+        for index, name in enumerate(names):
+            shapes += draw_package(name, own[name], (MARGIN + index * step, y, step - GAP, height))
+        y += height + GAP
+    height = y - GAP + MARGIN
+    return "\n".join(
+        [
+            f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}" role="img">',
+            "<title>The packages of Unisono in layers, and its five programs</title>",
+            f"<style>\n{STYLE}\n</style>",
+            f'<rect width="{WIDTH}" height="{height}" rx="8" fill="#fff"/>',
+            *shapes,
+            "</svg>\n",
+        ]
+    )
 
 
 def main() -> int:
-    linter = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]
-    contracts = {contract["id"]: contract for contract in linter["contracts"]}
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    contracts = {each["id"]: each for each in project["tool"]["importlinter"]["contracts"]}
     layers = [layer.split(" | ") for layer in contracts["layers"]["layers"]]
     sans_io = set(contracts["pure"]["source_modules"])
-    packages = [SOURCE / name for layer in layers for name in layer]
+    others = []
+    for name in (name for layer in layers for name in layer if name not in PRODUCTS):
+        others.append(describe(SOURCE / name, sans_io))
+        others += (f"  {line}" for line in describe_parts(SOURCE / name, sans_io))
     page = PAGE.format(
+        products="\n\n".join(describe_product(SOURCE / name, sans_io) for name in PRODUCTS),
+        others="\n".join(others),
         walks=re.sub(r"\{(\S+)\s+(\S+)\}", cite, WALKS),
-        layers="\n".join("   ".join(layer) for layer in layers),
-        packages="\n".join(line for package in packages for line in describe(package, sans_io)),
     )
-    return finish({TARGET: page})
+    programs = {name: entry.split(".")[1] for name, entry in project["project"]["scripts"].items()}
+    programs["unisono-fence-virt"] = "fencing"  # a plain script, which starts faster
+    return finish({TARGET: page, PICTURE: draw(layers, programs)})
 
 
 if __name__ == "__main__":

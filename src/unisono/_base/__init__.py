@@ -1,4 +1,4 @@
-"""Definitions shared by all packages: identifiers, errors, limits, wire formats and interfaces.
+"""Definitions that several products share: identifiers, errors, limits and log events.
 
-This is the lowest layer. It imports no other Unisono package.
+This is the lowest layer. It imports no other Unisono package, and performs no I/O.
 """

@@ -1,1 +1,4 @@
-"""Operating system services that need nothing specific to Linux, and so are open to clients."""
+"""Wrappers of the operating system.
+
+Only `linux` needs anything that is specific to Linux, so remote clients may import all the rest.
+"""

@@ -6,6 +6,12 @@ API without `await`, and `ais.sa` offers the standard's function names for porte
 Every message and event carries its sender's credentials, as reported by the kernel on the sending
 node. If the daemon is lost and the session cannot reconnect, all waiting calls raise
 `ConnectionLost`.
+
+Read these first:
+
+* `client/aio/session.py`: the API that an application sees.
+* `daemon/service.py`: how the daemon authenticates and serves its clients.
+* `services/state.py`: the replicated state machine behind all objects.
 """
 
 from typing import TYPE_CHECKING

@@ -1,6 +1,15 @@
-"""The store of objects and locks, and replication of your own state machine.
+"""A replicated log, on which the store, AIS, fencing and your own state machine can run.
 
-`replicate` is the low-level interface. Most programs use the objects of `unisono.Cluster` instead.
+An operation commits once a majority of the replicas has stored it, and all replicas execute the
+committed operations in the same order. The protocol is Viewstamped Replication, with the ring as
+its failure detector. `replicate` is the public interface; most programs use the objects of
+`unisono.Cluster` instead.
+
+Read these first:
+
+* `replica.py`: what `replicate` asks of a state machine, and what it promises.
+* `protocol/replica.py`: the protocol, without I/O.
+* `driver.py`: how the protocol is connected to the ring, the links and the disk.
 """
 
 from typing import TYPE_CHECKING

@@ -6,6 +6,12 @@ descendants outlive the supervisor.
 
 This is the counterpart of Corosync's lib/sam.c. libsam forks the calling program; this package
 starts a new process instead, because forking is unsafe in a program with threads.
+
+Read these first:
+
+* `supervisor.py`: the API, and the recovery policies.
+* `machine.py`: when a program counts as failed and what follows, without I/O.
+* `guardian.py`: the process that keeps a program from outliving its supervisor.
 """
 
 from typing import TYPE_CHECKING
