@@ -12,7 +12,7 @@ from unisono.store.embedded import server
 async def test_refused_vote_is_repeated_until_root_allows_it(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(server, "RETRY_SECONDS", 0)
+    monkeypatch.setattr(server, "VOTE_RETRY_SECONDS", 0)
     node, refusal = AsyncMock(), error_from_code(CsError.ACCESS)
     node._query.side_effect = refusal, refusal, None
     vote = server.DaemonVote(node)

@@ -1,7 +1,11 @@
 """An embedded member: ring, services, clients and transport on the application's event loop.
 
+`Member` assembles the same components as the daemon does (in Corosync, exec/main.c). Its clients
+are all in its own process, and connect through `LocalServer`. Its replicas also exchange datagrams
+with those of other members through `DirectChannels`, which bypass the ring.
+
 A failure here never terminates the application. Instead, the member stops and closes its
-connections. The counterpart in Corosync is exec/main.c.
+connections.
 """
 
 from __future__ import annotations
@@ -19,7 +23,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from unisono._base.control import Credentials, DumpRequested
 from unisono._base.errors import ConfigError, ConnectionLost
-from unisono._base.ids import SECOND, Buffer, NodeId, Pid
+from unisono._base.ids import MS, SECOND, Buffer, NodeId, Pid
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
 from unisono._base.log_events import Log, LogEvent
 from unisono._base.version import VERSION
@@ -60,236 +64,9 @@ if TYPE_CHECKING:
     from unisono.engine.driver.keyring_driver import KeyStore
     from unisono.engine.status import DaemonStatus
 
-
-# -- Local server ----------------------------------------------------------------------------------
-# The clients of an embedded member, all of which are in its own process.
-#
-# Those on the member's event loop, including its replicas, call it directly. Those in other threads
-# have to block on something, so each gets a socket pair and is served like a daemon's client.
-
-
-class _DirectClient(Connection):
-    """A `MemberEnd`. Flow control counts the inbox's excess over its limit as unread output."""
-
-    __slots__ = ("core", "waiters")
-
-    def __init__(self, owner: LocalServer) -> None:
-        super().__init__(owner, owner.clients.next_client_id(), owner.credentials)
-        self.core = DirectCore()
-        self.waiters = Waiters()
-
-    def serve(self) -> None:
-        core, owner = self.core, self.owner
-        if core.requests and self.may_serve():
-            if core.unsent_bytes >= CLIENT_UNSENT_BYTES_MAX:
-                self.waiters.wake()
-            while core.requests and self.may_serve():
-                owner.handler.submit(DirectRequest(self.client, core.take_request()))
-            owner.end_batch()
-        if self._has_hung_up and not core.requests:
-            self.fail(LogEvent.CLIENT_GONE, "client closed the connection")
-
-    def deliver(self, record: ToClient) -> None:
-        self.core.receive(record)
-        self.waiters.wake()
-        growth = self.core.inbox_bytes - CLIENT_INBOX_BYTES_MAX - self.output_bytes
-        if growth > 0:
-            if not self.is_behind:
-                self.mark_behind()
-            self.count_output(growth)
-
-    def on_read(self) -> None:
-        if self.is_behind:
-            excess = max(0, self.core.inbox_bytes - CLIENT_INBOX_BYTES_MAX)
-            self.taken_bytes += self.output_bytes - excess
-            self.output_bytes, self.is_behind = excess, excess > 0
-
-    def hang_up(self) -> None:
-        if not self.owner.loop.is_closed():  # otherwise the member stopped together with the loop
-            self.waiters.wake()
-            self.release_hold_permanently()
-            self.serve()
-
-    def start(self) -> None:
-        self.owner.loop.call_soon(self.serve)
-
-    def stop(self) -> None:
-        """Do nothing: requests stay in the core while `may_serve` returns False."""
-
-    def flush(self) -> None:
-        """Do nothing: `deliver` keeps nothing back."""
-
-    def reply(self, message: Buffer) -> None:
-        self.notify((message,))
-
-    def notify(self, pieces: Sequence[Buffer]) -> None:
-        raise AssertionError(f"a direct client takes no frames, got {pieces}")
-
-    def close(self) -> None:
-        self.core.fail("the embedded member closed the connection")
-        self.waiters.wake()
-
-
-class LocalServer:
-    """The owner of an embedded member's connections. It requires a running loop."""
-
-    service = Service.STREAM
-
-    def __init__(
-        self, handler: Handler, clients: Clients, *, log_events: Callable[[Log], None]
-    ) -> None:
-        self.handler = handler
-        self.clients = clients
-        self.credentials = Credentials(Pid(os.getpid()), os.geteuid(), os.getegid())
-        self.loop = asyncio.get_running_loop()
-        self.paused = False
-        self._log_events = log_events
-
-    def connect(self) -> DirectConnection:
-        """Open a connection for a client on this event loop."""
-        client = _DirectClient(self)
-        self._register(client)
-        return DirectConnection(client)
-
-    def open_socket(self) -> socket.socket:
-        """Open a connection for a client in another thread."""
-        ours, theirs = socket.socketpair()
-        for end in (ours, theirs):
-            end.setblocking(False)  # gevent's sockets ignore SOCK_NONBLOCK
-        peer, client = StreamHandshake(ours, self.credentials), self.clients.next_client_id()
-        self._register(StreamConnection(self, peer, client, self.credentials, None))
-        return theirs
-
-    def _register(self, connection: Connection) -> None:
-        self.clients.connections[connection.client] = connection
-        self.handler.submit(ClientConnected(connection.client, self.service, self.credentials))
-        if connection.may_serve():
-            connection.start()
-
-    def deliver(self, effect: DirectEvent) -> None:
-        """Pass a record to a direct client, unless it has disconnected."""
-        client = self.clients.connections.get(effect.client)
-        if type(client) is _DirectClient:
-            client.deliver(effect.event)
-
-    def pause(self) -> None:
-        """Stop serving requests until `resume` is called."""
-        self.paused = True
-        for connection in self.clients.connections.values():
-            connection.stop()
-
-    def resume(self) -> None:
-        """Resume serving the clients that are not held."""
-        self.paused = False
-        for connection in self.clients.connections.values():
-            if not connection.is_held:
-                connection.start()
-
-    def close(self) -> None:
-        """Close all connections."""
-        for connection in list(self.clients.connections.values()):
-            self._close_connection(connection)
-
-    # -- called by connections ---------------------------------------------------------------------
-
-    def drop(self, connection: Connection, event: LogEvent, reason: str) -> None:
-        """Close a connection and submit `ClientDisconnected` in a later loop iteration."""
-        if connection.alive:
-            self._close_connection(connection)
-            self.on_log(event, connection, reason)
-            self.loop.call_soon(self.handler.submit, ClientDisconnected(connection.client))
-
-    def retry(self, connection: Connection) -> None:
-        """Fail: in-process connections never need a retry."""
-        raise AssertionError(connection)
-
-    def end_batch(self) -> None:
-        """Flush new events and tell the handler that the batch of requests is complete."""
-        self.clients.flush()
-        self.handler.end_batch()
-
-    def on_log(self, event: LogEvent, connection: Connection, reason: str) -> None:
-        """Emit a log event about a client."""
-        self._log_events(Log(event, connection.client, self.service, reason))
-
-    def _close_connection(self, connection: Connection) -> None:
-        connection.alive = False
-        del self.clients.connections[connection.client]
-        connection.close()
-
-
-# -- Direct ----------------------------------------------------------------------------------------
-# Datagrams between the replicas of embedded members, which bypass the ring.
-#
-# They are encrypted and authenticated like the ring's own, but are neither ordered nor retransmitted.
-# Each starts with `DIRECT_PREFIX`, a hash of its group's name, and the sender's PID.
-
-
 _SCOPE_BYTES: Final = 8
-_HEADER: Final = Struct(f"<{_SCOPE_BYTES}sI")
+_DATAGRAM_HEADER: Final = Struct(f"<{_SCOPE_BYTES}sI")
 Transmit: TypeAlias = Callable[[NodeId, bytes], None]
-
-
-class DirectChannels:
-    """The channels of one member, which has at most one replica in each group."""
-
-    def __init__(self, transmit: Transmit) -> None:
-        self.dropped = 0
-        """The number of datagrams that were malformed, or were for no open channel."""
-        self._transmit = transmit
-        self._receivers: dict[bytes, DirectReceiver] = {}
-        self._batch: dict[bytes, DirectReceiver] = {}
-
-    def open(self, name: bytes, me: ProcessId, receiver: DirectReceiver) -> DirectChannel:
-        """Open the channel of the group `name`."""
-        scope = sha256(name).digest()[:_SCOPE_BYTES]
-        self._receivers[scope] = receiver
-        header = DIRECT_PREFIX + _HEADER.pack(scope, me[1])
-        return _Channel(self._transmit, header, partial(self._close, scope, receiver))
-
-    def on_datagram(self, data: memoryview, source: NodeId) -> None:
-        """Pass on a datagram, given without `DIRECT_PREFIX`."""
-        scope, pid = _HEADER.unpack_from(data) if len(data) >= _HEADER.size else (b"", 0)
-        if (receiver := self._receivers.get(scope)) is None:
-            self.dropped += 1
-            return
-        self._batch[scope] = receiver
-        receiver.on_datagram(data[_HEADER.size :], (source, pid))
-
-    def on_batch_end(self) -> None:
-        """Notify the receivers that no more datagrams are waiting."""
-        while self._batch:
-            self._batch.popitem()[1].on_batch_end()
-
-    def _close(self, scope: bytes, receiver: DirectReceiver) -> None:
-        if self._receivers.get(scope) is receiver:
-            del self._receivers[scope]
-            self._batch.pop(scope, None)
-
-
-@dataclass(slots=True)
-class _Channel:
-    transmit: Transmit
-    header: bytes
-    close: Callable[[], None]
-
-    def send(self, target: ProcessId, datagram: bytes) -> None:
-        self.transmit(NodeId(target[0]), self.header + datagram)
-
-
-# -- Member ----------------------------------------------------------------------------------------
-
-
-_MILLISECOND_NS: Final = 1_000_000
-
-
-def first_ring_seq() -> int:
-    """Return an initial ring sequence that exceeds those of earlier incarnations.
-
-    The wall clock in milliseconds replaces a state file. This works because the ring sequence
-    grows by less than one per millisecond.
-    """
-    return time.time_ns() // _MILLISECOND_NS
 
 
 class Member:
@@ -300,7 +77,7 @@ class Member:
         settings: Settings,
         *,
         log: MemberLog,
-        key_store: "KeyStore | None" = None,
+        key_store: KeyStore | None = None,
         clock: Callable[[], int] = time.monotonic_ns,
     ) -> None:
         self._settings = settings
@@ -466,7 +243,7 @@ class Member:
     def _has_peers(self) -> bool:
         return len(self._settings.nodes) > 1
 
-    def _status_report(self) -> "DaemonStatus":
+    def _status_report(self) -> DaemonStatus:
         """Return the member's section of the status report, with the same keys as a daemon's."""
         return {
             "version": VERSION,
@@ -519,3 +296,227 @@ class Member:
             self.formed.set_result(None)
         if entry.event is not LogEvent.PAUSE_DETECTED or self._has_peers():
             self._log.on_log(entry)
+
+
+def first_ring_seq() -> int:
+    """Return an initial ring sequence that exceeds those of earlier incarnations.
+
+    The wall clock in milliseconds replaces a state file. This works because the ring sequence
+    grows by less than one per millisecond.
+    """
+    return time.time_ns() // MS
+
+
+# -- Clients ---------------------------------------------------------------------------------------
+
+
+class LocalServer:
+    """The owner of an embedded member's connections. It requires a running loop.
+
+    Clients on the member's event loop, including its replicas, call it directly. Those in other
+    threads have to block on something, so each gets a socket pair and is served like a daemon's
+    client.
+    """
+
+    service = Service.STREAM
+
+    def __init__(
+        self, handler: Handler, clients: Clients, *, log_events: Callable[[Log], None]
+    ) -> None:
+        self.handler = handler
+        self.clients = clients
+        self.credentials = Credentials(Pid(os.getpid()), os.geteuid(), os.getegid())
+        self.loop = asyncio.get_running_loop()
+        self.paused = False
+        self._log_events = log_events
+
+    def connect(self) -> DirectConnection:
+        """Open a connection for a client on this event loop."""
+        client = _DirectClient(self)
+        self._register(client)
+        return DirectConnection(client)
+
+    def open_socket(self) -> socket.socket:
+        """Open a connection for a client in another thread."""
+        ours, theirs = socket.socketpair()
+        for end in (ours, theirs):
+            end.setblocking(False)  # gevent's sockets ignore SOCK_NONBLOCK
+        peer, client = StreamHandshake(ours, self.credentials), self.clients.next_client_id()
+        self._register(StreamConnection(self, peer, client, self.credentials, None))
+        return theirs
+
+    def _register(self, connection: Connection) -> None:
+        self.clients.connections[connection.client] = connection
+        self.handler.submit(ClientConnected(connection.client, self.service, self.credentials))
+        if connection.may_serve():
+            connection.start()
+
+    def deliver(self, effect: DirectEvent) -> None:
+        """Pass a record to a direct client, unless it has disconnected."""
+        client = self.clients.connections.get(effect.client)
+        if type(client) is _DirectClient:
+            client.deliver(effect.event)
+
+    def pause(self) -> None:
+        """Stop serving requests until `resume` is called."""
+        self.paused = True
+        for connection in self.clients.connections.values():
+            connection.stop()
+
+    def resume(self) -> None:
+        """Resume serving the clients that are not held."""
+        self.paused = False
+        for connection in self.clients.connections.values():
+            if not connection.is_held:
+                connection.start()
+
+    def close(self) -> None:
+        """Close all connections."""
+        for connection in list(self.clients.connections.values()):
+            self._close_connection(connection)
+
+    # -- called by connections ---------------------------------------------------------------------
+
+    def drop(self, connection: Connection, event: LogEvent, reason: str) -> None:
+        """Close a connection and submit `ClientDisconnected` in a later loop iteration."""
+        if connection.alive:
+            self._close_connection(connection)
+            self.on_log(event, connection, reason)
+            self.loop.call_soon(self.handler.submit, ClientDisconnected(connection.client))
+
+    def retry(self, connection: Connection) -> None:
+        """Fail: in-process connections never need a retry."""
+        raise AssertionError(connection)
+
+    def end_batch(self) -> None:
+        """Flush new events and tell the handler that the batch of requests is complete."""
+        self.clients.flush()
+        self.handler.end_batch()
+
+    def on_log(self, event: LogEvent, connection: Connection, reason: str) -> None:
+        """Emit a log event about a client."""
+        self._log_events(Log(event, connection.client, self.service, reason))
+
+    def _close_connection(self, connection: Connection) -> None:
+        connection.alive = False
+        del self.clients.connections[connection.client]
+        connection.close()
+
+
+class _DirectClient(Connection):
+    """A `MemberEnd`. Flow control counts the inbox's excess over its limit as unread output."""
+
+    __slots__ = ("core", "waiters")
+
+    def __init__(self, owner: LocalServer) -> None:
+        super().__init__(owner, owner.clients.next_client_id(), owner.credentials)
+        self.core = DirectCore()
+        self.waiters = Waiters()
+
+    def serve(self) -> None:
+        core, owner = self.core, self.owner
+        if core.requests and self.may_serve():
+            if core.unsent_bytes >= CLIENT_UNSENT_BYTES_MAX:
+                self.waiters.wake()
+            while core.requests and self.may_serve():
+                owner.handler.submit(DirectRequest(self.client, core.take_request()))
+            owner.end_batch()
+        if self._has_hung_up and not core.requests:
+            self.fail(LogEvent.CLIENT_GONE, "client closed the connection")
+
+    def deliver(self, record: ToClient) -> None:
+        self.core.receive(record)
+        self.waiters.wake()
+        growth = self.core.inbox_bytes - CLIENT_INBOX_BYTES_MAX - self.output_bytes
+        if growth > 0:
+            if not self.is_behind:
+                self.mark_behind()
+            self.count_output(growth)
+
+    def on_read(self) -> None:
+        if self.is_behind:
+            excess = max(0, self.core.inbox_bytes - CLIENT_INBOX_BYTES_MAX)
+            self.taken_bytes += self.output_bytes - excess
+            self.output_bytes, self.is_behind = excess, excess > 0
+
+    def hang_up(self) -> None:
+        if not self.owner.loop.is_closed():  # otherwise the member stopped together with the loop
+            self.waiters.wake()
+            self.release_hold_permanently()
+            self.serve()
+
+    def start(self) -> None:
+        self.owner.loop.call_soon(self.serve)
+
+    def stop(self) -> None:
+        """Do nothing: requests stay in the core while `may_serve` returns False."""
+
+    def flush(self) -> None:
+        """Do nothing: `deliver` keeps nothing back."""
+
+    def reply(self, message: Buffer) -> None:
+        self.notify((message,))
+
+    def notify(self, pieces: Sequence[Buffer]) -> None:
+        raise AssertionError(f"a direct client takes no frames, got {pieces}")
+
+    def close(self) -> None:
+        self.core.fail("the embedded member closed the connection")
+        self.waiters.wake()
+
+
+# -- Datagrams that bypass the ring ----------------------------------------------------------------
+
+
+class DirectChannels:
+    """The channels of one member, which has at most one replica in each group.
+
+    Their datagrams are encrypted and authenticated like the ring's own, but are neither ordered nor
+    retransmitted. Each starts with `DIRECT_PREFIX`, a hash of its group's name, and the sender's
+    PID.
+    """
+
+    def __init__(self, transmit: Transmit) -> None:
+        self.dropped = 0
+        """The number of datagrams that were malformed, or were for no open channel."""
+        self._transmit = transmit
+        self._receivers: dict[bytes, DirectReceiver] = {}
+        self._batch: dict[bytes, DirectReceiver] = {}
+
+    def open(self, name: bytes, me: ProcessId, receiver: DirectReceiver) -> DirectChannel:
+        """Open the channel of the group `name`."""
+        scope = sha256(name).digest()[:_SCOPE_BYTES]
+        self._receivers[scope] = receiver
+        header = DIRECT_PREFIX + _DATAGRAM_HEADER.pack(scope, me[1])
+        return _Channel(self._transmit, header, partial(self._close, scope, receiver))
+
+    def on_datagram(self, data: memoryview, source: NodeId) -> None:
+        """Pass on a datagram, given without `DIRECT_PREFIX`."""
+        scope, pid = (
+            _DATAGRAM_HEADER.unpack_from(data) if len(data) >= _DATAGRAM_HEADER.size else (b"", 0)
+        )
+        if (receiver := self._receivers.get(scope)) is None:
+            self.dropped += 1
+            return
+        self._batch[scope] = receiver
+        receiver.on_datagram(data[_DATAGRAM_HEADER.size :], (source, pid))
+
+    def on_batch_end(self) -> None:
+        """Notify the receivers that no more datagrams are waiting."""
+        while self._batch:
+            self._batch.popitem()[1].on_batch_end()
+
+    def _close(self, scope: bytes, receiver: DirectReceiver) -> None:
+        if self._receivers.get(scope) is receiver:
+            del self._receivers[scope]
+            self._batch.pop(scope, None)
+
+
+@dataclass(slots=True)
+class _Channel:
+    transmit: Transmit
+    header: bytes
+    close: Callable[[], None]
+
+    def send(self, target: ProcessId, datagram: bytes) -> None:
+        self.transmit(NodeId(target[0]), self.header + datagram)

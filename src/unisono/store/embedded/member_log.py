@@ -1,8 +1,12 @@
 """Logging for embedded members, through the standard logger `unisono`.
 
-Messages that refer to the daemon's configuration are replaced with advice for the application.
-Normal operation produces no warnings, because Python prints those even when logging is not
-configured. The counterpart in Corosync is exec/logsys.c.
+`MemberLog` turns the engine's log events into records, as exec/logsys.c does in Corosync. It
+replaces messages that refer to the daemon's configuration with advice for the application. Normal
+operation produces no warnings, because Python prints those even when logging is not configured.
+
+The application's handlers may write to a slow disk or a full pipe, and a ring must never wait for
+them. While a thread runs an embedded member, `BackgroundLog` therefore queues the records that it
+logs to `unisono`, and another thread handles them.
 """
 
 import asyncio
@@ -19,11 +23,12 @@ from unisono._base.log_events import LOG_MESSAGES, Level, Log, LogEvent
 from unisono._daemon.logs import RateLimit
 from unisono._os import forks
 
-# -- Member log ------------------------------------------------------------------------------------
-
-
 LOGGER: Final = logging.getLogger("unisono")
 _DEBUG, _INFO, _WARNING = logging.DEBUG, logging.INFO, logging.WARNING
+RECORDS_MAX: Final = 1_000
+"""Maximum number of queued records. Further records are dropped and counted."""
+FLUSH_SECONDS_MAX: Final = 1.0
+FLUSH_POLL_SECONDS: Final = 0.002
 
 
 class Template(NamedTuple):
@@ -140,22 +145,11 @@ def _reword_rejection(text: str) -> str:
     return f"Rejected: {match[1]} {REASONS[match[2]]}"
 
 
-# -- Background log --------------------------------------------------------------------------------
-# Delivery of the `unisono` logger's records in a thread, so that a ring never waits for a handler.
-#
-# The application's handlers may write to a slow disk or a full pipe. While a thread runs an embedded
-# member, the records that it logs to `unisono` are therefore queued, and handled by another thread
-# with their original timestamp and context variables.
-
-
-RECORDS_MAX: Final = 1_000
-"""Maximum number of queued records. Further records are dropped and counted."""
-FLUSH_SECONDS_MAX: Final = 1.0
-FLUSH_POLL_SECONDS: Final = 0.002
-
-
 class BackgroundLog(logging.Filter):
-    """A filter that diverts the records of the registered threads to a thread of its own."""
+    """A filter that diverts the records of the registered threads to a thread of its own.
+
+    Each record is handled with its original timestamp and context variables.
+    """
 
     def __init__(self, logger: logging.Logger, *others: logging.Logger) -> None:
         super().__init__()

@@ -1,4 +1,7 @@
-"""The peers that an embedded member knows about.
+"""The peers that an embedded member knows about, and its own address among them.
+
+`PeerTable` starts from the `peers`, `listen` and `advertise` arguments, whose host names
+`NameResolver` looks up. Each error message about them tells the user what to pass instead.
 
 Peers are discovered from the configured list, from gossip and from incoming handshakes, much as
 with the join address of HashiCorp's memberlist. Members with different lists therefore form one
@@ -12,7 +15,6 @@ expected_votes in votequorum(5).
 """
 
 import asyncio
-import ipaddress
 import socket
 from collections.abc import Iterable, Mapping, Sequence, Set
 from hashlib import sha256
@@ -30,14 +32,16 @@ from unisono.engine.config.settings import NodeSettings
 from unisono.engine.driver.peer_resolver import look_up
 from unisono.engine.limits import CONCURRENT_LOOKUPS_MAX
 
-# -- Addresses -------------------------------------------------------------------------------------
-# Parsing of the `peers` and `listen` arguments, and detection of the local address.
-#
-# Each error message tells the user what to pass instead.
-
-
+EXPIRY_SECONDS: Final = 30.0
+"""Time after which an unreachable member that is not among the configured peers may expire."""
+MISSING_MAX: Final = NODES_MAX // 2
+"""Maximum number of unreachable members to retain, which leaves room for new ones."""
+LONE_MEMBER_NAME: Final = "local"
 PORT_MAX: Final = 65_535
 WILDCARDS: Final = {socket.AF_INET: "0.0.0.0", socket.AF_INET6: "::"}
+LOOKUP_TIMEOUT_SECONDS: Final = 5.0
+ROUTE_PROBE_ADDRESSES: Final = {socket.AF_INET: "192.0.2.1", socket.AF_INET6: "2001:db8::1"}
+"""Documentation addresses, used to find the outgoing route when no peer address is known."""
 
 
 class NotResolved(UsageError):
@@ -90,7 +94,7 @@ class Peer(NamedTuple):
     @property
     def packed(self) -> bytes:
         """The binary form of a numeric address."""
-        return ipaddress.ip_address(self.host).packed
+        return ip_address(self.host).packed
 
     def __str__(self) -> str:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
@@ -98,126 +102,6 @@ class Peer(NamedTuple):
 
 Addresses: TypeAlias = Mapping[Peer, Sequence[str]]
 """The numeric addresses of each peer. The sequence is empty if its name does not resolve."""
-
-
-def parse_peers(texts: Iterable[str]) -> tuple[Peer, ...]:
-    """Parse the peers and sort them into a canonical order that all members agree on.
-
-    Raises:
-        UsageError: If an entry is invalid or duplicated, or if loopback and external addresses are
-            mixed.
-    """
-    if isinstance(texts, str):
-        raise UsageError(
-            f"peers: expected a list of addresses, got the string {texts!r}; use [{texts!r}]"
-        )
-    peers = [Peer.parse(text, "peers") for text in texts]
-    if duplicates := {str(peer) for peer in peers if peers.count(peer) > 1}:
-        raise UsageError(f"peers: {', '.join(sorted(duplicates))} is listed more than once")
-    loopback = [peer for peer in peers if is_loopback(peer.host)]
-    if loopback and any(not (peer.is_name or is_loopback(peer.host)) for peer in peers):
-        raise UsageError(
-            f"peers: other hosts cannot reach the loopback address {loopback[0]}; use this host's "
-            "address on their network"
-        )
-    return tuple(sorted(peers, key=_sort_key))
-
-
-def expand_addresses(peers: Iterable[Peer], addresses: Addresses) -> list[Peer]:
-    """Return one numeric `Peer` for each address that the peers resolve to."""
-    return [Peer(address, peer.port) for peer in peers for address in addresses[peer]]
-
-
-def find_local_address(peers: Sequence[Peer], listen: Peer | None, addresses: Addresses) -> Peer:
-    """Return this member's numeric address and port.
-
-    Raises:
-        UsageError: If `listen` does not resolve, or if it is None and not exactly one peer is
-            local.
-    """
-    if listen is not None:
-        candidates = addresses.get(listen, ())
-        if not candidates:
-            raise NotResolved(f"cannot resolve this member's address {listen.host}")
-        return Peer(next(filter(is_local, candidates), candidates[0]), listen.port)
-    local: list[Peer] = []
-    for peer in peers:
-        resolved = [
-            candidate
-            for candidate in expand_addresses([peer], addresses)
-            if is_local(candidate.host)
-        ]
-        is_dual_stack = len(resolved) == len({family_of(candidate.host) for candidate in resolved})
-        local += resolved[:1] if is_dual_stack else resolved  # a dual-stack name counts once
-    if not local:
-        raise NotResolved(
-            f"none of the peers ({format_peers(peers)}) is an address of this host: set `listen` "
-            "to the address and port at which they can reach this member, or `advertise` if that "
-            "address is translated"
-        )
-    local = [*dict.fromkeys(local)]  # a stale name may lead to the same address
-    if len(local) > 1:
-        raise UsageError(
-            f"several peers are addresses of this host: pass listen='{local[0]}' in one process "
-            f"and listen='{local[1]}' in the next"
-        )
-    return local[0]
-
-
-def find_own_name(peers: Sequence[Peer], listen: Peer | None) -> Peer | None:
-    """Return the peer that `listen` or the host name identifies, whatever DNS says."""
-    if listen in peers:
-        return listen
-    own = listen.host if listen and listen.is_name else socket.gethostname().lower()
-    named = [
-        peer
-        for peer in peers
-        if peer.is_name
-        and (listen is None or peer.port == listen.port)
-        and (f"{peer.host}.".startswith(f"{own}.") or own.startswith(f"{peer.host}."))
-    ]
-    return named[0] if len(named) == 1 else None
-
-
-def check_is_local(peer: Peer, addresses: Addresses) -> None:
-    """Raise NotResolved if this member's name does not lead to this host."""
-    if peer.is_name and not any(map(is_local, addresses[peer])):
-        found = ", ".join(addresses[peer]) or "nothing"
-        raise NotResolved(
-            f"this member's name {peer.host} resolves to {found}, "
-            "expected an address of this host: correct the name, set `listen` to another of the "
-            "peers, or set `advertise` if the address is translated"
-        )
-
-
-def is_local(address: str) -> bool:
-    """Return True if the numeric address belongs to this host."""
-    return interface_of(address) is not None
-
-
-def format_peers(peers: Iterable[Peer]) -> str:
-    """Format peers as a comma-separated list for an error message."""
-    return ", ".join(map(str, peers)) or "empty list"
-
-
-def _sort_key(peer: Peer) -> tuple[bool, bytes, str, int]:
-    return peer.is_name, b"" if peer.is_name else peer.packed, peer.host, peer.port
-
-
-# -- Peer table ------------------------------------------------------------------------------------
-
-
-EXPIRY_SECONDS: Final = 30.0
-"""Time after which an unreachable member that is not among the configured peers may expire."""
-MISSING_MAX: Final = NODES_MAX // 2
-"""Maximum number of unreachable members to retain, which leaves room for new ones."""
-LONE_MEMBER_NAME: Final = "local"
-
-
-def node_id_of(peer: Peer) -> NodeId:
-    """Derive the node ID for a numeric address: 31 bits of its hash, and never 0."""
-    digest = sha256(peer.packed + peer.port.to_bytes(2, "big")).digest()
-    return NodeId(int.from_bytes(digest[:4], "big") >> 1 or 1)
 
 
 class PeerTable:
@@ -472,20 +356,129 @@ class PeerTable:
         return bool(expired)
 
 
-# -- Names -----------------------------------------------------------------------------------------
-# Asynchronous resolution of the peers' host names with getaddrinfo(3).
-#
-# Neither the event loop nor process exit ever waits for a name server. A name that is unknown or
-# times out has no addresses, and at most one lookup per name runs at a time.
+def node_id_of(peer: Peer) -> NodeId:
+    """Derive the node ID for a numeric address: 31 bits of its hash, and never 0."""
+    digest = sha256(peer.packed + peer.port.to_bytes(2, "big")).digest()
+    return NodeId(int.from_bytes(digest[:4], "big") >> 1 or 1)
 
 
-LOOKUP_TIMEOUT_SECONDS: Final = 5.0
-ROUTE_PROBE_ADDRESSES: Final = {socket.AF_INET: "192.0.2.1", socket.AF_INET6: "2001:db8::1"}
-"""Documentation addresses, used to find the outgoing route when no peer address is known."""
+def parse_peers(texts: Iterable[str]) -> tuple[Peer, ...]:
+    """Parse the peers and sort them into a canonical order that all members agree on.
+
+    Raises:
+        UsageError: If an entry is invalid or duplicated, or if loopback and external addresses are
+            mixed.
+    """
+    if isinstance(texts, str):
+        raise UsageError(
+            f"peers: expected a list of addresses, got the string {texts!r}; use [{texts!r}]"
+        )
+    peers = [Peer.parse(text, "peers") for text in texts]
+    if duplicates := {str(peer) for peer in peers if peers.count(peer) > 1}:
+        raise UsageError(f"peers: {', '.join(sorted(duplicates))} is listed more than once")
+    loopback = [peer for peer in peers if is_loopback(peer.host)]
+    if loopback and any(not (peer.is_name or is_loopback(peer.host)) for peer in peers):
+        raise UsageError(
+            f"peers: other hosts cannot reach the loopback address {loopback[0]}; use this host's "
+            "address on their network"
+        )
+    return tuple(sorted(peers, key=_sort_key))
+
+
+def _sort_key(peer: Peer) -> tuple[bool, bytes, str, int]:
+    return peer.is_name, b"" if peer.is_name else peer.packed, peer.host, peer.port
+
+
+def format_peers(peers: Iterable[Peer]) -> str:
+    """Format peers as a comma-separated list for an error message."""
+    return ", ".join(map(str, peers)) or "empty list"
+
+
+# -- Finding the local address ---------------------------------------------------------------------
+
+
+def find_local_address(peers: Sequence[Peer], listen: Peer | None, addresses: Addresses) -> Peer:
+    """Return this member's numeric address and port.
+
+    Raises:
+        UsageError: If `listen` does not resolve, or if it is None and not exactly one peer is
+            local.
+    """
+    if listen is not None:
+        candidates = addresses.get(listen, ())
+        if not candidates:
+            raise NotResolved(f"cannot resolve this member's address {listen.host}")
+        return Peer(next(filter(is_local, candidates), candidates[0]), listen.port)
+    local: list[Peer] = []
+    for peer in peers:
+        resolved = [
+            candidate
+            for candidate in expand_addresses([peer], addresses)
+            if is_local(candidate.host)
+        ]
+        is_dual_stack = len(resolved) == len({family_of(candidate.host) for candidate in resolved})
+        local += resolved[:1] if is_dual_stack else resolved  # a dual-stack name counts once
+    if not local:
+        raise NotResolved(
+            f"none of the peers ({format_peers(peers)}) is an address of this host: set `listen` "
+            "to the address and port at which they can reach this member, or `advertise` if that "
+            "address is translated"
+        )
+    local = [*dict.fromkeys(local)]  # a stale name may lead to the same address
+    if len(local) > 1:
+        raise UsageError(
+            f"several peers are addresses of this host: pass listen='{local[0]}' in one process "
+            f"and listen='{local[1]}' in the next"
+        )
+    return local[0]
+
+
+def find_own_name(peers: Sequence[Peer], listen: Peer | None) -> Peer | None:
+    """Return the peer that `listen` or the host name identifies, whatever DNS says."""
+    if listen in peers:
+        return listen
+    own = listen.host if listen and listen.is_name else socket.gethostname().lower()
+    named = [
+        peer
+        for peer in peers
+        if peer.is_name
+        and (listen is None or peer.port == listen.port)
+        and (f"{peer.host}.".startswith(f"{own}.") or own.startswith(f"{peer.host}."))
+    ]
+    return named[0] if len(named) == 1 else None
+
+
+def check_is_local(peer: Peer, addresses: Addresses) -> None:
+    """Raise NotResolved if this member's name does not lead to this host."""
+    if peer.is_name and not any(map(is_local, addresses[peer])):
+        found = ", ".join(addresses[peer]) or "nothing"
+        raise NotResolved(
+            f"this member's name {peer.host} resolves to {found}, "
+            "expected an address of this host: correct the name, set `listen` to another of the "
+            "peers, or set `advertise` if the address is translated"
+        )
+
+
+def is_local(address: str) -> bool:
+    """Return True if the numeric address belongs to this host."""
+    return interface_of(address) is not None
+
+
+def expand_addresses(peers: Iterable[Peer], addresses: Addresses) -> list[Peer]:
+    """Return one numeric `Peer` for each address that the peers resolve to."""
+    return [Peer(address, peer.port) for peer in peers for address in addresses[peer]]
+
+
+# -- Resolving names -------------------------------------------------------------------------------
 
 
 class NameResolver:
-    """A resolver for a fixed set of peers. Call `close` when done."""
+    """A resolver for a fixed set of peers. Call `close` when done.
+
+    It calls getaddrinfo(3) in worker threads, so that neither the event loop nor process exit ever
+    waits for a name server. A name that is unknown or times out has no addresses, and at most one
+    lookup per name runs at a time.
+    """
 
     __slots__ = ("_calls", "_names", "_numeric", "_pending")
 

@@ -1,8 +1,14 @@
-"""Start-up of an embedded member: resolve its address, load its key and form a ring.
+"""Starting and stopping an embedded member.
+
+`start_member` resolves the local address, derives the engine's settings, loads the keys from a
+`MemberKeyStore` and waits for a ring. While the member runs, a `PeerTracker` keeps its list of
+peers up to date.
 
 A member that fails to start is cleaned up completely, and a member that stops leaves the ring
 cleanly. The simulator replaces `start_member` through the `starter` context variable.
 """
+
+from __future__ import annotations
 
 import asyncio
 import errno
@@ -51,239 +57,24 @@ from unisono.store.embedded.member_log import BACKGROUND_LOG, MemberLog
 from unisono.store.embedded.peer_table import Addresses, NameResolver, NotResolved, Peer, PeerTable
 from unisono.store.server.keyring import Keyring
 
-# -- Key store -------------------------------------------------------------------------------------
-# Where an embedded member keeps its keys once they have been rotated. The methods block.
-#
-# The configured key is often read-only: a mounted secret, a variable, or a file outside the service's
-# sandbox. The keys are therefore saved in the data directory, and the configured file is updated only
-# if the member can replace it. The saved keys apply for as long as the configured key is one of them
-# or of their predecessors. Any other key is an operator's replacement, and takes precedence.
-
-
-SAVED_KEY: Final = Path("keys", "cluster.key")
-ORIGIN: Final = "origin"
-"""The file that identifies the configured key. It is written last, and validates the saved keys."""
-
-
-class MemberKeyStore:
-    """A `KeyStore` that also keeps the member's `Keyring` current."""
-
-    def __init__(self, keyring: Keyring, data_dir: Path | None) -> None:
-        """Load the keys. Raises ConfigError."""
-        self._keyring, source = keyring, keyring.source
-        self.keys = self._read(source)
-        self._origin = self.keys.active.keys.authkey_id
-        self._key_file = source if isinstance(source, Path) and _can_replace(source) else None
-        self._saved_file = data_dir and data_dir / SAVED_KEY
-        self._saved = self._read_saved(self._saved_file) if self._saved_file else None
-        self.path = self._saved_file or self._key_file or Path()
-        keyring.file = self._key_file or self._saved_file
-        if self._saved and self._saved != self.keys:
-            self.keys = self._saved
-            self._update_key_file(self.keys)
-
-    def on_change(self, keys: Authkeys) -> None:
-        """Pass the keys on to the rest of the member. This runs on the event loop."""
-        roles = {"active": keys.active, "next": keys.next, "previous": keys.previous}
-        self._keyring.update({role: key.raw for role, key in roles.items() if key})
-
-    def store(self, keys: Authkeys) -> None:
-        """Write the keys, if there is a place for them. Raises ConfigError or OSError."""
-        if path := self._saved_file:
-            create_directory(path.parent)
-            if self._saved is None:
-                remove_key_file(path.with_name(ORIGIN))
-            write_keys(path, keys, self._saved)
-            write_key_file(path.with_name(ORIGIN), self._origin, replace=True)
-            self._saved = keys
-        self._update_key_file(keys)
-
-    def _update_key_file(self, keys: Authkeys) -> None:
-        if path := self._key_file:
-            try:
-                write_keys(path, keys, self._read(path))
-            except (ConfigError, OSError) as error:
-                if self._saved_file is None:
-                    raise
-                self._keyring.file, self._key_file = self._saved_file, None
-                logging.getLogger("unisono").warning("Cannot update %s: %s", path, error)
-
-    def _read_saved(self, path: Path) -> Authkeys | None:
-        if not os.access(path.with_name(ORIGIN), os.F_OK):
-            return None
-        saved, configured = self._read(path), self.keys.active.kid
-        is_known = saved.find(configured) or configured in saved.retired
-        origin = read_key_file(path.with_name(ORIGIN), KID_BYTES)
-        return saved if is_known or origin == self._origin else None
-
-    def _read(self, source: Path | bytes) -> Authkeys:
-        cluster = self._keyring.cluster
-        if isinstance(source, bytes):
-            return Authkeys(Authkey.from_bytes(source, cluster))
-        secure = SecureSettings(key_file=str(source))
-        return load_authkeys(secure, cluster, source, single_node=False)
-
-
-def _can_replace(path: Path) -> bool:
-    """Return True if the file is this user's own, and neither a symbolic link nor a mount."""
-    with suppress(OSError):
-        status = path.lstat()
-        is_own = status.st_uid == os.geteuid() and status.st_dev == path.parent.stat().st_dev
-        is_read_only = os.statvfs(path).f_flag & os.ST_RDONLY or not os.access(path.parent, os.W_OK)
-        return is_own and not (is_read_only or path.is_symlink())
-    return False
-
-
-# -- Membership ------------------------------------------------------------------------------------
-# Peer discovery for a running embedded member.
-#
-# The tracker turns name lookups and events from the secure transport into updated settings for the
-# member. Nothing that an unknown peer or a name server sends can stop the member. Corosync, by
-# contrast, resolves names only at start-up and on reload (exec/totemconfig.c).
-
-
+RESOLVE_RETRY_SECONDS: Final = 0.5
 INCOMPLETE_REFRESH_SECONDS: Final = 1.0
-"""Refresh interval while a member is missing, since it may have moved."""
+"""Interval between name lookups while a member is missing, since it may have moved."""
 COMPLETE_REFRESH_SECONDS: Final = 10.0
 UNCONNECTED_WAIT_SECONDS: Final = 0.2
 """Time for which a forming ring waits for a member that has no session with this one."""
-
-
-class PeerTracker:
-    """Background tasks that keep a member's peer list up to date until `close` is called."""
-
-    def __init__(
-        self,
-        member: Member,
-        members: PeerTable,
-        resolver: NameResolver,
-        settings: Settings,
-    ) -> None:
-        """Start tracking for `member`, which must already be running with `settings`."""
-        self._member = member
-        self._members = members
-        self._resolver = resolver
-        self._settings = settings
-        self._loop = asyncio.get_running_loop()
-        self._tasks: list[asyncio.Task[None]] = []
-        register = member.transport.register_handler
-        register(self._on_unknown_peer, UnlistedHello)
-        register(self._on_peers, PeersReceived)
-        register(self._on_session, SessionEstablished)
-        register(lambda effect: members.mark_disconnected(effect.node, self._loop.time()), PeerGone)
-        self._start(self._skip_unconnected_members)
-        self._start(self._refresh_periodically)
-
-    def _start(self, work: Callable[[], Awaitable[None]]) -> None:
-        async def supervise() -> None:
-            with self._stopping_member_on_error():
-                await work()
-
-        self._tasks.append(self._loop.create_task(supervise(), name="unisono-members"))
-
-    def _defer(self, work: Callable[[], None]) -> None:
-        def supervise() -> None:
-            with self._stopping_member_on_error():
-                work()
-
-        self._loop.call_soon(supervise)
-
-    @contextmanager
-    def _stopping_member_on_error(self) -> Iterator[None]:
-        try:
-            yield
-        except Exception as error:  # noqa: BLE001  the member would look healthy but miss peers
-            if not self._member.stopped.done():
-                self._member.fail(error)
-
-    async def close(self) -> None:
-        """Cancel the background tasks and wait for them."""
-        for task in self._tasks:
-            task.cancel()
-            with suppress(asyncio.CancelledError):
-                await task
-
-    async def _skip_unconnected_members(self) -> None:
-        """Keep a forming ring from waiting for departed members known only from stale gossip.
-
-        The ring's own timeout is much longer, because it is meant for members that may be alive.
-        """
-        before: set[NodeId] = set()
-        while True:
-            await asyncio.sleep(UNCONNECTED_WAIT_SECONDS)
-            awaited = {
-                node for node in self._member.awaited if not self._members.is_connected(node)
-            }
-            for node in awaited & before:
-                self._member.stop_waiting_for(node)
-            before = awaited
-
-    async def _refresh_periodically(self) -> None:
-        while True:
-            is_complete = self._member.ring_size >= self._members.count
-            await asyncio.sleep(
-                COMPLETE_REFRESH_SECONDS if is_complete else INCOMPLETE_REFRESH_SECONDS
-            )
-            self._members.update_reachability(self._responsive_peers(), self._loop.time())
-            self._members.expire(self._loop.time())
-            self._send_gossip(self._members.gossip())
-            try:
-                addresses = await self._resolver.resolve_all()
-                self._members.check_advertised(addresses)
-            except OSError:  # no socket for the route lookup; keep the known addresses for now
-                addresses = None
-            self._update_peers(addresses)
-
-    def _responsive_peers(self) -> set[NodeId]:
-        """Return the peers that have at least one link up."""
-        peers = self._member.transport.status()["peers"]
-        return {peer["node"] for peer in peers if any(link["up"] for link in peer["links"])}
-
-    def _update_peers(self, addresses: Addresses | None = None) -> None:
-        """Reconfigure the member if the known peers or their addresses have changed."""
-        nodes = self._members.nodes(addresses)
-        if nodes != self._settings.nodes and not self._member.stopped.done():
-            self._settings = replace(self._settings, nodes=nodes)
-            self._member.reconfigure(self._settings)
-
-    # -- transport events (calls back into the transport are deferred) -----------------------------
-
-    def _on_unknown_peer(self, effect: UnlistedHello) -> None:
-        host, _, port = effect.source.rpartition(":")
-        source = Peer(host.strip("[]"), int(port))
-        if self._members.add_unknown_peer(effect.node, source, self._loop.time()):
-            self._defer(self._update_peers)
-
-    def _on_peers(self, effect: PeersReceived) -> None:
-        addresses = [
-            Peer(str(ipaddress.ip_address(packed)), port)
-            for packed, port in effect.record.addresses
-        ]
-        if self._members.learn(addresses, self._loop.time()):
-            self._defer(self._update_peers)
-
-    def _on_session(self, effect: SessionEstablished) -> None:
-        if gossip := self._members.mark_connected(effect.node):
-            self._defer(lambda: self._send_gossip(gossip))
-
-    def _send_gossip(self, gossip: Mapping[NodeId, Sequence[Peer]]) -> None:
-        """Send each member the addresses that `gossip` lists for it."""
-        for node, addresses in gossip.items():
-            packed = tuple((address.packed, address.port) for address in addresses)
-            for start in range(0, len(packed), PEER_ADDRESSES_SENT):
-                record = Peers(packed[start : start + PEER_ADDRESSES_SENT])
-                self._member.transport.submit(SendRecord(node, record))
-
-
-# -- Settings --------------------------------------------------------------------------------------
-# Construction of engine settings from the arguments of `embedded`.
-#
-# All other settings keep the daemon's defaults, which follow Corosync's exec/totemconfig.c.
-
-
+NO_KEY_FILE: Final = Path("/nonexistent")
+"""Makes a single member without a key use an ephemeral one."""
+SAVED_KEY: Final = Path("keys", "cluster.key")
+ORIGIN: Final = "origin"
+"""The file that identifies the configured key. It is written last, and validates the saved keys."""
+SHARING_ADVICE: Final = (
+    "If that is another worker of this application, run one `unisono member` on the host, and "
+    "call unisono.connect() in place of embedded()"
+)
 _TOKEN_PER_NODE_NS: Final = 650 * MS
 """Corosync's `token_coefficient`, which embedded members apply only beyond five nodes."""
-_DEFAULTS: Final = """
+_DEFAULT_CONFIGURATION: Final = """
 totem {
     version: 2
     transport: ust
@@ -297,78 +88,6 @@ quorum {
     provider: corosync_votequorum
 }
 """
-
-
-class _StubHost:
-    """A stub resolver and host for loading the default configuration."""
-
-    names: Sequence[str] = ()
-    addresses: Sequence[str] = ("127.0.0.1/8",)
-    node_id = 1
-
-    def resolve(self, name: str, ip_version: str) -> Sequence[str]:
-        """Fail: the default configuration contains no host names."""
-        raise LookupError(name, ip_version)
-
-    def user(self, name: str) -> int | None:
-        """Fail: the default configuration contains no users or groups."""
-        raise LookupError(name)
-
-    group = user
-
-
-def _token_ns(member_count: int) -> int:
-    return RingSettings().token_timeout_ns + extra_nodes(member_count) * _TOKEN_PER_NODE_NS
-
-
-def _load_defaults(member_count: int) -> Settings:
-    """Return the settings for a nodelist of this length, from which the timers are derived."""
-    nodes = "".join(
-        f"node {{\nring0_addr: 127.0.{node >> 8}.{node & 255}\nnodeid: {node}\n}}\n"
-        for node in range(1, member_count + 1)
-    )
-    text, host = _DEFAULTS % (_token_ns(member_count) // MS, nodes), _StubHost()
-    return load(text, "embedded", (), host, host).settings
-
-
-def parse_failover(seconds: float | None, member_count: int) -> Failover:
-    """Convert the `failover_timeout` argument. Raises UsageError if it is out of range."""
-    if seconds is None:
-        return Failover(recommended_timeout_ns(member_count), "the default")
-    low, high = TIMEOUT_NS_MIN / SECOND, _token_ns(member_count) / SECOND
-    if seconds != 0 and not low <= seconds <= high:
-        raise UsageError(
-            f"failover_timeout must be 0, or between {low:g} and {high:g} seconds, got {seconds}"
-        )
-    return Failover(round(seconds * 1_000) * MS, "failover_timeout is set")
-
-
-def make_settings(name: str, key_file: str, members: PeerTable, addresses: Addresses) -> Settings:
-    """Build the engine settings for an embedded member."""
-    defaults = _load_defaults(min(members.count, NODES_MAX))
-    secure = defaults.transport.secure
-    assert secure is not None
-    secure = replace(secure, key_file=key_file, accepts_unlisted=True)
-    return replace(
-        defaults,
-        node_id=members.node_id,
-        nodes=members.nodes(addresses),
-        cluster_name=name,  # keys are derived from it, so members of other clusters are rejected
-        transport=replace(defaults.transport, secure=secure),
-        quorum=replace(defaults.quorum, expected_votes=members.count),
-    )
-
-
-# -- Running member --------------------------------------------------------------------------------
-
-
-NO_KEY_FILE: Final = Path("/nonexistent")
-"""Makes a single member without a key use an ephemeral one."""
-RESOLVE_RETRY_SECONDS: Final = 0.5
-SHARING_ADVICE: Final = (
-    "If that is another worker of this application, run one `unisono member` on the host, and "
-    "call unisono.connect() in place of embedded()"
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -528,3 +247,285 @@ class _MemberHandle:
                 "timed out forming a ring: other members respond, but not all of them can reach "
                 "each other; see the warnings of the `unisono` logger"
             )
+
+
+# -- Engine settings -------------------------------------------------------------------------------
+
+
+def make_settings(name: str, key_file: str, members: PeerTable, addresses: Addresses) -> Settings:
+    """Build the engine settings for an embedded member.
+
+    Whatever the arguments of `embedded` do not determine keeps the daemon's default, which follows
+    Corosync's exec/totemconfig.c.
+    """
+    defaults = _load_defaults(min(members.count, NODES_MAX))
+    secure = defaults.transport.secure
+    assert secure is not None
+    secure = replace(secure, key_file=key_file, accepts_unlisted=True)
+    return replace(
+        defaults,
+        node_id=members.node_id,
+        nodes=members.nodes(addresses),
+        cluster_name=name,  # keys are derived from it, so members of other clusters are rejected
+        transport=replace(defaults.transport, secure=secure),
+        quorum=replace(defaults.quorum, expected_votes=members.count),
+    )
+
+
+def parse_failover(seconds: float | None, member_count: int) -> Failover:
+    """Convert the `failover_timeout` argument. Raises UsageError if it is out of range."""
+    if seconds is None:
+        return Failover(recommended_timeout_ns(member_count), "the default")
+    low, high = TIMEOUT_NS_MIN / SECOND, _token_ns(member_count) / SECOND
+    if seconds != 0 and not low <= seconds <= high:
+        raise UsageError(
+            f"failover_timeout must be 0, or between {low:g} and {high:g} seconds, got {seconds}"
+        )
+    return Failover(round(seconds * 1_000) * MS, "failover_timeout is set")
+
+
+def _load_defaults(member_count: int) -> Settings:
+    """Return the settings for a nodelist of this length, from which the timers are derived."""
+    nodes = "".join(
+        f"node {{\nring0_addr: 127.0.{node >> 8}.{node & 255}\nnodeid: {node}\n}}\n"
+        for node in range(1, member_count + 1)
+    )
+    text, host = _DEFAULT_CONFIGURATION % (_token_ns(member_count) // MS, nodes), _StubHost()
+    return load(text, "embedded", (), host, host).settings
+
+
+def _token_ns(member_count: int) -> int:
+    return RingSettings().token_timeout_ns + extra_nodes(member_count) * _TOKEN_PER_NODE_NS
+
+
+class _StubHost:
+    """A stub resolver and host for loading the default configuration."""
+
+    names: Sequence[str] = ()
+    addresses: Sequence[str] = ("127.0.0.1/8",)
+    node_id = 1
+
+    def resolve(self, name: str, ip_version: str) -> Sequence[str]:
+        """Fail: the default configuration contains no host names."""
+        raise LookupError(name, ip_version)
+
+    def user(self, name: str) -> int | None:
+        """Fail: the default configuration contains no users or groups."""
+        raise LookupError(name)
+
+    group = user
+
+
+# -- Keys ------------------------------------------------------------------------------------------
+
+
+class MemberKeyStore:
+    """A `KeyStore` for rotated keys that also keeps the member's `Keyring` current.
+
+    The configured key is often read-only: a mounted secret, a variable, or a file outside the
+    service's sandbox. The keys are therefore saved in the data directory, and the configured file
+    is updated only if the member can replace it. The saved keys apply for as long as the configured
+    key is one of them or of their predecessors. Any other key is an operator's replacement, and
+    takes precedence.
+
+    Loading and storing block the calling thread.
+    """
+
+    def __init__(self, keyring: Keyring, data_dir: Path | None) -> None:
+        """Load the keys. Raises ConfigError."""
+        self._keyring, source = keyring, keyring.source
+        self.keys = self._read(source)
+        self._origin = self.keys.active.keys.authkey_id
+        self._key_file = source if isinstance(source, Path) and _can_replace(source) else None
+        self._saved_file = data_dir and data_dir / SAVED_KEY
+        self._saved = self._read_saved(self._saved_file) if self._saved_file else None
+        self.path = self._saved_file or self._key_file or Path()
+        keyring.file = self._key_file or self._saved_file
+        if self._saved and self._saved != self.keys:
+            self.keys = self._saved
+            self._update_key_file(self.keys)
+
+    def on_change(self, keys: Authkeys) -> None:
+        """Pass the keys on to the rest of the member. This runs on the event loop."""
+        roles = {"active": keys.active, "next": keys.next, "previous": keys.previous}
+        self._keyring.update({role: key.raw for role, key in roles.items() if key})
+
+    def store(self, keys: Authkeys) -> None:
+        """Write the keys, if there is a place for them. Raises ConfigError or OSError."""
+        if path := self._saved_file:
+            create_directory(path.parent)
+            if self._saved is None:
+                remove_key_file(path.with_name(ORIGIN))
+            write_keys(path, keys, self._saved)
+            write_key_file(path.with_name(ORIGIN), self._origin, replace=True)
+            self._saved = keys
+        self._update_key_file(keys)
+
+    def _update_key_file(self, keys: Authkeys) -> None:
+        if path := self._key_file:
+            try:
+                write_keys(path, keys, self._read(path))
+            except (ConfigError, OSError) as error:
+                if self._saved_file is None:
+                    raise
+                self._keyring.file, self._key_file = self._saved_file, None
+                logging.getLogger("unisono").warning("Cannot update %s: %s", path, error)
+
+    def _read_saved(self, path: Path) -> Authkeys | None:
+        if not os.access(path.with_name(ORIGIN), os.F_OK):
+            return None
+        saved, configured = self._read(path), self.keys.active.kid
+        is_known = saved.find(configured) or configured in saved.retired
+        origin = read_key_file(path.with_name(ORIGIN), KID_BYTES)
+        return saved if is_known or origin == self._origin else None
+
+    def _read(self, source: Path | bytes) -> Authkeys:
+        cluster = self._keyring.cluster
+        if isinstance(source, bytes):
+            return Authkeys(Authkey.from_bytes(source, cluster))
+        secure = SecureSettings(key_file=str(source))
+        return load_authkeys(secure, cluster, source, single_node=False)
+
+
+def _can_replace(path: Path) -> bool:
+    """Return True if the file is this user's own, and neither a symbolic link nor a mount."""
+    with suppress(OSError):
+        status = path.lstat()
+        is_own = status.st_uid == os.geteuid() and status.st_dev == path.parent.stat().st_dev
+        is_read_only = os.statvfs(path).f_flag & os.ST_RDONLY or not os.access(path.parent, os.W_OK)
+        return is_own and not (is_read_only or path.is_symlink())
+    return False
+
+
+# -- Peer discovery --------------------------------------------------------------------------------
+
+
+class PeerTracker:
+    """Background tasks that keep a member's peer list up to date until `close` is called.
+
+    They turn name lookups and events from the secure transport into updated settings for the
+    member. Nothing that an unknown peer or a name server sends can stop the member. Corosync, by
+    contrast, resolves names only at start-up and on reload (exec/totemconfig.c).
+    """
+
+    def __init__(
+        self,
+        member: Member,
+        members: PeerTable,
+        resolver: NameResolver,
+        settings: Settings,
+    ) -> None:
+        """Start tracking for `member`, which must already be running with `settings`."""
+        self._member = member
+        self._members = members
+        self._resolver = resolver
+        self._settings = settings
+        self._loop = asyncio.get_running_loop()
+        self._tasks: list[asyncio.Task[None]] = []
+        register = member.transport.register_handler
+        register(self._on_unknown_peer, UnlistedHello)
+        register(self._on_peers, PeersReceived)
+        register(self._on_session, SessionEstablished)
+        register(lambda effect: members.mark_disconnected(effect.node, self._loop.time()), PeerGone)
+        self._start(self._skip_unconnected_members)
+        self._start(self._refresh_periodically)
+
+    def _start(self, work: Callable[[], Awaitable[None]]) -> None:
+        async def supervise() -> None:
+            with self._stopping_member_on_error():
+                await work()
+
+        self._tasks.append(self._loop.create_task(supervise(), name="unisono-members"))
+
+    def _defer(self, work: Callable[[], None]) -> None:
+        def supervise() -> None:
+            with self._stopping_member_on_error():
+                work()
+
+        self._loop.call_soon(supervise)
+
+    @contextmanager
+    def _stopping_member_on_error(self) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:  # noqa: BLE001  the member would look healthy but miss peers
+            if not self._member.stopped.done():
+                self._member.fail(error)
+
+    async def close(self) -> None:
+        """Cancel the background tasks and wait for them."""
+        for task in self._tasks:
+            task.cancel()
+            with suppress(asyncio.CancelledError):
+                await task
+
+    async def _skip_unconnected_members(self) -> None:
+        """Keep a forming ring from waiting for departed members known only from stale gossip.
+
+        The ring's own timeout is much longer, because it is meant for members that may be alive.
+        """
+        before: set[NodeId] = set()
+        while True:
+            await asyncio.sleep(UNCONNECTED_WAIT_SECONDS)
+            awaited = {
+                node for node in self._member.awaited if not self._members.is_connected(node)
+            }
+            for node in awaited & before:
+                self._member.stop_waiting_for(node)
+            before = awaited
+
+    async def _refresh_periodically(self) -> None:
+        while True:
+            is_complete = self._member.ring_size >= self._members.count
+            await asyncio.sleep(
+                COMPLETE_REFRESH_SECONDS if is_complete else INCOMPLETE_REFRESH_SECONDS
+            )
+            self._members.update_reachability(self._responsive_peers(), self._loop.time())
+            self._members.expire(self._loop.time())
+            self._send_gossip(self._members.gossip())
+            try:
+                addresses = await self._resolver.resolve_all()
+                self._members.check_advertised(addresses)
+            except OSError:  # no socket for the route lookup; keep the known addresses for now
+                addresses = None
+            self._update_peers(addresses)
+
+    def _responsive_peers(self) -> set[NodeId]:
+        """Return the peers that have at least one link up."""
+        peers = self._member.transport.status()["peers"]
+        return {peer["node"] for peer in peers if any(link["up"] for link in peer["links"])}
+
+    def _update_peers(self, addresses: Addresses | None = None) -> None:
+        """Reconfigure the member if the known peers or their addresses have changed."""
+        nodes = self._members.nodes(addresses)
+        if nodes != self._settings.nodes and not self._member.stopped.done():
+            self._settings = replace(self._settings, nodes=nodes)
+            self._member.reconfigure(self._settings)
+
+    # -- transport events (calls back into the transport are deferred) -----------------------------
+
+    def _on_unknown_peer(self, effect: UnlistedHello) -> None:
+        host, _, port = effect.source.rpartition(":")
+        source = Peer(host.strip("[]"), int(port))
+        if self._members.add_unknown_peer(effect.node, source, self._loop.time()):
+            self._defer(self._update_peers)
+
+    def _on_peers(self, effect: PeersReceived) -> None:
+        addresses = [
+            Peer(str(ipaddress.ip_address(packed)), port)
+            for packed, port in effect.record.addresses
+        ]
+        if self._members.learn(addresses, self._loop.time()):
+            self._defer(self._update_peers)
+
+    def _on_session(self, effect: SessionEstablished) -> None:
+        if gossip := self._members.mark_connected(effect.node):
+            self._defer(lambda: self._send_gossip(gossip))
+
+    def _send_gossip(self, gossip: Mapping[NodeId, Sequence[Peer]]) -> None:
+        """Send each member the addresses that `gossip` lists for it."""
+        for node, addresses in gossip.items():
+            packed = tuple((address.packed, address.port) for address in addresses)
+            for start in range(0, len(packed), PEER_ADDRESSES_SENT):
+                record = Peers(packed[start : start + PEER_ADDRESSES_SENT])
+                self._member.transport.submit(SendRecord(node, record))

@@ -32,54 +32,8 @@ if TYPE_CHECKING:
     from unisono.store.server.gateway.server import Gateway
     from unisono.store.server.member import Member
 
-
-# -- Daemon vote -----------------------------------------------------------------------------------
-# Tells `unisonod` whether the member beside it can vote, so that its ring keeps a quorum.
-
-
 LOG: Final = logging.getLogger("unisono")
-RETRY_SECONDS: Final = 1.0
-
-
-class DaemonVote:
-    """Sends the latest vote on the node's connection. The daemon forgets it when that closes."""
-
-    def __init__(self, node: Node) -> None:
-        self._node = node
-        self._quorum = 0
-        self._is_due = asyncio.Event()
-
-    def report(self, quorum: int) -> None:
-        """Have `ReplicaCore.voting_quorum` sent."""
-        self._quorum = quorum
-        self._is_due.set()
-
-    async def run(self) -> None:
-        """Send each change until cancelled. Repeat a refused one, since root may yet allow it."""
-        is_refused = False
-        while await self._is_due.wait():
-            self._is_due.clear()
-            try:
-                await self._node._query(self._request)
-                is_refused = False
-            except ClusterError as error:
-                if error.code is CsError.ACCESS and not is_refused:
-                    is_refused = True
-                    LOG.warning(
-                        "The daemon ignores this member when it chooses the nodes of its ring: if "
-                        "totem.failover_timeout is set, run `unisono member --daemon --admit USER` "
-                        "as root"
-                    )
-                if error.code is not CsError.NOT_SUPPORTED:
-                    await asyncio.sleep(RETRY_SECONDS)
-                    self._is_due.set()
-
-    def _request(self, core: Core) -> int:
-        assert isinstance(core, BatchingCore)
-        return core.request_vote(self._quorum)
-
-
-# -- Server ----------------------------------------------------------------------------------------
+VOTE_RETRY_SECONDS: Final = 1.0
 
 
 class Server:
@@ -220,3 +174,44 @@ def _connect_to_daemon(url: Url, seconds: float, *, reconnect: bool) -> Node:
     if url.namespace or url.member_uid is not None or url.reconnect:
         raise UsageError("the URL of a member may only set `protocol`: pass the rest as arguments")
     return Node(url.instance, protocol=url.protocol, reconnect=reconnect, timeout=seconds)
+
+
+class DaemonVote:
+    """Tells `unisonod` whether the member beside it can vote, so that its ring keeps a quorum.
+
+    The latest vote is sent on the node's connection. The daemon forgets it when that closes.
+    """
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._quorum = 0
+        self._is_due = asyncio.Event()
+
+    def report(self, quorum: int) -> None:
+        """Have `ReplicaCore.voting_quorum` sent."""
+        self._quorum = quorum
+        self._is_due.set()
+
+    async def run(self) -> None:
+        """Send each change until cancelled. Repeat a refused one, since root may yet allow it."""
+        is_refused = False
+        while await self._is_due.wait():
+            self._is_due.clear()
+            try:
+                await self._node._query(self._request)
+                is_refused = False
+            except ClusterError as error:
+                if error.code is CsError.ACCESS and not is_refused:
+                    is_refused = True
+                    LOG.warning(
+                        "The daemon ignores this member when it chooses the nodes of its ring: if "
+                        "totem.failover_timeout is set, run `unisono member --daemon --admit USER` "
+                        "as root"
+                    )
+                if error.code is not CsError.NOT_SUPPORTED:
+                    await asyncio.sleep(VOTE_RETRY_SECONDS)
+                    self._is_due.set()
+
+    def _request(self, core: Core) -> int:
+        assert isinstance(core, BatchingCore)
+        return core.request_vote(self._quorum)
