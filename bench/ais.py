@@ -28,10 +28,8 @@ from bench.idle import cached_bytecode
 from bench.processes import busy_seconds, cpu_seconds
 from bench.ring import RESULTS, first_output_line, form, run_metadata
 from tests.interop.lab import Lab
+from tests.rigs.processes.downloads import unpack
 
-ROOT: Final = Path(__file__).resolve().parents[1]
-PROGRAMS: Final = ROOT / ".venv" / "programs"
-"""Directory into which Debian packages are unpacked. Installing them would start their services."""
 LOAD: Final = Path(__file__).with_name("ais_load.py")
 AISD: Final = str(Path(sys.executable).with_name("unisono-aisd"))
 CONFIGURATION: Final = """
@@ -49,20 +47,6 @@ ROWS: Final = {
 """For each workload, the system to compare with and the target throughput ratio."""
 WAIT_SECONDS_MAX: Final = 60
 Metrics = dict[str, Any]
-
-
-def find_program(package: str, program: str) -> str:
-    """Return the path of `program`, downloading and unpacking its Debian package if necessary."""
-    if installed := shutil.which(program):
-        return installed
-    directory = PROGRAMS / package
-    if not directory.exists():
-        directory.mkdir(parents=True)
-        fetch = ["apt-get", "download", "-q", package]
-        subprocess.run(fetch, cwd=directory, check=True, stdout=subprocess.DEVNULL)
-        (archive,) = directory.glob("*.deb")
-        subprocess.run(["dpkg-deb", "-x", archive, directory], check=True)
-    return str(next(path for path in directory.glob(f"usr/*bin/{program}")))
 
 
 class Servers:
@@ -95,8 +79,8 @@ class Servers:
 
     def start_all(self) -> None:
         """Start every system on every node, without waiting for readiness."""
-        etcd = find_program("etcd-server", "etcd")
-        nats = find_program("nats-server", "nats-server")
+        etcd = shutil.which("etcd") or str(unpack("etcd", "etcd-server"))
+        nats = shutil.which("nats-server") or str(unpack("nats-server", "nats-server"))
         for node in self.lab.nodes:
             self.start(
                 "unisono", node, AISD, "-f", "-c", "/run/aisd.conf", "--instance", "/run/ais"
@@ -237,8 +221,12 @@ def main() -> int:
             print(f"{row}: {ratio:.2f}x the throughput of {other} (target: {target}x)", flush=True)
     if not (options.no_save or options.only):
         record = run_metadata() | {"note": options.note, "storage": options.storage, "ais": summary}
-        record["etcd"] = first_output_line(find_program("etcd-server", "etcd"), "--version")
-        record["nats"] = first_output_line(find_program("nats-server", "nats-server"), "--version")
+        record["etcd"] = first_output_line(
+            shutil.which("etcd") or str(unpack("etcd", "etcd-server")), "--version"
+        )
+        record["nats"] = first_output_line(
+            shutil.which("nats-server") or str(unpack("nats-server", "nats-server")), "--version"
+        )
         with RESULTS.open("a") as file:
             file.write(json.dumps(record) + "\n")
     return 0

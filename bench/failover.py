@@ -28,11 +28,11 @@ from bench.cluster import (
     traffic_of,
 )
 from bench.jobs import Job, append, markdown_table, prepare_process, run_jobs, sleep
-from bench.objects import Programs
 from bench.observations import Observations
 from bench.ring import ROOT, Metrics, run_metadata
 from bench.soak import SYSTEMS, is_passed, soak
 from bench.stores import Etcd, Members
+from tests.rigs.processes.downloads import DOWNLOADS, unpack
 
 MEMBERS: Final = "members"
 ETCD: Final = "etcd"
@@ -278,7 +278,7 @@ def _compare(options: argparse.Namespace) -> list[list[str]]:
     rows = [row for row in candidates if options.only.search(row.name)]
     selected = dict.fromkeys(s for row in rows for s in (row.series, row.control) if s)
     if any(series.system == ETCD for series in selected):
-        Programs(options.programs)
+        unpack("etcd", "etcd-server", directory=options.programs)
     jobs = [
         Job(
             {"series": series.name, "trial": trial},
@@ -332,7 +332,7 @@ def _parse_arguments() -> argparse.Namespace:
     parser.add_argument(
         "--programs",
         type=lambda text: Path(text).resolve(),
-        default=".venv/others",
+        default=DOWNLOADS,
         metavar="DIR",
         help="download directory for etcd (default: .venv/others)",
     )

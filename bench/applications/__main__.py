@@ -14,10 +14,10 @@ from pathlib import Path
 from typing import Final
 
 from bench.applications import clients, corosync, fleet, pages, report
-from bench.applications.systems import DATA, ROOT, Plan, find_versions
+from bench.applications.systems import DATA, Plan, find_versions
 from bench.applications.workloads import ROWS
-from bench.objects import Programs
 from bench.ring import RESULTS, run_metadata
+from tests.rigs.processes.downloads import DOWNLOADS
 
 TABLES: Final = {
     "fleet": (fleet.measure, 4.0),
@@ -44,7 +44,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--sessions", type=int, default=20_000, help="number of the web workers' sessions")
     add("--repeats", type=int, default=3)
     add("--data", type=Path, default=DATA, help="parent of the data directories")
-    add("--programs", type=Path, default=ROOT / ".venv/others", help="download directory")
+    add("--programs", type=Path, default=DOWNLOADS, help="download directory")
     add("--note", default="", help="note to save with the results")
     options = parser.parse_args()
     if options.sessions < max(fleet.SWEEP_WORKERS):
@@ -60,7 +60,7 @@ def main() -> int:
     options, metadata = parse_arguments(), run_metadata()
     if options.write_docs and metadata["changed"]:
         raise SystemExit("bench: the manual names the measured commit: commit the changes in src")
-    programs, data = Programs(options.programs.resolve()), options.data.resolve()
+    programs, data = options.programs.resolve(), options.data.resolve()
     plan = Plan(programs, data, options.sessions, options.seconds or 0.5, options.repeats)
     if options.beside:
         results = clients.measure_beside(plan, options.beside, options.client, options.rows)

@@ -12,11 +12,10 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from bench.applications.systems import DATA, ROOT, Lab, Process, Servers
-from bench.growth.rig import OTHERS
+from bench.applications.systems import DATA, ROOT, SECONDS_MAX, Lab, Process, Servers, read_line
 from bench.jobs import prepare_process
-from bench.objects import SECONDS_MAX, Programs, read_line
 from bench.processes import cpu_seconds
+from tests.rigs.processes.downloads import DOWNLOADS
 from unisono import blocking
 
 APP: Final = "bench.applications.celery_app"
@@ -104,7 +103,7 @@ def deploy(stack: ExitStack, product: str, options: argparse.Namespace, *flags: 
     directory = Path(stack.enter_context(TemporaryDirectory(dir=options.data)))
     lab = Lab(stack, directory)
     if product == "redis":
-        servers = lab.redis_servers(Programs(options.programs.resolve()))
+        servers = lab.redis_servers(options.programs.resolve())
         return Deployment(stack, servers, [f"redis://127.0.0.1:{servers.addresses[0]}"], *flags)
     servers = lab.members(tls=False)
     for address in servers.addresses:
@@ -162,7 +161,7 @@ def main() -> None:
         "--patience", type=float, default=120, help="seconds to wait for a takeover"
     )
     parser.add_argument("--data", type=Path, default=DATA, help="parent of the data directories")
-    parser.add_argument("--programs", type=Path, default=OTHERS, help="where Redis is unpacked")
+    parser.add_argument("--programs", type=Path, default=DOWNLOADS, help="where Redis is unpacked")
     options = parser.parse_args()
     prepare_process()
     for name in options.only:

@@ -7,6 +7,7 @@ import time
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
 from itertools import chain
+from pathlib import Path
 from threading import Timer
 from typing import Any, Final
 
@@ -20,8 +21,8 @@ from bench.applications.systems import (
     client_libraries,
     find_etcd,
     open_lab,
+    read_line,
 )
-from bench.objects import Programs, read_line
 from bench.processes import busy_seconds, cpu_seconds, resident_mb
 from unisono import blocking
 
@@ -132,7 +133,7 @@ def _find_primary(members: Servers) -> Process:
     raise SystemExit("bench: no member is the primary")
 
 
-def _start_servers(lab: Lab, programs: Programs, name: str) -> Servers:
+def _start_servers(lab: Lab, programs: Path, name: str) -> Servers:
     if name in report.ETCDS:
         return lab.etcd_servers(programs, name)
     return lab.redis_servers(programs) if name == report.REDIS else lab.members(tls=False)

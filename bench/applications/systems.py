@@ -4,25 +4,26 @@ import json
 import os
 import re
 import secrets
-import shutil
 import socket
 import statistics
 import subprocess
 import sys
-import time
+import urllib.request
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from bench.applications import report
 from bench.applications.workloads import MEMORY, Row
 from bench.baseline import export_baseline
-from bench.objects import LIBRARIES, SECONDS_MAX, Etcd, Programs, process, read_line
 from bench.processes import cpu_seconds, resident_mb
 from bench.ring import first_output_line
 from tests.interop.netns import Network
+from tests.rigs.processes.downloads import find_redis
+from tests.rigs.processes.programs import Process, free_ports, running, wait_until
 
 ROOT: Final = Path(__file__).parents[2]
 MEMBER_LOG: Final = ROOT / "build" / "applications.log"
@@ -31,16 +32,15 @@ ETCD_PORTS: Final = {report.OLD_ETCD: 23790, report.ETCD: 23795}
 DEBIAN_SUITES: Final = ("bookworm", "trixie", "sid")
 DEBIAN_KEYS: Final = "/usr/share/keyrings/debian-archive-keyring.gpg"
 UNISONO: Final = (sys.executable, "-m", "unisono")
-REDIS_PACKAGES: Final = ("redis-server", "redis-tools", "libjemalloc2", "liblzf1", "libatomic1")
+SECONDS_MAX: Final = 30.0
 CLIENT_LIBRARIES: Final = ("redis==8.2.1", "aetcd==1.0.0", "grpcio==1.86.1", "protobuf==7.37.1")
-
-Process: TypeAlias = "subprocess.Popen[bytes]"
 
 
 class Plan(NamedTuple):
     """The options of a table."""
 
-    programs: Programs
+    programs: Path
+    """The directory for downloads."""
     data: Path
     sessions: int
     seconds: float
@@ -115,12 +115,11 @@ class Lab:
         self._key.touch(0o600)
         self._key.write_bytes(secrets.token_bytes(256))
 
-    def _start(
-        self, command: list[Any], *paths: Path, errors: int | None = None, **variables: str
-    ) -> Process:
+    def _start(self, command: list[Any], *paths: Path, errors: int | None = None) -> Process:
         search_path = os.pathsep.join(map(str, (*paths, ROOT)))
-        environment = {**os.environ, "PYTHONPATH": search_path, **variables}
-        return self._stack.enter_context(process(command, environment, errors))
+        variables, pipe = {"PYTHONPATH": search_path}, subprocess.PIPE
+        program = running(*command, variables=variables, stdin=pipe, stdout=pipe, stderr=errors)
+        return self._stack.enter_context(program)
 
     def _start_worker(self, module: str, function: str, path: Path, **options: Any) -> Process:
         arguments = [module, function, json.dumps(options, default=str)]
@@ -192,41 +191,51 @@ class Lab:
 
     # -- other products ----------------------------------------------------------------------------
 
-    def etcd(self, programs: Programs, name: str) -> System:
+    def etcd(self, programs: Path, name: str) -> System:
         """Start three etcd members and a client of the leader."""
         servers = self.etcd_servers(programs, name)
         return self._connect("etcd_store", servers, port=servers.addresses[0])
 
-    def etcd_servers(self, programs: Programs, name: str) -> Servers:
+    def etcd_servers(self, programs: Path, name: str) -> Servers:
         """Start three etcd members."""
-        directory, binary, port = (
-            self._directory / name,
-            find_etcd(programs, name),
-            ETCD_PORTS[name],
-        )
-        directory.mkdir()
-        etcd = Etcd(programs, directory, self._stack, fsync=True, binary=binary, port=port)
-        urls = sorted(etcd.clients, key=lambda url: url != etcd.leader)
-        members = [etcd.members[etcd.clients.index(url)] for url in urls]
-        return Servers(members, [*map(_port, urls)], client_libraries(programs))
+        binary, first = find_etcd(programs, name), ETCD_PORTS[name]
+        peers = {port: f"http://127.0.0.1:{port + 10}" for port in range(first, first + 3)}
+        cluster, members = ",".join(f"m{port}={peer}" for port, peer in peers.items()), {}
+        for port, peer in peers.items():
+            options = {
+                "name": f"m{port}",
+                "data-dir": self._directory / f"etcd-{port}",
+                "listen-peer-urls": peer,
+                "initial-advertise-peer-urls": peer,
+                "listen-client-urls": f"http://127.0.0.1:{port}",
+                "advertise-client-urls": f"http://127.0.0.1:{port}",
+                "initial-cluster": cluster,
+                "logger": "zap",
+                "log-outputs": "/dev/null",
+            }
+            command = [binary, *(f"--{key}={value}" for key, value in options.items())]
+            members[port] = self._start(command, errors=subprocess.DEVNULL)
+        leader = wait_until(lambda: next(filter(_is_etcd_leader, members), None), SECONDS_MAX)
+        ports = sorted(members, key=lambda port: port != leader)
+        return Servers([members[port] for port in ports], ports, client_libraries(programs))
 
-    def redis(self, programs: Programs) -> System:
+    def redis(self, programs: Path) -> System:
         """Start a Redis primary with two replicas, and a client of the primary."""
         servers = self.redis_servers(programs)
         return self._connect("redis_store", servers, port=servers.addresses[0])
 
-    def redis_servers(self, programs: Programs) -> Servers:
+    def redis_servers(self, programs: Path) -> Servers:
         """Start a Redis primary with two replicas."""
-        ports, servers = [*map(_port, _free_addresses())], []
+        ports, servers = free_ports(3), []
         for port in ports:
             directory = self._directory / f"redis-{port}"
             directory.mkdir()
-            command = [*_find_redis(programs), "--bind", "127.0.0.1", "--port", port, "--save", ""]
+            command = [*find_redis(programs), "--bind", "127.0.0.1", "--port", port, "--save", ""]
             command += ["--dir", directory, "--logfile", "log", "--repl-diskless-sync-delay", 0]
             command += ["--appendonly", "yes", "--appendfsync", "always"]
             command += ["--replicaof", "127.0.0.1", ports[0]] * (port != ports[0])
             servers.append(self._start(command))
-            _wait_for_port(port)
+            wait_until(partial(_is_listening, port), SECONDS_MAX, process=servers[-1])
         return Servers(servers, ports[:1], client_libraries(programs))
 
 
@@ -245,23 +254,13 @@ def _on_host(network: Network | None, index: int, command: list[Any]) -> list[An
     return network.host(index + 1).command(*map(str, command)) if network else command
 
 
-def _find_redis(programs: Programs) -> list[str]:
-    """Return the command of the Redis on the PATH, or else download Debian's."""
-    if shutil.which("redis-server"):
-        return ["redis-server"]
-    server = programs.directory / "usr/bin/redis-server"
-    if not server.exists():
-        programs.unpack(REDIS_PACKAGES)
-    return ["env", f"LD_LIBRARY_PATH={programs.directory / LIBRARIES}", str(server)]
-
-
-def find_etcd(programs: Programs, name: str) -> Path:
+def find_etcd(programs: Path, name: str) -> Path:
     """Return Debian's latest build of a series such as "etcd 3.5", downloaded on first use.
 
     apt gets package lists of its own for this, so the host's sources do not change.
     """
     series = name.removeprefix("etcd ")
-    directory = programs.directory / f"etcd-{series}"
+    directory = programs / f"etcd-{series}"
     if not directory.exists():
         print(f"fetching {name} into {directory}", file=sys.stderr)
         mirror = os.environ.get("MIRROR", "http://deb.debian.org/debian")
@@ -277,10 +276,10 @@ def find_etcd(programs: Programs, name: str) -> Path:
     return directory / "usr/bin/etcd"
 
 
-def find_versions(programs: Programs) -> list[str]:
+def find_versions(programs: Path) -> list[str]:
     """Return the name and the version of each of the other products."""
     commands = [("etcd", [str(find_etcd(programs, each)), "--version"]) for each in report.ETCDS]
-    commands += [("Redis", [*_find_redis(programs), "-v"]), ("Corosync", ["corosync", "-v"])]
+    commands += [("Redis", [*find_redis(programs), "-v"]), ("Corosync", ["corosync", "-v"])]
     return [
         f"{name} {match[0]}"
         for name, command in commands
@@ -288,29 +287,36 @@ def find_versions(programs: Programs) -> list[str]:
     ]
 
 
-def client_libraries(programs: Programs) -> Path:
+def client_libraries(programs: Path) -> Path:
     """Return the directory with the other products' clients, which are downloaded on first use."""
-    directory = programs.directory / "-".join(CLIENT_LIBRARIES)
+    directory = programs / "-".join(CLIENT_LIBRARIES)
     if not directory.exists():
         install = [sys.executable, "-m", "pip", "install", "-q", "--target", str(directory)]
         subprocess.run([*install, *CLIENT_LIBRARIES], check=True)
     return directory
 
 
+def read_line(worker: Process) -> bytes:
+    """Return a worker's next line of output, or end the benchmark if the worker has exited."""
+    assert worker.stdout is not None
+    line = worker.stdout.readline()
+    if not line:
+        raise SystemExit("bench: a worker exited without a result; see its output above")
+    return line
+
+
 def _free_addresses() -> list[str]:
-    with ExitStack() as stack:
-        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(3)]
-        return [f"127.0.0.1:{each.getsockname()[1]}" for each in sockets]
+    return [f"127.0.0.1:{port}" for port in free_ports(3)]
 
 
-def _port(address: str) -> int:
-    return int(address.rpartition(":")[2])
+def _is_listening(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
-def _wait_for_port(port: int) -> None:
-    end = time.monotonic() + SECONDS_MAX
-    while time.monotonic() < end:
-        with suppress(ConnectionRefusedError), socket.create_connection(("127.0.0.1", port)):
-            return
-        time.sleep(0.05)
-    raise SystemExit(f"bench: nothing listens on port {port} after {SECONDS_MAX} s")
+def _is_etcd_leader(port: int) -> bool:
+    url = f"http://127.0.0.1:{port}/v3/maintenance/status"
+    with suppress(OSError), urllib.request.urlopen(url, b"{}", timeout=1) as response:
+        status = json.load(response)
+        return bool(status.get("leader") == status["header"]["member_id"])
+    return False

@@ -16,9 +16,9 @@ from xml.etree import ElementTree
 
 import pytest
 
-from bench.growth.rig import find_redis
 from tests.contrib.cluster import members
 from tests.contrib.test_host_projects import ROOT, Environment
+from tests.rigs.processes.downloads import find_redis
 
 pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.timeout(2400)]
 

@@ -2,17 +2,14 @@
 
 import asyncio
 import gc
-import json
 import sys
 import tracemalloc
 from collections.abc import Callable, Iterator
 from itertools import islice
-from pathlib import Path
 
 import pytest
 
 from tests.store.support.lab import CLIENT, NAME, Members, Requests, restore, simulate
-from tests.support import forked
 from unisono import Dict
 from unisono._base.limits import KIB, MIB
 from unisono.replication.protocol.storage import RecordAssembler, cut_into_chunks
@@ -239,14 +236,6 @@ def test_abandoned_snapshot_preserves_nothing() -> None:
     for count in 0, 2:
         [*islice(log.catalogs[0].snapshot(), count)]
         assert not log.catalogs[0].objects._images
-
-
-@pytest.mark.long
-def test_benchmark_still_fills_a_catalog() -> None:
-    """It imports the catalog by name, also from an earlier commit, so no other check sees it."""
-    done = forked.run(Path(__file__).parents[3] / "bench" / "growth_load.py", "20", timeout=100)
-    assert done.returncode == 0, done.stderr
-    assert 0 < json.loads(done.stdout)["charge after use"] <= KIB
 
 
 def test_write_that_evicts_many_keys_ends_the_turn() -> None:

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 import unisono
-from bench import connections
+from tests.store.server.gateway import short_connections
 from tests.store.server.gateway.test_authentication import HOST, KEY, Site, until, visit
 from unisono import Counter, PermissionDenied, UsageError, blocking
 from unisono._base.control import Credentials
@@ -129,7 +129,7 @@ async def test_closed_connections_leave_nothing_behind(site: Site) -> None:
         tls.TlsStream,
     }
     path, context = site.local.removeprefix("unix:"), tls.load_credentials(site.pem)
-    doors = connections.Doors(path, (HOST, site.port), context)
+    doors = short_connections.Doors(path, (HOST, site.port), context)
 
     def count_objects() -> int:
         return sum(type(each) in kinds for each in gc.get_objects(generation=0))
@@ -142,7 +142,7 @@ async def test_closed_connections_leave_nothing_behind(site: Site) -> None:
         try:
             gc.collect(0)
             for number in range(24):
-                await asyncio.to_thread(connections.visit, doors, number, 120)
+                await asyncio.to_thread(short_connections.visit, doors, number, 120)
             await until(lambda: not gateway.connections)
             vanished = catalog.leases.live.keys() - own
             assert len(vanished) == 8
