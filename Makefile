@@ -98,10 +98,13 @@ model: run spin
 	@$(BIN)/python -m model $(MODEL_ARGS)
 
 bench: dev daemons
-	@$(BIN)/python -m bench $(BENCH_ARGS)
+	@$(BIN)/python -m bench.engine $(BENCH_ARGS)
 
-faults failover: dev daemons
-	@$(BIN)/python -m bench.$@ $(BENCH_ARGS)
+faults: dev daemons
+	@$(BIN)/python -m bench.engine.faults $(BENCH_ARGS)
+
+failover: dev daemons
+	@$(BIN)/python -m bench.store.failover $(BENCH_ARGS)
 
 docs: dev
 	@BIN="$(BIN)" bash tools/docs.sh

@@ -2,7 +2,7 @@
 
 Usage: python -m tools.generate_failover_plot [--check]
 
-Run `python -m bench.failover_scaling` first to measure again.
+Run `python -m bench.engine.failover_scaling` first to measure again.
 """
 
 import json
@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from tools.pages import ROOT, finish
 
-RESULTS: Final = ROOT / "bench" / "failover_scaling.json"
+RESULTS: Final = ROOT / "bench" / "engine" / "failover_scaling.json"
 FIGURE: Final = ROOT / "docs" / "_static" / "failover.svg"
 TABLE: Final = ROOT / "docs" / "_static" / "failover.csv"
 PANEL_WIDTH, HEIGHT = 290, 320

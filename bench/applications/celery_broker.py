@@ -14,8 +14,8 @@ from typing import Final
 
 from bench.applications.systems import DATA, ROOT, SECONDS_MAX, Lab, Process, Servers, read_line
 from bench.jobs import prepare_process
-from bench.processes import cpu_seconds
 from tests.rigs.processes.downloads import DOWNLOADS
+from tests.rigs.processes.usage import cpu_seconds
 from unisono import blocking
 
 APP: Final = "bench.applications.celery_app"

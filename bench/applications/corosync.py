@@ -5,8 +5,8 @@ from typing import Any, Final
 
 from bench.applications import report
 from bench.applications.systems import Plan
-from bench.pairs import measure_alternately
-from bench.ring import BENCH_DIR, NODES, Client, Row, add_loss, form, median
+from bench.engine.pairs import measure_alternately
+from bench.engine.ring import BENCH_DIR, NODES, Client, Row, add_loss, form, median
 from tests.interop.cpg_client import build
 
 RINGS: Final = {

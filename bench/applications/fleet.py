@@ -11,7 +11,6 @@ from pathlib import Path
 from threading import Timer
 from typing import Any, Final
 
-from bench import stores
 from bench.applications import report
 from bench.applications.systems import (
     Lab,
@@ -23,7 +22,8 @@ from bench.applications.systems import (
     open_lab,
     read_line,
 )
-from bench.processes import busy_seconds, cpu_seconds, resident_mb
+from bench.store import clusters
+from tests.rigs.processes.usage import busy_seconds, cpu_seconds, resident_mb
 from unisono import blocking
 
 WORKERS: Final = 12
@@ -201,11 +201,11 @@ def measure_zones(plan: Plan) -> report.Results:
     with ExitStack() as stack, open_lab(plan) as lab:
         servers = {}
         for name in report.ETCDS:
-            zones = stack.enter_context(stores.Etcd(3, plan.data))
+            zones = stack.enter_context(clusters.Etcd(3, plan.data))
             for n in zones.nodes:
                 zones.add_delay_line(n)(ZONE_RTT_SECONDS / 2)
             zones.start(find_etcd(plan.programs, name))
-            ports, library = [stores.ETCD_CLIENT_PORT] * 3, client_libraries(plan.programs)
+            ports, library = [clusters.ETCD_CLIENT_PORT] * 3, client_libraries(plan.programs)
             servers[name] = Servers([*zones.servers.values()], ports, library, zones.network)
         # Unless they are tied, workers would reach the primary's Unix socket without any delay.
         servers = {report.TIED: lab.members(tls=False, network=zones.network)} | servers

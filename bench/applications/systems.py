@@ -19,11 +19,11 @@ from typing import Any, Final, NamedTuple
 from bench.applications import report
 from bench.applications.workloads import MEMORY, Row
 from bench.baseline import export_baseline
-from bench.processes import cpu_seconds, resident_mb
-from bench.ring import first_output_line
+from bench.engine.ring import first_output_line
 from tests.interop.netns import Network
 from tests.rigs.processes.downloads import find_redis
 from tests.rigs.processes.programs import Process, free_ports, running, wait_until
+from tests.rigs.processes.usage import cpu_seconds, resident_mb
 
 ROOT: Final = Path(__file__).parents[2]
 MEMBER_LOG: Final = ROOT / "build" / "applications.log"

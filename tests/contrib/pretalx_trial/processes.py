@@ -9,7 +9,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
-from bench.processes import cpu_seconds, resident_mb
+from tests.rigs.processes.usage import cpu_seconds, resident_mb
 from tests.support.loopback import LOOP
 
 HOST = f"{LOOP}.79.1"

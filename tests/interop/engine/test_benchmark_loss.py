@@ -6,7 +6,7 @@ from contextlib import closing, suppress
 
 import pytest
 
-from bench.ring import add_loss
+from bench.engine.ring import add_loss
 from tests.interop.attacker import UDP_SEGMENT, inside
 from tests.interop.netns import Network
 

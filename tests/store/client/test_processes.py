@@ -76,7 +76,7 @@ async def test_each_command_counts_once_while_members_hang_and_die(
 def test_crowds_and_attacks_do_not_disturb_the_ring(
     record_property: Callable[[str, object], None],
 ) -> None:
-    command = [sys.executable, "-m", "bench.clients", "--json"]
+    command = [sys.executable, "-m", "tests.store.client.crowds", "--json"]
     rows = json.loads(subprocess.check_output(command, cwd=Path(__file__).parents[3]))
     record_property("rows", rows)
     assert rows["crowd"]["up_to_date"] == 1_000

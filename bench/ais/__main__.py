@@ -4,7 +4,7 @@ Run `python -m bench.ais` as root. It prints a table and appends one JSON line p
 results.jsonl. See bench/README.md for the meaning of each row.
 
 All servers run side by side in the same three network namespaces with their default settings, and
-are measured alternately. Every system gets the same number of `ais_load` clients, the same number
+are measured alternately. Every system gets the same number of `load` clients, the same number
 of requests in flight and 100-byte payloads. All of them store their data on the same disk, unless
 `--storage memory` is given for the AIS services.
 """
@@ -24,13 +24,13 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, Final
 
-from bench.idle import cached_bytecode
-from bench.processes import busy_seconds, cpu_seconds
-from bench.ring import RESULTS, first_output_line, form, run_metadata
+from bench.engine.idle import cached_bytecode
+from bench.engine.ring import RESULTS, first_output_line, form, run_metadata
 from tests.interop.lab import Lab
 from tests.rigs.processes.downloads import unpack
+from tests.rigs.processes.usage import busy_seconds, cpu_seconds
 
-LOAD: Final = Path(__file__).with_name("ais_load.py")
+LOAD: Final = Path(__file__).with_name("load.py")
 AISD: Final = str(Path(sys.executable).with_name("unisono-aisd"))
 CONFIGURATION: Final = """
 ais {{

@@ -1,6 +1,6 @@
 """Load generator for `bench.ais` that speaks each service's wire protocol directly.
 
-    ais_load.py MODE NODE SECONDS WINDOW ADDRESS
+    load.py MODE NODE SECONDS WINDOW ADDRESS
 
 Every client keeps up to WINDOW pre-encoded requests in flight and only counts the responses, so
 that the results reflect the servers rather than their client libraries. The program prints "ready",

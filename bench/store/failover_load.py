@@ -1,4 +1,4 @@
-"""One embedded member or one etcd client, started by `bench.failover`.
+"""One embedded member or one etcd client, started by `bench.store.failover`.
 
     failover_load.py member SECONDS idle|paced|flood DIRECTORY NUMBER ADDRESS...
     failover_load.py etcd SECONDS PORT

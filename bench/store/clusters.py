@@ -9,15 +9,21 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final
 
-from bench.cluster import LIFETIME_SECONDS, POLL_SECONDS, START_SECONDS_MAX, Cluster, ClusterError
+from bench.engine.cluster import (
+    LIFETIME_SECONDS,
+    POLL_SECONDS,
+    START_SECONDS_MAX,
+    Cluster,
+    ClusterError,
+)
+from bench.engine.ring import ROOT
 from bench.jobs import sleep
-from bench.ring import BENCH_DIR, ROOT
 from tests.interop.attacker import inside
 from tests.interop.netns import Network
 from tests.interop.secure_lab import AUTHKEY
 from unisono.store.embedded.peer_table import Peer, node_id_of
 
-LOAD: Final = (sys.executable, BENCH_DIR / "failover_load.py")
+LOAD: Final = (sys.executable, Path(__file__).with_name("failover_load.py"))
 MEMBER_PORT: Final = 17400
 ETCD_CLIENT_PORT: Final = 2379
 ETCD_PEER_PORT: Final = 2380
@@ -52,7 +58,8 @@ class Members(_Store):
         key.touch(0o600)
         key.write_bytes(AUTHKEY)
         peers = [self._endpoint(n, MEMBER_PORT) for n in self.nodes]
-        load = "env", f"PYTHONPATH={tree / 'src'}", sys.executable, tree / "bench/failover_load.py"
+        (script,) = tree.glob("bench/**/failover_load.py")  # its place depends on the version
+        load = "env", f"PYTHONPATH={tree / 'src'}", sys.executable, script
         for n in self.nodes:
             argv = [*load, "member", seconds, loads.get(n, "idle"), self._data, n, *peers]
             self.servers[n] = self.observe(n, *argv) if n in loads else self.spawn(n, "idle", *argv)

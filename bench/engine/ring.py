@@ -1,6 +1,6 @@
 """Throughput and latency measurements on Corosync and Unisono rings.
 
-The reference is Debian's Corosync 3.1.7 with libcpg clients (bench/cpg_load.c). Both rings run side
+The reference is Debian's Corosync 3.1.7 with libcpg clients (cpg_load.c). Both rings run side
 by side with their default scheduling and are measured alternately, so that background load affects
 them equally. Every wait has a timeout. In each row, a rolling CRC verifies that all clients
 saw the same delivery order.
@@ -18,17 +18,17 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from bench.processes import busy_seconds, cpu_seconds, resident_mb
 from tests.interop.lab import Lab
 from tests.interop.netns import Network
 from tests.interop.secure_lab import encrypted_corosync, secure
+from tests.rigs.processes.usage import busy_seconds, cpu_seconds, resident_mb
 
 BENCH_DIR: Final = Path(__file__).resolve().parent
-ROOT: Final = BENCH_DIR.parent
+ROOT: Final = BENCH_DIR.parents[1]
 
 NODES: Final = 3
 GROUP: Final = "load"
-RESULTS: Final = BENCH_DIR / "results.jsonl"
+RESULTS: Final = ROOT / "bench" / "results.jsonl"
 START_DELAY_NS: Final = 50_000_000
 ROW_SECONDS_MAX: Final = 100
 DEFAULT_TIMERS: Final = {"token": None, "token_coefficient": None}

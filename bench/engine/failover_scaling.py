@@ -1,6 +1,6 @@
 """Measure failover time and message cost in the simulator, for 3 to 64 nodes.
 
-Usage: python -m bench.failover_scaling [NODES...]
+Usage: python -m bench.engine.failover_scaling [NODES...]
 
 The daemons use the secure transport, once with the recommended failover timeout and once with
 Corosync's timers. Time is virtual, so the results do not depend on the machine, and they exclude

@@ -13,9 +13,9 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Final, Self
 
+from bench.engine.observations import Observations
+from bench.engine.ring import BENCH_DIR, DEFAULT_TIMERS
 from bench.jobs import sleep
-from bench.observations import Observations
-from bench.ring import BENCH_DIR, DEFAULT_TIMERS
 from tests.interop.cpg_client import build
 from tests.interop.lab import CONF_PATH
 from tests.interop.netns import Network, run

@@ -1,6 +1,6 @@
 """Write latency beside a crowd of remote clients, and beside hostile ones.
 
-    python -m bench.clients [--clients 1000] [--seconds 5] [--json]
+    python -m tests.store.client.crowds [--clients 1000] [--seconds 5] [--json]
 
 Three members run in processes of their own on loopback. The crowd connects over TLS and mirrors
 the `Dict` that is written. Each row reports one member's and one client's write latency, and
@@ -162,8 +162,8 @@ class Child:
 
 @asynccontextmanager
 async def start(*arguments: object) -> AsyncIterator[Child]:
-    command = sys.executable, "-m", "bench.clients", "--role", *map(str, arguments)
-    pipe, root = asyncio.subprocess.PIPE, Path(__file__).parent.parent
+    command = sys.executable, "-m", "tests.store.client.crowds", "--role", *map(str, arguments)
+    pipe, root = asyncio.subprocess.PIPE, Path(__file__).parents[3]
     process = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe, cwd=root)
     try:
         yield Child(process)

@@ -12,8 +12,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final
 
-from bench.pairs import measure_alternately, ratio
-from bench.ring import BENCH_DIR, ROOT, Client, Metrics, Row, first_output_line, form, median
+from bench.engine.pairs import measure_alternately, ratio
+from bench.engine.ring import BENCH_DIR, ROOT, Client, Metrics, Row, first_output_line, form, median
 from tests.interop.cpg_client import build
 from tests.interop.lab import CONF_PATH, DAEMONS
 
@@ -45,10 +45,8 @@ def _clients(
     program = project["scripts"]["unisonod"].partition(".__main__")[0]
     DAEMONS[kind] = (*python, "-m", program, "-f", "-c", CONF_PATH)
     lab = stack.enter_context(form(3 * kind, **ring_options))
-    load = (
-        *python,
-        str(directory / "bench" / "stream_load.py"),
-    )
+    (script,) = directory.glob("bench/**/stream_load.py")  # its place depends on the version
+    load = (*python, str(script))
     return {
         "libcpg": Client("libcpg", lab, (str(build(BENCH_DIR / "cpg_load.c")),)),
         "batches": Client("batches", lab, (*load, "batches")),

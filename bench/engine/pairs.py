@@ -7,7 +7,7 @@ reversed after each pair, and the reported ratio is the median of the per-pair r
 import statistics
 from collections.abc import Mapping
 
-from bench.ring import Client, Metrics, Row, measure
+from bench.engine.ring import Client, Metrics, Row, measure
 
 
 def measure_alternately(

@@ -8,7 +8,7 @@ from enum import StrEnum
 from functools import partial
 from typing import Final, NamedTuple
 
-from bench.cluster import (
+from bench.engine.cluster import (
     Daemons,
     between,
     intermittently,

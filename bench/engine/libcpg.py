@@ -12,9 +12,9 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Final
 
-from bench.idle import cached_bytecode
-from bench.pairs import measure_alternately, ratio
-from bench.ring import BENCH_DIR, RESULTS, Client, Metrics, Row, form, median, run_metadata
+from bench.engine.idle import cached_bytecode
+from bench.engine.pairs import measure_alternately, ratio
+from bench.engine.ring import BENCH_DIR, RESULTS, Client, Metrics, Row, form, median, run_metadata
 from tests.interop.cpg_client import build
 
 CONTROL: Final = "corosync"

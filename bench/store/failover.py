@@ -1,6 +1,6 @@
 """Measure how long a fault of one node interrupts service, side by side with etcd and Corosync.
 
-Run `python -m bench.failover` as root. Every trial uses a new cluster, so that no trial is affected
+Run `make failover` as root. Every trial uses a new cluster, so that no trial is affected
 by the fault of an earlier one. See bench/README.md for the rows and their targets.
 """
 
@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from bench.baseline import BASELINE, export_baseline
-from bench.cluster import (
+from bench.engine.cluster import (
     COROSYNC,
     UNISONO_UST,
     Cluster,
@@ -27,11 +27,11 @@ from bench.cluster import (
     intermittently,
     traffic_of,
 )
+from bench.engine.observations import Observations
+from bench.engine.ring import ROOT, Metrics, run_metadata
 from bench.jobs import Job, append, markdown_table, prepare_process, run_jobs, sleep
-from bench.observations import Observations
-from bench.ring import ROOT, Metrics, run_metadata
-from bench.soak import SYSTEMS, is_passed, soak
-from bench.stores import Etcd, Members
+from bench.store.clusters import Etcd, Members
+from bench.store.soak import SYSTEMS, is_passed, soak
 from tests.rigs.processes.downloads import DOWNLOADS, unpack
 
 MEMBERS: Final = "members"

@@ -10,10 +10,9 @@ import sys
 from contextlib import ExitStack
 from pathlib import Path
 
-from bench.beside import compare_checkouts
-from bench.idle import cached_bytecode, idle
-from bench.processes import resident_mb
-from bench.ring import (
+from bench.engine.beside import compare_checkouts
+from bench.engine.idle import cached_bytecode, idle
+from bench.engine.ring import (
     BENCH_DIR,
     RESULTS,
     STREAM,
@@ -27,6 +26,7 @@ from bench.ring import (
     run_metadata,
 )
 from tests.interop.cpg_client import build
+from tests.rigs.processes.usage import resident_mb
 
 
 def _save(record: Metrics, options: argparse.Namespace) -> None:

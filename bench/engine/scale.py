@@ -1,6 +1,6 @@
 """Measure large clusters on one host, side by side with Corosync on knet.
 
-Run `python -m bench.scale` as root. See bench/README.md for the rows and their targets.
+Run `python -m bench.engine.scale` as root. See bench/README.md for the rows and their targets.
 """
 
 import argparse
@@ -13,10 +13,10 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from bench.cluster import COROSYNC, UNISONO_KNET, UNISONO_UST, ClusterError, Daemons
+from bench.engine.cluster import COROSYNC, UNISONO_KNET, UNISONO_UST, ClusterError, Daemons
+from bench.engine.ring import ROOT, Metrics, run_metadata
 from bench.jobs import markdown_table, prepare_process
-from bench.processes import cpu_seconds
-from bench.ring import ROOT, Metrics, run_metadata
+from tests.rigs.processes.usage import cpu_seconds
 
 LOGS: Final = ROOT / "build" / "scale"
 FORMATION_SECONDS_MAX: Final = 240.0

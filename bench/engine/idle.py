@@ -14,8 +14,8 @@ from contextlib import contextmanager
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from bench.processes import cpu_seconds, resident_mb
 from tests.interop.lab import DAEMONS, Lab
+from tests.rigs.processes.usage import cpu_seconds, resident_mb
 
 SETTLE_SECONDS: Final = 5.0
 IDLE_SECONDS: Final = 20.0

@@ -13,10 +13,10 @@ import tempfile
 from pathlib import Path
 from typing import Any, Final
 
-from bench.ring import RESULTS, first_output_line, run_metadata
+from bench.engine.ring import RESULTS, first_output_line, run_metadata
 from tests.interop.fencing_host import OURS, THEIRS, FencingHost
 
-LOAD: Final = Path(__file__).with_name("fencing_load.py")
+LOAD: Final = Path(__file__).with_name("load.py")
 MACHINES: Final = 50
 CONFIGURATION: Final = """
 fence_virtd { listener = "multicast"; backend = "libvirt"; }

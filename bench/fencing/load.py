@@ -1,6 +1,6 @@
 """Load generator that sends concurrent fencing status requests from many addresses.
 
-    fencing_load.py KEY GROUP REQUESTS ADDRESS...
+    load.py KEY GROUP REQUESTS ADDRESS...
 
 Like fence_xvm, it retransmits each request every two seconds and gives up after 30 seconds. Latency
 is measured from the first datagram to the result. The output is a single JSON object.

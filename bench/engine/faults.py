@@ -1,6 +1,6 @@
 """Inject faults into five real daemons, and compare Unisono's availability with Corosync's.
 
-Run `python -m bench.faults` as root. See bench/README.md for the metrics and the verdicts.
+Run `python -m bench.engine.faults` as root. See bench/README.md for the metrics and the verdicts.
 """
 
 import argparse
@@ -15,11 +15,11 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
 
-from bench.cluster import COROSYNC, ENGINES, Daemons, compiled
+from bench.engine.cluster import COROSYNC, ENGINES, Daemons, compiled
+from bench.engine.observations import Observations
+from bench.engine.ring import ROOT, Metrics
+from bench.engine.scenarios import FAULTS, NODES, OBSERVERS, PARTNER, VICTIM, Fault, Mode, slow_disk
 from bench.jobs import Job, load, markdown_table, prepare_process, run_jobs, sleep, sleep_until
-from bench.observations import Observations
-from bench.ring import ROOT, Metrics
-from bench.scenarios import FAULTS, NODES, OBSERVERS, PARTNER, VICTIM, Fault, Mode, slow_disk
 from tests.interop.secure_lab import UNISONO
 
 PROBE_INTERVAL_MS: Final = 250

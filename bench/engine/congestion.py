@@ -8,8 +8,18 @@ import json
 import sys
 from typing import Final
 
-from bench.libcpg import CONTROL, RINGS
-from bench.ring import BENCH_DIR, NODES, RESULTS, Client, Metrics, Row, form, measure, run_metadata
+from bench.engine.libcpg import CONTROL, RINGS
+from bench.engine.ring import (
+    BENCH_DIR,
+    NODES,
+    RESULTS,
+    Client,
+    Metrics,
+    Row,
+    form,
+    measure,
+    run_metadata,
+)
 from tests.interop.cpg_client import build
 from tests.interop.netns import run
 

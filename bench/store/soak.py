@@ -6,10 +6,10 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
-from bench.cluster import LIFETIME_SECONDS, UNISONO_UST, Cluster, Daemons, randomly
+from bench.engine.cluster import LIFETIME_SECONDS, UNISONO_UST, Cluster, Daemons, randomly
+from bench.engine.ring import Metrics
 from bench.jobs import sleep_until
-from bench.ring import Metrics
-from bench.stores import Members
+from bench.store.clusters import Members
 
 SYSTEMS: Final = ("daemons", "members")
 NODE_COUNT: Final = 3
