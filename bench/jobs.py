@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from bench.engine.ring import ROOT, Metrics
+from bench.results import ROOT, Metrics
 
 _INTERRUPTED: Final = threading.Event()
 

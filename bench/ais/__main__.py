@@ -22,10 +22,11 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from bench.engine.idle import cached_bytecode
-from bench.engine.ring import RESULTS, first_output_line, form, run_metadata
+from bench.engine.ring import form
+from bench.results import RESULTS, Metrics, first_output_line, run_metadata
 from tests.interop.lab import Lab
 from tests.rigs.processes.downloads import unpack
 from tests.rigs.processes.usage import busy_seconds, cpu_seconds
@@ -46,7 +47,6 @@ ROWS: Final = {
 }
 """For each workload, the system to compare with and the target throughput ratio."""
 WAIT_SECONDS_MAX: Final = 60
-Metrics = dict[str, Any]
 
 
 class Servers:

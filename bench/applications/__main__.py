@@ -16,7 +16,7 @@ from typing import Final
 from bench.applications import clients, corosync, fleet, pages, report
 from bench.applications.systems import DATA, Plan, find_versions
 from bench.applications.workloads import ROWS
-from bench.engine.ring import RESULTS, run_metadata
+from bench.results import RESULTS, run_metadata
 from tests.rigs.processes.downloads import DOWNLOADS
 
 TABLES: Final = {

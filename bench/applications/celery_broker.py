@@ -7,15 +7,17 @@ import statistics
 import subprocess
 import sys
 import time
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from bench.applications.systems import DATA, ROOT, SECONDS_MAX, Lab, Process, Servers, read_line
+from bench.applications.systems import DATA, SECONDS_MAX, Launcher, Servers, read_line
 from bench.jobs import prepare_process
+from bench.results import ROOT
 from tests.rigs.processes.downloads import DOWNLOADS
-from tests.rigs.processes.usage import cpu_seconds
+from tests.rigs.processes.programs import Process, running
+from tests.rigs.processes.usage import cpu_seconds, list_children
 from unisono import blocking
 
 APP: Final = "bench.applications.celery_app"
@@ -41,23 +43,15 @@ class Deployment:
     def _start(self, number: int, *command: str) -> Process:
         url, pipe = self._urls[number % len(self._urls)], subprocess.PIPE
         variables = {"BENCH_URL": url, "PYTHONPATH": f"{self.servers.library}:{ROOT}"}
-        started = subprocess.Popen(
-            [sys.executable, "-Wignore", "-m", *command],
-            env=os.environ | variables,
-            stdin=pipe,
-            stdout=pipe,
-            process_group=0,
-        )
-        self._stack.enter_context(started)
-        self._stack.callback(_kill_group, started.pid)
-        return started
+        python, pipes = (sys.executable, "-Wignore", "-m"), {"stdin": pipe, "stdout": pipe}
+        program = running(*python, *command, variables=variables, process_group=0, **pipes)
+        return self._stack.enter_context(program)
 
     def _read_cpu(self) -> dict[str, float]:
-        files = [Path(f"/proc/{x.pid}/task/{x.pid}/children") for x in self.workers]
         roles = {
             "servers": [each.pid for each in self.servers.processes],
             "workers": [each.pid for each in self.workers],
-            "pools": [int(pid) for file in files for pid in file.read_text().split()],
+            "pools": [pid for each in self.workers for pid in list_children(each.pid)],
             "callers": [each.pid for each in self.callers],
         }
         return {role: sum(map(cpu_seconds, pids)) for role, pids in roles.items()}
@@ -86,11 +80,6 @@ def _ask(callers: list[Process], line: str) -> list[bytes]:
     return [*map(read_line, callers)]
 
 
-def _kill_group(pid: int) -> None:
-    with suppress(ProcessLookupError):
-        os.killpg(pid, signal.SIGKILL)
-
-
 def _wait_for_lines(file: Path, count: int, patience: float) -> float:
     start = time.monotonic()
     while file.read_text().count("\n") < count and time.monotonic() < start + patience:
@@ -101,11 +90,11 @@ def _wait_for_lines(file: Path, count: int, patience: float) -> float:
 def deploy(stack: ExitStack, product: str, options: argparse.Namespace, *flags: str) -> Deployment:
     """Start a product's servers, and Celery on top of them."""
     directory = Path(stack.enter_context(TemporaryDirectory(dir=options.data)))
-    lab = Lab(stack, directory)
+    launcher = Launcher(stack, directory)
     if product == "redis":
-        servers = lab.redis_servers(options.programs.resolve())
+        servers = launcher.redis_servers(options.programs.resolve())
         return Deployment(stack, servers, [f"redis://127.0.0.1:{servers.addresses[0]}"], *flags)
-    servers = lab.members(tls=False)
+    servers = launcher.members(tls=False)
     for address in servers.addresses:
         with blocking.connect(address, timeout=SECONDS_MAX) as cluster:
             cluster.ready(SECONDS_MAX)

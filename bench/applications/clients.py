@@ -3,17 +3,17 @@
 from collections.abc import Iterable
 
 from bench.applications import report
-from bench.applications.systems import Plan, System, measure_row, open_lab
+from bench.applications.systems import Plan, System, measure_row, open_launcher
 from bench.applications.workloads import HAND_OVER, ROWS, TRANSFER, Row
 
 
 def measure(plan: Plan) -> report.Results:
     """Measure the table "clients", without the rows that take the other libraries minutes."""
     rows = [row for row in ROWS if not row.relative_to and row is not TRANSFER]
-    with open_lab(plan) as lab:
-        systems = {report.UNIX: lab.client(tls=False), report.TLS: lab.client(tls=True)}
-        systems |= {name: lab.etcd(plan.programs, name) for name in report.ETCDS}
-        return _measure_rows(plan, systems | {report.REDIS: lab.redis(plan.programs)}, rows)
+    with open_launcher(plan) as launcher:
+        systems = {report.UNIX: launcher.client(tls=False), report.TLS: launcher.client(tls=True)}
+        systems |= {name: launcher.etcd(plan.programs, name) for name in report.ETCDS}
+        return _measure_rows(plan, systems | {report.REDIS: launcher.redis(plan.programs)}, rows)
 
 
 def measure_beside(plan: Plan, commit: str, client: str, rows: Iterable[Row]) -> report.Results:
@@ -21,12 +21,12 @@ def measure_beside(plan: Plan, commit: str, client: str, rows: Iterable[Row]) ->
 
     The runs use each member in turn, so it does not matter which one has become the primary.
     """
-    with open_lab(plan) as current, open_lab(plan, commit) as earlier:
+    with open_launcher(plan) as current, open_launcher(plan, commit) as earlier:
         systems = {
-            name: lab.embedded()
+            name: launcher.embedded()
             if client == "embedded"
-            else lab.client(tls=client == "tls", tied=True)
-            for name, lab in {report.CURRENT: current, commit: earlier}.items()
+            else launcher.client(tls=client == "tls", tied=True)
+            for name, launcher in {report.CURRENT: current, commit: earlier}.items()
         }
         return _measure_rows(plan, systems, rows)
 

@@ -13,16 +13,16 @@ from typing import Any, Final
 
 from bench.applications import report
 from bench.applications.systems import (
-    Lab,
+    Launcher,
     Plan,
-    Process,
     Servers,
     client_libraries,
     find_etcd,
-    open_lab,
+    open_launcher,
     read_line,
 )
 from bench.store import clusters
+from tests.rigs.processes.programs import Process
 from tests.rigs.processes.usage import busy_seconds, cpu_seconds, resident_mb
 from unisono import blocking
 
@@ -54,10 +54,10 @@ def call(workers: Sequence[Process], requests: Iterable[Sequence[object]]) -> li
     return [json.loads(read_line(worker)) for worker in workers]
 
 
-def fill(lab: Lab, servers: dict[str, Servers], sessions: int) -> None:
+def fill(launcher: Launcher, servers: dict[str, Servers], sessions: int) -> None:
     """Create the sessions in each product."""
     print(f"storing {sessions:,} sessions in each system", file=sys.stderr)
-    workers = [lab.web_workers(name, each, 1)[0] for name, each in servers.items()]
+    workers = [launcher.web_workers(name, each, 1)[0] for name, each in servers.items()]
     call(workers, [["fill", sessions]] * len(workers))
     for worker in workers:
         worker.communicate()
@@ -67,12 +67,12 @@ class Fleet:
     """The workers of one product, connected to servers that hold all the sessions."""
 
     def __init__(
-        self, lab: Lab, product: str, servers: Servers, workers: int, sessions: int
+        self, launcher: Launcher, product: str, servers: Servers, workers: int, sessions: int
     ) -> None:
         self._shares = workers, sessions
         self._product = product
         self._servers = servers
-        self._workers = lab.web_workers(product, servers, workers)
+        self._workers = launcher.web_workers(product, servers, workers)
         self._open_seconds = max(call(self._workers, [["open"]] * workers))
 
     def measure(self, seconds: float, active: Sequence[int]) -> list[float]:
@@ -133,18 +133,18 @@ def _find_primary(members: Servers) -> Process:
     raise SystemExit("bench: no member is the primary")
 
 
-def _start_servers(lab: Lab, programs: Path, name: str) -> Servers:
+def _start_servers(launcher: Launcher, programs: Path, name: str) -> Servers:
     if name in report.ETCDS:
-        return lab.etcd_servers(programs, name)
-    return lab.redis_servers(programs) if name == report.REDIS else lab.members(tls=False)
+        return launcher.etcd_servers(programs, name)
+    return launcher.redis_servers(programs) if name == report.REDIS else launcher.members(tls=False)
 
 
 def start_fleets(
-    lab: Lab, servers: dict[str, Servers], workers: int, sessions: int
+    launcher: Launcher, servers: dict[str, Servers], workers: int, sessions: int
 ) -> dict[str, Fleet]:
     """Create the sessions in each product, and connect its workers."""
-    fill(lab, servers, sessions)
-    return {name: Fleet(lab, name, each, workers, sessions) for name, each in servers.items()}
+    fill(launcher, servers, sessions)
+    return {name: Fleet(launcher, name, each, workers, sessions) for name, each in servers.items()}
 
 
 def alternate(
@@ -166,11 +166,11 @@ def alternate(
 
 def measure(plan: Plan) -> report.Results:
     """Measure the products alternately, check their data, and return the median figures."""
-    with open_lab(plan) as lab:
-        servers = dict.fromkeys((report.CURRENT, report.TIED), lab.members(tls=False))
+    with open_launcher(plan) as launcher:
+        servers = dict.fromkeys((report.CURRENT, report.TIED), launcher.members(tls=False))
         for name in (*report.ETCDS, report.REDIS):
-            servers[name] = _start_servers(lab, plan.programs, name)
-        fleets = start_fleets(lab, servers, WORKERS, plan.sessions)
+            servers[name] = _start_servers(launcher, plan.programs, name)
+        fleets = start_fleets(launcher, servers, WORKERS, plan.sessions)
         alternate(fleets, plan.seconds / 2, [range(WORKERS)])  # warms up
         results = alternate(fleets, plan.seconds, [range(WORKERS)] * plan.repeats)
         results[report.ALONE] = _measure_alone(fleets, plan)
@@ -198,7 +198,7 @@ def _measure_alone(fleets: dict[str, Fleet], plan: Plan) -> dict[str, Any]:
 
 def measure_zones(plan: Plan) -> report.Results:
     """Give each server and its worker a network namespace, and delay the traffic between them."""
-    with ExitStack() as stack, open_lab(plan) as lab:
+    with ExitStack() as stack, open_launcher(plan) as launcher:
         servers = {}
         for name in report.ETCDS:
             zones = stack.enter_context(clusters.Etcd(3, plan.data))
@@ -208,8 +208,8 @@ def measure_zones(plan: Plan) -> report.Results:
             ports, library = [clusters.ETCD_CLIENT_PORT] * 3, client_libraries(plan.programs)
             servers[name] = Servers([*zones.servers.values()], ports, library, zones.network)
         # Unless they are tied, workers would reach the primary's Unix socket without any delay.
-        servers = {report.TIED: lab.members(tls=False, network=zones.network)} | servers
-        fleets = start_fleets(lab, servers, 3, plan.sessions // 10)
+        servers = {report.TIED: launcher.members(tls=False, network=zones.network)} | servers
+        fleets = start_fleets(launcher, servers, 3, plan.sessions // 10)
         results = alternate(fleets, plan.seconds, [range(3)] * plan.repeats)
     return {row: results[row] for row in (report.RATE, MEDIAN)}
 
@@ -225,9 +225,9 @@ def sweep(plan: Plan) -> report.Results:
     }
     most = max(SWEEP_WORKERS)
     for name in (report.CURRENT, report.ETCD, report.REDIS):
-        with open_lab(plan) as lab:
-            servers = {name: _start_servers(lab, plan.programs, name)}
-            fleets = start_fleets(lab, servers, most, plan.sessions)
+        with open_launcher(plan) as launcher:
+            servers = {name: _start_servers(launcher, plan.programs, name)}
+            fleets = start_fleets(launcher, servers, most, plan.sessions)
             fleets[name].measure(2 * plan.seconds, range(most))  # warms up
             for count, result in zip(SWEEP_WORKERS, results.values(), strict=True):
                 # Each round starts at the next server, so that a lone worker visits all of them.

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from bench.applications import plot, report
-from bench.engine.ring import RESULTS, ROOT
+from bench.results import RESULTS, ROOT
 
 PAGE: Final = ROOT / "docs/explanation/performance.md"
 README: Final = ROOT / "README.md"

@@ -19,13 +19,12 @@ from typing import Any, Final, NamedTuple
 from bench.applications import report
 from bench.applications.workloads import MEMORY, Row
 from bench.baseline import export_baseline
-from bench.engine.ring import first_output_line
+from bench.results import ROOT, first_output_line
 from tests.interop.netns import Network
 from tests.rigs.processes.downloads import find_redis
 from tests.rigs.processes.programs import Process, free_ports, running, wait_until
 from tests.rigs.processes.usage import cpu_seconds, resident_mb
 
-ROOT: Final = Path(__file__).parents[2]
 MEMBER_LOG: Final = ROOT / "build" / "applications.log"
 DATA: Final = Path("/var/tmp")  # noqa: S108  # unlike /tmp, it is normally on a disk
 ETCD_PORTS: Final = {report.OLD_ETCD: 23790, report.ETCD: 23795}
@@ -104,7 +103,7 @@ def measure_row(row: Row, systems: dict[str, System], seconds: float, repeats: i
     return {"unit": row.unit, "figures": figures, "cpu_us": cpu_us}
 
 
-class Lab:
+class Launcher:
     """Starts systems that run until `stack` is closed."""
 
     def __init__(self, stack: ExitStack, directory: Path, source: Path = ROOT / "src") -> None:
@@ -240,14 +239,14 @@ class Lab:
 
 
 @contextmanager
-def open_lab(plan: Plan, commit: str | None = None) -> Iterator[Lab]:
-    """Provide a lab on a disk, with the Unisono of the working tree or of `commit`."""
+def open_launcher(plan: Plan, commit: str | None = None) -> Iterator[Launcher]:
+    """Provide a launcher on a disk, with the Unisono of the working tree or of `commit`."""
     with TemporaryDirectory(dir=plan.data) as directory, ExitStack() as stack:
         if subprocess.check_output(["stat", "-f", "-c", "%T", directory]).strip() == b"tmpfs":
             raise SystemExit(f"bench: {plan.data} is in memory: pass --data with a path on a disk")
         if commit:
             export_baseline(Path(directory), commit)
-        yield Lab(stack, Path(directory), Path(directory if commit else ROOT, "src"))
+        yield Launcher(stack, Path(directory), Path(directory if commit else ROOT, "src"))
 
 
 def _on_host(network: Network | None, index: int, command: list[Any]) -> list[Any]:

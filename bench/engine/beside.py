@@ -13,7 +13,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from bench.engine.pairs import measure_alternately, ratio
-from bench.engine.ring import BENCH_DIR, ROOT, Client, Metrics, Row, first_output_line, form, median
+from bench.engine.ring import BENCH_DIR, Client, Row, form, median
+from bench.results import ROOT, Metrics, first_output_line
 from tests.interop.cpg_client import build
 from tests.interop.lab import CONF_PATH, DAEMONS
 

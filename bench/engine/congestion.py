@@ -9,17 +9,8 @@ import sys
 from typing import Final
 
 from bench.engine.libcpg import CONTROL, RINGS
-from bench.engine.ring import (
-    BENCH_DIR,
-    NODES,
-    RESULTS,
-    Client,
-    Metrics,
-    Row,
-    form,
-    measure,
-    run_metadata,
-)
+from bench.engine.ring import BENCH_DIR, NODES, Client, Row, form, measure
+from bench.results import RESULTS, Metrics, run_metadata
 from tests.interop.cpg_client import build
 from tests.interop.netns import run
 

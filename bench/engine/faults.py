@@ -17,9 +17,9 @@ from typing import Final
 
 from bench.engine.cluster import COROSYNC, ENGINES, Daemons, compiled
 from bench.engine.observations import Observations
-from bench.engine.ring import ROOT, Metrics
 from bench.engine.scenarios import FAULTS, NODES, OBSERVERS, PARTNER, VICTIM, Fault, Mode, slow_disk
 from bench.jobs import Job, load, markdown_table, prepare_process, run_jobs, sleep, sleep_until
+from bench.results import ROOT, Metrics
 from tests.interop.secure_lab import UNISONO
 
 PROBE_INTERVAL_MS: Final = 250

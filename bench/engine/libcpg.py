@@ -14,7 +14,8 @@ from typing import Final
 
 from bench.engine.idle import cached_bytecode
 from bench.engine.pairs import measure_alternately, ratio
-from bench.engine.ring import BENCH_DIR, RESULTS, Client, Metrics, Row, form, median, run_metadata
+from bench.engine.ring import BENCH_DIR, Client, Row, form, median
+from bench.results import RESULTS, Metrics, run_metadata
 from tests.interop.cpg_client import build
 
 CONTROL: Final = "corosync"

@@ -7,7 +7,8 @@ reversed after each pair, and the reported ratio is the median of the per-pair r
 import statistics
 from collections.abc import Mapping
 
-from bench.engine.ring import Client, Metrics, Row, measure
+from bench.engine.ring import Client, Row, measure
+from bench.results import Metrics
 
 
 def measure_alternately(

@@ -6,34 +6,28 @@ them equally. Every wait has a timeout. In each row, a rolling CRC verifies that
 saw the same delivery order.
 """
 
-import os
-import platform
-import re
 import statistics
-import subprocess
 import sys
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
+from bench.results import Metrics
 from tests.interop.lab import Lab
 from tests.interop.netns import Network
 from tests.interop.secure_lab import encrypted_corosync, secure
 from tests.rigs.processes.usage import busy_seconds, cpu_seconds, resident_mb
 
 BENCH_DIR: Final = Path(__file__).resolve().parent
-ROOT: Final = BENCH_DIR.parents[1]
 
 NODES: Final = 3
 GROUP: Final = "load"
-RESULTS: Final = ROOT / "bench" / "results.jsonl"
 START_DELAY_NS: Final = 50_000_000
 ROW_SECONDS_MAX: Final = 100
 DEFAULT_TIMERS: Final = {"token": None, "token_coefficient": None}
 STREAM: Final = [sys.executable, str(BENCH_DIR / "stream_load.py")]
-Metrics = dict[str, Any]
 
 
 @dataclass(frozen=True)
@@ -173,33 +167,6 @@ def memory(client: Client, messages: int) -> Metrics:
         measure(client, Row(64, 1, count=messages))
         metrics[key] = sizes()
     return metrics
-
-
-def first_output_line(*argv: str) -> str:
-    """Run a command and return its first line of output, or "" if there is none."""
-    try:
-        text = subprocess.run(
-            argv, check=False, capture_output=True, text=True, timeout=10, cwd=ROOT
-        ).stdout
-    except OSError:
-        return ""
-    return text.splitlines()[0].strip() if text.strip() else ""
-
-
-def run_metadata() -> Metrics:
-    """Return the software versions and host details to save with the results."""
-    model = re.search(r"model name\s+: (.+)", Path("/proc/cpuinfo").read_text())
-    return {
-        "when": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
-        "commit": first_output_line("git", "rev-parse", "--short", "HEAD"),
-        "changed": bool(first_output_line("git", "status", "--porcelain", "src")),
-        "python": platform.python_version(),
-        "corosync": first_output_line("corosync", "-v"),
-        "kernel": platform.release(),
-        "processor": model[1] if model else platform.machine(),
-        "processors": os.cpu_count(),
-        "load_before": os.getloadavg()[0],
-    }
 
 
 def form(kinds: str, *, clear: bool, mtu: int, loss: float = 0, knet: bool = False) -> Lab:

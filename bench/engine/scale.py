@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from bench.engine.cluster import COROSYNC, UNISONO_KNET, UNISONO_UST, ClusterError, Daemons
-from bench.engine.ring import ROOT, Metrics, run_metadata
 from bench.jobs import markdown_table, prepare_process
+from bench.results import ROOT, Metrics, run_metadata
 from tests.rigs.processes.usage import cpu_seconds
 
 LOGS: Final = ROOT / "build" / "scale"

@@ -11,9 +11,9 @@ import statistics
 import sys
 import tempfile
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
-from bench.engine.ring import RESULTS, first_output_line, run_metadata
+from bench.results import RESULTS, Metrics, first_output_line, run_metadata
 from tests.interop.fencing_host import OURS, THEIRS, FencingHost
 
 LOAD: Final = Path(__file__).with_name("load.py")
@@ -23,7 +23,6 @@ fence_virtd { listener = "multicast"; backend = "libvirt"; }
 listeners { multicast { key_file = "{key}"; interface = "eth0"; } }
 backends { libvirt { uri = "test:///default"; } }
 """
-Metrics = dict[str, Any]
 
 
 def trial(program: tuple[str, ...], requests: int) -> Metrics:

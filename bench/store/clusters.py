@@ -13,11 +13,11 @@ from bench.engine.cluster import (
     LIFETIME_SECONDS,
     POLL_SECONDS,
     START_SECONDS_MAX,
-    Cluster,
     ClusterError,
+    ObservedCluster,
 )
-from bench.engine.ring import ROOT
 from bench.jobs import sleep
+from bench.results import ROOT
 from tests.interop.attacker import inside
 from tests.interop.netns import Network
 from tests.interop.secure_lab import AUTHKEY
@@ -29,7 +29,7 @@ ETCD_CLIENT_PORT: Final = 2379
 ETCD_PEER_PORT: Final = 2380
 
 
-class _Store(Cluster):
+class _Store(ObservedCluster):
     """A cluster with a temporary data directory below `parent`."""
 
     def __init__(self, count: int, parent: Path) -> None:

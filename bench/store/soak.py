@@ -6,9 +6,9 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
-from bench.engine.cluster import LIFETIME_SECONDS, UNISONO_UST, Cluster, Daemons, randomly
-from bench.engine.ring import Metrics
+from bench.engine.cluster import LIFETIME_SECONDS, UNISONO_UST, Daemons, ObservedCluster, randomly
 from bench.jobs import sleep_until
+from bench.results import Metrics
 from bench.store.clusters import Members
 
 SYSTEMS: Final = ("daemons", "members")
@@ -20,7 +20,7 @@ PROGRESS_SECONDS: Final = 60.0
 GAP_SECONDS_MAX: Final = 5.0
 
 
-def _start(system: str, stack: ExitStack, output: Path, lifetime: int) -> Cluster:
+def _start(system: str, stack: ExitStack, output: Path, lifetime: int) -> ObservedCluster:
     cluster = (
         Daemons(UNISONO_UST, NODE_COUNT) if system == "daemons" else Members(NODE_COUNT, output)
     )
@@ -36,20 +36,20 @@ def _start(system: str, stack: ExitStack, output: Path, lifetime: int) -> Cluste
     return cluster
 
 
-def _exclusions(cluster: Cluster, start: float) -> int:
+def _exclusions(cluster: ObservedCluster, start: float) -> int:
     """Return the number of rings that have lost a member, according to any observer."""
     cluster.refresh()
     return len({ring for seen in cluster.observers.values() for ring in seen.departures(start)})
 
 
-def _require_counting(cluster: Cluster) -> None:
+def _require_counting(cluster: ObservedCluster) -> None:
     """Stop a node, and raise ClusterError unless that is counted as an exclusion."""
     start = time.monotonic()
     cluster.pause(NODE_COUNT)
     cluster.require("a stopped node to be excluded", lambda _: _exclusions(cluster, start))
 
 
-def _metrics(cluster: Cluster, start: float) -> Metrics:
+def _metrics(cluster: ObservedCluster, start: float) -> Metrics:
     end = time.monotonic()
     cluster.refresh()
     observers = cluster.observers.values()

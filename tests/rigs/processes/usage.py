@@ -1,9 +1,14 @@
-"""CPU and memory usage of processes, from proc(5) and the POSIX CPU-time clocks."""
+"""The children, CPU time and memory of processes, from proc(5) and the POSIX CPU-time clocks."""
 
 import os
 import re
 import time
 from pathlib import Path
+
+
+def list_children(pid: int) -> list[int]:
+    """Return the children of a process's main thread, oldest first."""
+    return [*map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split())]
 
 
 def cpu_seconds(pid: int) -> float:
