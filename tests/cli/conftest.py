@@ -12,7 +12,7 @@ from tests.support import forked
 from unisono import ClusterError, blocking
 from unisono.cli.demo.local_cluster import Daemon, configuration, free_network, make_key
 
-CONFIGURATION = Path(__file__).with_name("one-node.conf")
+CONFIGURATION = Path(__file__).parents[1] / "rigs/processes/one-node.conf"
 START_SECONDS_MAX = 60.0
 POLL_INTERVAL_SECONDS = 0.003
 

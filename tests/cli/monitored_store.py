@@ -6,7 +6,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from tests.store.commands.member_process import SECONDS_MAX, Member, command, member
+from tests.rigs.processes.members import SECONDS_MAX, Member, command, member
 from tests.store.embedded.cluster import unique_addresses
 from unisono import blocking
 

@@ -13,7 +13,7 @@ import pytest
 from tests.cli.browser import open_page
 from tests.cli.monitored_store import eventually, run_store
 from tests.cli.scrapes import read_values
-from tests.store.commands.member_process import SECONDS_MAX, command, member
+from tests.rigs.processes.members import SECONDS_MAX, command, member
 from tests.store.embedded.cluster import unique_addresses
 from tests.support import forked
 from unisono import Dict, blocking

@@ -23,7 +23,7 @@ from unisono.engine.client.qb_client import CONNECT_SECONDS
 from unisono.engine.client.quorum_watch import QuorumWatch
 from unisono.sam import Outcome, Reason, Supervisor, attach
 
-CONFIGURATION = Path(__file__).parents[1] / "cli" / "one-node.conf"
+CONFIGURATION = Path(__file__).parents[1] / "rigs/processes/one-node.conf"
 QUORUM = "quorum {\n    provider: corosync_votequorum\n}\n"
 
 

@@ -12,7 +12,7 @@ from typing import TypeAlias
 import pytest
 
 import unisono
-from tests.store.commands.member_process import Member, member
+from tests.rigs.processes.members import Member, member
 from unisono import blocking
 from unisono.blocking import Dict
 from unisono.store.commands.data import dead_letters, delete, get, watch

@@ -12,7 +12,7 @@ from tempfile import TemporaryDirectory
 import pytest
 
 import unisono
-from tests.store.commands.member_process import SECONDS_MAX, command, member
+from tests.rigs.processes.members import SECONDS_MAX, command, member
 from unisono import Counter, Dict, Queue, blocking, testing
 from unisono.cli.status import parser as status_parser
 from unisono.cli.target import Target

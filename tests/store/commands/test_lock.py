@@ -17,8 +17,8 @@ from typing import Any, TypeAlias
 import pytest
 
 import unisono.store.commands.lock.holder
+from tests.rigs.processes.members import member
 from tests.sam.trees import TIMEOUT_SECONDS, Run, Tree, lines, wait_until
-from tests.store.commands.member_process import member
 from tests.support import forked
 from unisono._base.holds import CLOCK_RATE_RATIO_MAX
 from unisono.cli.demo.local_cluster import Daemon, await_members, make_daemons

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.store.commands.member_process import member
+from tests.rigs.processes.members import member
 from unisono import blocking
 from unisono.store.commands.lock import listing
 from unisono.store.server.gateway.listeners import UnixAccounts

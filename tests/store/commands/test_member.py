@@ -16,7 +16,7 @@ import pytest
 import unisono
 from tests.cli.conftest import instance
 from tests.replication.storage.model import create
-from tests.store.commands.member_process import SECONDS_MAX, command, member
+from tests.rigs.processes.members import SECONDS_MAX, command, member
 from tests.store.embedded.cluster import unique_addresses
 from tests.support.cases import in_one_test
 from unisono import Counter, Dict, LeaseLost, blocking

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.rigs.processes.members import command, member
 from tests.sam.trees import wait_until
-from tests.store.commands.member_process import command, member
 from tests.store.embedded.cluster import unique_addresses
 from unisono import Dict, admin, blocking
 from unisono.store.commands.member.service import Health, _Formatter
