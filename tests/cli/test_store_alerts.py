@@ -14,6 +14,7 @@ import pytest
 
 from tests.cli.monitored_store import run_store
 from tests.cli.scrapes import NAMES
+from tests.rigs.processes.programs import running
 from tests.store.embedded.cluster import unique_addresses
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -71,7 +72,7 @@ def await_series(address: str, query: str) -> list[dict[str, str]]:
 def test_prometheus_alerts_on_a_killed_voter(tmp_path: Path) -> None:
     (address,) = unique_addresses(1)
     with run_store(tmp_path, 3) as store:
-        targets = [urlsplit(each.info["probe"]).netloc for each in store.members]
+        targets = [urlsplit(each.info["probe"]).netloc for each in store.members.values()]
         configuration = {
             "global": {"scrape_interval": "5s", "evaluation_interval": "2s"},
             "rule_files": [str(RULES)],
@@ -80,14 +81,11 @@ def test_prometheus_alerts_on_a_killed_voter(tmp_path: Path) -> None:
         (tmp_path / "prometheus.yml").write_text(json.dumps(configuration))
         options = "--config.file=prometheus.yml", "--storage.tsdb.path=tsdb"
         arguments = program("prometheus"), *options, f"--web.listen-address={address}"
-        with subprocess.Popen(arguments, cwd=tmp_path) as prometheus:
-            try:
-                quiet = 'absent(ALERTS{alertname=~"Unisono(VoterAbsent|MemberDown)"})'
-                await_series(address, f"sum(unisono_store_voter_present) == 9 and {quiet}")
-                store.members[2].process.kill()
-                firing = 'ALERTS{{alertname="{}", alertstate="firing"}}'.format
-                (absent,) = await_series(address, firing("UnisonoVoterAbsent"))
-                (down,) = await_series(address, firing("UnisonoMemberDown"))
-            finally:
-                prometheus.kill()
+        with running(*arguments, cwd=tmp_path):
+            quiet = 'absent(ALERTS{alertname=~"Unisono(VoterAbsent|MemberDown)"})'
+            await_series(address, f"sum(unisono_store_voter_present) == 9 and {quiet}")
+            store.kill(2)
+            firing = 'ALERTS{{alertname="{}", alertstate="firing"}}'.format
+            (absent,) = await_series(address, firing("UnisonoVoterAbsent"))
+            (down,) = await_series(address, firing("UnisonoMemberDown"))
     assert (absent["member"], down["instance"]) == (store.peers[2], targets[2])

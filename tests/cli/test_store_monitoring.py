@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from tests.cli.browser import open_page
-from tests.cli.monitored_store import eventually, run_store
+from tests.cli.monitored_store import run_store
 from tests.cli.scrapes import read_values
 from tests.rigs.processes.members import SECONDS_MAX, command, member
+from tests.rigs.processes.programs import running, wait_until
 from tests.store.embedded.cluster import unique_addresses
-from tests.support import forked
 from unisono import Dict, blocking
 
 PATIENTLY = f"--timeout={SECONDS_MAX}"
@@ -36,17 +36,16 @@ def read_status(*options: str | Path) -> Any:
 
 
 def await_output(text: str, *arguments: str | Path) -> "subprocess.CompletedProcess[str]":
-    return eventually(lambda: text in (result := command(*arguments)).stdout and result)
+    return wait_until(lambda: text in (result := command(*arguments)).stdout and result)
 
 
 @contextmanager
 def follow(*arguments: str | Path) -> Iterator[Iterator[str]]:
     """Run a command in the background, and yield its output."""
-    with forked.start("-m", "unisono", *arguments, stdout=subprocess.PIPE, text=True) as process:
-        try:
-            yield process.stdout
-        finally:
-            process.kill()
+    with running(
+        "-m", "unisono", *arguments, fork=True, stdout=subprocess.PIPE, text=True
+    ) as child:
+        yield child.stdout
 
 
 @pytest.mark.long
@@ -184,7 +183,7 @@ def test_tools_name_the_missing_voters(tmp_path: Path) -> None:
             (2, "degraded", "degraded"),
             (1, "unavailable", "not serving"),
         ):
-            store.members[index].process.kill()
+            store.kill(index)
             absent = f"The voter {store.peers[index]} is absent"
             assert await_output(absent, "status", *store.options).returncode == 3
             await_output(verdict, "status", *store.options)

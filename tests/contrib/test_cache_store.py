@@ -10,7 +10,7 @@ from unittest.mock import patch
 import pytest
 
 from tests.contrib import redis_behaviour
-from tests.contrib.cluster import wait_until
+from tests.rigs.processes.programs import wait_until
 from unisono import blocking, testing
 from unisono.contrib import _chunks, _django
 from unisono.contrib._django import Limits, Store, decode, encode

@@ -15,7 +15,7 @@ from celery.app.task import Context
 from kombu import Exchange, Queue
 from kombu.exceptions import OperationalError
 
-from tests.contrib.cluster import wait_until
+from tests.rigs.processes.programs import wait_until
 from unisono import blocking
 from unisono.contrib._celery import store as store_module
 from unisono.contrib._celery import transport

@@ -6,7 +6,6 @@ run in several parts at once. Both products need a Redis server, in which the ta
 
 import os
 import re
-import socket
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -16,9 +15,10 @@ from xml.etree import ElementTree
 
 import pytest
 
-from tests.contrib.cluster import members
 from tests.contrib.test_host_projects import ROOT, Environment
 from tests.rigs.processes.downloads import find_redis
+from tests.rigs.processes.members import members
+from tests.rigs.processes.programs import free_ports, running
 
 pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.timeout(2400)]
 
@@ -56,12 +56,11 @@ def prepare(environment: Environment) -> Path:
 def run_part(environment: Environment, source: Path, product: str, part: int) -> set[str]:
     """Return the tests that have passed."""
     report = environment.directory / f"{product}-{part}.xml"
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port = str(probe.getsockname()[1])
+    port = str(*free_ports(1))
     with ExitStack() as stack:
         log = stack.enter_context(report.with_suffix(".log").open("w"))
         server = [*find_redis(), "--bind", "127.0.0.1", "--port", port, "--save", ""]
-        stack.callback(stack.enter_context(subprocess.Popen(server, stdout=log)).kill)
+        stack.enter_context(running(*server, stdout=log))
         url = f"redis://127.0.0.1:{port}"
         if product == "unisono":
             cluster = stack.enter_context(members(3))

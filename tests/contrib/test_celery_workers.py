@@ -2,12 +2,11 @@
 
 import os
 import signal
-import subprocess
 import sys
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +15,8 @@ from celery import chord
 from kombu.exceptions import OperationalError
 
 from tests.contrib.celery_app import app, echo, gated
-from tests.contrib.cluster import Cluster, members, wait_until
+from tests.rigs.processes.members import MemberCluster, members
+from tests.rigs.processes.programs import Process, running, wait_until
 from unisono.contrib._common import close_connections
 from unisono.testing import Store
 
@@ -37,30 +37,24 @@ class Site:
     def start_store(self) -> None:
         self._use(self._stack.enter_context(Store()).url)
 
-    def start_members(self) -> Cluster:
+    def start_members(self) -> MemberCluster:
         cluster = self._stack.enter_context(members(3))
         self._patch.setenv("UNISONO_CREDENTIALS", str(cluster.credentials))
-        self._use(f"tls://{','.join(cluster.tls)}")
+        self._use(cluster.url)
         return cluster
 
     def _use(self, url: str) -> None:
         self._patch.setenv("UNISONO_URL", url)
         self._stack.callback(close_connections)
 
-    def start(self, name: str, *arguments: str) -> subprocess.Popen[bytes]:
+    def start(self, name: str, *arguments: str) -> Process:
         command = [sys.executable, "-m", "celery", "-A", "tests.contrib.celery_app", *arguments]
         command += ["-lINFO", f"-f{self._directory}/{name}"]
-        process = subprocess.Popen(command, cwd=Path(__file__).parents[2], process_group=0)
-        self._stack.enter_context(process)
-        self._stack.callback(self._kill, name, process.pid)
-        return process
+        self._stack.callback(lambda: print(self.read(name)[-5000:]))
+        program = running(*command, cwd=Path(__file__).parents[2], process_group=0)
+        return self._stack.enter_context(program)
 
-    def _kill(self, name: str, group: int) -> None:
-        print(self.read(name)[-5000:])
-        with suppress(ProcessLookupError):
-            os.killpg(group, signal.SIGKILL)
-
-    def start_worker(self, name: str, pool: str, *options: str) -> subprocess.Popen[bytes]:
+    def start_worker(self, name: str, pool: str, *options: str) -> Process:
         worker = self.start(name, "worker", f"-n{name}@test", "-P", pool, "-c1", *options)
         wait_until(lambda: "ready." in self.read(name))
         return worker
@@ -110,12 +104,12 @@ def test_features_and_warm_shutdown(site: Site, pool: str) -> None:
     later.revoke()
     assert ask("a", "revoked") == [later.id]
 
-    running = site.task("running").delay()
+    started = site.task("running").delay()
     wait_until(lambda: site.runs("running"))
     worker.terminate()
     site.open_gate()
     assert worker.wait() == 0
-    assert running.state == "SUCCESS"
+    assert started.state == "SUCCESS"
     assert app.control.purge() == 1, "only the countdown is left"
 
 

@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
-from tests.contrib.cluster import wait_until
+from tests.rigs.processes.programs import wait_until
 from unisono import blocking, testing
 from unisono.contrib import _chunks
 from unisono.contrib._chunks import LargeValues

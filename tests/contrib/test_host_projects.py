@@ -14,7 +14,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from tests.contrib.cluster import members
+from tests.rigs.processes.members import members
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
 

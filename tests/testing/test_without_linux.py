@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.store.programs.host import SECONDS_MAX, open_host, wait_for
+from tests.store.programs.host import SECONDS_MAX, WebHost, wait_for
 from tests.support import without_linux
 from tests.support.loopback import LOOP
 from unisono import blocking
@@ -76,7 +76,7 @@ def test_missing_url(monkeypatch):
 def test_fixtures_and_embedded_member(tmp_path: Path) -> None:
     (tmp_path / "test_app.py").write_text(TESTS)
     (deep := tmp_path / ("deep" * 20)).mkdir()
-    with open_host(tmp_path) as host:
+    with WebHost(tmp_path) as host:
         host.environment["TMPDIR"] = str(deep)
         options = "--disable-plugin-autoload", "-p", "unisono.testing.plugin", "--tb=short"
         assert host.start(without_linux.__file__, "pytest", *options).wait(SECONDS_MAX) == 0
@@ -87,7 +87,7 @@ def test_member(tmp_path: Path) -> None:
     with socket.create_server((f"{LOOP}.79.1", 0)) as probe:
         address = "{}:{}".format(*probe.getsockname())
     path = tmp_path / "member.sock"
-    with open_host(tmp_path) as host:
+    with WebHost(tmp_path) as host:
 
         def start(command: str):
             return host.start(without_linux.__file__, "unisono", *command.split())

@@ -15,7 +15,8 @@ from django.contrib.sessions.middleware import SessionMiddleware
 from django.core.exceptions import ImproperlyConfigured
 from django.http import HttpRequest, HttpResponse
 
-from tests.contrib.cluster import Cluster, members, wait_until
+from tests.rigs.processes.members import MemberCluster, members
+from tests.rigs.processes.programs import wait_until
 from unisono import blocking
 from unisono.contrib.django import SessionStore, UnisonoCache, close_connections
 
@@ -23,7 +24,7 @@ FORK = multiprocessing.get_context("fork")
 
 
 @pytest.fixture(scope="module")
-def cluster() -> Iterator[Cluster]:
+def cluster() -> Iterator[MemberCluster]:
     with members(1) as cluster:
         yield cluster
 
@@ -51,7 +52,7 @@ def count_in_children(cache: UnisonoCache, children: int, times: int) -> None:
     assert [process.exitcode for process in processes] == [0] * children
 
 
-def test_threads_and_requests_share_one_client(cluster: Cluster) -> None:
+def test_threads_and_requests_share_one_client(cluster: MemberCluster) -> None:
     def request(_: int) -> bool:
         cache = cache_on(cluster.sockets)
         try:
@@ -66,14 +67,14 @@ def test_threads_and_requests_share_one_client(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("start", [0, 0.5], ids=["integer", "pickled"])
-def test_forked_workers_lose_no_increment(cluster: Cluster, start: float) -> None:
+def test_forked_workers_lose_no_increment(cluster: MemberCluster, start: float) -> None:
     cache = cache_on(cluster.sockets)
     cache.set("count", start)
     count_in_children(cache, children=3, times=20)
     assert cache.get("count") == start + 60
 
 
-def test_async_increment_is_atomic_and_keeps_the_expiry(cluster: Cluster) -> None:
+def test_async_increment_is_atomic_and_keeps_the_expiry(cluster: MemberCluster) -> None:
     cache = cache_on(cluster.sockets, NAME="async")
 
     async def count() -> dict[str, int]:
@@ -87,7 +88,7 @@ def test_async_increment_is_atomic_and_keeps_the_expiry(cluster: Cluster) -> Non
         assert client.open("async", blocking.Dict).entry(":1:count").ttl is None
 
 
-def test_readers_never_see_half_of_set_many(cluster: Cluster) -> None:
+def test_readers_never_see_half_of_set_many(cluster: MemberCluster) -> None:
     cache = cache_on(cluster.sockets, NAME="pairs")
     keys = [f"key{number}" for number in range(50)]
     cache.set_many(dict.fromkeys(keys, 0))
@@ -98,7 +99,7 @@ def test_readers_never_see_half_of_set_many(cluster: Cluster) -> None:
         writer.result()
 
 
-def test_readers_never_see_a_torn_value(cluster: Cluster) -> None:
+def test_readers_never_see_a_torn_value(cluster: MemberCluster) -> None:
     cache = cache_on(cluster.sockets, NAME="torn")
     pages = [bytes([number]) * size for number, size in enumerate([1, 1_200_000, 1_200_000])]
     cache.set("page", pages[1])
@@ -111,7 +112,7 @@ def test_readers_never_see_a_torn_value(cluster: Cluster) -> None:
     assert cache._store.entries.count() == 0
 
 
-def test_chunks_of_a_killed_writer_are_removed(cluster: Cluster) -> None:
+def test_chunks_of_a_killed_writer_are_removed(cluster: MemberCluster) -> None:
     cache = cache_on(cluster.sockets, NAME="killed")
     cache.set("page", "old", None)
 
@@ -126,7 +127,7 @@ def test_chunks_of_a_killed_writer_are_removed(cluster: Cluster) -> None:
     assert cache.get("page") == "old"
 
 
-def test_byte_limit_evicts(cluster: Cluster) -> None:
+def test_byte_limit_evicts(cluster: MemberCluster) -> None:
     cache = cache_on(cluster.sockets, NAME="small", MAX_BYTES=50_000)
     for number in range(10):
         cache.set(f"page{number}", bytes(10_000))
@@ -134,14 +135,16 @@ def test_byte_limit_evicts(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize(("options", "kept"), [({}, 400), ({"MAX_ENTRIES": "30"}, 30)])
-def test_entries_are_limited_only_on_request(cluster: Cluster, options: dict, kept: int) -> None:
+def test_entries_are_limited_only_on_request(
+    cluster: MemberCluster, options: dict, kept: int
+) -> None:
     cache = cache_on(cluster.sockets, NAME=f"keeps-{kept}", **options)
     keys = [f"key{number}" for number in range(400)]
     assert all(cache.add(key, 1) for key in keys)
     assert [*cache.get_many(keys)] == keys[-kept:]
 
 
-def test_write_under_a_lost_lock_is_rejected(cluster: Cluster) -> None:
+def test_write_under_a_lost_lock_is_rejected(cluster: MemberCluster) -> None:
     cache = cache_on(cluster.sockets, NAME="fenced")
     with blocking.connect(*cluster.sockets) as client:
         with suppress(blocking.LeaseLost), client.lock("job"):
@@ -152,7 +155,7 @@ def test_write_under_a_lost_lock_is_rejected(cluster: Cluster) -> None:
 
 
 def test_empty_location_means_the_default_url(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: MemberCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("UNISONO_URL", cluster.sockets[0])
     cache_on([]).set("count", 7)

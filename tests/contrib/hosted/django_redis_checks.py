@@ -2,7 +2,6 @@
 
 import multiprocessing
 import os
-import subprocess
 import time
 from collections.abc import Iterator
 from functools import partial
@@ -16,7 +15,8 @@ from django_redis.cache import RedisCache
 from redis import exceptions
 
 from tests.contrib import redis_behaviour
-from tests.contrib.cluster import members, wait_until
+from tests.rigs.processes.members import members
+from tests.rigs.processes.programs import running, wait_until
 from unisono.contrib.django import UnisonoCache, close_connections
 
 settings.configure()
@@ -33,12 +33,9 @@ def cache(request: pytest.FixtureRequest) -> Iterator[Any]:
     with TemporaryDirectory() as directory:
         path = Path(directory, "socket")
         command = ["redis-server", "--port", "0", "--save", "", "--unixsocket", path]
-        with subprocess.Popen(command, cwd=directory) as server:
-            try:
-                wait_until(path.exists)
-                yield RedisCache(f"unix://{path}", SETTINGS)
-            finally:
-                server.kill()
+        with running(*command, cwd=directory) as server:
+            wait_until(path.exists, process=server)
+            yield RedisCache(f"unix://{path}", SETTINGS)
 
 
 @pytest.fixture(autouse=True)

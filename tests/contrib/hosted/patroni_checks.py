@@ -6,7 +6,8 @@ import pytest
 from patroni.dcs import get_dcs
 from patroni.exceptions import DCSError
 
-from tests.contrib.cluster import members, wait_until
+from tests.rigs.processes.members import members
+from tests.rigs.processes.programs import wait_until
 from unisono.testing import Store
 
 
@@ -73,12 +74,12 @@ def test_outage_is_an_error_and_leaves_no_bid_behind(cluster):
     dcs = store(cluster, "first")
     dcs.get_cluster()
     dcs.set_retry_timeout(1)
-    cluster.processes[0].send_signal(signal.SIGSTOP)
+    cluster.members[0].process.send_signal(signal.SIGSTOP)
     for call in (dcs.attempt_to_acquire_leader, dcs.get_cluster):
         with pytest.raises(DCSError):
             call()
     assert not dcs.touch_member({"state": "running"})
-    cluster.processes[0].send_signal(signal.SIGCONT)
+    cluster.members[0].process.send_signal(signal.SIGCONT)
     wait_until(lambda: dcs.touch_member({"state": "running"}))
     dcs.set_retry_timeout(60)
     assert dcs.get_cluster().leader is None

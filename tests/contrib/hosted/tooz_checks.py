@@ -12,25 +12,26 @@ import pytest
 from tooz import coordination, partitioner
 from tooz.coordination import CoordinationDriver
 
-from tests.contrib.cluster import Cluster, members, wait_until
+from tests.rigs.processes.members import MemberCluster, members
+from tests.rigs.processes.programs import wait_until
 from unisono import blocking
 
 Start: TypeAlias = Callable[..., CoordinationDriver]
 GROUP = b"workers"
 
 
-def url_of(cluster: Cluster, name: str = "") -> str:
+def url_of(cluster: MemberCluster, name: str = "") -> str:
     return f"unisono:///{name}?" + "&".join(f"member={each}" for each in cluster.sockets)
 
 
 @pytest.fixture(scope="module")
-def cluster() -> Iterator[Cluster]:
+def cluster() -> Iterator[MemberCluster]:
     with members(1) as cluster:
         yield cluster
 
 
 @pytest.fixture
-def url(cluster: Cluster) -> str:
+def url(cluster: MemberCluster) -> str:
     return url_of(cluster, uuid.uuid4().hex)
 
 
@@ -96,7 +97,7 @@ def test_holder_learns_of_a_break(start: Start) -> None:
     assert not lock.release() and other.is_still_owner()
 
 
-def test_broken_lock_fences_nothing(start: Start, cluster: Cluster) -> None:
+def test_broken_lock_fences_nothing(start: Start, cluster: MemberCluster) -> None:
     coordinator = start(b"a")
     first, second = coordinator.get_lock(b"first"), coordinator.get_lock(b"second")
     assert first.acquire() and second.acquire()
@@ -106,7 +107,7 @@ def test_broken_lock_fences_nothing(start: Start, cluster: Cluster) -> None:
         assert client.open("unrelated", blocking.Dict).set("key", 1)
 
 
-def test_lost_native_lock_does_not_fence_the_driver(start: Start, cluster: Cluster) -> None:
+def test_lost_native_lock_does_not_fence_the_driver(start: Start, cluster: MemberCluster) -> None:
     with blocking.connect(*cluster.sockets) as client:
         with client.lock("native") as native:
             token = native.token

@@ -19,10 +19,10 @@ from pathlib import Path
 from threading import Event
 from typing import Any
 
-from tests.contrib.cluster import wait_until
 from tests.contrib.pretalx_trial import leaks
 from tests.contrib.pretalx_trial.deployment import FAULTS, ROOT, STORES, Deployment, install
 from tests.contrib.pretalx_trial.visitors import Visitors
+from tests.rigs.processes.programs import wait_until
 
 _SAMPLE_SECONDS = 5
 _FAULT_SECONDS_MAX = 120

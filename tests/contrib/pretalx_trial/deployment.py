@@ -11,11 +11,11 @@ from contextlib import ExitStack
 from itertools import cycle
 from pathlib import Path
 
-from tests.contrib.cluster import wait_until
 from tests.contrib.pretalx_trial.mail import Sink
-from tests.contrib.pretalx_trial.processes import HOST, Program, free_ports
+from tests.contrib.pretalx_trial.processes import HOST, Program
 from tests.contrib.pretalx_trial.stores import Redis, Unisono
 from tests.contrib.pretalx_trial.visitors import ADDRESS, PASSWORD
+from tests.rigs.processes.programs import free_ports, wait_until
 
 ROOT = Path(__file__).resolve().parents[3]
 PACKAGES = ["pretalx==2026.2.1", "gunicorn==27.0.1", "django-redis==7.0.0"]
@@ -40,7 +40,7 @@ class Deployment:
         self._wait_for_primary()
         if options.leaks:
             self.store.fill_histories()
-        self.address = f"{HOST}:{free_ports(1)[0]}"
+        self.address = f"{HOST}:{free_ports(1, HOST)[0]}"
         variables = self.store.variables | {
             "PYTHONPATH": f"{ROOT}/src:{ROOT}",
             "DJANGO_SETTINGS_MODULE": f"{__package__}.settings",

@@ -7,8 +7,8 @@ from contextlib import AbstractContextManager, ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
-from tests.contrib.cluster import wait_until
-from tests.contrib.pretalx_trial.processes import HOST, Program, free_ports
+from tests.contrib.pretalx_trial.processes import HOST, Program
+from tests.rigs.processes.programs import free_ports, wait_until
 from unisono import blocking
 from unisono.store.limits import WATCH_HISTORY_BYTES_MAX
 
@@ -17,7 +17,7 @@ class Unisono:
     """Members with default settings, which serve clients over TLS."""
 
     def __init__(self, stack: ExitStack, directory: Path) -> None:
-        addresses = [f"{HOST}:{port}" for port in free_ports(6)]
+        addresses = [f"{HOST}:{port}" for port in free_ports(6, HOST)]
         peers, self._served = addresses[:3], addresses[3:]
         unisono, key = [sys.executable, "-m", "unisono"], directory / "cluster.key"
         self._names, self.servers = peers, []
@@ -94,7 +94,7 @@ class Redis:
     """A primary and two replicas, and three Sentinels that are never killed."""
 
     def __init__(self, stack: ExitStack, directory: Path) -> None:
-        ports = free_ports(6)
+        ports = free_ports(6, HOST)
         self._ports, self._sentinels = ports[:3], ports[3:]
 
         def start(name: str, port: int, lines: list[str], *options: str) -> Program:

@@ -6,41 +6,24 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
 import unisono
-from tests.support.loopback import LOOP
+from tests.rigs.processes.members import MemberCluster
 from unisono import Counter
-from unisono.store.server.certificates import NEVER, Authority
-
-KEY = bytes(range(256))
-PEERS = [f"{LOOP}.75.{number}:17900" for number in (1, 2, 3)]
-ADDRESSES = [f"{LOOP}.75.{number}:17901" for number in (1, 2, 3)]
 
 
 @pytest.fixture
-def members(tmp_path: Path) -> Iterator[list[subprocess.Popen[bytes]]]:
-    (key_file := tmp_path / "key").write_bytes(KEY)
-    key_file.chmod(0o400)
-    (tmp_path / "web.pem").write_bytes(Authority(KEY).issue_client("web", NEVER))
-    command = [sys.executable, "-m", "unisono", "member", "--key-file", key_file, "--peers", *PEERS]
-    with ExitStack() as stack:
-        processes = []
-        for peer, address in zip(PEERS, ADDRESSES, strict=True):
-            arguments = [*map(str, command), "--listen", peer, "--serve", address]
-            arguments += ["--data-dir", str(tmp_path / peer)]
-            processes.append(stack.enter_context(subprocess.Popen(arguments)))
-            stack.callback(processes[-1].kill)
-        yield processes
+def cluster(tmp_path: Path) -> Iterator[MemberCluster]:
+    with MemberCluster(tmp_path, 3) as cluster:
+        cluster.start(*cluster.numbers)
+        yield cluster
 
 
 @pytest.mark.long
-async def test_each_command_counts_once_while_members_hang_and_die(
-    members: list[subprocess.Popen[bytes]], tmp_path: Path
-) -> None:
+async def test_each_command_counts_once_while_members_hang_and_die(cluster: MemberCluster) -> None:
     results: list[int] = []
     is_over = False
 
@@ -53,8 +36,9 @@ async def test_each_command_counts_once_while_members_hang_and_die(
         while len(results) < target:
             await asyncio.sleep(0.01)
 
-    url = "tls://" + ",".join(ADDRESSES)
-    async with unisono.connect(url, credentials=tmp_path / "web.pem", timeout=100) as client:
+    async with unisono.connect(
+        cluster.url, credentials=cluster.issue("web"), timeout=100
+    ) as client:
         visits = await client.open("visits", Counter)
         session = client._session
         async with asyncio.TaskGroup() as tasks:
@@ -62,7 +46,7 @@ async def test_each_command_counts_once_while_members_hang_and_die(
                 tasks.create_task(work())
             for number in (signal.SIGSTOP, signal.SIGKILL):
                 await wait_for_progress()
-                victim = members[ADDRESSES.index(session.address)]
+                victim = cluster.members[cluster.tls.index(session.address)].process
                 victim.send_signal(number)
                 await wait_for_progress()
                 victim.send_signal(signal.SIGCONT)

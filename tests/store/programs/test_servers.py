@@ -19,8 +19,8 @@ from typing import Any
 
 import pytest
 
-from tests.contrib.cluster import Cluster, members
-from tests.store.programs.host import SECONDS_MAX, Host, open_host, wait_for
+from tests.rigs.processes.members import MemberCluster, members
+from tests.store.programs.host import SECONDS_MAX, WebHost, wait_for
 from tests.store.programs.shoppers import VIEWS, Shoppers
 from tests.support.loopback import LOOP
 from tests.system.forks.test_uwsgi import UWSGI
@@ -48,7 +48,7 @@ COMMANDS = {
 class Site:
     """A copy of the example on one host. `numbers` holds the count that each visit has returned."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: WebHost) -> None:
         shutil.copytree(EXAMPLE, host.directory, dirs_exist_ok=True)
         self.host = host
         self.numbers: list[int] = []
@@ -106,7 +106,7 @@ class Site:
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[Site]:
-    with open_host(tmp_path) as host:
+    with WebHost(tmp_path) as host:
         host.start_member()
         yield Site(host)
 
@@ -126,11 +126,11 @@ def framework_site(site: Site, frameworks: str) -> Site:
 
 
 @pytest.fixture
-def shop(tmp_path: Path, frameworks: str) -> Iterator[tuple[Site, Cluster]]:
-    with members(3) as cluster, open_host(tmp_path) as host:
+def shop(tmp_path: Path, frameworks: str) -> Iterator[tuple[Site, MemberCluster]]:
+    with members(3) as cluster, WebHost(tmp_path) as host:
         host.environment |= {
             "PYTHONPATH": os.pathsep.join([frameworks, str(SHOP), *sys.path]),
-            "UNISONO_URL": f"tls://{','.join(cluster.tls)}",
+            "UNISONO_URL": cluster.url,
             "UNISONO_CREDENTIALS": str(cluster.credentials),
         }
         yield Site(host), cluster
@@ -138,7 +138,7 @@ def shop(tmp_path: Path, frameworks: str) -> Iterator[tuple[Site, Cluster]]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("server", COMMANDS)
-def test_conformance(shop: tuple[Site, Cluster], server: str) -> None:
+def test_conformance(shop: tuple[Site, MemberCluster], server: str) -> None:
     """Users shop through a reload, the death of each member in turn, and SIGTERM."""
     site, cluster = shop
     if "uwsgi" in server and not shutil.which(UWSGI):
@@ -188,7 +188,7 @@ def signal_lock_holder(site: Site, shoppers: Shoppers, number: signal.Signals) -
 
 
 @pytest.mark.slow
-def test_conformance_checker_detects_each_kind_of_bug(shop: tuple[Site, Cluster]) -> None:
+def test_conformance_checker_detects_each_kind_of_bug(shop: tuple[Site, MemberCluster]) -> None:
     site, cluster = shop
     site.start("-m", "gunicorn", "-b", site.address, "--threads=4", "broken_shop:wsgi")
     shoppers, marker = (
@@ -235,7 +235,7 @@ def test_gunicorn_keeps_the_count_across_a_reload_during_a_request(site: Site) -
 
 @pytest.mark.slow
 def test_fastapi_starts_before_any_member(tmp_path: Path, frameworks: str) -> None:
-    with open_host(tmp_path) as host:
+    with WebHost(tmp_path) as host:
         host.environment["PYTHONPATH"] = frameworks
         site = Site(host)
         site.start_uvicorn("fastapi_app:app")
@@ -291,7 +291,7 @@ def test_blocked_handler_stalls_neither_other_hosts_nor_other_workers(tmp_path: 
     """The worker is also suspended, so not even its background thread runs during the writes."""
     peers = [f"{LOOP}.79.{number}:17900" for number in (1, 2, 3)]
     with ExitStack() as stack:
-        sites = [Site(stack.enter_context(open_host(tmp_path / name))) for name in "abc"]
+        sites = [Site(stack.enter_context(WebHost(tmp_path / name))) for name in "abc"]
         for site, own in zip(sites, peers, strict=True):
             site.numbers = sites[0].numbers
             site.host.start_member("--peers", *peers, "--listen", own, f"--key-file={tmp_path}/key")

@@ -10,57 +10,43 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
 import unisono
+from tests.rigs.processes.members import Member, MemberCluster
 from tests.store.recipes import page
 from tests.store.recipes.users import Users
-from tests.support.loopback import LOOP
-from unisono.store.server.certificates import NEVER, Authority
 
-KEY = bytes(range(256))
 NODES = (1, 2, 3)
-PEERS = {node: f"{LOOP}.79.{node}:17950" for node in NODES}
-SERVED = {node: f"{LOOP}.79.{node}:17951" for node in NODES}
 
 
 class Fleet:
     def __init__(self, directory: Path, stack: AsyncExitStack, tasks: asyncio.TaskGroup) -> None:
         self.users = Users(0, pause_seconds=0.5)
-        self.members: dict[int, asyncio.subprocess.Process] = {}
+        self.store = stack.enter_context(MemberCluster(directory, len(NODES)))
         self.hosts: dict[int, asyncio.subprocess.Process] = {}
-        self._directory = directory
         self._stack = stack
         self._tasks = tasks
-        self._credentials = directory / "web.pem"
-        self._credentials.write_bytes(Authority(KEY).issue_client("web", NEVER))
-        (directory / "key").write_bytes(KEY)
-        (directory / "key").chmod(0o400)
+        self._credentials = self.store.issue("web")
 
-    async def _start(self, *arguments: str) -> asyncio.subprocess.Process:
-        url = f"tls://{','.join(SERVED.values())}"
-        process = await asyncio.create_subprocess_exec(
-            sys.executable,
-            *arguments,
-            cwd=self._directory,
-            env=os.environ | {"UNISONO_URL": url, "UNISONO_CREDENTIALS": str(self._credentials)},
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-        )
-        self._stack.push_async_callback(kill, process)
-        return process
+    def member(self, node: int) -> Member:
+        return self.store.members[node - 1]
 
     async def start_members(self, *nodes: int) -> None:
         """Start members, and wait until each of them is part of a majority."""
+        await asyncio.to_thread(self.store.start, *(node - 1 for node in nodes))
         for node in nodes:
-            self.members[node] = await self._start(
-                *("-m", "unisono", "member", "--key-file", "key", "--data-dir", f"data{node}"),
-                *("--listen", PEERS[node], "--serve", SERVED[node], "--peers", *PEERS.values()),
-            )
-        for node in nodes:
-            url = f"tls://{SERVED[node]}"
+            url = f"tls://{self.store.tls[node - 1]}"
             async with unisono.connect(url, credentials=self._credentials, timeout=60) as cluster:
                 await cluster.ready(60)
 
     async def start_host(self, node: int) -> None:
-        process = await self._start(str(Path(__file__).with_name("host.py")), page.BLOCKING)
+        variables = {"UNISONO_URL": self.store.url, "UNISONO_CREDENTIALS": str(self._credentials)}
+        process = await asyncio.create_subprocess_exec(
+            *(sys.executable, Path(__file__).with_name("host.py"), page.BLOCKING),
+            cwd=self.store.directory,
+            env=os.environ | variables,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+        )
+        self._stack.push_async_callback(kill, process)
         self.hosts[node], requests, replies = process, process.stdin, process.stdout
         assert requests is not None
         assert replies is not None

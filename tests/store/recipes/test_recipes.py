@@ -26,8 +26,8 @@ async def test_rolling_restarts_of_real_members_go_unnoticed(tmp_path: Path) -> 
     async with processes.running(tmp_path) as fleet:
         for node in processes.NODES * 2:
             await fleet.rush(node)
-            fleet.members[node].terminate()
-            assert await fleet.members[node].wait() == 0
+            status, _ = await asyncio.to_thread(fleet.member(node).stop)
+            assert status == 0
             await fleet.start_members(node)
     fleet.users.check_undisturbed()
     print(fleet.users.events)
@@ -39,7 +39,7 @@ async def test_recipes_survive_frozen_and_killed_processes(tmp_path: Path) -> No
     async with processes.running(tmp_path) as fleet:
         await fleet.rush(1)
         for number, seconds in (signal.SIGSTOP, 12), (signal.SIGCONT, 0):
-            for process in fleet.hosts[1], fleet.members[1]:
+            for process in fleet.hosts[1], fleet.member(1).process:
                 process.send_signal(number)
             await asyncio.sleep(seconds)
         await fleet.rush(2)
@@ -47,7 +47,7 @@ async def test_recipes_survive_frozen_and_killed_processes(tmp_path: Path) -> No
         await processes.kill(fleet.hosts[2])
         await fleet.start_host(2)
         await fleet.rush(3)
-        await asyncio.gather(*map(processes.kill, fleet.members.values()))
+        fleet.store.kill(*fleet.store.numbers)
         await fleet.start_members(*processes.NODES)
     print(fleet.users.events, fleet.users.errors)
 

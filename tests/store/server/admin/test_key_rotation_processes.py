@@ -2,15 +2,15 @@
 
 import asyncio
 import base64
-import os
-import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
 import unisono
+from tests.rigs.processes.programs import Process, running
 from tests.store.server.admin.test_key_rotation import NEW, issue, put, run, working
 from tests.store.server.gateway.test_authentication import KEY, assert_refused
 from unisono import blocking
@@ -20,18 +20,21 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 NODES = 1, 2, 3
 
 
-class Hosts:
+class KeyedHosts(ExitStack):
+    """Three hosts, each with a key file of its own."""
+
     def __init__(self, directory: Path) -> None:
+        super().__init__()
         self.directory, self.network = directory, free_network(3)
         self.addresses = {node: f"{self.network}{node}:17680" for node in NODES}
         self.url = "tls://" + ",".join(self.addresses.values())
         self.pem = issue(directory / "web.pem", KEY)
         self.keys = {node: put(directory / f"key{node}", KEY) for node in NODES}
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self.processes: dict[str, Process] = {}
 
     def spawn(self, name: str, program: str, *arguments: object, **variables: str) -> None:
-        command = [str(Path(sys.executable).with_name(program)), *map(str, arguments)]
-        self.processes[name] = subprocess.Popen(command, env=os.environ | variables)
+        command = Path(sys.executable).with_name(program), *arguments
+        self.processes[name] = self.enter_context(running(*command, variables=variables))
 
     def kill(self, name: str) -> None:
         with self.processes.pop(name) as process:
@@ -84,14 +87,14 @@ class Hosts:
 
 
 @pytest.fixture
-def hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Hosts]:
-    hosts = Hosts(tmp_path_factory.mktemp("keys"))
-    yield hosts
-    for name in [*hosts.processes]:
-        hosts.kill(name)
+def hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KeyedHosts]:
+    with KeyedHosts(tmp_path_factory.mktemp("keys")) as hosts:
+        yield hosts
 
 
-async def test_members_crash_at_every_step(hosts: Hosts, capfd: pytest.CaptureFixture[str]) -> None:
+async def test_members_crash_at_every_step(
+    hosts: KeyedHosts, capfd: pytest.CaptureFixture[str]
+) -> None:
     hosts.keys[2].unlink()
     hosts.keys[2].symlink_to(put(hosts.directory / "secret", KEY))
     for node in NODES:
@@ -127,7 +130,7 @@ async def test_members_crash_at_every_step(hosts: Hosts, capfd: pytest.CaptureFi
 
 
 async def test_members_follow_their_daemons(
-    hosts: Hosts, capfd: pytest.CaptureFixture[str]
+    hosts: KeyedHosts, capfd: pytest.CaptureFixture[str]
 ) -> None:
     """Member 3 has a copy of the key, which is updated only after it has restarted."""
     copy = put(hosts.directory / "copy", KEY)
