@@ -1,6 +1,5 @@
 """Fixtures that run real daemons: a single node, and a pair on the secure transport."""
 
-import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -8,49 +7,16 @@ from pathlib import Path
 import pytest
 
 from tests.cli.scrapes import await_pair
-from tests.support import forked
-from unisono import ClusterError, blocking
+from tests.rigs.processes.daemons import run_one_node
 from unisono.cli.demo.local_cluster import Daemon, configuration, free_network, make_key
-
-CONFIGURATION = Path(__file__).parents[1] / "rigs/processes/one-node.conf"
-START_SECONDS_MAX = 60.0
-POLL_INTERVAL_SECONDS = 0.003
 
 
 @pytest.fixture
 def instance(tmp_path: Path) -> Iterator[Path]:
     """Run a single-node daemon and yield its instance directory."""
-    directory = tmp_path / "one"
-    text = tmp_path / "one.conf"
-    text.write_text(CONFIGURATION.read_text().replace("127.0.0.", free_network(1)))
-    with (tmp_path / "log").open("wb") as log:
-        daemon = forked.start(
-            *("-m", "unisono.engine.daemon", "-f", "-c", text, "--instance", directory),
-            stdout=log,
-            stderr=log,
-        )
-        try:
-            _await_start(directory, daemon, tmp_path / "log")
-            yield directory
-        finally:
-            daemon.terminate()
-            assert daemon.wait(START_SECONDS_MAX) == 0
-
-
-def _await_start(directory: Path, daemon: "subprocess.Popen[bytes]", log: Path) -> None:
-    for _ in range(int(START_SECONDS_MAX / POLL_INTERVAL_SECONDS)):
-        try:
-            with blocking.connect(directory, timeout=START_SECONDS_MAX) as node:
-                node.admin.status()
-        except ClusterError:
-            try:
-                daemon.wait(POLL_INTERVAL_SECONDS)
-            except subprocess.TimeoutExpired:
-                continue
-            pytest.fail(log.read_text())
-        else:
-            return
-    pytest.fail(f"the daemon did not start\n{log.read_text()}")
+    with run_one_node(tmp_path) as daemon:
+        yield daemon.instance
+    assert daemon.process.returncode == 0
 
 
 @pytest.fixture

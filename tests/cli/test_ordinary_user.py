@@ -12,7 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.conftest import CONFIGURATION, START_SECONDS_MAX
+from tests.rigs.processes.daemons import ONE_NODE, READY, SECONDS_MAX
+from tests.rigs.processes.programs import read_until, running
 from tests.support import forked
 from unisono.cli.demo.local_cluster import free_network
 
@@ -43,20 +44,16 @@ def instance(tmp_path: Path) -> Iterator[Path]:
         if os.geteuid() == 0:
             os.chown(directory, NOBODY, NOBODY)
         config = directory / "one.conf"
-        config.write_text(CONFIGURATION.read_text().replace("127.0.0.", free_network(1)))
+        config.write_text(ONE_NODE.read_text().replace("127.0.0.", free_network(1)))
         instance = directory / "one"
         command = (_script(tmp_path / "daemon.py", DAEMON), "-c", config, "-f")
-        with forked.start(
-            *command, "--instance", instance, stderr=subprocess.PIPE, text=True
-        ) as daemon:
-            try:
-                assert any("ready to provide service" in line for line in daemon.stderr)
-                yield instance
-                daemon.terminate()
-                daemon.stderr.read()
-                assert daemon.wait(START_SECONDS_MAX) == 0
-            finally:
-                daemon.kill()
+        options = {"fork": True, "stderr": subprocess.PIPE, "text": True}
+        with running(*command, "--instance", instance, **options) as daemon:
+            read_until(daemon.stderr, READY)
+            yield instance
+            daemon.terminate()
+            daemon.stderr.read()
+            assert daemon.wait(SECONDS_MAX) == 0
 
 
 def _script(path: Path, code: str) -> Path:

@@ -3,27 +3,23 @@
 import asyncio
 import os
 import signal
-import subprocess
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import NamedTuple
 
 import pytest
 
+from tests.rigs.processes.daemons import RunningDaemon, run_one_node
 from tests.sam import programs
 from tests.sam.trees import TIMEOUT_SECONDS, Tree, lines, running, wait_until
-from tests.support import forked
 from unisono import ClusterError, ConnectionLost, UsageError
 from unisono._base.config.directive import ValueType
 from unisono._base.ids import SECOND
-from unisono.cli.demo.local_cluster import free_network
 from unisono.engine.client.cmap_client import CmapClient, Value
 from unisono.engine.client.qb_client import CONNECT_SECONDS
 from unisono.engine.client.quorum_watch import QuorumWatch
 from unisono.sam import Outcome, Reason, Supervisor, attach
 
-CONFIGURATION = Path(__file__).parents[1] / "rigs/processes/one-node.conf"
 QUORUM = "quorum {\n    provider: corosync_votequorum\n}\n"
 
 
@@ -117,27 +113,16 @@ def is_listening(instance: Path) -> bool:
     return True
 
 
-class Daemon(NamedTuple):
-    process: "subprocess.Popen[bytes]"
-    instance: Path
-
-
 @pytest.fixture
-def daemon(tmp_path: Path) -> Iterator[Daemon]:
+def daemon(tmp_path: Path) -> Iterator[RunningDaemon]:
     """Run a quorate single-node daemon."""
-    text, instance = tmp_path / "one.conf", tmp_path / "one"
-    text.write_text(CONFIGURATION.read_text().replace("127.0.0.", free_network(1)) + QUORUM)
-    command = ("-m", "unisono.engine.daemon", "-f", "-c", text, "--instance", instance)
-    with (tmp_path / "log").open("wb") as log, forked.start(*command, stderr=log) as process:
-        try:
-            wait_until(lambda: is_listening(instance))
-            yield Daemon(process, instance)
-        finally:
-            process.terminate()
+    with run_one_node(tmp_path, QUORUM) as daemon:
+        wait_until(lambda: is_listening(daemon.instance))
+        yield daemon
 
 
 @pytest.mark.long
-def test_program_runs_only_while_quorate(daemon: Daemon, tmp_path: Path) -> None:
+def test_program_runs_only_while_quorate(daemon: RunningDaemon, tmp_path: Path) -> None:
     """Each state is published in CMAP, and losing the daemon counts as losing quorum."""
     pids = tmp_path / "pids"
     supervisor = Supervisor(
@@ -176,7 +161,7 @@ def test_program_runs_only_while_quorate(daemon: Daemon, tmp_path: Path) -> None
 
 
 @pytest.mark.long
-def test_frozen_daemon_counts_as_lost_quorum(daemon: Daemon, tmp_path: Path) -> None:
+def test_frozen_daemon_counts_as_lost_quorum(daemon: RunningDaemon, tmp_path: Path) -> None:
     """The daemon is frozen first while the supervisor connects, and then while the program runs."""
     tree = Tree(tmp_path)
     supervisor = Supervisor(
@@ -200,7 +185,9 @@ def test_frozen_daemon_counts_as_lost_quorum(daemon: Daemon, tmp_path: Path) -> 
 
 
 @pytest.mark.long
-def test_frozen_supervisor_cannot_keep_its_program_running(daemon: Daemon, tmp_path: Path) -> None:
+def test_frozen_supervisor_cannot_keep_its_program_running(
+    daemon: RunningDaemon, tmp_path: Path
+) -> None:
     tree = Tree(tmp_path)
     arguments = f"quorum=True, quorum_timeout=0.5, grace=0, instance={str(daemon.instance)!r}"
     with tree.supervise(arguments) as supervisor:
@@ -214,7 +201,7 @@ def test_frozen_supervisor_cannot_keep_its_program_running(daemon: Daemon, tmp_p
 
 @pytest.mark.long
 def test_state_is_published_once_a_frozen_daemon_resumes(
-    daemon: Daemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    daemon: RunningDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The program sends no heartbeats, so only the retry can write the keys."""
     monkeypatch.setattr("unisono.sam.cluster.WRITE_RETRY_NS", 2 * SECOND)

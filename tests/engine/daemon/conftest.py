@@ -1,13 +1,7 @@
-"""Fixtures that run real daemons on loopback, in this process (`Ring`) or another (`Host`)."""
+"""Fixtures that run real daemons on loopback, in this process (`Ring`) or another (`host`)."""
 
 import asyncio
-import os
-import select
-import signal
-import subprocess
-import sys
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -16,6 +10,7 @@ import pytest
 
 import unisono.cli.main  # preloaded, so that forked programs need not import it
 import unisono.engine.daemon.main  # noqa: F401  likewise
+from tests.rigs.processes.daemons import DaemonInstance
 from tests.support import forked
 from tests.support.loopback import LOOP
 from unisono._base.config.log_settings import LoggingSettings
@@ -23,7 +18,6 @@ from unisono._base.ids import MS, NodeId
 from unisono._base.log_events import Log, LogEvent
 from unisono._daemon.instance import Instance
 from unisono._daemon.logs import DaemonLog
-from unisono._os.linux.syscalls import pidfd_open, pidfd_send_signal
 from unisono.engine.config.load import LoadedConfig
 from unisono.engine.config.load import load as load_configuration
 from unisono.engine.config.settings import (
@@ -194,59 +188,12 @@ logging {{
 """
 
 
-def children(pid: int) -> list[int]:
-    with open(f"/proc/{pid}/task/{pid}/children") as file:
-        return [int(number) for number in file.read().split()]
-
-
-class Host:
-    """A configuration file and an instance directory for running `unisonod` as a process."""
-
-    def __init__(self, directory: Path, *, blackbox: bool = True) -> None:
-        self.config = directory / "corosync.conf"
-        off = "    to_syslog: no\n    blackbox: off\n"
-        self.config.write_text(CONFIG if blackbox else CONFIG.replace("    to_syslog: no\n", off))
-        self.instance = directory / "instance"
-        self.started: list[int] = []
-
-    def command(self, *options: str) -> list[str]:
-        return [
-            sys.executable,
-            "-m",
-            "unisono.engine.daemon",
-            "-c",
-            str(self.config),
-            "--instance",
-            str(self.instance),
-            "--node-id",
-            "1",
-            *options,
-        ]
-
-    def run(self, *options: str) -> subprocess.CompletedProcess[str]:
-        return forked.run(*self.command(*options)[1:], timeout=SECONDS_MAX)
-
-    def stop(self) -> None:
-        """Kill any remaining daemons, and wait for them and their crash dumpers to exit."""
-        for pid in self.started:
-            try:
-                watches = [pidfd_open(pid)]
-            except ProcessLookupError:
-                continue
-            with suppress(OSError):  # the daemon has just exited
-                watches.extend(map(pidfd_open, children(pid)))
-            pidfd_send_signal(watches[0], signal.SIGKILL)
-            for watch in watches:
-                select.select([watch], [], [], SECONDS_MAX)
-                os.close(watch)
-
-
 @pytest.fixture
-def host(tmp_path: Path) -> Iterator[Host]:
+def host(tmp_path: Path) -> Iterator[DaemonInstance]:
     """Provide a host without a blackbox, whose crash dumper would cost an interpreter start."""
-    created = Host(tmp_path, blackbox=False)
-    yield created
-    created.stop()
+    off = "    to_syslog: no\n    blackbox: off\n"
+    with DaemonInstance(tmp_path, CONFIG.replace("    to_syslog: no\n", off)) as host:
+        yield host
 
 
 async def run_cli(*arguments: str) -> tuple[int, str, str]:

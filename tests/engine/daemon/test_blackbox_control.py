@@ -6,16 +6,17 @@ import json
 import os
 import select
 import signal
-import subprocess
 import tempfile
-import time
 from pathlib import Path
 
 import pytest
 
 import unisono.blocking
-from tests.engine.daemon.conftest import Host, children
+from tests.engine.daemon.conftest import CONFIG
 from tests.engine.daemon.other_user import NOBODY, as_nobody
+from tests.rigs.processes.daemons import DaemonInstance, wait_for_exits
+from tests.rigs.processes.programs import read_until, wait_until
+from tests.rigs.processes.usage import list_children
 from tests.support import forked
 from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.log_events import Log, LogEvent
@@ -34,38 +35,8 @@ FATAL_SIGNALS = ["SIGKILL", "SIGSEGV", "SIGBUS", "SIGFPE", "SIGILL", "SIGABRT"]
 @pytest.fixture
 def host(tmp_path):
     """Provide a host with the blackbox enabled."""
-    host = Host(tmp_path)
-    yield host
-    host.stop()
-
-
-@pytest.fixture
-def start():
-    """Return a function that starts a foreground daemon and waits until it is ready."""
-    with contextlib.ExitStack() as stack:
-        dumpers = []
-        stack.callback(
-            wait_for_exits, dumpers
-        )  # runs last, because crash dumpers outlive their daemons
-
-        def begin(host, *options):
-            command = host.command("-f", *options)[1:]
-            process = forked.start(*command, stderr=subprocess.PIPE, text=True)
-            stack.enter_context(process)
-            stack.callback(process.kill)
-            for line in process.stderr:
-                if "ready to provide service" in line:
-                    dumpers.extend(map(pidfd_open, children(process.pid)))
-                    return process
-            pytest.fail("the daemon ended early")
-
-        yield begin
-
-
-def wait_for_exits(pidfds):
-    for pidfd in pidfds:
-        assert select.select([pidfd], [], [], SECONDS_MAX)[0]
-        os.close(pidfd)
+    with DaemonInstance(tmp_path, CONFIG) as host:
+        yield host
 
 
 @pytest.fixture
@@ -73,22 +44,14 @@ def shared_host():
     """Create a host whose daemon `NOBODY` can reach and is allowed to connect to."""
     with tempfile.TemporaryDirectory() as directory:
         os.chmod(directory, 0o711)  # noqa: S103  others must get to the socket in it
-        host = Host(Path(directory))
-        text = host.config.read_text()
-        host.config.write_text(text + f"uidgid {{\n    uid: {NOBODY}\n}}\n")
-        yield host
-        host.stop()
+        with DaemonInstance(
+            Path(directory), CONFIG + f"uidgid {{\n    uid: {NOBODY}\n}}\n"
+        ) as host:
+            yield host
 
 
 def dumps(host):
     return sorted(name for name in os.listdir(host.instance) if name.endswith(".dump"))
-
-
-def wait_for_dump(host):
-    deadline = time.monotonic() + SECONDS_MAX
-    while not dumps(host):
-        assert time.monotonic() < deadline
-        time.sleep(0.002)
 
 
 def blackbox(host, *options, **popen_options):
@@ -98,11 +61,11 @@ def blackbox(host, *options, **popen_options):
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", FATAL_SIGNALS)
-def test_bb7_bb8_fatal_signal_leaves_a_readable_dump(host, start, name):
-    process = start(host)
+def test_bb7_bb8_fatal_signal_leaves_a_readable_dump(host, name):
+    process = host.start()
     process.send_signal(getattr(signal, name))
     process.wait(SECONDS_MAX)
-    wait_for_dump(host)
+    wait_until(lambda: dumps(host))
     result = blackbox(host)
     assert result.returncode == 0, result.stderr
     assert "A new membership (1.5) was formed" in result.stdout
@@ -116,9 +79,8 @@ def test_bb7_bb8_fatal_signal_leaves_a_readable_dump(host, start, name):
 @pytest.mark.long
 def test_bb8_dump_of_background_daemon_ends_with_the_fatal_record(host):
     assert host.run().returncode == 0
-    pid = int((host.instance / "unisonod.pid").read_text())
-    host.started.append(pid)
-    dumpers = [pidfd_open(child) for child in children(pid)]
+    pid = host.adopt()
+    dumpers = [pidfd_open(child) for child in list_children(pid)]
     os.kill(pid, signal.SIGSEGV)
     wait_for_exits(dumpers)
     result = blackbox(host)
@@ -129,9 +91,9 @@ def test_bb8_dump_of_background_daemon_ends_with_the_fatal_record(host):
 
 
 @pytest.mark.long
-def test_clean_exit_leaves_no_dump_or_dumper(host, start):
-    process = start(host)
-    dumpers = children(process.pid)
+def test_clean_exit_leaves_no_dump_or_dumper(host):
+    process = host.start()
+    dumpers = list_children(process.pid)
     assert len(dumpers) == 1
     pidfd = pidfd_open(dumpers[0])
     process.terminate()
@@ -142,11 +104,11 @@ def test_clean_exit_leaves_no_dump_or_dumper(host, start):
 
 
 @pytest.mark.long
-def test_disabled_blackbox_starts_no_dumper(host, start):
+def test_disabled_blackbox_starts_no_dumper(host):
     text = host.config.read_text()
     host.config.write_text(text + "logging {\n    to_stderr: yes\n    blackbox: off\n}\n")
-    process = start(host)
-    assert children(process.pid) == []
+    process = host.start()
+    assert list_children(process.pid) == []
     result = blackbox(host, "--request")
     assert result.returncode == 1
     assert "logging.blackbox" in result.stderr
@@ -155,8 +117,8 @@ def test_disabled_blackbox_starts_no_dumper(host, start):
 
 
 @pytest.mark.long
-def test_requested_dump_leaves_the_daemon_running(host, start):
-    process = start(host)
+def test_requested_dump_leaves_the_daemon_running(host):
+    process = host.start()
     result = blackbox(host, "--request")
     assert result.returncode == 0, result.stderr
     assert "still running" in result.stderr
@@ -168,9 +130,9 @@ def test_requested_dump_leaves_the_daemon_running(host, start):
 
 
 @pytest.mark.root
-def test_bb12_other_users_cannot_request_or_read_dumps(shared_host, start, capsys):
+def test_bb12_other_users_cannot_request_or_read_dumps(shared_host, capsys):
     host = shared_host
-    start(host)
+    host.start()
     with as_nobody():
         assert run(["--instance", str(host.instance), "--request"]) == 1
     assert "only root and the daemon's own user" in capsys.readouterr().err
@@ -182,8 +144,8 @@ def test_bb12_other_users_cannot_request_or_read_dumps(shared_host, start, capsy
 
 
 @pytest.mark.long
-def test_bb20_dump_contains_no_message_payloads(host, start):
-    process = start(host)
+def test_bb20_dump_contains_no_message_payloads(host):
+    process = host.start()
     secret = b"the-marker-that-must-not-be-seen"
     with unisono.blocking.connect(host.instance) as node, node.group("g") as group:
         for _ in range(100):
@@ -193,7 +155,7 @@ def test_bb20_dump_contains_no_message_payloads(host, start):
             taken += isinstance(group.next(timeout=SECONDS_MAX), unisono.Message)
     process.kill()
     process.wait(SECONDS_MAX)
-    wait_for_dump(host)
+    wait_until(lambda: dumps(host))
     assert "Token received: sequence" in blackbox(host).stdout
     data = (host.instance / dumps(host)[0]).read_bytes()
     assert secret not in data
@@ -224,14 +186,10 @@ async def test_events_are_counted_and_logged_with_blackbox_disabled(tmp_path):
     assert blackbox.status()["missed"] == 0
 
 
-def test_daemon_logs_and_survives_a_killed_dumper(host, start):
-    process = start(host)
-    os.kill(children(process.pid)[0], signal.SIGKILL)
-    for line in process.stderr:
-        if "The blackbox cannot be saved" in line:
-            break
-    else:
-        pytest.fail("not told")
+def test_daemon_logs_and_survives_a_killed_dumper(host):
+    process = host.start()
+    os.kill(list_children(process.pid)[0], signal.SIGKILL)
+    read_until(process.stderr, "The blackbox cannot be saved")
     process.terminate()
     assert process.wait(SECONDS_MAX) == 0
 
@@ -256,16 +214,16 @@ def last_minutes(host):
 
 
 @pytest.mark.long
-def test_frozen_daemon_and_its_peer_both_save_their_last_minute(host, start, tmp_path):
+def test_frozen_daemon_and_its_peer_both_save_their_last_minute(host, tmp_path):
     (tmp_path / "peer").mkdir()
-    peer = Host(tmp_path / "peer")
-    survivor, frozen = start(host), start(peer, "--node-id", "2")
+    peer = host.enter_context(DaemonInstance(tmp_path / "peer", CONFIG))
+    survivor, frozen = host.start(), peer.start("--node-id", "2")
     assert any("Members[2]" in line for line in survivor.stderr)
     assert blackbox(peer, "--request").returncode == 0  # it serves clients on the joint ring
     frozen.send_signal(signal.SIGSTOP)
     asyncio.run(until(lambda: is_saved(host.instance, b"left: 2")))
     asyncio.run(until(lambda: is_saved(peer.instance, b"stopped responding")))
-    os.kill(children(frozen.pid)[0], signal.SIGKILL)
+    os.kill(list_children(frozen.pid)[0], signal.SIGKILL)
     frozen.kill()
     survivor.terminate()
     assert (frozen.wait(SECONDS_MAX), survivor.wait(SECONDS_MAX)) == (-signal.SIGKILL, 0)
@@ -277,9 +235,9 @@ def test_frozen_daemon_and_its_peer_both_save_their_last_minute(host, start, tmp
 
 
 @pytest.mark.long
-def test_doctor_shows_the_last_minute_of_a_crash(host, start):
-    process = start(host)
-    dumpers = [pidfd_open(child) for child in children(process.pid)]
+def test_doctor_shows_the_last_minute_of_a_crash(host):
+    process = host.start()
+    dumpers = [pidfd_open(child) for child in list_children(process.pid)]
     process.send_signal(signal.SIGSEGV)
     wait_for_exits(dumpers)
     [minute] = last_minutes(host)

@@ -3,14 +3,14 @@
 import os
 import re
 import signal
-import subprocess
 import time
 from pathlib import Path
 
 import pytest
 
-from tests.engine.daemon.conftest import SECONDS_MAX, Host
-from tests.support import forked
+from tests.engine.daemon.conftest import SECONDS_MAX
+from tests.rigs.processes.daemons import READY, DaemonInstance
+from tests.rigs.processes.programs import read_until
 
 
 def await_gone(pid: int) -> None:
@@ -21,25 +21,24 @@ def await_gone(pid: int) -> None:
 
 @pytest.mark.parametrize("mode", ["foreground", "background"])
 @pytest.mark.long
-def test_log_lines_carry_the_pid_from_the_pid_file(host: Host, tmp_path: Path, mode: str) -> None:
+def test_log_lines_carry_the_pid_from_the_pid_file(
+    host: DaemonInstance, tmp_path: Path, mode: str
+) -> None:
     """This covers requirement BB16."""
     log = tmp_path / "log"
     text = host.config.read_text()
     targets = f"to_logfile: yes\n    logfile: {log}\n    to_syslog: no"
     host.config.write_text(text.replace("to_syslog: no", targets))
     options = ["-f"] if mode == "foreground" else []
-    starter = forked.start(*host.command(*options)[1:], stderr=subprocess.PIPE, text=True)
+    starter = host.spawn(*options)
     assert starter.stderr is not None
     if mode == "background":
         first = starter.communicate(timeout=SECONDS_MAX)[1]
     else:
         first = starter.stderr.readline()
-        while "ready to provide service" not in starter.stderr.readline():
-            assert starter.poll() is None
+        read_until(starter.stderr, READY)
     assert "starting up" in first.splitlines()[0]
-    pid_file = host.instance / "unisonod.pid"
-    pid = int(pid_file.read_text())
-    host.started.append(pid)
+    pid = host.adopt()
     os.kill(pid, signal.SIGTERM)
     if mode == "foreground":
         starter.communicate(timeout=SECONDS_MAX)

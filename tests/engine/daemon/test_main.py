@@ -13,6 +13,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.rigs.processes.daemons import READY
+from tests.rigs.processes.programs import read_until, running, wait_until
 from tests.support import forked
 from tests.support.cases import one_in
 from tests.support.file_tree import read_tree
@@ -21,18 +23,6 @@ from unisono._os.linux.syscalls import pidfd_open
 
 SECONDS_MAX = 60
 TERMINATIONS = [signal.SIGTERM, signal.SIGINT, signal.SIGQUIT]
-
-
-def start(host, *options):
-    """Start a foreground daemon, wait until it is ready, and return it with its output so far."""
-    process = forked.start(*host.command("-f", *options)[1:], stderr=subprocess.PIPE, text=True)
-    host.started.append(process.pid)
-    lines = []
-    for line in process.stderr:
-        lines.append(line)
-        if "ready to provide service" in line:
-            return process, lines
-    pytest.fail(f"ended early: {lines}")
 
 
 def finish(process):
@@ -128,17 +118,17 @@ def test_address_in_use_exits_with_tempfail(host):
     assert result.returncode == os.EX_TEMPFAIL
     last = result.stderr.splitlines()[-1]
     assert last.startswith(f"unisonod: cannot bind to {LOOP}.1.1:26415: Address already in use")
-    assert not (host.instance / "unisonod.pid").exists()
+    assert not host.pid_file.exists()
 
 
 def test_startup_log_matches_corosync_and_warns_once_about_udpu(host):
-    process, lines = start(host)
+    process = host.spawn("-f")
+    text = read_until(process.stderr, READY)
     process.terminate()
     status, rest = finish(process)
     assert status == 0
-    assert "".join([*lines, rest]).count("has no authentication") == 1
+    assert (text + rest).count("has no authentication") == 1
     stamp = r"[A-Z][a-z]{2} [0-9]{2} [0-9]{2}:[0-9]{2}:[0-9]{2}\.[0-9]{3} "
-    text = "".join(lines)
     for line in (
         r"notice  \[TOTEM \] Initializing transport \(UDP/IP Unicast\)\.",
         r"notice  \[TOTEM \] A new membership \(1\.5\) was formed\. Members joined: 1",
@@ -150,8 +140,8 @@ def test_startup_log_matches_corosync_and_warns_once_about_udpu(host):
 
 @pytest.mark.parametrize("number", one_in(3, TERMINATIONS), ids=lambda number: number.name)
 def test_termination_signal_shuts_down_cleanly(host, number):
-    process, _ = start(host)
-    assert (host.instance / "unisonod.pid").read_text() == f"{process.pid}\n"
+    process = host.start()
+    assert host.pid_file.read_text() == f"{process.pid}\n"
     process.send_signal(number)
     status, output = finish(process)
     assert status == 0
@@ -161,7 +151,7 @@ def test_termination_signal_shuts_down_cleanly(host, number):
 
 
 def test_other_signals_do_not_kill_the_daemon(host):
-    process, _ = start(host)
+    process = host.start()
     for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.SIGPIPE):
         process.send_signal(number)
     process.send_signal(signal.SIGTERM)
@@ -173,7 +163,7 @@ def test_other_signals_do_not_kill_the_daemon(host):
 )
 def test_tracking_tool_on_datagram_ipc_exits_with_the_daemon(host, tool, waits):
     host.config.write_text(host.config.read_text() + "system {\n    qb_ipc_type: socket\n}\n")
-    daemon, _ = start(host)
+    daemon = host.start()
     command = [
         "-m",
         "unisono.cli.main",
@@ -183,19 +173,16 @@ def test_tracking_tool_on_datagram_ipc_exits_with_the_daemon(host, tool, waits):
         str(host.instance),
     ]
     pipe = subprocess.PIPE
-    with forked.start(*command, stdin=pipe, stdout=pipe, stderr=pipe, text=True) as process:
-        try:
-            assert any(waits in line for line in process.stdout)
-            daemon.terminate()
-            finish(daemon)
-            assert process.wait(SECONDS_MAX) == 1
-        finally:
-            process.kill()
+    with running(*command, fork=True, stdin=pipe, stdout=pipe, stderr=pipe, text=True) as process:
+        read_until(process.stdout, waits)
+        daemon.terminate()
+        finish(daemon)
+        assert process.wait(SECONDS_MAX) == 1
 
 
 @pytest.mark.long
 def test_second_daemon_of_an_instance_exits_18(host):
-    process, _ = start(host)
+    process = host.start()
     result = host.run("-f")
     assert result.returncode == 18
     assert f"another instance is running (pid {process.pid})" in result.stderr
@@ -205,12 +192,13 @@ def test_second_daemon_of_an_instance_exits_18(host):
 
 @pytest.mark.long
 def test_stale_pid_file_does_not_prevent_startup(host):
-    process, _ = start(host)
+    process = host.start()
     process.kill()
     finish(process)
-    assert (host.instance / "unisonod.pid").exists()
-    process, lines = start(host)
-    assert "Members joined: 1" in "".join(lines)
+    assert host.pid_file.exists()
+    process = host.spawn("-f")
+    text = read_until(process.stderr, READY)
+    assert "Members joined: 1" in text
     process.terminate()
     assert finish(process)[0] == 0
 
@@ -237,8 +225,7 @@ def test_unwritable_ring_id_file_exits_21(host):
 def test_background_daemon_detaches_and_parent_exits_0(host):
     result = host.run()
     assert result.returncode == 0
-    pid = int((host.instance / "unisonod.pid").read_text())
-    host.started.append(pid)
+    pid = host.adopt()
     status = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     assert int(status[1]) != os.getpid()
     assert int(status[3]) not in (pid, os.getsid(0))  # in a new session, but not its leader
@@ -251,15 +238,14 @@ def test_background_daemon_detaches_and_parent_exits_0(host):
         assert select.select([watch], [], [], SECONDS_MAX)[0]
     finally:
         os.close(watch)
-    assert not (host.instance / "unisonod.pid").exists()
+    assert not host.pid_file.exists()
 
 
 @pytest.mark.long
 def test_closed_standard_streams_are_reopened_on_dev_null(host):
     command = ["sh", "-c", 'exec "$@" <&- >&- 2>&-', "sh", *host.command()]
     assert subprocess.run(command, timeout=SECONDS_MAX).returncode == 0
-    pid = int((host.instance / "unisonod.pid").read_text())
-    host.started.append(pid)
+    pid = host.adopt()
     assert {os.readlink(f"/proc/{pid}/fd/{stream}") for stream in range(3)} == {os.devnull}
 
 
@@ -283,7 +269,7 @@ def test_module_and_script_print_the_same_version(host):
 @pytest.mark.long
 def test_signal_during_startup_exits_cleanly(host, number, delay_ms):
     process = subprocess.Popen(host.command("-f"), stderr=subprocess.PIPE, text=True)
-    host.started.append(process.pid)
+    host.adopt(process.pid)
     output = process.stderr.readline()
     time.sleep(delay_ms / 1000)
     process.send_signal(number)
@@ -299,7 +285,7 @@ def test_parent_waits_for_the_first_membership(host):
     host.config.write_text(f"{text}\nlogging {{\n    to_logfile: yes\n    logfile: {log}\n}}\n")
     result = host.run()
     logged = log.read_text()
-    host.started.append(int((host.instance / "unisonod.pid").read_text()))
+    host.adopt()
     assert result.returncode == 0
     assert "Members[1]: 1" in logged
 
@@ -307,14 +293,9 @@ def test_parent_waits_for_the_first_membership(host):
 def test_parent_exits_1_if_daemon_stops_before_joining(host):
     late = "token: 20000\n    send_join: 4294967295"  # a random delay of up to several weeks
     host.config.write_text(host.config.read_text().replace("token: 1000", late))
-    starter = forked.start(*host.command()[1:], stderr=subprocess.PIPE, text=True)
-    pid_file = host.instance / "unisonod.pid"
-    for _ in range(SECONDS_MAX * 200):
-        if pid_file.exists() and (pid := pid_file.read_text().strip()):
-            break
-        time.sleep(0.005)
-    host.started.append(int(pid))
-    os.kill(int(pid), signal.SIGTERM)
+    starter = host.spawn()
+    wait_until(lambda: host.pid_file.exists() and host.pid_file.read_text())
+    os.kill(host.adopt(), signal.SIGTERM)
     status, output = finish(starter)
     assert status == 1
     assert output.splitlines()[-1] in (
@@ -329,8 +310,7 @@ def test_systemd_is_notified_of_readiness_liveness_and_shutdown(host):
         manager.bind(name)
         manager.settimeout(SECONDS_MAX)
         environ = {**os.environ, "NOTIFY_SOCKET": name, "WATCHDOG_USEC": "10000"}
-        process = forked.start(*host.command("-f")[1:], stderr=subprocess.DEVNULL, env=environ)
-        host.started.append(process.pid)
+        process = host.spawn("-f", stderr=subprocess.DEVNULL, env=environ)
         notifications = []
         while "READY=1\nSTATUS=Members[1]: 1" not in notifications:
             notifications.append(manager.recv(4096).decode())
@@ -346,7 +326,7 @@ def test_daemon_in_corosyncs_place_has_its_process_name(host):
     pid_file = host.config.parent / "other.pid"
     assert host.run("--corosync", "-l", str(pid_file)).returncode == 0
     pid = int(pid_file.read_text())
-    host.started.append(pid)
+    host.adopt(pid)
     assert Path(f"/proc/{pid}/comm").read_text() == "corosync\n"
     assert Path(f"/proc/{pid}/cmdline").read_text().startswith("corosync\0-c\0")
 

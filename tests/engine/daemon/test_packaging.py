@@ -55,7 +55,7 @@ class Script:
             timeout=SECONDS_MAX,
         )
         if verb in ("start", "restart") and self.pid_file.exists():
-            self.host.started.append(self.pid)
+            self.host.adopt(self.pid)
         return result.returncode, result.stdout + result.stderr
 
     @property

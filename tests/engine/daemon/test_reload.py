@@ -3,7 +3,6 @@
 import asyncio
 import json
 import signal
-import subprocess
 import threading
 from collections.abc import Callable
 from contextlib import asynccontextmanager
@@ -15,7 +14,7 @@ import pytest
 from tests.engine.config.texts import HOST, RESOLVER, conf
 from tests.engine.daemon.conftest import LONG_TIMEOUTS, SECONDS_MAX, SHORT, Ring, run_cli
 from tests.engine.daemon.test_node_secure import SecureRing
-from tests.support import forked
+from tests.rigs.processes.programs import read_until
 from unisono._base.config.grammar import ConfigErrors
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, NodeId
@@ -429,28 +428,17 @@ def test_sighup_reopens_logs_and_reloads_the_configuration(host):
     logging = f"logging {{\n    to_stderr: yes\n    to_logfile: yes\n    logfile: {log}\n}}\n"
     text = host.config.read_text() + logging
     host.config.write_text(text)
-    with forked.start(*host.command("-f")[1:], stderr=subprocess.PIPE, text=True) as process:
-        try:
-            wait_for(process, "ready to provide service")
-            log.rename(log.with_suffix(".1"))
-            host.config.write_text(text.replace("token: 1000", "token: 2000"))
-            process.send_signal(signal.SIGHUP)
-            wait_for(process, "totem.token: 1000 ms -> 2000 ms")
-            wait_for(process, "Config reload: done")
-            host.config.write_text(text.replace("token: 1000", "token: never"))
-            process.send_signal(signal.SIGHUP)
-            wait_for(process, "Unable to reload the configuration")
-            wait_for(process, "Config reload: failed")
-            process.terminate()
-            assert process.wait(SECONDS_MAX) == 0
-        finally:
-            process.kill()
+    process = host.start()
+    log.rename(log.with_suffix(".1"))
+    host.config.write_text(text.replace("token: 1000", "token: 2000"))
+    process.send_signal(signal.SIGHUP)
+    read_until(process.stderr, "totem.token: 1000 ms -> 2000 ms")
+    read_until(process.stderr, "Config reload: done")
+    host.config.write_text(text.replace("token: 1000", "token: never"))
+    process.send_signal(signal.SIGHUP)
+    read_until(process.stderr, "Unable to reload the configuration")
+    read_until(process.stderr, "Config reload: failed")
+    process.terminate()
+    assert process.wait(SECONDS_MAX) == 0
     assert "Config reload: done" in log.read_text()
     assert "Config reload: done" not in log.with_suffix(".1").read_text()
-
-
-def wait_for(process: subprocess.Popen, text: str) -> None:
-    for line in process.stderr:
-        if text in line:
-            return
-    pytest.fail(f"the daemon ended before it said: {text}")

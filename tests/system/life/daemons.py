@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
 
 import unisono.blocking
+from tests.rigs.processes.usage import list_children
 from unisono._os.linux.syscalls import pidfd_open, pidfd_send_signal
 from unisono.cli.main import main as cli_main
 from unisono.engine.daemon.main import main as unisonod
@@ -224,8 +225,7 @@ class Daemon:
 
     @property
     def children(self) -> list[int]:
-        with open(f"/proc/{self.pid}/task/{self.pid}/children") as file:
-            return [int(number) for number in file.read().split()]
+        return list_children(self.pid)
 
     def send(self, number: int) -> None:
         pidfd_send_signal(self._pidfd, number)
