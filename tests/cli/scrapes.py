@@ -17,6 +17,7 @@ from prometheus_client.openmetrics.parser import (
 from prometheus_client.parser import text_string_to_metric_families as parse_text
 from prometheus_client.samples import Sample
 
+from tests.rigs.processes.programs import Process, running
 from tests.support import forked
 from unisono.store.metrics import SECTIONS, measure_status
 
@@ -67,9 +68,8 @@ def read_values(text: str, parse=parse_text) -> Values:
 class MetricsServer:
     """A running `unisono metrics --listen` process."""
 
-    def __init__(self, listen: str, instance: Path) -> None:
-        arguments = command("--listen", listen, "--instance", instance)
-        self.process = forked.start(*arguments, stderr=subprocess.PIPE, text=True)
+    def __init__(self, process: Process, listen: str) -> None:
+        self.process = process
         self.url = self.line().partition("serving ")[2]
         self.path = listen.removeprefix("unix:") if listen.startswith("unix:") else ""
 
@@ -117,15 +117,11 @@ def run_server(
     listen: str, instance: Path, stop_signal: int = signal.SIGTERM
 ) -> Iterator[MetricsServer]:
     """Run a metrics server, and check that it exits with 0 when it is signalled."""
-    server = MetricsServer(listen, instance)
-    try:
-        yield server
-        server.process.send_signal(stop_signal)
-        assert server.process.wait(SECONDS_MAX) == 0
-    finally:
-        server.process.kill()
-        server.process.wait()
-        server.process.stderr.close()
+    arguments = command("--listen", listen, "--instance", instance)
+    with running(*arguments, fork=True, stderr=subprocess.PIPE, text=True) as process:
+        yield MetricsServer(process, listen)
+        process.send_signal(stop_signal)
+        assert process.wait(SECONDS_MAX) == 0
 
 
 def query_status(directory: Path) -> dict:

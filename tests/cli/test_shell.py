@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.engine.client.fake_daemon import daemon_in_thread
-from tests.support import forked
+from tests.rigs.processes.programs import running
 from tests.support.cases import in_one_test
 from tests.support.interrupts import interrupt_when_idle
 from unisono import ais
@@ -30,17 +30,15 @@ def instance(tmp_path: Path) -> Iterator[Path]:
 @contextmanager
 def _command(*arguments: str | Path) -> Iterator["subprocess.Popen[str]"]:
     """Start a `unisono` command, and kill it when the block exits."""
-    with forked.start(
+    with running(
         *("-m", "unisono.cli.main", *arguments),
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
+        fork=True,
     ) as process:
-        try:
-            yield process
-        finally:
-            process.kill()
+        yield process
 
 
 def _expect(process: "subprocess.Popen[str]", expected: str) -> str:

@@ -17,6 +17,7 @@ import pytest
 from tests.cli.browser import Tab, open_page
 from tests.cli.scrapes import expected_samples, query_status
 from tests.cli.view_status import history_of, incident, serve, troubled
+from tests.rigs.processes.programs import running
 from tests.support import forked
 from tests.support.cases import in_one_test
 from unisono import blocking
@@ -36,14 +37,11 @@ HANDLER = serve_page("secret", lambda: History(Timestamp(5.0, 0.0)).snapshot)
 def run_view(instance: Path, *arguments: str) -> Iterator[str]:
     """Run `unisono view` and yield its first line of output. It must exit with 0 on SIGINT."""
     command = ["-m", "unisono.cli.main", "view", "--instance", str(instance)]
-    with forked.start(*command, *arguments, stdout=subprocess.PIPE, text=True) as process:
-        try:
-            assert process.stdout
-            yield process.stdout.readline().strip()
-            process.send_signal(signal.SIGINT)
-            assert process.wait(SECONDS_MAX) == 0
-        finally:
-            process.kill()
+    with running(*command, *arguments, stdout=subprocess.PIPE, text=True, fork=True) as process:
+        assert process.stdout
+        yield process.stdout.readline().strip()
+        process.send_signal(signal.SIGINT)
+        assert process.wait(SECONDS_MAX) == 0
 
 
 # -- access control --------------------------------------------------------------------------------

@@ -5,13 +5,13 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.ais.daemon.serving import SECONDS_MAX
+from tests.rigs.processes.programs import Process, spawn, wait_until
 from unisono.cli.demo.local_cluster import (
     Daemon,
     await_members,
@@ -63,7 +63,7 @@ except ClusterError as reason:
 """
 
 
-class Cluster:
+class UnprivilegedNodes:
     """Three nodes whose files are in one directory."""
 
     def __init__(self, directory: Path) -> None:
@@ -76,7 +76,7 @@ class Cluster:
         self.key.write_bytes(os.urandom(256))
         self.key.chmod(0o400)
         os.chown(self.key, DAEMON, DAEMON)
-        self.daemons: dict[int, subprocess.Popen[bytes]] = {}
+        self.daemons: dict[int, Process] = {}
 
     def path(self, index: int) -> Path:
         return self.directory / f"ais{index}"
@@ -94,19 +94,14 @@ class Cluster:
             facts = {"ring": ring.directory, "key": self.key, "directory": path}
             file.write_text(CONFIGURATION.format(ann=ANN, bob=BOB, **facts))
             argv = [PROGRAM, "-f", "-c", file, "--instance", path]
-            with (path / "log").open("wb") as log:
-                self.daemons[index] = subprocess.Popen(
-                    argv, stdout=log, stderr=log, user=DAEMON, group=DAEMON, extra_groups=[]
-                )
+            (log := path / "log").unlink(missing_ok=True)
+            self.daemons[index] = spawn(*argv, log=log, user=DAEMON, group=DAEMON, extra_groups=[])
         for index in self.daemons:
             self.wait_for(index, "Serving client requests")
 
     def wait_for(self, index: int, words: str, name: str = "log") -> None:
-        end = time.monotonic() + SECONDS_MAX
-        while words not in (text := (self.path(index) / name).read_text()):
-            assert time.monotonic() < end, text
-            assert self.daemons[index].poll() is None, text
-            time.sleep(0.05)
+        log, daemon = self.path(index) / name, self.daemons[index]
+        wait_until(lambda: words in log.read_text(), SECONDS_MAX, process=daemon, log=log)
 
     def run(self, index: int, user: int, client: str) -> "subprocess.Popen[str]":
         argv = [sys.executable, "-c", HEAD + client, self.path(index)]
@@ -129,8 +124,8 @@ class Cluster:
 
 
 @pytest.fixture
-def cluster(public_directory: Path) -> Iterator[Cluster]:
-    created = Cluster(public_directory)
+def cluster(public_directory: Path) -> Iterator[UnprivilegedNodes]:
+    created = UnprivilegedNodes(public_directory)
     try:
         created.start()
         yield created
@@ -138,7 +133,7 @@ def cluster(public_directory: Path) -> Iterator[Cluster]:
         created.stop()
 
 
-def test_users_are_isolated_across_nodes(cluster: Cluster) -> None:
+def test_users_are_isolated_across_nodes(cluster: UnprivilegedNodes) -> None:
     with cluster.run(0, ANN, WRITER) as writer:
         assert writer.stdout is not None
         assert writer.stdout.readline() == "written\n"
@@ -152,7 +147,7 @@ def test_users_are_isolated_across_nodes(cluster: Cluster) -> None:
         cluster.wait_for(2, f"res=deny uid={stranger}", "audit.log")
 
 
-def test_operator_sees_objects_and_host_names_that_may_change(cluster: Cluster) -> None:
+def test_operator_sees_objects_and_host_names_that_may_change(cluster: UnprivilegedNodes) -> None:
     def run(*arguments: str | Path) -> str:
         argv = [PROGRAM.removesuffix("-aisd"), *arguments]
         done = subprocess.run(argv, capture_output=True, text=True, user=DAEMON, check=False)
@@ -187,7 +182,7 @@ def test_operator_sees_objects_and_host_names_that_may_change(cluster: Cluster) 
 
 
 def test_configuration_reload_is_atomic(
-    cluster: Cluster,
+    cluster: UnprivilegedNodes,
 ) -> None:
     file = cluster.path(0) / "aisd.conf"
     text = file.read_text()

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import forked
+from tests.rigs.processes.programs import running
 from unisono import blocking
 from unisono.blocking import Gap, Group, Message
 
@@ -61,19 +61,14 @@ def run_dropping_daemon(
 ) -> Iterator["subprocess.Popen[str]"]:
     """Run a daemon process that drops connections on command."""
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-    process = forked.start(
-        "-m", "tests.engine.client.dropping_daemon", directory, protocol, str(seed), **pipes
-    )
-    assert process.stdin is not None
-    assert process.stdout is not None
-    with process:
-        try:
-            assert process.stdout.readline() == "ready\n"
-            yield process
-            process.stdin.close()
-            process.wait(60)
-        finally:
-            process.kill()
+    arguments = "-m", "tests.engine.client.dropping_daemon", directory, protocol, seed
+    with running(*arguments, fork=True, **pipes) as process:
+        assert process.stdin is not None
+        assert process.stdout is not None
+        assert process.stdout.readline() == "ready\n"
+        yield process
+        process.stdin.close()
+        process.wait(60)
 
 
 def send_command(daemon: "subprocess.Popen[str]", command: str) -> None:

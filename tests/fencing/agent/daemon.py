@@ -9,10 +9,8 @@ from itertools import product
 from pathlib import Path
 from typing import NamedTuple
 
-import pytest
-
 from tests.fencing.agent.host import GROUP, HANG_SECONDS, KEY
-from tests.support import forked
+from tests.rigs.processes.programs import read_until, running
 from unisono.fencing.wire.protocol import HASH_NAMES
 
 PAIRS = tuple(product(HASH_NAMES, HASH_NAMES))
@@ -75,20 +73,11 @@ def running_daemon(
         for path in (daemon.key, file):
             path.chmod(0o600)
         arguments = ["-F", "-f", str(file), "-p", f"{directory}/pid", "--instance", str(directory)]
-        process = stack.enter_context(
-            forked.start(
-                "-m", "unisono.fencing.daemon", *arguments, stderr=subprocess.PIPE, text=True
-            )
+        program = running(
+            "-m", "unisono.fencing.daemon", *arguments, fork=True, stderr=subprocess.PIPE, text=True
         )
-        stack.callback(process.kill)
-        assert process.stderr is not None
-        lines = []
-        for line in process.stderr:
-            lines.append(line)
-            if "Serving" in line:
-                break
-        else:
-            pytest.fail("".join(lines))
+        process = stack.enter_context(program)
+        read_until(process.stderr, "Serving")
         yield daemon
         process.send_signal(signal.SIGTERM)
         process.communicate(timeout=HANG_SECONDS)
