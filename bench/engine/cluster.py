@@ -87,7 +87,7 @@ def intermittently(
         thread.join()
 
 
-class ObservedCluster:
+class FaultyCluster:
     """Hosts with one server each, and observers on some of them.
 
     Host `n` is connected to the switch port `port{n}`. Leaving the `with` block kills all processes
@@ -261,7 +261,7 @@ def randomly(percent: int) -> str:
     return f"numgen random mod 100 < {percent}"
 
 
-class Daemons(ObservedCluster):
+class Daemons(FaultyCluster):
     """Corosync or Unisono daemons with encryption and default timers, not yet started."""
 
     def __init__(self, engine: str, count: int, links: int = 1) -> None:

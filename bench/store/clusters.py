@@ -14,7 +14,7 @@ from bench.engine.cluster import (
     POLL_SECONDS,
     START_SECONDS_MAX,
     ClusterError,
-    ObservedCluster,
+    FaultyCluster,
 )
 from bench.jobs import sleep
 from bench.results import ROOT
@@ -29,7 +29,7 @@ ETCD_CLIENT_PORT: Final = 2379
 ETCD_PEER_PORT: Final = 2380
 
 
-class _Store(ObservedCluster):
+class _Store(FaultyCluster):
     """A cluster with a temporary data directory below `parent`."""
 
     def __init__(self, count: int, parent: Path) -> None:

@@ -22,7 +22,7 @@ from bench.engine.cluster import (
     UNISONO_UST,
     ClusterError,
     Daemons,
-    ObservedCluster,
+    FaultyCluster,
     between,
     intermittently,
     traffic_of,
@@ -51,18 +51,18 @@ NORMAL_RATE_SECONDS: Final = 3.0
 SLOW_RATE_SECONDS: Final = 8.0
 
 
-def _writer(cluster: ObservedCluster, victim: int) -> int:
+def _writer(cluster: FaultyCluster, victim: int) -> int:
     """Return the node that writes, which is neither the victim nor its successor."""
     return cluster.successor(cluster.successor(victim))
 
 
-def _observed(cluster: ObservedCluster) -> Observations:
+def _observed(cluster: FaultyCluster) -> Observations:
     """Return what the writer has observed."""
     cluster.refresh()
     return next(iter(cluster.observers.values()))
 
 
-def _require_failover(cluster: ObservedCluster, victim: int) -> None:
+def _require_failover(cluster: FaultyCluster, victim: int) -> None:
     """Raise ClusterError unless the fault has cost etcd its leader, or the ring one member."""
     if isinstance(cluster, Etcd):
         if cluster.leader([n for n in cluster.nodes if n != victim]) is None:
@@ -71,7 +71,7 @@ def _require_failover(cluster: ObservedCluster, victim: int) -> None:
         raise ClusterError(f"expected the ring to lose one node, but it has {sorted(members)}")
 
 
-def _longest_gap(cluster: ObservedCluster, victim: int, inject: Callable[[], None]) -> float:
+def _longest_gap(cluster: FaultyCluster, victim: int, inject: Callable[[], None]) -> float:
     def has_recovered(seen: Observations) -> bool:
         now = time.monotonic()
         return not seen.stalled(now - RECOVERED_SECONDS, now, STALL_SECONDS)
@@ -87,19 +87,19 @@ def _longest_gap(cluster: ObservedCluster, victim: int, inject: Callable[[], Non
     return max(max(seen.gaps(start, end)) for seen in cluster.observers.values())
 
 
-def silent_host(cluster: ObservedCluster, victim: int) -> float:
+def silent_host(cluster: FaultyCluster, victim: int) -> float:
     return _longest_gap(cluster, victim, partial(cluster.drop, *traffic_of([victim])))
 
 
-def sigstop(cluster: ObservedCluster, victim: int) -> float:
+def sigstop(cluster: FaultyCluster, victim: int) -> float:
     return _longest_gap(cluster, victim, partial(cluster.pause, victim))
 
 
-def sigkill(cluster: ObservedCluster, victim: int) -> float:
+def sigkill(cluster: FaultyCluster, victim: int) -> float:
     return _longest_gap(cluster, victim, cluster.servers[victim].kill)
 
 
-def dead_link(cluster: ObservedCluster, victim: int) -> float:
+def dead_link(cluster: FaultyCluster, victim: int) -> float:
     """Cut the victim off from its successor in the ring, and from no other host."""
     return _longest_gap(
         cluster, victim, partial(cluster.drop, *between(victim, cluster.successor(victim)))
@@ -107,7 +107,7 @@ def dead_link(cluster: ObservedCluster, victim: int) -> float:
 
 
 def _stutter(
-    cluster: ObservedCluster, victim: int, stopped: float, running: float, seconds: float
+    cluster: FaultyCluster, victim: int, stopped: float, running: float, seconds: float
 ) -> tuple[float, float]:
     """Stop and resume the victim for `seconds`, and return the start and end of that period."""
     pause, resume = partial(cluster.pause, victim), partial(cluster.resume, victim)
@@ -117,12 +117,12 @@ def _stutter(
         return start, time.monotonic()
 
 
-def share_without_service(cluster: ObservedCluster, victim: int) -> float:
+def share_without_service(cluster: FaultyCluster, victim: int) -> float:
     start, end = _stutter(cluster, victim, 5, 1, 6 * STOP_CYCLES)
     return _observed(cluster).stalled(start, end, STALL_SECONDS) / (end - start)
 
 
-def share_of_rate(cluster: ObservedCluster, victim: int) -> float:
+def share_of_rate(cluster: FaultyCluster, victim: int) -> float:
     sleep(NORMAL_RATE_SECONDS)
     start, end = _stutter(cluster, victim, 0.2, 0.05, SLOW_RATE_SECONDS)
     seen = _observed(cluster)
@@ -197,9 +197,7 @@ def _baseline_rows() -> Iterator[Row]:
             yield Row(f"{fault}, member {victim} of 3", ours, theirs, NOISE)
 
 
-def _start(
-    cluster: ObservedCluster, series: Series, trial: int, options: argparse.Namespace
-) -> int:
+def _start(cluster: FaultyCluster, series: Series, trial: int, options: argparse.Namespace) -> int:
     """Start the servers and one writer, and return the victim."""
     victim = series.victim or trial % series.count + 1
     if isinstance(cluster, Etcd):
@@ -221,7 +219,7 @@ def _start(
 
 
 @contextmanager
-def _cluster(series: Series, trial: int, output: Path) -> Iterator[ObservedCluster]:
+def _cluster(series: Series, trial: int, output: Path) -> Iterator[FaultyCluster]:
     if series.system in (MEMBERS, BASELINE, ETCD):
         cluster = (Etcd if series.system == ETCD else Members)(series.count, output)
     else:

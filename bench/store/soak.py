@@ -6,7 +6,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
-from bench.engine.cluster import LIFETIME_SECONDS, UNISONO_UST, Daemons, ObservedCluster, randomly
+from bench.engine.cluster import LIFETIME_SECONDS, UNISONO_UST, Daemons, FaultyCluster, randomly
 from bench.jobs import sleep_until
 from bench.results import Metrics
 from bench.store.clusters import Members
@@ -20,7 +20,7 @@ PROGRESS_SECONDS: Final = 60.0
 GAP_SECONDS_MAX: Final = 5.0
 
 
-def _start(system: str, stack: ExitStack, output: Path, lifetime: int) -> ObservedCluster:
+def _start(system: str, stack: ExitStack, output: Path, lifetime: int) -> FaultyCluster:
     cluster = (
         Daemons(UNISONO_UST, NODE_COUNT) if system == "daemons" else Members(NODE_COUNT, output)
     )
@@ -36,20 +36,20 @@ def _start(system: str, stack: ExitStack, output: Path, lifetime: int) -> Observ
     return cluster
 
 
-def _exclusions(cluster: ObservedCluster, start: float) -> int:
+def _exclusions(cluster: FaultyCluster, start: float) -> int:
     """Return the number of rings that have lost a member, according to any observer."""
     cluster.refresh()
     return len({ring for seen in cluster.observers.values() for ring in seen.departures(start)})
 
 
-def _require_counting(cluster: ObservedCluster) -> None:
+def _require_counting(cluster: FaultyCluster) -> None:
     """Stop a node, and raise ClusterError unless that is counted as an exclusion."""
     start = time.monotonic()
     cluster.pause(NODE_COUNT)
     cluster.require("a stopped node to be excluded", lambda _: _exclusions(cluster, start))
 
 
-def _metrics(cluster: ObservedCluster, start: float) -> Metrics:
+def _metrics(cluster: FaultyCluster, start: float) -> Metrics:
     end = time.monotonic()
     cluster.refresh()
     observers = cluster.observers.values()

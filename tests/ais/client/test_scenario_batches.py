@@ -9,7 +9,7 @@ import pytest
 
 from tests.ais.client import test_scenarios
 from tests.ais.client.test_scenarios import Node
-from tests.ais.client.worlds import QUOTAS, Daemons, Simulated, World
+from tests.ais.client.worlds import QUOTAS, Daemons, ScenarioCluster, Simulated
 from tests.ais.services.rules import RULES
 from unisono.testing import Cluster
 
@@ -20,7 +20,7 @@ EXPENSIVE = ("test_evt_1_", "test_evt_9_", "test_lck_7_")
 """The prefixes of scenarios that send too many requests for the quick batch."""
 
 
-def run(name: str, world: World) -> None:
+def run(name: str, world: ScenarioCluster) -> None:
     """Call a scenario with the fixtures that its signature names."""
     scenario = SCENARIOS[name]
     world.prefix = f"{name[:20]}/"

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.ais.client.worlds import GRACE_SECONDS, QUOTAS, Simulated, World
+from tests.ais.client.worlds import GRACE_SECONDS, QUOTAS, ScenarioCluster, Simulated
 from unisono._base.errors import CsError as Error
 from unisono._base.ids import SECOND
 from unisono.ais import sa
@@ -37,7 +37,7 @@ SIZES = (100,) * 4
 class Node:
     """The service handles opened on one node. `calls` records the callback invocations."""
 
-    def __init__(self, world: World, number: int) -> None:
+    def __init__(self, world: ScenarioCluster, number: int) -> None:
         self.world = world
         self.number = number
         self.calls: list[tuple[Any, ...]] = []
@@ -75,7 +75,7 @@ class Node:
 
 
 @pytest.fixture
-def world() -> Iterator[World]:
+def world() -> Iterator[ScenarioCluster]:
     """A simulated cluster. `test_scenario_batches` substitutes `Daemons`."""
     simulated = Simulated(Cluster(3, ais=QUOTAS))
     with simulated.running():
@@ -83,21 +83,21 @@ def world() -> Iterator[World]:
 
 
 @pytest.fixture
-def one(world: World) -> Iterator[Node]:
+def one(world: ScenarioCluster) -> Iterator[Node]:
     node = Node(world, 1)
     yield node
     node.stop()
 
 
 @pytest.fixture
-def two(world: World) -> Iterator[Node]:
+def two(world: ScenarioCluster) -> Iterator[Node]:
     node = Node(world, 2)
     yield node
     node.stop()
 
 
 @pytest.fixture
-def three(world: World) -> Iterator[Node]:
+def three(world: ScenarioCluster) -> Iterator[Node]:
     node = Node(world, 3)
     yield node
     node.stop()
@@ -123,7 +123,7 @@ def test_clm_1_2_6_node_lookup_by_id(one: Node) -> None:
     assert sa.saClmClusterTrackStop(clm) == Error.NOT_EXIST
 
 
-def test_clm_3_4_trackers_receive_each_view_once(one: Node, world: World) -> None:
+def test_clm_3_4_trackers_receive_each_view_once(one: Node, world: ScenarioCluster) -> None:
     clm, other = one.start("Clm", TRACK), one.start("Clm", TRACK)
     assert sa.saClmClusterTrack(clm, Track.CHANGES) == (Error.OK, None)
     assert sa.saClmClusterTrack(other, Track.CHANGES_ONLY) == (Error.OK, None)
@@ -217,7 +217,7 @@ def test_ckpt_2_unnamed_section_cannot_be_created_or_deleted(one: Node) -> None:
 
 
 def test_ckpt_3_section_expires_despite_join_and_clock_steps(
-    one: Node, three: Node, world: World
+    one: Node, three: Node, world: ScenarioCluster
 ) -> None:
     world.kill(3)
     here = open_checkpoint(one)
@@ -235,7 +235,7 @@ def test_ckpt_3_section_expires_despite_join_and_clock_steps(
 
 
 def test_ckpt_4_retention_starts_when_node_dies(
-    one: Node, two: Node, three: Node, world: World
+    one: Node, two: Node, three: Node, world: ScenarioCluster
 ) -> None:
     retention = 10 * world.unit
     open_checkpoint(one, (ALL_REPLICAS, 500, retention, 10, 100, 10))
@@ -247,7 +247,7 @@ def test_ckpt_4_retention_starts_when_node_dies(
         assert checkpoint_exists(node, "kept")
 
 
-def test_ckpt_5_reopening_cancels_retention(one: Node, two: Node, world: World) -> None:
+def test_ckpt_5_reopening_cancels_retention(one: Node, two: Node, world: ScenarioCluster) -> None:
     here = open_checkpoint(one, (ALL_REPLICAS, 500, 6 * world.unit, 10, 100, 10))
     assert sa.saCkptCheckpointClose(here) == Error.OK
     world.sleep(3)
@@ -289,7 +289,7 @@ def test_ckpt_7_8_attributes_and_open_flags_are_enforced(one: Node) -> None:
 
 
 def test_ckpt_9_collocated_checkpoint_needs_active_replica(
-    one: Node, two: Node, world: World
+    one: Node, two: Node, world: ScenarioCluster
 ) -> None:
     attributes = (ACTIVE_REPLICA | COLLOCATED, 1_000, END, 10, 100, 10)
     here, there = open_checkpoint(one, attributes), open_checkpoint(two, attributes)
@@ -304,7 +304,7 @@ def test_ckpt_9_collocated_checkpoint_needs_active_replica(
 
 
 def test_ckpt_12_node_restart_during_writes_loses_nothing(
-    one: Node, two: Node, world: World
+    one: Node, two: Node, world: ScenarioCluster
 ) -> None:
     attributes = (ALL_REPLICAS, 50_000, END, 500, 100, 10)
     there = open_checkpoint(two, attributes)
@@ -350,7 +350,7 @@ def test_ckpt_13_iteration_skips_deleted_sections(one: Node, two: Node) -> None:
     assert sa.saCkptSectionIterationFinalize(iteration) == Error.OK
 
 
-def test_ckpt_14_writes_fail_without_quorum(one: Node, two: Node, world: World) -> None:
+def test_ckpt_14_writes_fail_without_quorum(one: Node, two: Node, world: ScenarioCluster) -> None:
     here, there = open_checkpoint(one), open_checkpoint(two)
     world.isolate()
     for handle in (here, there):
@@ -478,7 +478,7 @@ def test_evt_4_overflow_keeps_high_priority_events(
 
 
 def test_evt_5_6_retained_event_is_delivered_until_expired_or_cleared(
-    one: Node, three: Node, world: World
+    one: Node, three: Node, world: ScenarioCluster
 ) -> None:
     world.kill(3)
     evt, channel = open_channel(one)
@@ -542,7 +542,7 @@ def test_evt_9_retained_event_reaches_many_handles(one: Node) -> None:
     assert data_of(one.wait("Evt", evt, 50)) == [b"kept"] * 50
 
 
-def test_evt_10_unlink_survives_merge(one: Node, three: Node, world: World) -> None:
+def test_evt_10_unlink_survives_merge(one: Node, three: Node, world: ScenarioCluster) -> None:
     evt, _ = open_channel(one)
     open_channel(three)
     world.cut(1, 2)
@@ -579,7 +579,7 @@ def get(queue: int) -> Any:
 
 
 def test_msg_1_2_9_next_reader_receives_messages_by_priority(
-    one: Node, two: Node, world: World
+    one: Node, two: Node, world: ScenarioCluster
 ) -> None:
     name = world.name("q")
     msg, _ = open_queue(two, "q", END)
@@ -595,7 +595,7 @@ def test_msg_1_2_9_next_reader_receives_messages_by_priority(
     assert [get(queue) for _ in range(5)] == [b"d", b"b", b"a", b"c", Error.TIMEOUT]
 
 
-def test_msg_3_12_closed_queue_is_kept_for_retention(one: Node, world: World) -> None:
+def test_msg_3_12_closed_queue_is_kept_for_retention(one: Node, world: ScenarioCluster) -> None:
     name = world.name("q")
     msg, queue = open_queue(one, "q", 4 * world.unit, "saMsgMessageDeliveredCallback")
     assert sa.saMsgMessageSend(msg, name, message(b"a"), LONG) == Error.OK
@@ -662,7 +662,9 @@ def test_msg_5_group_prefers_local_readers(one: Node, two: Node) -> None:
     assert get(remote) == b"3"
 
 
-def test_msg_7_only_receiver_replies_and_only_once(one: Node, two: Node, world: World) -> None:
+def test_msg_7_only_receiver_replies_and_only_once(
+    one: Node, two: Node, world: ScenarioCluster
+) -> None:
     name = world.name("q")
     _, queue = open_queue(one)
     asker, replier = two.start("Msg"), one.start("Msg")
@@ -698,7 +700,7 @@ def test_msg_7_only_receiver_replies_and_only_once(one: Node, two: Node, world: 
     assert reply(b"yes") == Error.NOT_EXIST
 
 
-def test_msg_8_pending_get_can_be_cancelled(one: Node, world: World) -> None:
+def test_msg_8_pending_get_can_be_cancelled(one: Node, world: ScenarioCluster) -> None:
     _, queue = open_queue(one)
     results: list[Any] = []
     join = world.thread(lambda: results.append(sa.saMsgMessageGet(queue, END, END)))
@@ -709,7 +711,9 @@ def test_msg_8_pending_get_can_be_cancelled(one: Node, world: World) -> None:
     assert sa.saMsgMessageCancel(queue) == Error.NOT_EXIST
 
 
-def test_msg_10_messages_are_delivered_once_across_node_restarts(two: Node, world: World) -> None:
+def test_msg_10_messages_are_delivered_once_across_node_restarts(
+    two: Node, world: ScenarioCluster
+) -> None:
     world.kill(1)
     msg, queue = open_queue(two, sizes=(1_000,) * 4)
     sent = [b"%d" % number for number in range(100)]
@@ -742,7 +746,7 @@ def open_resource(node: Node, name: str = "r") -> tuple[int, int]:
 
 
 def test_lck_1_2_lock_passes_to_waiter_on_release_or_node_death(
-    one: Node, two: Node, world: World
+    one: Node, two: Node, world: ScenarioCluster
 ) -> None:
     (here, mine), (there, same) = open_resource(one), open_resource(two)
     error, lock, status = sa.saLckResourceLock(mine, EXCLUSIVE)
@@ -761,7 +765,7 @@ def test_lck_1_2_lock_passes_to_waiter_on_release_or_node_death(
     assert one.wait("Lck", here) == [(GRANT, 8, LockStatus.GRANTED, Error.OK)]
 
 
-def test_lck_3_orphan_lock_stays_until_purged(one: Node, two: Node, world: World) -> None:
+def test_lck_3_orphan_lock_stays_until_purged(one: Node, two: Node, world: ScenarioCluster) -> None:
     lck, resource = open_resource(one)
     assert sa.saLckResourceLock(resource, EXCLUSIVE, ORPHAN)[2] == LockStatus.GRANTED
     there, same = open_resource(two)
@@ -773,7 +777,9 @@ def test_lck_3_orphan_lock_stays_until_purged(one: Node, two: Node, world: World
     assert two.wait("Lck", there) == [(GRANT, 7, LockStatus.GRANTED, Error.OK)]
 
 
-def test_lck_4_5_6_relocking_deadlock_and_ordering(one: Node, two: Node, world: World) -> None:
+def test_lck_4_5_6_relocking_deadlock_and_ordering(
+    one: Node, two: Node, world: ScenarioCluster
+) -> None:
     (here, mine), (there, same) = open_resource(one), open_resource(two)
     lock = sa.saLckResourceLock(mine, EXCLUSIVE)[1]
     assert sa.saLckResourceLock(mine, EXCLUSIVE)[2] == LockStatus.DUPLICATE_EXCLUSIVE
@@ -794,7 +800,7 @@ def test_lck_4_5_6_relocking_deadlock_and_ordering(one: Node, two: Node, world: 
 
 
 def test_lck_7_8_release_racing_with_timeout_leaks_no_lock(
-    one: Node, two: Node, world: World
+    one: Node, two: Node, world: ScenarioCluster
 ) -> None:
     (_, mine), (_, same) = open_resource(one), open_resource(two)
     outcomes = set()

@@ -60,7 +60,7 @@ class Client:
             assert select.select([descriptor], [], [], 60)[0]
 
 
-class Lab:
+class ServiceSite:
     """A cluster on which Alice and Mallory start services."""
 
     def __init__(self, directory: Path, cluster: ThreadedCluster) -> None:
@@ -78,9 +78,9 @@ class Lab:
 
 
 @pytest.fixture
-def lab(tmp_path: Path) -> Iterator[Lab]:
+def lab(tmp_path: Path) -> Iterator[ServiceSite]:
     with in_thread({tmp_path / "alice": (1, 1001), tmp_path / "mallory": (1, 1002)}) as cluster:
-        lab = Lab(tmp_path, cluster)
+        lab = ServiceSite(tmp_path, cluster)
         yield lab
         for client in lab.clients:
             getattr(sa, f"sa{client.service}Finalize")(client.handle)
@@ -94,7 +94,7 @@ def ok(result: tuple[Any, ...]) -> Any:
 # -- Locks -----------------------------------------------------------------------------------------
 
 
-def test_unlock_cancels_waiting_request(lab: Lab) -> None:
+def test_unlock_cancels_waiting_request(lab: ServiceSite) -> None:
     (_, first), (waiter, second) = lab.resource(), lab.resource()
     held = ok(sa.saLckResourceLock(first, EXCLUSIVE))
     one, two = (ok(sa.saLckResourceLockAsync(second, number, 0, EXCLUSIVE)) for number in (1, 2))
@@ -113,7 +113,7 @@ def test_unlock_cancels_waiting_request(lab: Lab) -> None:
     assert sa.saLckResourceUnlock(two, END) == Error.BAD_HANDLE
 
 
-def test_unlock_releases_grant_that_overtook_it(lab: Lab) -> None:
+def test_unlock_releases_grant_that_overtook_it(lab: ServiceSite) -> None:
     (_, first), (waiter, second) = lab.resource(), lab.resource()
     held = ok(sa.saLckResourceLock(first, EXCLUSIVE))
     waiting = ok(sa.saLckResourceLockAsync(second, 1, 0, EXCLUSIVE))
@@ -128,7 +128,7 @@ def test_unlock_releases_grant_that_overtook_it(lab: Lab) -> None:
 
 
 @pytest.mark.long
-def test_lost_lock_is_not_reported_as_granted(lab: Lab) -> None:
+def test_lost_lock_is_not_reported_as_granted(lab: ServiceSite) -> None:
     (client, resource), (closer, closed) = lab.resource(), lab.resource()
     released = ok(sa.saLckResourceLock(closed, EXCLUSIVE))
     assert sa.saLckResourceClose(closed) == Error.OK
@@ -144,7 +144,7 @@ def test_lost_lock_is_not_reported_as_granted(lab: Lab) -> None:
 # -- Asynchronous calls ----------------------------------------------------------------------------
 
 
-def test_asynchronous_calls_reject_invalid_arguments_immediately(lab: Lab) -> None:
+def test_asynchronous_calls_reject_invalid_arguments_immediately(lab: ServiceSite) -> None:
     ckpt, evt, msg = (lab.start(service).handle for service in ("Ckpt", "Evt", "Msg"))
     lck, resource = lab.resource()
     read_only = ok(sa.saCkptCheckpointOpen(ckpt, "c", TABLE, 5, END))
@@ -173,7 +173,7 @@ def test_asynchronous_calls_reject_invalid_arguments_immediately(lab: Lab) -> No
 
 
 @pytest.mark.long
-def test_asynchronous_send_reports_every_outcome(lab: Lab) -> None:
+def test_asynchronous_send_reports_every_outcome(lab: ServiceSite) -> None:
     client = lab.start("Msg")
     queue = ok(sa.saMsgQueueOpen(client.handle, "q", QUEUE, 1, END))
     send = partial(sa.saMsgMessageSendAsync, client.handle)
@@ -187,7 +187,7 @@ def test_asynchronous_send_reports_every_outcome(lab: Lab) -> None:
     assert len(ok(sa.saMsgMessageGet(queue, END, 0)).data) == 100
 
 
-def test_reply_to_sender_that_gave_up_fails_with_not_exist(lab: Lab) -> None:
+def test_reply_to_sender_that_gave_up_fails_with_not_exist(lab: ServiceSite) -> None:
     server, caller = lab.start("Msg"), lab.start("Msg")
     queue = ok(sa.saMsgQueueOpen(server.handle, "q", QUEUE, 3, END))
     results: list[Any] = []
@@ -205,7 +205,7 @@ def test_reply_to_sender_that_gave_up_fails_with_not_exist(lab: Lab) -> None:
     assert sa.saMsgMessageReplyAsync(server.handle, 1, sa.message(b""), sender) == Error.NOT_EXIST
 
 
-def test_each_message_gets_a_callback(lab: Lab) -> None:
+def test_each_message_gets_a_callback(lab: ServiceSite) -> None:
     client = lab.start("Msg")
     queue = ok(sa.saMsgQueueOpen(client.handle, "q", QUEUE, 3, END))
     for _ in range(3):
@@ -217,7 +217,7 @@ def test_each_message_gets_a_callback(lab: Lab) -> None:
 # -- Lifetimes -------------------------------------------------------------------------------------
 
 
-def test_close_ends_iterations_events_and_callbacks(lab: Lab) -> None:
+def test_close_ends_iterations_events_and_callbacks(lab: ServiceSite) -> None:
     ckpt, evt = lab.start("Ckpt"), lab.start("Evt")
     closed, kept = (ok(sa.saCkptCheckpointOpen(ckpt.handle, "c", TABLE, 7, END)) for _ in "12")
     iteration = ok(sa.saCkptSectionIterationInitialize(closed, sa.SA_CKPT_SECTIONS_ANY))
@@ -243,7 +243,7 @@ def test_close_ends_iterations_events_and_callbacks(lab: Lab) -> None:
     assert sa.saEvtEventFree(received) == Error.BAD_HANDLE
 
 
-def test_tracker_is_notified_when_group_is_deleted(lab: Lab) -> None:
+def test_tracker_is_notified_when_group_is_deleted(lab: ServiceSite) -> None:
     client = lab.start("Msg")
     msg = client.handle
     assert sa.saMsgQueueGroupCreate(msg, "g", GroupPolicy.BROADCAST) == Error.OK
@@ -261,7 +261,7 @@ def test_tracker_is_notified_when_group_is_deleted(lab: Lab) -> None:
 # -- Ownership -------------------------------------------------------------------------------------
 
 
-def test_squatted_name_is_refused(lab: Lab) -> None:
+def test_squatted_name_is_refused(lab: ServiceSite) -> None:
     """Mallory's objects admit everybody, so only the check of their owner protects Alice."""
     anybody = (Entry(ALL_RIGHTS, everybody=True),)
     mallory = find_service(lab.start("Msg", "mallory").handle, "Msg")
@@ -292,7 +292,7 @@ def test_squatted_name_is_refused(lab: Lab) -> None:
 
 
 @pytest.mark.long
-def test_handle_never_moves_to_another_object(lab: Lab) -> None:
+def test_handle_never_moves_to_another_object(lab: ServiceSite) -> None:
     """Unlinking frees the name for another queue while the first is still open."""
     msg = lab.start("Msg").handle
     old = ok(sa.saMsgQueueOpen(msg, "q", QUEUE, 1, END))

@@ -39,7 +39,7 @@ QUOTAS: Final = f"quota {{\n locks_per_user: 20\n}}\nais {{\n grace_seconds: {GR
 QUORUM: Final = QuorumSettings(votequorum=True, expected_votes=len(NODES))
 
 
-class World(ABC):
+class ScenarioCluster(ABC):
     """A three-node cluster on which scenarios run."""
 
     unit: int
@@ -166,7 +166,7 @@ class _Connection:
             self._descriptor = -1
 
 
-class Simulated(World):
+class Simulated(ScenarioCluster):
     """A simulated cluster in virtual time."""
 
     unit = SECOND
@@ -301,7 +301,7 @@ class Simulated(World):
 # -- Real daemons ----------------------------------------------------------------------------------
 
 
-class Daemons(World):
+class Daemons(ScenarioCluster):
     """Real daemons for three nodes on loopback, running in a background thread."""
 
     unit = SECOND // 10

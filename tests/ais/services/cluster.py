@@ -39,7 +39,7 @@ def daemons_on(*nodes: int) -> Daemons:
 class Client:
     """A client connection."""
 
-    def __init__(self, cluster: "Cluster", ident: ConnectionId, principal: Principal) -> None:
+    def __init__(self, cluster: "ReplicaPair", ident: ConnectionId, principal: Principal) -> None:
         self.cluster = cluster
         self.ident = ident
         self.principal = principal
@@ -91,7 +91,7 @@ class Client:
         self.cluster.order(OperationType.DISCONNECT, b"", self.ident)
 
 
-class Cluster:
+class ReplicaPair:
     """A cluster with clients on any number of nodes, represented by two replicas."""
 
     def __init__(self, settings: Settings | None = None) -> None:
@@ -204,8 +204,8 @@ def restored(state: State) -> State:
     return new
 
 
-def run(settings: Settings | None = None) -> Iterator[Cluster]:
+def run(settings: Settings | None = None) -> Iterator[ReplicaPair]:
     """Yield a cluster for a fixture, and check it afterwards."""
-    cluster = Cluster(settings)
+    cluster = ReplicaPair(settings)
     yield cluster
     cluster.check()

@@ -2,9 +2,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.ais.services.cluster import Cluster, run
+from tests.ais.services.cluster import ReplicaPair, run
 
 
 @pytest.fixture
-def cluster() -> Iterator[Cluster]:
+def cluster() -> Iterator[ReplicaPair]:
     yield from run()

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.ais.services.cluster import Client, Cluster
+from tests.ais.services.cluster import Client, ReplicaPair
 from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
@@ -92,12 +92,12 @@ def data(client: Client, handle: int, section: bytes = b"s") -> Any:
     ],
 )
 def test_invalid_checkpoint_requests_return_error_codes(
-    cluster: Cluster, request_: Any, code: CsError
+    cluster: ReplicaPair, request_: Any, code: CsError
 ) -> None:
     assert cluster.connect().ask(request_) == code
 
 
-def test_invalid_section_requests_return_error_codes(cluster: Cluster) -> None:
+def test_invalid_section_requests_return_error_codes(cluster: ReplicaPair) -> None:
     client = cluster.connect()
     handle = create(client)
     client.ask(CreateSection(handle, b"s", END, b"abc"))
@@ -130,7 +130,7 @@ def test_invalid_section_requests_return_error_codes(cluster: Cluster) -> None:
     assert client.ask(SetRetention(handle, 1)) == CsError.BAD_OPERATION
 
 
-def test_full_checkpoint_rejects_growth(cluster: Cluster) -> None:
+def test_full_checkpoint_rejects_growth(cluster: ReplicaPair) -> None:
     client = cluster.connect()
     handle = create(client, ATTRIBUTES._replace(size=5))
     client.ask(CreateSection(handle, b"s", END, b"abc"))
@@ -144,7 +144,7 @@ def test_full_checkpoint_rejects_growth(cluster: Cluster) -> None:
 # -- Numbered scenarios ----------------------------------------------------------------------------
 
 
-def test_ckpt_1_write_is_visible_on_other_nodes(cluster: Cluster) -> None:
+def test_ckpt_1_write_is_visible_on_other_nodes(cluster: ReplicaPair) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     handle, other = create(one), two.open(OpenCheckpoint(b"x", READ))
     for number in range(5):
@@ -153,7 +153,7 @@ def test_ckpt_1_write_is_visible_on_other_nodes(cluster: Cluster) -> None:
     assert [data(two, other, b"%d" % number) for number in range(5)] == [b"\0new"] * 5
 
 
-def test_ckpt_2_unnamed_section_cannot_be_created_or_deleted(cluster: Cluster) -> None:
+def test_ckpt_2_unnamed_section_cannot_be_created_or_deleted(cluster: ReplicaPair) -> None:
     client = cluster.connect()
     handle = create(client, SINGLE)
     assert client.ask(CreateSection(handle, b"s")) == CsError.EXIST
@@ -163,7 +163,7 @@ def test_ckpt_2_unnamed_section_cannot_be_created_or_deleted(cluster: Cluster) -
 
 
 def test_d_ckpt_7_ckpt_3_section_expiry_survives_state_transfer(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     client = cluster.connect()
     handle = create(client)
@@ -177,7 +177,7 @@ def test_d_ckpt_7_ckpt_3_section_expiry_survives_state_transfer(
 
 
 def test_d_ckpt_7_ckpt_4_retention_starts_when_last_node_dies(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     create(cluster.connect(2))
     client = cluster.connect(1)
@@ -189,7 +189,7 @@ def test_d_ckpt_7_ckpt_4_retention_starts_when_last_node_dies(
     assert client.ask(OpenCheckpoint(b"x", READ)) == CsError.NOT_EXIST
 
 
-def test_ckpt_5_reopening_cancels_retention(cluster: Cluster) -> None:
+def test_ckpt_5_reopening_cancels_retention(cluster: ReplicaPair) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     one.ask(Close(create(one)))
     cluster.wait(2)
@@ -202,7 +202,7 @@ def test_ckpt_5_reopening_cancels_retention(cluster: Cluster) -> None:
     one.open(OpenCheckpoint(b"x", READ))
 
 
-def test_other_users_need_manage_to_set_retention(cluster: Cluster) -> None:
+def test_other_users_need_manage_to_set_retention(cluster: ReplicaPair) -> None:
     writers = Entry(ALL_RIGHTS, is_owner=True), Entry(7, everybody=True)
     ann, bob = cluster.connect(), cluster.connect(uid=1002)
     create(ann, policy=writers)
@@ -211,7 +211,7 @@ def test_other_users_need_manage_to_set_retention(cluster: Cluster) -> None:
     assert bob.ask(CreateSection(handle, b"s")) == SectionName(b"s")
 
 
-def test_ckpt_6_handles_survive_unlink(cluster: Cluster) -> None:
+def test_ckpt_6_handles_survive_unlink(cluster: ReplicaPair) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     old = create(one, SINGLE)
     two.ask(Unlink(Kind.CHECKPOINT, b"x"))
@@ -224,7 +224,7 @@ def test_ckpt_6_handles_survive_unlink(cluster: Cluster) -> None:
 
 
 def test_d_ckpt_5_ckpt_7_attributes_must_match_except_retention(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     client = cluster.connect()
     create(client)
@@ -241,7 +241,7 @@ def test_d_ckpt_5_ckpt_7_attributes_must_match_except_retention(
 
 
 def test_d_ckpt_4_ckpt_8_open_flags_are_enforced(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     client, other = cluster.connect(), cluster.connect()
     writer = create(client)
@@ -264,7 +264,7 @@ def test_d_ckpt_4_ckpt_8_open_flags_are_enforced(
     assert client.ask(Iterate(only_writes)) == CsError.ACCESS
 
 
-def test_d_ckpt_6_ckpt_9_active_replica_is_known_on_all_nodes(cluster: Cluster) -> None:
+def test_d_ckpt_6_ckpt_9_active_replica_is_known_on_all_nodes(cluster: ReplicaPair) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     handle, other = create(one, LOCATED), two.open(OpenCheckpoint(b"x", BOTH))
     assert two.ask(CreateSection(other, b"s")) == CsError.NOT_EXIST
@@ -279,7 +279,7 @@ def test_d_ckpt_6_ckpt_9_active_replica_is_known_on_all_nodes(cluster: Cluster) 
     assert data(two, other) == b"abc"
 
 
-def test_ckpt_10_write_is_atomic(cluster: Cluster) -> None:
+def test_ckpt_10_write_is_atomic(cluster: ReplicaPair) -> None:
     client = cluster.connect()
     handle = create(client)
     client.ask(CreateSection(handle, b"s", END, b"abc"))
@@ -290,7 +290,7 @@ def test_ckpt_10_write_is_atomic(cluster: Cluster) -> None:
 
 
 def test_partial_write_updates_section_in_place(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     client = cluster.connect()
     handle = create(client)
@@ -304,7 +304,7 @@ def test_partial_write_updates_section_in_place(
     assert data(client, handle) == b"xxc\0x"
 
 
-def test_d_ckpt_1_ckpt_11_write_beyond_section_is_rejected(cluster: Cluster) -> None:
+def test_d_ckpt_1_ckpt_11_write_beyond_section_is_rejected(cluster: ReplicaPair) -> None:
     client = cluster.connect()
     handle = create(client)
     client.ask(CreateSection(handle, b"s"))
@@ -316,7 +316,7 @@ def test_d_ckpt_1_ckpt_11_write_beyond_section_is_rejected(cluster: Cluster) -> 
 
 
 def test_ckpt_12_state_transfer_during_writes_loses_nothing(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     client = cluster.connect(2)
     handle = create(client, CheckpointAttributes(1, 10_000, 0, 1_000, 10, 10))
@@ -328,7 +328,7 @@ def test_ckpt_12_state_transfer_during_writes_loses_nothing(
     assert len(names) == 100
 
 
-def test_d_ckpt_3_ckpt_13_iteration_skips_deleted_sections(cluster: Cluster) -> None:
+def test_d_ckpt_3_ckpt_13_iteration_skips_deleted_sections(cluster: ReplicaPair) -> None:
     client = cluster.connect()
     handle = create(client)
     for number in range(5):
@@ -354,7 +354,7 @@ def test_d_ckpt_3_ckpt_13_iteration_skips_deleted_sections(cluster: Cluster) -> 
         assert client.ask(Iterate(handle, chosen, cluster.now + SECOND)) == SectionNames(names)
 
 
-def test_d_ckpt_2_closed_handle_is_rejected_by_every_request(cluster: Cluster) -> None:
+def test_d_ckpt_2_closed_handle_is_rejected_by_every_request(cluster: ReplicaPair) -> None:
     client = cluster.connect()
     handle = create(client)
     client.ask(Close(handle))
@@ -373,7 +373,7 @@ def test_d_ckpt_2_closed_handle_is_rejected_by_every_request(cluster: Cluster) -
 
 
 def test_d_ckpt_8_d_ckpt_11_old_deadline_does_not_affect_reused_name(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     client = cluster.connect()
     client.ask(Close(create(client)))
@@ -384,7 +384,7 @@ def test_d_ckpt_8_d_ckpt_11_old_deadline_does_not_affect_reused_name(
     client.open(OpenCheckpoint(b"x", READ))
 
 
-def test_d_ckpt_9_names_are_compared_in_full(cluster: Cluster) -> None:
+def test_d_ckpt_9_names_are_compared_in_full(cluster: ReplicaPair) -> None:
     client = cluster.connect()
     for name in (b"ckpt", b"ckpt2", b"ckp", b"CKPT", b"x" * 255, b"x" * 256):
         client.open(OpenCheckpoint(name, ALL, SINGLE))
@@ -392,7 +392,7 @@ def test_d_ckpt_9_names_are_compared_in_full(cluster: Cluster) -> None:
 
 
 def test_d_ckpt_10_section_count_survives_state_transfer(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     client = cluster.connect()
     handle = create(client, SINGLE)
@@ -402,7 +402,7 @@ def test_d_ckpt_10_section_count_survives_state_transfer(
     assert before.sections == 1
 
 
-def test_d_ckpt_12_read_starts_at_offset(cluster: Cluster) -> None:
+def test_d_ckpt_12_read_starts_at_offset(cluster: ReplicaPair) -> None:
     client = cluster.connect()
     handle = create(client, SINGLE)
     client.ask(Overwrite(handle, b"", b"abcdef"))
@@ -410,7 +410,7 @@ def test_d_ckpt_12_read_starts_at_offset(cluster: Cluster) -> None:
     assert response.data == (b"cde", b"", b"")
 
 
-def test_section_expiration_can_be_changed(cluster: Cluster) -> None:
+def test_section_expiration_can_be_changed(cluster: ReplicaPair) -> None:
     client = cluster.connect()
     handle = create(client)
     client.ask(CreateSection(handle, b"s", cluster.now + SECOND))
@@ -421,7 +421,7 @@ def test_section_expiration_can_be_changed(cluster: Cluster) -> None:
     assert data(client, handle) == CsError.NOT_EXIST
 
 
-def test_section_names_are_generated(cluster: Cluster) -> None:
+def test_section_names_are_generated(cluster: ReplicaPair) -> None:
     client = cluster.connect()
     handle = create(client)
     client.ask(CreateSection(handle, b"1"))
@@ -440,7 +440,7 @@ def test_section_names_are_generated(cluster: Cluster) -> None:
 
 
 def test_name_generation_gives_up_when_names_are_scarce(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     client = cluster.connect()
     create(client, ATTRIBUTES._replace(section_name_bytes_max=4))
@@ -457,7 +457,7 @@ def create_named(client: Client, name: bytes, attributes: CheckpointAttributes) 
     return client.open(OpenCheckpoint(name, ALL, attributes))
 
 
-def test_tracker_is_notified_of_section_changes(cluster: Cluster) -> None:
+def test_tracker_is_notified_of_section_changes(cluster: ReplicaPair) -> None:
     one, two = cluster.connect(), cluster.connect()
     handle, other = create(one), two.open(OpenCheckpoint(b"x", READ))
     two.ask(TrackSections(other, True))

@@ -2,7 +2,7 @@
 
 from itertools import count
 
-from tests.ais.services.cluster import START_TIME, Cluster
+from tests.ais.services.cluster import START_TIME, ReplicaPair
 from unisono.ais.limits import AIS_COMPARED_BYTES
 from unisono.ais.services.comparison import Comparison
 from unisono.ais.services.state import State
@@ -14,9 +14,9 @@ KEPT = CheckpointAttributes(1, 100_000, END, 1, 100_000, 0)
 NUMBERS = count(1)
 
 
-def filled() -> Cluster:
+def filled() -> ReplicaPair:
     """Return a cluster with nine checkpoints, three of which fill one part."""
-    cluster = Cluster()
+    cluster = ReplicaPair()
     client = cluster.connect()
     for number in range(9):
         handle = client.open(OpenCheckpoint(b"%d" % number, 7, KEPT))

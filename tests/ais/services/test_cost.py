@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.ais.services.cluster import Cluster
+from tests.ais.services.cluster import ReplicaPair
 from unisono._base.ids import SECOND
 from unisono._base.limits import MIB
 from unisono.ais.limits import (
@@ -43,7 +43,7 @@ from unisono.ais.wire.series import encode_run
 EVERYTHING = (Filter(FilterKind.PASS_ALL),)
 
 
-def weight(cluster: Cluster, request: Any) -> int:
+def weight(cluster: ReplicaPair, request: Any) -> int:
     """Return a request's weight in excess of its size."""
     operation = Operation(
         OperationType.REQUEST, ConnectionId(1, 1, 1), 0, body=encode_message(request)
@@ -51,7 +51,7 @@ def weight(cluster: Cluster, request: Any) -> int:
     return weigh(cluster.states[0], operation) - len(operation.body)
 
 
-def test_publish_cost_grows_with_subscribers(cluster: Cluster) -> None:
+def test_publish_cost_grows_with_subscribers(cluster: ReplicaPair) -> None:
     ann, numbers = cluster.connect(), count()
     alone, crowded = (ann.open(OpenChannel(name, 7)) for name in (b"alone", b"crowded"))
     ann.ask(Subscribe(alone, 1, EVERYTHING))
@@ -71,7 +71,7 @@ def test_publish_cost_grows_with_subscribers(cluster: Cluster) -> None:
     assert weight(cluster, Publish(1, (b"p",))) == 0
 
 
-def test_subscribe_cost_grows_with_retained_events(cluster: Cluster) -> None:
+def test_subscribe_cost_grows_with_retained_events(cluster: ReplicaPair) -> None:
     ann = cluster.connect()
     channel = ann.open(OpenChannel(b"x", 7))
     for _ in range(AIS_FANOUT_THRESHOLD + 1):
@@ -80,7 +80,7 @@ def test_subscribe_cost_grows_with_retained_events(cluster: Cluster) -> None:
     assert weight(cluster, Subscribe(channel, 1, EVERYTHING)) == 17 * AIS_COMPARISON_BYTES
 
 
-def test_lock_cost_grows_with_waiters(cluster: Cluster) -> None:
+def test_lock_cost_grows_with_waiters(cluster: ReplicaPair) -> None:
     ann = cluster.connect()
     resource = ann.open(OpenResource(b"x", True))
     for _ in range(AIS_FANOUT_THRESHOLD + 2):
@@ -90,7 +90,7 @@ def test_lock_cost_grows_with_waiters(cluster: Cluster) -> None:
     assert weight(cluster, Lock(resource, LockMode.SHARED)) == 17 * AIS_COMPARISON_BYTES
 
 
-def test_lock_cost_grows_with_holders(cluster: Cluster) -> None:
+def test_lock_cost_grows_with_holders(cluster: ReplicaPair) -> None:
     ann, bob = cluster.connect(), cluster.connect()
     resource = ann.open(OpenResource(b"x", True))
     for _ in range(AIS_FANOUT_THRESHOLD + 1):
@@ -99,7 +99,7 @@ def test_lock_cost_grows_with_holders(cluster: Cluster) -> None:
     assert weight(cluster, request) == 17 * AIS_COMPARISON_BYTES
 
 
-def test_send_cost_grows_with_group_size(cluster: Cluster) -> None:
+def test_send_cost_grows_with_group_size(cluster: ReplicaPair) -> None:
     ann = cluster.connect()
     for group, size in ((b"small", 2), (b"large", AIS_FANOUT_THRESHOLD + 1)):
         ann.ask(CreateGroup(group))
@@ -111,7 +111,7 @@ def test_send_cost_grows_with_group_size(cluster: Cluster) -> None:
     assert weights == [0, 17 * AIS_COMPARISON_BYTES, 0, 0]
 
 
-def test_set_policy_cost_grows_with_handles(cluster: Cluster) -> None:
+def test_set_policy_cost_grows_with_handles(cluster: ReplicaPair) -> None:
     ann = cluster.connect()
     narrower = SetPolicy(Kind.CHANNEL, b"x", SAME_CREDENTIALS)
     for _ in range(AIS_FANOUT_THRESHOLD + 1):
@@ -120,7 +120,7 @@ def test_set_policy_cost_grows_with_handles(cluster: Cluster) -> None:
     assert weight(cluster, narrower) == 17 * AIS_COMPARISON_BYTES
 
 
-def test_group_change_cost_grows_with_trackers(cluster: Cluster) -> None:
+def test_group_change_cost_grows_with_trackers(cluster: ReplicaPair) -> None:
     ann = cluster.connect()
     ann.ask(CreateGroup(b"g"))
     for _ in range(AIS_FANOUT_THRESHOLD + 1):
@@ -130,7 +130,7 @@ def test_group_change_cost_grows_with_trackers(cluster: Cluster) -> None:
 
 
 def test_section_write_cost_grows_with_trackers(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     ann = cluster.connect()
     request = OpenCheckpoint(b"x", 7, CheckpointAttributes(1, 9, 0, 9, 9, 9))
@@ -148,7 +148,7 @@ def test_section_write_cost_grows_with_trackers(
 
 
 def test_write_cost_includes_zero_padding(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     handle = cluster.connect().open(OpenCheckpoint(b"x", 7, CheckpointAttributes(1, 9, 0, 9, 9, 9)))
     near, far = (
@@ -163,7 +163,7 @@ def test_write_cost_includes_zero_padding(
 
 
 def test_policy_is_evaluated_once_for_equivalent_handles(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: ReplicaPair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clients = [cluster.connect(pid=number) for number in range(1, 9)]
     for client in clients:

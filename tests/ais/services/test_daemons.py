@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.ais.services.cluster import START_TIME, Client, Cluster, daemons_on, restored
+from tests.ais.services.cluster import START_TIME, Client, ReplicaPair, daemons_on, restored
 from unisono._base.errors import CsError
 from unisono._base.levels import Levels
 from unisono.ais.limits import AIS_GRACE_SECONDS
@@ -37,11 +37,11 @@ OPEN_REQUESTS = (
 HOLDER = Principal(2, 1001, 1001, pid=7, process=70)
 
 
-def count_objects(cluster: Cluster) -> int:
+def count_objects(cluster: ReplicaPair) -> int:
     return sum(len(each.objects) for each in cluster.states[1].collections.values())
 
 
-def lose_holders_daemon(cluster: Cluster) -> None:
+def lose_holders_daemon(cluster: ReplicaPair) -> None:
     holder = Client(cluster, ConnectionId(2, 1, 1), HOLDER)
     for request in OPEN_REQUESTS:
         holder.open(request)
@@ -49,7 +49,7 @@ def lose_holders_daemon(cluster: Cluster) -> None:
     cluster.join()
 
 
-def test_objects_of_a_lost_client_last_for_the_grace_period(cluster: Cluster) -> None:
+def test_objects_of_a_lost_client_last_for_the_grace_period(cluster: ReplicaPair) -> None:
     lose_holders_daemon(cluster)
     other = Client(cluster, ConnectionId(1, 1, 1), HOLDER._replace(node=1))
     for request in OPEN_REQUESTS:
@@ -60,7 +60,7 @@ def test_objects_of_a_lost_client_last_for_the_grace_period(cluster: Cluster) ->
     assert count_objects(cluster) == 0
 
 
-def test_grace_period_ends_when_the_holder_returns(cluster: Cluster) -> None:
+def test_grace_period_ends_when_the_holder_returns(cluster: ReplicaPair) -> None:
     lose_holders_daemon(cluster)
     holder = Client(cluster, ConnectionId(2, 2, 1), HOLDER)
     for request in OPEN_REQUESTS:
@@ -70,7 +70,7 @@ def test_grace_period_ends_when_the_holder_returns(cluster: Cluster) -> None:
 
 @pytest.mark.parametrize(("node", "left"), [(2, 3), (1, 0)])
 def test_only_the_holders_daemon_renews_the_grace_period(
-    cluster: Cluster, node: int, left: int
+    cluster: ReplicaPair, node: int, left: int
 ) -> None:
     lose_holders_daemon(cluster)
     cluster.wait(AIS_GRACE_SECONDS - 1)
@@ -80,7 +80,7 @@ def test_only_the_holders_daemon_renews_the_grace_period(
     assert count_objects(cluster) == left
 
 
-def test_message_is_not_given_to_a_client_of_a_replaced_daemon(cluster: Cluster) -> None:
+def test_message_is_not_given_to_a_client_of_a_replaced_daemon(cluster: ReplicaPair) -> None:
     """The new daemon on node 2 is in the view, but has not written JOINED yet."""
     reader = Client(cluster, ConnectionId(2, 1, 1), HOLDER)
     sender = Client(cluster, ConnectionId(1, 1, 1), HOLDER._replace(node=1))
@@ -94,7 +94,7 @@ def test_message_is_not_given_to_a_client_of_a_replaced_daemon(cluster: Cluster)
     assert received.data == b"job"
 
 
-def test_request_on_an_unannounced_connection_was_not_executed(cluster: Cluster) -> None:
+def test_request_on_an_unannounced_connection_was_not_executed(cluster: ReplicaPair) -> None:
     """Connection 1 has ended normally, so its outcomes are forgotten. Connection 2 never began."""
     Client(cluster, ConnectionId(2, 1, 1), HOLDER).exit()
     client = Client(cluster, ConnectionId(2, 2, 1), HOLDER)

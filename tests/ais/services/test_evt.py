@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.ais.services.cluster import Client, Cluster
+from tests.ais.services.cluster import Client, ReplicaPair
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
 from unisono.ais.limits import (
@@ -71,7 +71,7 @@ def received(client: Client) -> list[bytes]:
     ]
 
 
-def test_invalid_event_requests_return_error_codes(cluster: Cluster) -> None:
+def test_invalid_event_requests_return_error_codes(cluster: ReplicaPair) -> None:
     client = cluster.connect()
     handle = channel(client)
     client.ask(Subscribe(handle, 1, ANYTHING))
@@ -131,7 +131,7 @@ def test_d_evt_6_evt_2_missing_pattern_counts_as_empty() -> None:
 
 
 def test_evt_3_event_is_delivered_once_per_handle(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     client = cluster.connect()
     first, second = subscriber(client), subscriber(client)
@@ -181,7 +181,7 @@ def test_overflow_is_reported_to_each_subscription() -> None:
 def test_subscriptions_count_against_handle_quota() -> None:
     limits = list(LIMITS)
     limits[Quota.HANDLES] = Limit(3, 100)
-    ann = Cluster(Settings(limits=tuple(limits))).connect()
+    ann = ReplicaPair(Settings(limits=tuple(limits))).connect()
     for _ in range(2):  # closing the handle releases the quota
         handle = ann.open(OpenChannel(b"x", 7))
         responses = [ann.ask(Subscribe(handle, number, ANYTHING)) for number in range(3)]
@@ -217,7 +217,7 @@ def test_d_evt_9_evt_8_closing_handle_drops_only_its_events() -> None:
     assert [(item.handle, item.subscription) for item in drained(queue)] == [(2, 2)]
 
 
-def test_d_evt_10_evt_5_retained_event_is_delivered_once(cluster: Cluster) -> None:
+def test_d_evt_10_evt_5_retained_event_is_delivered_once(cluster: ReplicaPair) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     handle = subscriber(one)
     one.ask(Publish(handle, (b"p",), b"kept", retention=10 * SECOND))
@@ -234,7 +234,7 @@ def test_d_evt_10_evt_5_retained_event_is_delivered_once(cluster: Cluster) -> No
     assert received(two) == []
 
 
-def test_evt_6_cleared_event_is_not_delivered(cluster: Cluster) -> None:
+def test_evt_6_cleared_event_is_not_delivered(cluster: ReplicaPair) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     handle = channel(one)
     event = one.ask(Publish(handle, (b"p",), retention=10 * SECOND)).event
@@ -244,7 +244,7 @@ def test_evt_6_cleared_event_is_not_delivered(cluster: Cluster) -> None:
 
 
 def test_d_evt_11_evt_7_evt_10_unlinked_channel_is_separate_from_new_one(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     old, other_old = subscriber(one), subscriber(two)
@@ -265,7 +265,7 @@ def test_d_evt_11_evt_7_evt_10_unlinked_channel_is_separate_from_new_one(
 
 
 def test_d_evt_1_evt_9_retained_event_memory_is_bounded(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     client = cluster.connect()
     handle = channel(client)
@@ -282,7 +282,7 @@ def test_d_evt_1_evt_9_retained_event_memory_is_bounded(
 
 
 def test_d_evt_2_d_evt_3_d_evt_4_false_lengths_are_rejected(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     from unisono.ais.wire.messages import encode_message
 
@@ -297,7 +297,7 @@ def test_d_evt_2_d_evt_3_d_evt_4_false_lengths_are_rejected(
 
 
 def test_d_evt_5_d_evt_12_event_carries_sender_and_respects_policy(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     ann, bob = cluster.connect(1, pid=7), cluster.connect(2, uid=1002)
     handle = channel(ann, policy=EVERYBODY_RECEIVES)
@@ -318,7 +318,7 @@ def test_d_evt_5_d_evt_12_event_carries_sender_and_respects_policy(
 
 
 def test_d_evt_8_clearing_foreign_event_needs_manage(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     ann, bob = cluster.connect(), cluster.connect(uid=1002)
     policy = Entry(ALL_RIGHTS, is_owner=True), Entry(ALL_RIGHTS & ~128, everybody=True)
@@ -335,7 +335,7 @@ def test_d_evt_8_clearing_foreign_event_needs_manage(
 def test_retained_event_quota_is_enforced_and_released() -> None:
     limits = list(LIMITS)
     limits[Quota.RETAINED_EVENTS] = Limit(2, 3)
-    cluster = Cluster(Settings(limits=tuple(limits)))
+    cluster = ReplicaPair(Settings(limits=tuple(limits)))
     client = cluster.connect()
     handle = channel(client)
     for _ in range(2):
@@ -350,7 +350,7 @@ def test_retained_event_quota_is_enforced_and_released() -> None:
     cluster.check()
 
 
-def test_state_transfer_reports_lost_events(cluster: Cluster) -> None:
+def test_state_transfer_reports_lost_events(cluster: ReplicaPair) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     subscriber(one)
     handle = subscriber(two)
@@ -363,7 +363,7 @@ def test_state_transfer_reports_lost_events(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("count", [AIS_SUBSCRIPTIONS_PER_HANDLE_MAX])
-def test_subscriptions_per_handle_are_limited(cluster: Cluster, count: int) -> None:
+def test_subscriptions_per_handle_are_limited(cluster: ReplicaPair, count: int) -> None:
     client = cluster.connect()
     handle = channel(client)
     for ident in range(count):

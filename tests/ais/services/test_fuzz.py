@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.ais.services.cluster import Client, Cluster
+from tests.ais.services.cluster import Client, ReplicaPair
 from tests.ais.services.samples import mutated
 from tests.ais.services.test_random import (
     OPEN_REQUESTS,
@@ -41,7 +41,7 @@ def pending(client: Client) -> Any:
 def attack(kind: Any, seed: str, count: int) -> None:
     """Send `count` mutated requests of one type, determined by `seed`."""
     random = Random(seed)
-    cluster = Cluster(Settings(limits=SMALL_LIMITS))
+    cluster = ReplicaPair(Settings(limits=SMALL_LIMITS))
     clients = {
         cluster.connect(node, uid): RequestGenerator(random) for node, uid in ((1, 1001), (2, 1002))
     }

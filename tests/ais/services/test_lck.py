@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.ais.services.cluster import Client, Cluster
+from tests.ais.services.cluster import Client, ReplicaPair
 from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
@@ -62,7 +62,7 @@ def status(client: Client, sequence: int) -> Any:
     return response.status if isinstance(response, Locked) else response
 
 
-def test_invalid_lock_requests_return_error_codes(cluster: Cluster) -> None:
+def test_invalid_lock_requests_return_error_codes(cluster: ReplicaPair) -> None:
     client = cluster.connect()
     handle = resource(client)
     for request, code in (
@@ -79,7 +79,7 @@ def test_invalid_lock_requests_return_error_codes(cluster: Cluster) -> None:
     assert client.ask(Unlock(lock(client, handle), 0)) == CsError.TIMEOUT
 
 
-def test_lck_1_holder_is_notified_and_waiter_is_granted_next(cluster: Cluster) -> None:
+def test_lck_1_holder_is_notified_and_waiter_is_granted_next(cluster: ReplicaPair) -> None:
     one, two = cluster.connect(1), cluster.connect(2, pid=7, groups=(5,))
     handle, other = resource(one), resource(two)
     held = lock(one, handle)
@@ -92,7 +92,7 @@ def test_lck_1_holder_is_notified_and_waiter_is_granted_next(cluster: Cluster) -
 
 
 def test_d_lck_3_lck_2_lock_is_regranted_when_holders_node_dies(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     lock(one, resource(one))
@@ -102,7 +102,7 @@ def test_d_lck_3_lck_2_lock_is_regranted_when_holders_node_dies(
     assert status(two, waiting) == LockStatus.GRANTED
 
 
-def test_lck_3_orphan_lock_stays_until_purged(cluster: Cluster) -> None:
+def test_lck_3_orphan_lock_stays_until_purged(cluster: ReplicaPair) -> None:
     one, two, three = cluster.connect(1), cluster.connect(2), cluster.connect(2)
     lock(one, resource(one), EX, ORPHAN)
     one.exit()
@@ -116,7 +116,7 @@ def test_lck_3_orphan_lock_stays_until_purged(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("mode", [EX, PR])
-def test_ungranted_lock_leaves_no_orphan(cluster: Cluster, mode: LockMode) -> None:
+def test_ungranted_lock_leaves_no_orphan(cluster: ReplicaPair, mode: LockMode) -> None:
     holder, waiting, survivor = cluster.connect(1), cluster.connect(1), cluster.connect(2)
     first = lock(survivor, resource(survivor), PR)
     if mode == EX:
@@ -133,7 +133,7 @@ def test_ungranted_lock_leaves_no_orphan(cluster: Cluster, mode: LockMode) -> No
 
 @pytest.mark.parametrize("is_acknowledged", [False, True])
 def test_unacknowledged_orphan_does_not_block_its_own_process(
-    cluster: Cluster, is_acknowledged: bool
+    cluster: ReplicaPair, is_acknowledged: bool
 ) -> None:
     other, process = cluster.connect(2), {"pid": 7, "process": 70}
     handle = resource(other)
@@ -148,7 +148,7 @@ def test_unacknowledged_orphan_does_not_block_its_own_process(
     assert again.ask(Lock(resource(again), EX, ORPHAN)).status == expected
 
 
-def test_purging_foreign_orphan_needs_manage(cluster: Cluster) -> None:
+def test_purging_foreign_orphan_needs_manage(cluster: ReplicaPair) -> None:
     everybody = (Entry(ALL_RIGHTS, is_owner=True), Entry(Right.OPEN | Right.LOCK, everybody=True))
     ann, bob, root = cluster.connect(), cluster.connect(uid=1002), cluster.connect(uid=0)
     lock(ann, resource(ann, policy=everybody), EX, ORPHAN)
@@ -159,7 +159,7 @@ def test_purging_foreign_orphan_needs_manage(cluster: Cluster) -> None:
     assert root.ask(Purge(handle, as_admin=True)) == Done(1)
 
 
-def test_lck_4_relocking_reports_duplicate_or_deadlock(cluster: Cluster) -> None:
+def test_lck_4_relocking_reports_duplicate_or_deadlock(cluster: ReplicaPair) -> None:
     client = cluster.connect()
     handle = resource(client)
     held = lock(client, handle)
@@ -171,7 +171,7 @@ def test_lck_4_relocking_reports_duplicate_or_deadlock(cluster: Cluster) -> None
 
 
 def test_d_lck_6_lck_5_request_that_closes_cycle_is_refused(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     clients = [cluster.connect(node) for node in (1, 2, 3)]
     names = b"x", b"y", b"z"
@@ -185,7 +185,7 @@ def test_d_lck_6_lck_5_request_that_closes_cycle_is_refused(
     assert responses == [None, None, LockStatus.DEADLOCK]
 
 
-def test_deadlock_through_waiter_is_detected(cluster: Cluster) -> None:
+def test_deadlock_through_waiter_is_detected(cluster: ReplicaPair) -> None:
     one, two, three = (cluster.connect() for _ in range(3))
     lock(one, resource(one, b"x"), PR)
     lock(three, resource(three, b"y"))
@@ -195,7 +195,7 @@ def test_deadlock_through_waiter_is_detected(cluster: Cluster) -> None:
 
 
 def test_deadlock_detection_can_be_disabled() -> None:
-    cluster = Cluster(Settings(finds_deadlocks=False))
+    cluster = ReplicaPair(Settings(finds_deadlocks=False))
     one, two = cluster.connect(), cluster.connect()
     lock(one, resource(one, b"x"))
     lock(two, resource(two, b"y"))
@@ -206,7 +206,7 @@ def test_deadlock_detection_can_be_disabled() -> None:
     cluster.check()
 
 
-def test_requests_of_one_connection_are_granted_in_order(cluster: Cluster) -> None:
+def test_requests_of_one_connection_are_granted_in_order(cluster: ReplicaPair) -> None:
     one, two = cluster.connect(), cluster.connect()
     held, handle = lock(one, resource(one)), resource(two)
     first, second = two.send(Lock(handle, EX)), two.send(Lock(handle, EX))
@@ -217,7 +217,7 @@ def test_requests_of_one_connection_are_granted_in_order(cluster: Cluster) -> No
 
 
 def test_lck_6_shared_request_queues_behind_exclusive_waiter(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     one, two, three = (cluster.connect(node) for node in (1, 2, 3))
     handle = resource(one)
@@ -235,7 +235,7 @@ def test_lck_6_shared_request_queues_behind_exclusive_waiter(
 
 @in_one_test("order", permutations(("unlock", "time", "cancel", "death")))
 def test_d_lck_2_lck_7_first_of_racing_events_decides(order: tuple[str, ...]) -> None:
-    cluster = Cluster()
+    cluster = ReplicaPair()
     one, two, three = cluster.connect(1), cluster.connect(2), cluster.connect(3)
     held = lock(one, resource(one))
     waiting = two.send(Lock(resource(two), EX, timeout=SECOND))
@@ -260,7 +260,7 @@ def test_d_lck_2_lck_7_first_of_racing_events_decides(order: tuple[str, ...]) ->
 def test_d_lck_4_lck_8_timed_out_locks_release_quota() -> None:
     limits = list(LIMITS)
     limits[Quota.LOCKS] = Limit(3, 5)
-    cluster = Cluster(Settings(limits=tuple(limits)))
+    cluster = ReplicaPair(Settings(limits=tuple(limits)))
     one, two = cluster.connect(), cluster.connect()
     handle, other = resource(one), resource(two)
     held = lock(one, handle)
@@ -275,7 +275,7 @@ def test_d_lck_4_lck_8_timed_out_locks_release_quota() -> None:
     cluster.check()
 
 
-def test_d_lck_1_d_lck_5_foreign_lock_cannot_be_released(cluster: Cluster) -> None:
+def test_d_lck_1_d_lck_5_foreign_lock_cannot_be_released(cluster: ReplicaPair) -> None:
     one, two = cluster.connect(), cluster.connect()
     handle = resource(one)
     held = lock(one, handle, EX, ORPHAN)
@@ -292,7 +292,7 @@ def test_d_lck_1_d_lck_5_foreign_lock_cannot_be_released(cluster: Cluster) -> No
     assert one.ask(Unlock(held)) == CsError.BAD_HANDLE
 
 
-def test_unused_resource_is_deleted(cluster: Cluster) -> None:
+def test_unused_resource_is_deleted(cluster: ReplicaPair) -> None:
     one, two = cluster.connect(), cluster.connect()
     handle, other = resource(one), resource(two)
     lock(one, handle)
@@ -307,11 +307,11 @@ def renew(client: Client, number: int = 1, seconds: int = 8) -> None:
     client.cluster.order(OperationType.LEASE, encode(int, seconds * SECOND), client.ident, number)
 
 
-def expire(cluster: Cluster, ident: ConnectionId, renewal: int = 1) -> None:
+def expire(cluster: ReplicaPair, ident: ConnectionId, renewal: int = 1) -> None:
     cluster.order(OperationType.EXPIRE, encode(dict[ConnectionId, int], {ident: renewal}))
 
 
-def lease_holder(cluster: Cluster, mode: LockMode = EX, flags: int = 0) -> Client:
+def lease_holder(cluster: ReplicaPair, mode: LockMode = EX, flags: int = 0) -> Client:
     holder = cluster.connect(2, pid=7, process=7)
     renew(holder)
     assert holder.ask(Lock(resource(holder), mode, flags)).lock
@@ -322,7 +322,7 @@ def is_free(client: Client) -> bool:
     return bool(client.ask(Lock(resource(client), EX, LockFlag.NO_QUEUE)).lock)
 
 
-def contend(cluster: Cluster, flags: int) -> tuple[Client, Client, int, int]:
+def contend(cluster: ReplicaPair, flags: int) -> tuple[Client, Client, int, int]:
     """Return a holder on node 2, and a waiter with its handle and its request."""
     holder, waiter = lease_holder(cluster, flags=flags), cluster.connect(1)
     handle = resource(waiter)
@@ -330,7 +330,7 @@ def contend(cluster: Cluster, flags: int) -> tuple[Client, Client, int, int]:
 
 
 @pytest.mark.parametrize("flags", [0, ORPHAN])
-def test_lock_delay_survives_a_purge_and_a_state_transfer(cluster: Cluster, flags: int) -> None:
+def test_lock_delay_survives_a_purge_and_a_state_transfer(cluster: ReplicaPair, flags: int) -> None:
     holder, waiter, handle, request = contend(cluster, flags)
     cluster.exclude(2)
     assert waiter.ask(Purge(handle)) == Done(int(flags == ORPHAN))
@@ -340,7 +340,7 @@ def test_lock_delay_survives_a_purge_and_a_state_transfer(cluster: Cluster, flag
     assert status(waiter, request) == LockStatus.GRANTED
 
 
-def test_orphan_outlasts_its_lock_delay(cluster: Cluster) -> None:
+def test_orphan_outlasts_its_lock_delay(cluster: ReplicaPair) -> None:
     holder, waiter, handle, request = contend(cluster, ORPHAN)
     cluster.exclude(2)
     expire(cluster, holder.ident)
@@ -349,7 +349,7 @@ def test_orphan_outlasts_its_lock_delay(cluster: Cluster) -> None:
     assert status(waiter, request) == LockStatus.GRANTED
 
 
-def test_writer_waits_for_the_last_renewal_of_every_reader(cluster: Cluster) -> None:
+def test_writer_waits_for_the_last_renewal_of_every_reader(cluster: ReplicaPair) -> None:
     first, second = (lease_holder(cluster, LockMode.SHARED) for _ in range(2))
     renew(second, 2, seconds=1)
     assert cluster.states[0].locks.leases[second.ident].duration == 8 * SECOND
@@ -361,7 +361,7 @@ def test_writer_waits_for_the_last_renewal_of_every_reader(cluster: Cluster) -> 
     assert is_free(cluster.connect())
 
 
-def test_only_the_holder_can_end_a_lost_connections_lease(cluster: Cluster) -> None:
+def test_only_the_holder_can_end_a_lost_connections_lease(cluster: ReplicaPair) -> None:
     holder = lease_holder(cluster, flags=ORPHAN)
     cluster.restart(2)
     cluster.connect(2, pid=8, process=8).ask(EndLease(holder.ident))
@@ -372,7 +372,7 @@ def test_only_the_holder_can_end_a_lost_connections_lease(cluster: Cluster) -> N
 
 
 @pytest.mark.parametrize("holder_exits", [False, True])
-def test_unlinked_resource_holds_up_its_successor(cluster: Cluster, holder_exits: bool) -> None:
+def test_unlinked_resource_holds_up_its_successor(cluster: ReplicaPair, holder_exits: bool) -> None:
     holder, root = lease_holder(cluster), cluster.connect(uid=0)
     root.ask(Unlink(Kind.RESOURCE, b"x", as_admin=True))
     cluster.join()
@@ -383,7 +383,7 @@ def test_unlinked_resource_holds_up_its_successor(cluster: Cluster, holder_exits
     assert status(root, request) == LockStatus.GRANTED
 
 
-def test_nothing_is_granted_for_a_lease_after_operations_were_lost(cluster: Cluster) -> None:
+def test_nothing_is_granted_for_a_lease_after_operations_were_lost(cluster: ReplicaPair) -> None:
     cluster.order(
         OperationType.JOINED, encode(Announcement, Announcement(LEVELS, (), b"", cluster.now))
     )

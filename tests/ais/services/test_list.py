@@ -1,6 +1,6 @@
 """Tests for the visibility and pagination of object listings."""
 
-from tests.ais.services.cluster import Client, Cluster
+from tests.ais.services.cluster import Client, ReplicaPair
 from unisono.ais.limits import AIS_ENTRY_NAMES_BYTES_MAX, AIS_LIST_PAGE_SIZE, AIS_POLICY_ENTRIES_MAX
 from unisono.ais.wire.evt import OpenChannel
 from unisono.ais.wire.msg import CreateGroup
@@ -10,7 +10,7 @@ OWNER = Entry(ALL_RIGHTS, is_owner=True)
 
 
 def test_listing_requires_status_permission(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     ann, bob, root = cluster.connect(1, 1001), cluster.connect(2, 1002), cluster.connect(1, 0)
     ann.open(OpenChannel(b"a", 7, (OWNER, Entry(Right.STATUS, uid=1002))))
@@ -30,7 +30,7 @@ def test_listing_requires_status_permission(
     assert names(ann, ListObjects(Kind.QUEUE)) == []
 
 
-def test_listing_with_long_policies_is_paginated(cluster: Cluster) -> None:
+def test_listing_with_long_policies_is_paginated(cluster: ReplicaPair) -> None:
     ann = cluster.connect()
     long = Entry(Right.OPEN, label=bytes(AIS_ENTRY_NAMES_BYTES_MAX))
     for number in range(10, 40):
@@ -45,7 +45,7 @@ def test_listing_with_long_policies_is_paginated(cluster: Cluster) -> None:
     assert len(parts) > 1
 
 
-def test_listing_examines_one_page_of_objects(cluster: Cluster) -> None:
+def test_listing_examines_one_page_of_objects(cluster: ReplicaPair) -> None:
     ann, bob = cluster.connect(1, 1001), cluster.connect(1, 1002)
     for number in range(AIS_LIST_PAGE_SIZE):
         ann.ask(CreateGroup(b"%04d" % number))

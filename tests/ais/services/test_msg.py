@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.ais.services.cluster import Client, Cluster
+from tests.ais.services.cluster import Client, ReplicaPair
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
 from unisono.ais.limits import AIS_AREA_BYTES_MAX, AIS_MESSAGE_BYTES_MAX
@@ -77,7 +77,7 @@ def drain(client: Client, handle: int) -> list[bytes]:
     return messages
 
 
-def test_invalid_message_requests_return_error_codes(cluster: Cluster) -> None:
+def test_invalid_message_requests_return_error_codes(cluster: ReplicaPair) -> None:
     client = cluster.connect()
     handle = queue(client)
     persistent = queue(client, b"p", PERSISTENT)
@@ -127,14 +127,14 @@ def test_invalid_message_requests_return_error_codes(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("priority", [-1, 4, 255, END])
-def test_d_msg_2_invalid_priority_is_rejected(cluster: Cluster, priority: int) -> None:
+def test_d_msg_2_invalid_priority_is_rejected(cluster: ReplicaPair, priority: int) -> None:
     client = cluster.connect()
     queue(client)
     assert client.ask(Send(b"x", priority=priority)) == CsError.INVALID_PARAM
 
 
 def test_msg_1_messages_survive_death_of_reader(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     queue(one)
@@ -146,7 +146,7 @@ def test_msg_1_messages_survive_death_of_reader(
     assert drain(two, handle) == [b"kept"]
 
 
-def test_msg_2_messages_are_ordered_by_priority_then_age(cluster: Cluster) -> None:
+def test_msg_2_messages_are_ordered_by_priority_then_age(cluster: ReplicaPair) -> None:
     client = cluster.connect()
     handle = queue(client)
     for data, priority in ((b"1", 3), (b"2", 0), (b"3", 3), (b"4", 0), (b"5", 1)):
@@ -154,7 +154,7 @@ def test_msg_2_messages_are_ordered_by_priority_then_age(cluster: Cluster) -> No
     assert drain(client, handle) == [b"2", b"4", b"5", b"1", b"3"]
 
 
-def test_d_msg_4_msg_3_closed_queue_is_kept_for_retention(cluster: Cluster) -> None:
+def test_d_msg_4_msg_3_closed_queue_is_kept_for_retention(cluster: ReplicaPair) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     one.ask(Close(queue(one)))
     closed = cluster.now
@@ -169,7 +169,7 @@ def test_d_msg_4_msg_3_closed_queue_is_kept_for_retention(cluster: Cluster) -> N
     assert two.ask(OpenQueue(b"x")) == CsError.NOT_EXIST
 
 
-def test_persistent_queue_stays_until_unlinked(cluster: Cluster) -> None:
+def test_persistent_queue_stays_until_unlinked(cluster: ReplicaPair) -> None:
     client = cluster.connect()
     client.ask(Close(queue(client, attributes=PERSISTENT)))
     client.ask(Send(b"x", b"old"))
@@ -191,7 +191,7 @@ def distribute(
 
 
 def test_d_msg_3_msg_4_round_robin_skips_removed_queues(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     one.ask(CreateGroup(b"g"))
@@ -213,7 +213,7 @@ def test_d_msg_3_msg_4_round_robin_skips_removed_queues(
     assert one.ask(Send(b"g")) == CsError.QUEUE_NOT_AVAILABLE
 
 
-def test_msg_5_local_round_robin_prefers_local_readers(cluster: Cluster) -> None:
+def test_msg_5_local_round_robin_prefers_local_readers(cluster: ReplicaPair) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     one.ask(CreateGroup(b"g", GroupPolicy.LOCAL_ROUND_ROBIN))
     local, remote = queue(one, b"a"), queue(two, b"b")
@@ -227,7 +227,7 @@ def test_msg_5_local_round_robin_prefers_local_readers(cluster: Cluster) -> None
 
 
 def test_best_queue_policy_selects_emptiest_local_queue(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     client = cluster.connect()
     client.ask(CreateGroup(b"g", GroupPolicy.LOCAL_BEST_QUEUE))
@@ -238,7 +238,7 @@ def test_best_queue_policy_selects_emptiest_local_queue(
     assert distribute(client, readers, 3) == Counter({b"a": 1, b"b": 3})
 
 
-def test_msg_6_broadcast_skips_full_queues(cluster: Cluster) -> None:
+def test_msg_6_broadcast_skips_full_queues(cluster: ReplicaPair) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     one.ask(CreateGroup(b"g", GroupPolicy.BROADCAST))
     full, free = queue(one, b"a"), queue(two, b"b")
@@ -252,7 +252,7 @@ def test_msg_6_broadcast_skips_full_queues(cluster: Cluster) -> None:
 
 
 def test_d_msg_6_d_msg_8_msg_7_call_gets_at_most_one_reply(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     one, two, other = cluster.connect(1, pid=7), cluster.connect(2), cluster.connect(2)
     handle = queue(two, flags=CREATE | CALLBACK)
@@ -284,7 +284,7 @@ def test_d_msg_6_d_msg_8_msg_7_call_gets_at_most_one_reply(
 
 
 def test_call_fails_as_soon_as_reply_is_impossible(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     handle = queue(two, attributes=PERSISTENT)
@@ -308,7 +308,7 @@ def test_call_fails_as_soon_as_reply_is_impossible(
 def test_unacknowledged_replies_count_against_quota() -> None:
     limits = list(LIMITS)
     limits[Quota.RESPONSES] = Limit(300, 9_000)
-    cluster = Cluster(Settings(limits=tuple(limits)))
+    cluster = ReplicaPair(Settings(limits=tuple(limits)))
     server, caller = cluster.connect(), cluster.connect(uid=1002)
     handle = queue(server, policy=EVERYBODY_SENDS)
     calls = [caller.send(Send(b"x", reply_bytes_max=100, expect=EVERYBODY)) for _ in range(5)]
@@ -328,7 +328,7 @@ class UniterableDict(dict[Any, Any]):
 
 
 def test_disconnect_does_not_scan_all_pending_calls() -> None:
-    cluster = Cluster()
+    cluster = ReplicaPair()
     server, caller, other = (cluster.connect() for _ in range(3))
     handle = queue(server)
     for client in (caller, other):
@@ -345,7 +345,7 @@ def test_disconnect_does_not_scan_all_pending_calls() -> None:
     assert not cluster.states[0].faults
 
 
-def test_msg_8_cancelled_get_is_interrupted(cluster: Cluster) -> None:
+def test_msg_8_cancelled_get_is_interrupted(cluster: ReplicaPair) -> None:
     client = cluster.connect()
     handle = queue(client)
     waits = [client.send(Get(handle)) for _ in range(3)]
@@ -355,7 +355,7 @@ def test_msg_8_cancelled_get_is_interrupted(cluster: Cluster) -> None:
     assert client.ask(CancelGets(handle)) == CsError.NOT_EXIST
 
 
-def test_pending_get_receives_message_or_times_out(cluster: Cluster) -> None:
+def test_pending_get_receives_message_or_times_out(cluster: ReplicaPair) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     handle = queue(one, flags=CREATE | CALLBACK)
     waits = [one.send(Get(handle, timeout=SECOND)) for _ in range(3)]
@@ -371,7 +371,7 @@ def test_pending_get_receives_message_or_times_out(cluster: Cluster) -> None:
 
 
 def test_d_msg_9_msg_9_oversized_message_stays_queued(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     client = cluster.connect()
     handle = queue(client)
@@ -384,7 +384,7 @@ def test_d_msg_9_msg_9_oversized_message_stays_queued(
 
 
 def test_d_msg_11_msg_10_messages_survive_membership_changes(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     handle = queue(two, attributes=QueueAttributes((1000,) * 4))
@@ -398,7 +398,7 @@ def test_d_msg_11_msg_10_messages_survive_membership_changes(
     assert received + drain(two, handle) == [b"%d" % number for number in range(100)]
 
 
-def test_d_msg_7_msg_11_group_changes_reach_every_tracker(cluster: Cluster) -> None:
+def test_d_msg_7_msg_11_group_changes_reach_every_tracker(cluster: ReplicaPair) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     for name in (b"a", b"b"):
         queue(one, name)
@@ -425,14 +425,14 @@ def test_d_msg_7_msg_11_group_changes_reach_every_tracker(cluster: Cluster) -> N
 
 
 def test_d_msg_1_msg_12_call_to_missing_queue_fails(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     client = cluster.connect()
     assert client.response(client.send(Send(b"x", reply_bytes_max=5))) == CsError.NOT_EXIST
     assert cluster.states[0].context.connections[client.ident].pending == {}
 
 
-def test_d_msg_5_foreign_queue_is_inaccessible(cluster: Cluster) -> None:
+def test_d_msg_5_foreign_queue_is_inaccessible(cluster: ReplicaPair) -> None:
     one, two, bob = cluster.connect(), cluster.connect(), cluster.connect(uid=1002)
     handle = queue(one)
     for request in (
@@ -452,7 +452,7 @@ def test_d_msg_5_foreign_queue_is_inaccessible(cluster: Cluster) -> None:
     assert bob.ask(Send(b"g")) == CsError.ACCESS
 
 
-def test_d_msg_10_unlink_frees_queue_name_immediately(cluster: Cluster) -> None:
+def test_d_msg_10_unlink_frees_queue_name_immediately(cluster: ReplicaPair) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     old = queue(one)
     one.ask(Send(b"x", b"old"))
@@ -465,7 +465,7 @@ def test_d_msg_10_unlink_frees_queue_name_immediately(cluster: Cluster) -> None:
     assert len(cluster.states[0].collections[Kind.QUEUE].objects) == 1
 
 
-def test_send_is_refused_if_reader_is_unexpected(cluster: Cluster) -> None:
+def test_send_is_refused_if_reader_is_unexpected(cluster: ReplicaPair) -> None:
     ann, bob, root = cluster.connect(), cluster.connect(uid=1002), cluster.connect(uid=0)
     everybody = Entry(ALL_RIGHTS, is_owner=True), Entry(Right.OPEN | 24, everybody=True)
     ann.ask(Close(queue(ann, policy=everybody, attributes=PERSISTENT)))
@@ -476,7 +476,7 @@ def test_send_is_refused_if_reader_is_unexpected(cluster: Cluster) -> None:
     assert root.ask(Send(b"x", expect=EVERYBODY)) == Done(1)
 
 
-def test_reader_is_notified_of_watermarks(cluster: Cluster) -> None:
+def test_reader_is_notified_of_watermarks(cluster: ReplicaPair) -> None:
     client = cluster.connect()
     handle = queue(client)
     client.ask(SetThresholds(handle, (80,) * 4, (20,) * 4))
@@ -491,7 +491,7 @@ def test_reader_is_notified_of_watermarks(cluster: Cluster) -> None:
 def test_flooding_user_does_not_block_other_senders() -> None:
     limits = list(LIMITS)
     limits[Quota.MESSAGES] = Limit(3, 10)
-    cluster = Cluster(Settings(limits=tuple(limits)))
+    cluster = ReplicaPair(Settings(limits=tuple(limits)))
     ann, bob = cluster.connect(), cluster.connect(uid=1002)
     handle = queue(ann, policy=EVERYBODY_SENDS)
     queue(bob, b"own")

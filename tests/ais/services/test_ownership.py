@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Any
 
-from tests.ais.services.cluster import Client, Cluster
+from tests.ais.services.cluster import Client, ReplicaPair
 from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
@@ -79,7 +79,7 @@ def create(client: Client, request: Any) -> bytes:
 
 @in_one_test("opener", OPENERS)
 def test_squatted_name_is_refused_unless_its_owner_is_expected(opener: Opener) -> None:
-    cluster = Cluster()
+    cluster = ReplicaPair()
     create(cluster.connect(uid=1002), opener(policy=PUBLIC))
     for victim in (cluster.connect(), cluster.connect(uid=0), cluster.connect(uid=1002, gid=7)):
         for more in ({}, {"policy": PUBLIC}, {"policy": SAME_CREDENTIALS}, {"expect": ANN}):
@@ -88,7 +88,7 @@ def test_squatted_name_is_refused_unless_its_owner_is_expected(opener: Opener) -
     cluster.check()
 
 
-def test_every_use_of_a_name_checks_the_owner(cluster: Cluster) -> None:
+def test_every_use_of_a_name_checks_the_owner(cluster: ReplicaPair) -> None:
     ann, mallory = cluster.connect(), cluster.connect(uid=1002)
     mallory.open(queue(b"q", policy=PUBLIC))
     mallory.ask(CreateGroup(b"g", policy=PUBLIC))
@@ -110,7 +110,7 @@ def test_every_use_of_a_name_checks_the_owner(cluster: Cluster) -> None:
         assert not isinstance(ann.ask(request._replace(expect=EVERYBODY)), CsError), request
 
 
-def test_broadcast_skips_queues_of_unaccepted_owners(cluster: Cluster) -> None:
+def test_broadcast_skips_queues_of_unaccepted_owners(cluster: ReplicaPair) -> None:
     ann, mallory = cluster.connect(), cluster.connect(uid=1002)
     ann.ask(CreateGroup(b"g", GroupPolicy.BROADCAST, PUBLIC))
     ann.open(queue(b"own"))
@@ -121,7 +121,7 @@ def test_broadcast_skips_queues_of_unaccepted_owners(cluster: Cluster) -> None:
     assert mallory.ask(Get(tap, timeout=0)) == CsError.TIMEOUT
 
 
-def test_sending_to_a_group_needs_permission_on_the_group(cluster: Cluster) -> None:
+def test_sending_to_a_group_needs_permission_on_the_group(cluster: ReplicaPair) -> None:
     ann, bob = cluster.connect(), cluster.connect(uid=1002)
     ann.open(queue(policy=EVERYBODY_SENDS))
     ann.ask(CreateGroup(b"g"))
@@ -149,12 +149,12 @@ def test_reserved_name_vouches_for_its_owner(name: bytes, uid: int, is_accepted:
         Namespace(b"staff/open/", (Entry(0, uid=7, denies=True), *EVERYBODY)),
         Namespace(b"node/", (Entry(0, node=1),)),
     )
-    cluster = Cluster(Settings(namespaces))
+    cluster = ReplicaPair(Settings(namespaces))
     cluster.connect(uid=uid).open(checkpoint(name, policy=PUBLIC))
     assert isinstance(cluster.connect().ask(checkpoint(name)), Opened) == is_accepted
 
 
-def test_new_namespace_does_not_vouch_for_an_earlier_squatter(cluster: Cluster) -> None:
+def test_new_namespace_does_not_vouch_for_an_earlier_squatter(cluster: ReplicaPair) -> None:
     cluster.connect(uid=1002).open(checkpoint(policy=PUBLIC))
     for state in cluster.states:
         state.context.settings = Settings((Namespace(b"x", ANN),))
@@ -163,12 +163,12 @@ def test_new_namespace_does_not_vouch_for_an_earlier_squatter(cluster: Cluster) 
 
 @in_one_test("opener", OPENERS)
 def test_object_is_not_created_for_a_caller_that_expects_another_owner(opener: Opener) -> None:
-    assert Cluster().connect().ask(opener(expect=MALLORY)) == CsError.NOT_EXIST
+    assert ReplicaPair().connect().ask(opener(expect=MALLORY)) == CsError.NOT_EXIST
 
 
 @in_one_test("opener", OPENERS)
 def test_stated_policy_must_equal_that_of_the_object(opener: Opener) -> None:
-    ann = Cluster().connect()
+    ann = ReplicaPair().connect()
     create(ann, opener(policy=PUBLIC))
     assert ann.ask(opener(policy=SAME_CREDENTIALS)) == CsError.EXIST
     create(ann, opener(policy=PUBLIC))
@@ -186,7 +186,7 @@ def test_stated_policy_must_equal_that_of_the_object(opener: Opener) -> None:
     ],
 )
 def test_policy_entry_without_effect_is_rejected(entry: Entry) -> None:
-    ann, policy = Cluster().connect(), (entry, *PUBLIC)
+    ann, policy = ReplicaPair().connect(), (entry, *PUBLIC)
     ann.open(checkpoint())
     for request in (
         checkpoint(b"y", policy=policy),
@@ -197,7 +197,7 @@ def test_policy_entry_without_effect_is_rejected(entry: Entry) -> None:
 
 
 def test_policy_change_closes_handles_of_other_users_that_stated_the_policy(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     ann, bob = cluster.connect(), cluster.connect(uid=1002)
     policy = (*SAME_CREDENTIALS, Entry(7, uid=1002))
@@ -215,10 +215,10 @@ def test_policy_change_closes_handles_of_other_users_that_stated_the_policy(
 
 @in_one_test("opener", OPENERS)
 def test_reattaching_neither_creates_nor_finds_another_object(opener: Opener) -> None:
-    ann = Cluster().connect()
+    ann = ReplicaPair().connect()
     reattach = opener(incarnation=create(ann, opener()))
     ann.open(reattach)
-    restarted = Cluster()
+    restarted = ReplicaPair()
     restarted.wait(1)
     ann = restarted.connect()
     assert ann.ask(reattach) == CsError.BAD_HANDLE
@@ -226,7 +226,7 @@ def test_reattaching_neither_creates_nor_finds_another_object(opener: Opener) ->
     assert ann.ask(reattach) == CsError.BAD_HANDLE
 
 
-def test_tracker_does_not_reattach_to_a_new_group(cluster: Cluster) -> None:
+def test_tracker_does_not_reattach_to_a_new_group(cluster: ReplicaPair) -> None:
     ann = cluster.connect()
     ann.ask(CreateGroup(b"g"))
     reattach = TrackGroup(b"g", 2, incarnation=ann.ask(TrackGroup(b"g", 2)).incarnation)
@@ -239,7 +239,7 @@ def test_tracker_does_not_reattach_to_a_new_group(cluster: Cluster) -> None:
 def test_late_reply_does_not_reach_a_new_caller_after_the_state_was_lost() -> None:
     message_ids = []
     for token_base in (1_000_000, 2_000_000):
-        cluster = Cluster()
+        cluster = ReplicaPair()
         for state in cluster.states:
             state.start_view(state.daemons, token_base=token_base)
         server = cluster.connect()
@@ -249,28 +249,28 @@ def test_late_reply_does_not_reach_a_new_caller_after_the_state_was_lost() -> No
     assert [server.ask(Reply(ident)) for ident in message_ids] == [CsError.NOT_EXIST, Done()]
 
 
-def test_message_carries_supplementary_groups(cluster: Cluster) -> None:
+def test_message_carries_supplementary_groups(cluster: ReplicaPair) -> None:
     server = cluster.connect()
     handle = server.open(queue(policy=EVERYBODY_SENDS))
     cluster.connect(uid=1002, groups=(5, 6)).ask(Send(b"x", expect=ANN))
     assert server.ask(Get(handle)).sender.groups == (5, 6)
 
 
-def test_reader_of_a_foreign_queue_needs_manage_to_set_retention(cluster: Cluster) -> None:
+def test_reader_of_a_foreign_queue_needs_manage_to_set_retention(cluster: ReplicaPair) -> None:
     ann, bob = cluster.connect(), cluster.connect(uid=1002)
     readers = (Entry(Right.OPEN | Right.RECEIVE, everybody=True),)
     create(ann, OpenQueue(b"x", 1, QueueAttributes((1,) * 4, retention=SECOND), readers))
     assert bob.ask(SetQueueRetention(bob.open(OpenQueue(b"x", expect=ANN)), END)) == CsError.ACCESS
 
 
-def test_refusal_names_the_owner_only_to_callers_with_status(cluster: Cluster) -> None:
+def test_refusal_names_the_owner_only_to_callers_with_status(cluster: ReplicaPair) -> None:
     ann, mallory = cluster.connect(), cluster.connect(uid=1002)
     for name, policy, is_named in ((b"a", PUBLIC, True), (b"b", EVERYBODY_SENDS, False)):
         mallory.open(queue(name, policy=policy))
         assert (b"1002" in ann.responses[ann.send(Send(name))].reason) == is_named
 
 
-def test_deny_entry_that_comes_too_late_is_rejected(cluster: Cluster) -> None:
+def test_deny_entry_that_comes_too_late_is_rejected(cluster: ReplicaPair) -> None:
     ann, deny = cluster.connect(), Entry(ALL_RIGHTS, uid=1002, denies=True)
     staff, nobody = Entry(Right.SEND, gid=50), Entry(ALL_RIGHTS, everybody=True, denies=True)
     for policy in ((*EVERYBODY_SENDS, deny), (staff, deny), (*PUBLIC, deny, staff)):
@@ -287,7 +287,7 @@ def test_namespace_is_not_open_to_the_same_uid_in_another_realm() -> None:
 
 @in_one_test("departure", ["none", "exit", "node"])
 def test_root_can_reclaim_the_name_of_a_lock(departure: str) -> None:
-    cluster = Cluster()
+    cluster = ReplicaPair()
     root, ann, mallory = cluster.connect(uid=0), cluster.connect(), cluster.connect(2, uid=1002)
     mallory.ask(Lock(mallory.open(resource(policy=PUBLIC)), LockMode.EXCLUSIVE, LockFlag.ORPHAN))
     waiting = ann.send(Lock(ann.open(resource(expect=MALLORY)), LockMode.EXCLUSIVE))

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from tests.ais.services.cluster import Cluster
+from tests.ais.services.cluster import ReplicaPair
 from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
 from unisono._base.limits import AIS_GROUPS_MAX
@@ -134,7 +134,7 @@ def opened(name: bytes = b"x", **more: Any) -> OpenCheckpoint:
 
 
 def test_foreign_object_access_is_denied_and_audited(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     ann, bob = cluster.connect(1), cluster.connect(2, uid=1002)
     ann.open(opened())
@@ -148,7 +148,7 @@ def test_foreign_object_access_is_denied_and_audited(
 
 def test_hidden_object_looks_nonexistent() -> None:
     hidden = Namespace(b"h", (Entry(0, everybody=True),), is_hidden=True)
-    cluster = Cluster(Settings((hidden,)))
+    cluster = ReplicaPair(Settings((hidden,)))
     ann, bob = cluster.connect(), cluster.connect(uid=1002)
     ann.open(opened(b"h1"))
     assert bob.ask(OpenCheckpoint(b"h1", 1)) == bob.ask(OpenCheckpoint(b"h2", 1))
@@ -158,7 +158,7 @@ def test_hidden_object_looks_nonexistent() -> None:
 
 def test_hidden_objects_are_indistinguishable_in_every_request() -> None:
     hidden = Namespace(b"h", (Entry(0, uid=1001),), is_hidden=True)
-    cluster = Cluster(Settings((hidden,)))
+    cluster = ReplicaPair(Settings((hidden,)))
     ann, bob = cluster.connect(), cluster.connect(uid=1002)
     queue = QueueAttributes((9,) * 4)
     for request in (
@@ -192,7 +192,7 @@ def test_hidden_objects_are_indistinguishable_in_every_request() -> None:
     cluster.check()
 
 
-def test_narrowed_policy_closes_handles(cluster: Cluster) -> None:
+def test_narrowed_policy_closes_handles(cluster: ReplicaPair) -> None:
     ann, bob = cluster.connect(), cluster.connect(uid=1002)
     ann.open(opened(policy=(Entry(ALL_RIGHTS, everybody=True),)))
     handle = bob.open(opened(expect=(Entry(0, uid=1001),)))
@@ -207,7 +207,7 @@ def test_narrowed_policy_closes_handles(cluster: Cluster) -> None:
     assert verdict == AccessDecision(False, b"no entry of the policy grants READ")
 
 
-def test_root_as_admin_can_unlink_but_not_read(cluster: Cluster) -> None:
+def test_root_as_admin_can_unlink_but_not_read(cluster: ReplicaPair) -> None:
     ann, root = cluster.connect(), cluster.connect(uid=0)
     ann.open(opened())
     assert root.ask(OpenCheckpoint(b"x", 1)) == CsError.ACCESS
@@ -218,7 +218,7 @@ def test_root_as_admin_can_unlink_but_not_read(cluster: Cluster) -> None:
 
 
 def test_permissive_mode_only_audits_denials() -> None:
-    cluster = Cluster(Settings(is_permissive=True))
+    cluster = ReplicaPair(Settings(is_permissive=True))
     ann, bob = cluster.connect(), cluster.connect(uid=1002)
     ann.open(opened())
     handle = bob.open(opened(expect=(Entry(0, uid=1001),)))
@@ -234,7 +234,7 @@ def test_quota_affects_only_its_user() -> None:
     limits = list(LIMITS)
     limits[Quota.OBJECTS] = Limit(2, 3)
     limits[Quota.BYTES] = Limit(500, 2000)
-    cluster = Cluster(Settings(limits=tuple(limits)))
+    cluster = ReplicaPair(Settings(limits=tuple(limits)))
     ann, bob = cluster.connect(), cluster.connect(uid=1002)
     big = ATTRIBUTES._replace(size=400, section_bytes_max=400)
     first = ann.open(opened(b"1"))
@@ -254,7 +254,7 @@ def test_quota_affects_only_its_user() -> None:
 
 
 @pytest.mark.parametrize("name", [b"", b"x" * 257, b"a\0b"])
-def test_invalid_name_is_rejected(cluster: Cluster, name: bytes) -> None:
+def test_invalid_name_is_rejected(cluster: ReplicaPair, name: bytes) -> None:
     assert cluster.connect().ask(opened(name)) == CsError.INVALID_PARAM
 
 
@@ -267,7 +267,7 @@ def test_invalid_name_is_rejected(cluster: Cluster, name: bytes) -> None:
     ids=["many", "long"],
 )
 def test_oversized_entry_lists_are_rejected_in_every_request(
-    cluster: Cluster, entries: Policy
+    cluster: ReplicaPair, entries: Policy
 ) -> None:
     ann = cluster.connect()
     channel = ann.open(OpenChannel(b"x", 7))
@@ -282,7 +282,7 @@ def test_oversized_entry_lists_are_rejected_in_every_request(
         assert ann.ask(request) == CsError.INVALID_PARAM, request
 
 
-def test_access_check_with_too_many_groups_is_rejected(cluster: Cluster) -> None:
+def test_access_check_with_too_many_groups_is_rejected(cluster: ReplicaPair) -> None:
     ann = cluster.connect()
     ann.open(opened(b"x"))
     principal = ann.principal._replace(groups=tuple(range(2 * AIS_GROUPS_MAX + 1)))

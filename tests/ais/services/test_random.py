@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.ais.services.cluster import Client, Cluster
+from tests.ais.services.cluster import Client, ReplicaPair
 from tests.ais.services.samples import sample
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
@@ -164,7 +164,7 @@ def check_limits(state: State) -> None:
 @pytest.mark.parametrize("seed", [0])
 def test_random_requests_keep_replicas_equal_and_match_dry_run(seed: int) -> None:
     random = Random(seed)
-    cluster = Cluster(Settings(limits=SMALL_LIMITS))
+    cluster = ReplicaPair(Settings(limits=SMALL_LIMITS))
     clients: list[Client] = []
     known: dict[Client, RequestGenerator] = {}
     for _ in range(1_000):

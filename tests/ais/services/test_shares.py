@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.ais.services.cluster import Client, Cluster
+from tests.ais.services.cluster import Client, ReplicaPair
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
 from unisono.ais.limits import AIS_SUBSCRIPTIONS_PER_HANDLE_MAX, AIS_TURN_LENGTH
@@ -55,10 +55,10 @@ PUBLIC = (Entry(ALL_RIGHTS, everybody=True),)
 TABLE = CheckpointAttributes(1, 1_600, END, 16, 1_600, 8)
 
 
-def limited(quota: Quota, per_user: int, total: int) -> Cluster:
+def limited(quota: Quota, per_user: int, total: int) -> ReplicaPair:
     limits = list(LIMITS)
     limits[quota] = Limit(per_user, total)
-    return Cluster(Settings(limits=tuple(limits)))
+    return ReplicaPair(Settings(limits=tuple(limits)))
 
 
 def repeat(client: Client, request: Callable[[int], Any]) -> int:
@@ -83,13 +83,13 @@ def table(client: Client, name: bytes = b"x") -> int:
     return client.open(OpenCheckpoint(name, 7, TABLE, PUBLIC, EVERYBODY))
 
 
-def test_owner_can_fill_its_queue(cluster: Cluster) -> None:
+def test_owner_can_fill_its_queue(cluster: ReplicaPair) -> None:
     owner = cluster.connect()
     public_queue(owner)
     assert fill(owner) == 1_600
 
 
-def test_lone_guest_gets_three_quarters_of_a_queue(cluster: Cluster) -> None:
+def test_lone_guest_gets_three_quarters_of_a_queue(cluster: ReplicaPair) -> None:
     owner, guest = cluster.connect(), cluster.connect(uid=1002)
     handle = public_queue(owner)
     assert guest.ask(message(1_201)) == CsError.TOO_BIG
@@ -100,7 +100,7 @@ def test_lone_guest_gets_three_quarters_of_a_queue(cluster: Cluster) -> None:
     assert fill(guest) == 100
 
 
-def test_flooding_guests_leave_room_for_each_other_and_the_owner(cluster: Cluster) -> None:
+def test_flooding_guests_leave_room_for_each_other_and_the_owner(cluster: ReplicaPair) -> None:
     owner = cluster.connect()
     public_queue(owner)
     taken = [fill(cluster.connect(uid=uid)) for uid in range(2_000, 2_012)]
@@ -119,7 +119,7 @@ def test_unread_queues_of_other_users_cannot_exhaust_a_senders_quota() -> None:
     cluster.check()
 
 
-def test_guest_gets_a_share_of_the_sections(cluster: Cluster) -> None:
+def test_guest_gets_a_share_of_the_sections(cluster: ReplicaPair) -> None:
     owner, guest, other = (cluster.connect(uid=uid) for uid in (1001, 1002, 1003))
     own, handle = table(owner), table(guest)
     assert repeat(guest, lambda n: CreateSection(handle, b"%d" % n)) == 12
@@ -131,7 +131,7 @@ def test_guest_gets_a_share_of_the_sections(cluster: Cluster) -> None:
     assert repeat(owner, lambda _: CreateSection(own, b"")) == 3
 
 
-def test_guest_gets_a_share_of_the_bytes_however_it_writes(cluster: Cluster) -> None:
+def test_guest_gets_a_share_of_the_bytes_however_it_writes(cluster: ReplicaPair) -> None:
     owner, guest = cluster.connect(), cluster.connect(uid=1002)
     own, handle = table(owner), table(guest)
     owner.ask(CreateSection(own, b"s"))
@@ -188,7 +188,7 @@ def test_flood_does_not_displace_another_publishers_events() -> None:
 
 
 def test_lost_connections_of_one_user_do_not_displace_those_of_another(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: ReplicaPair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(state, "AIS_LOST_CONNECTIONS_MAX", 3)
     cluster.connect(1)
@@ -200,7 +200,7 @@ def test_lost_connections_of_one_user_do_not_displace_those_of_another(
 
 @pytest.mark.parametrize("priority", [0, 3])
 def test_flooding_users_cannot_keep_a_message_from_the_reader(
-    cluster: Cluster, priority: int
+    cluster: ReplicaPair, priority: int
 ) -> None:
     owner, victim, *flooders = (cluster.connect(uid=uid) for uid in range(1001, 1005))
     handle = public_queue(owner)
@@ -216,7 +216,7 @@ def test_flooding_users_cannot_keep_a_message_from_the_reader(
     assert owner.ask(Get(handle, timeout=0)) == CsError.TIMEOUT
 
 
-def test_turns_preserve_the_order_of_one_users_messages(cluster: Cluster) -> None:
+def test_turns_preserve_the_order_of_one_users_messages(cluster: ReplicaPair) -> None:
     owner = cluster.connect()
     handle = public_queue(owner)
     sent = [(number % 4, b"%02d" % number) for number in range(3 * AIS_TURN_LENGTH)]
@@ -254,7 +254,7 @@ def test_flooded_client_leaves_room_for_the_events_of_its_users_other_clients(
     assert healthy.take() == delivery(1001, 3)
 
 
-def test_retained_event_of_another_user_cannot_block_subscriptions(cluster: Cluster) -> None:
+def test_retained_event_of_another_user_cannot_block_subscriptions(cluster: ReplicaPair) -> None:
     owner, guest = cluster.connect(), cluster.connect(uid=1002)
     own, handle = (each.open(OpenChannel(b"x", 7, PUBLIC, EVERYBODY)) for each in (owner, guest))
     guest.ask(Publish(handle, (b"p",), retention=1_000 * SECOND))

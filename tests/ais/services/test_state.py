@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from tests.ais.services.cluster import START_TIME, Cluster, daemons_on, load_snapshot, restored
+from tests.ais.services.cluster import START_TIME, ReplicaPair, daemons_on, load_snapshot, restored
 from tests.ais.services.rules import RULES
 from unisono._base.errors import CsError, WireError
 from unisono._base.ids import SECOND
@@ -121,7 +121,7 @@ def test_duplicate_run_is_executed_once(state: State) -> None:
 
 
 def test_dist_4_outcome_is_available_after_daemon_restart(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     client, other = cluster.connect(process=7), cluster.connect(2, process=7)
     handle = client.open(OpenCheckpoint(b"x", 7, ATTRIBUTES._replace(retention=END)))
@@ -148,7 +148,7 @@ def test_dist_4_outcome_is_available_after_daemon_restart(
 
 
 def test_oldest_lost_connections_are_discarded(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: ReplicaPair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(state_module, "AIS_LOST_CONNECTIONS_MAX", 2)
     clients = [cluster.connect(process=number) for number in range(4)]
@@ -211,7 +211,7 @@ def test_dist_5_corrupt_snapshot_leaves_state_unchanged(state: State) -> None:
 
 
 def test_dist_6_ckpt_14_partitioned_clients_lose_their_connections(
-    cluster: Cluster,
+    cluster: ReplicaPair,
 ) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     one.open(OpenCheckpoint(b"x", 7, ATTRIBUTES))
@@ -227,7 +227,7 @@ def test_dist_6_ckpt_14_partitioned_clients_lose_their_connections(
     assert old.digests() == cluster.states[0].digests()
 
 
-def test_dist_7_departed_nodes_resources_are_released_atomically(cluster: Cluster) -> None:
+def test_dist_7_departed_nodes_resources_are_released_atomically(cluster: ReplicaPair) -> None:
     one, two = cluster.connect(1), cluster.connect(2)
     resource = two.open(OpenResource(b"x", True))
     two.ask(Lock(resource, LockMode.EXCLUSIVE))
@@ -291,7 +291,7 @@ def test_older_settings_are_ignored(state: State) -> None:
     assert (state.context.settings.version, state.rejected) == (2, 1)
 
 
-def test_dist_8_deadlines_survive_state_transfer(cluster: Cluster) -> None:
+def test_dist_8_deadlines_survive_state_transfer(cluster: ReplicaPair) -> None:
     client = cluster.connect()
     handle = client.open(OpenCheckpoint(b"x", 7, ATTRIBUTES))
     for seconds in (3, 1, 2):
@@ -394,7 +394,7 @@ def test_internal_error_is_reported_and_contained(
     assert "ZeroDivisionError" in state.faults[0]
 
 
-def test_unmapped_user_cannot_create_objects(cluster: Cluster) -> None:
+def test_unmapped_user_cannot_create_objects(cluster: ReplicaPair) -> None:
     client = cluster.connect(flags=CredentialFlag.UNMAPPED)
     assert client.ask(OpenCheckpoint(b"x", 7, ATTRIBUTES)) == CsError.ACCESS
 

@@ -20,7 +20,7 @@ from unisono.engine.daemon.host_monitor import (
 DEVICE = "/dev/watchdog"
 
 
-class Host:
+class FakeDriver:
     """A driver for the monitor, with resource values set by the test."""
 
     def __init__(self, **settings: Any) -> None:
@@ -58,7 +58,7 @@ class Host:
 
 
 def test_watchdog_is_armed_on_first_join_only() -> None:
-    host = Host(device=DEVICE)
+    host = FakeDriver(device=DEVICE)
     assert host.run(60) == []
     host.monitor.submit(Joined(), host.now)
     assert host.run(9) == [Arm(6), Feed(), Feed(), Feed()]
@@ -68,7 +68,7 @@ def test_watchdog_is_armed_on_first_join_only() -> None:
 
 
 def test_monitor_is_idle_without_watchdog_or_limits() -> None:
-    host = Host()
+    host = FakeDriver()
     host.monitor.submit(Joined(), host.now)
     assert host.run(60) == []
     assert host.monitor.deadline() is None
@@ -79,7 +79,7 @@ def test_monitor_is_idle_without_watchdog_or_limits() -> None:
 def test_failed_resource_stops_feeding_only_with_watchdog_recovery(
     recovery: str,
 ) -> None:
-    host = Host(device=DEVICE, memory_max_percent=90, memory_recovery=recovery)
+    host = FakeDriver(device=DEVICE, memory_max_percent=90, memory_recovery=recovery)
     host.monitor.submit(Joined(), host.now)
     host.run(10)
     assert host.state("memory_used") == "running"
@@ -95,7 +95,7 @@ def test_failed_resource_stops_feeding_only_with_watchdog_recovery(
 
 
 def test_cmap_keys_show_the_last_measurement() -> None:
-    host = Host(load_max=12.5)
+    host = FakeDriver(load_max=12.5)
     host.values["load_15min"] = 12.75
     (log,) = host.run(0)
     assert isinstance(log, Log)

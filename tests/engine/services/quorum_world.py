@@ -1,7 +1,7 @@
 """A model of a cluster that consists only of its votes.
 
-`World` holds one `QuorumState` per node and the current rings. `explore` enumerates the worlds that
-are reachable through partitions, merges and restarts.
+`QuorumModel` holds one `QuorumState` per node and the current rings. `explore` enumerates the
+worlds that are reachable through partitions, merges and restarts.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -17,7 +17,7 @@ from unisono.engine.config.settings import (
 from unisono.engine.services.votes import QuorumState, Voter
 
 Ring = frozenset[NodeId]
-Event = Callable[["World"], "World"]
+Event = Callable[["QuorumModel"], "QuorumModel"]
 
 
 def settings(votes: Collection[int], options: QuorumSettings) -> Settings:
@@ -28,7 +28,7 @@ def settings(votes: Collection[int], options: QuorumSettings) -> Settings:
     return Settings(NodeId(1), nodes, TransportSettings(UDPU, ""), quorum=options)
 
 
-class World:
+class QuorumModel:
     """The quorum state of all nodes. Each event returns a new world."""
 
     def __init__(self, common: Settings) -> None:
@@ -37,15 +37,15 @@ class World:
         self.rings: tuple[Ring, ...] = ()
 
     @classmethod
-    def started(cls, common: Settings) -> "World":
+    def started(cls, common: Settings) -> "QuorumModel":
         """Return a world in which every node has started on its own ring."""
         world = cls(common)
         nodes = [node.node_id for node in common.nodes]
         world.states = {node: QuorumState(node, common) for node in nodes}
         return world.with_rings([frozenset((node,)) for node in nodes])
 
-    def clone(self) -> "World":
-        world = World(self.common)
+    def clone(self) -> "QuorumModel":
+        world = QuorumModel(self.common)
         world.rings = self.rings
         for node, state in self.states.items():
             # Copied by hand, because `copy.copy` would dominate the running time.
@@ -61,7 +61,7 @@ class World:
 
     # -- events ------------------------------------------------------------------------------------
 
-    def with_rings(self, rings: Iterable[Ring], *, evaluated: bool = True) -> "World":
+    def with_rings(self, rings: Iterable[Ring], *, evaluated: bool = True) -> "QuorumModel":
         """Form new rings. Unless `evaluated`, they break before all votes are collected."""
         world = self.clone()
         rings = tuple(rings)
@@ -77,7 +77,7 @@ class World:
         world.rings = rings
         return world
 
-    def restarted(self, node: NodeId) -> "World":
+    def restarted(self, node: NodeId) -> "QuorumModel":
         """Restart a node on its own ring."""
         world = self.clone()
         world.states[node] = QuorumState(node, self.common)
@@ -86,7 +86,7 @@ class World:
         world.rings = tuple(others)
         return world.with_rings([lone, *others])
 
-    def expired(self, nodes: Collection[NodeId]) -> "World":
+    def expired(self, nodes: Collection[NodeId]) -> "QuorumModel":
         """End the last_man_standing window on the given nodes."""
         world = self.clone()
         for node in nodes:
@@ -136,8 +136,8 @@ def partitions(nodes: Collection[NodeId]) -> Iterator[tuple[Ring, ...]]:
 
 
 def explore(
-    start: World, events: Callable[[World], Iterable[World]], limit: int
-) -> Iterator[World]:
+    start: QuorumModel, events: Callable[[QuorumModel], Iterable[QuorumModel]], limit: int
+) -> Iterator[QuorumModel]:
     """Yield the reachable worlds breadth-first, stopping the search after `limit` states."""
     seen = {start.key()}
     waiting = [start]

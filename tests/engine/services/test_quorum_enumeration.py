@@ -12,7 +12,7 @@ from random import Random
 
 import pytest
 
-from tests.engine.services.quorum_world import Ring, World, explore, partitions, settings
+from tests.engine.services.quorum_world import QuorumModel, Ring, explore, partitions, settings
 from tests.support.cases import examples
 from unisono._base.ids import NodeId
 from unisono.engine.config.settings import QuorumSettings
@@ -82,7 +82,7 @@ def subsets(nodes: Iterable[NodeId]) -> Iterator[Ring]:
 
 def check_cuts(nodes: int, config: QuorumSettings) -> None:
     """Partition the cluster, let timers expire, then partition the quorate side again."""
-    world = World.started(settings([1] * nodes, config))
+    world = QuorumModel.started(settings([1] * nodes, config))
     everyone = frozenset(world.states)
     whole = world.with_rings([everyone])
     assert whole.quorate == [everyone]
@@ -100,7 +100,7 @@ def check_cuts(nodes: int, config: QuorumSettings) -> None:
             check_second_cut(cut.expired(part), config, part, len(part) if shrinks else nodes)
 
 
-def check_second_cut(world: World, config: QuorumSettings, part: Ring, expected: int) -> None:
+def check_second_cut(world: QuorumModel, config: QuorumSettings, part: Ring, expected: int) -> None:
     for smaller in subsets(part):
         rest = part - smaller
         cut = world.with_rings([smaller, rest] if rest else [smaller])
@@ -135,7 +135,7 @@ def is_exclusive(config: QuorumSettings) -> bool:
     return not config.two_node and (config.wait_for_all or not can_shrink)
 
 
-def events(world: World) -> Iterator[World]:
+def events(world: QuorumModel) -> Iterator[QuorumModel]:
     """Yield all successor worlds: new or aborted rings, restarts and timer expiries."""
     for rings in partitions(world.states):
         yield world.with_rings(rings)
@@ -145,7 +145,7 @@ def events(world: World) -> Iterator[World]:
         yield world.expired([node])
 
 
-def check_world(world: World, config: QuorumSettings) -> None:
+def check_world(world: QuorumModel, config: QuorumSettings) -> None:
     evaluated = [ring for ring in world.rings if not world.states[min(ring)].is_collecting]
     for ring in evaluated:
         found = {(world.is_quorate(node), world.states[node].expected_votes) for node in ring}
@@ -156,7 +156,7 @@ def check_world(world: World, config: QuorumSettings) -> None:
 
 def check_every_state(nodes: int, config: QuorumSettings) -> int:
     """Check every reachable state and return the number of states."""
-    start, seen = World.started(settings([1] * nodes, config)), 0
+    start, seen = QuorumModel.started(settings([1] * nodes, config)), 0
     for world in explore(start, events, STATES_MAX):
         check_world(world, config)
         seen += 1
@@ -197,7 +197,7 @@ def test_no_split_brain_with_any_options_on_three_nodes(
 
 def walk(seed: int, config: QuorumSettings, votes: list[int]) -> None:
     random = Random(seed)
-    world = World.started(settings(votes, config))
+    world = QuorumModel.started(settings(votes, config))
     nodes = sorted(world.states)
     for _ in range(WALK_STEPS):
         match random.randrange(6):
@@ -236,7 +236,7 @@ def test_restarted_tie_breaker_does_not_make_a_second_quorum(breaker: str) -> No
     """In Corosync 3.1.7, with the list "1 2", nodes 1 and 3 become quorate beside 2 and 4."""
     config = QuorumSettings(votequorum=True, auto_tie_breaker=True, auto_tie_breaker_node=breaker)
     one, two, three, four = map(NodeId, range(1, 5))
-    world = World.started(settings([1] * 4, config))
+    world = QuorumModel.started(settings([1] * 4, config))
     world = world.with_rings([frozenset(world.states)]).restarted(one).restarted(three)
     assert world.quorate == [{two, four}]  # the tie breaker has moved to node 2
     world = world.with_rings([frozenset((one, three)), frozenset((two, four))])

@@ -13,7 +13,7 @@ from tests.engine.config.hosts import StaticHost
 from tests.engine.config.texts import conf, errors_of, node, read
 from tests.engine.services.bus import Bus, Node
 from tests.engine.services.libvotequorum import VotequorumClient
-from tests.engine.services.quorum_world import World, partitions
+from tests.engine.services.quorum_world import QuorumModel, partitions
 from tests.engine.services.test_reload import REQUEST, answer_to, node_of
 from tests.mutants.reload import FROZEN_TIE_BREAKER, NO_JOINT_QUORUM
 from tests.support.cases import in_one_test
@@ -104,7 +104,7 @@ def reload(bus: Bus, text: str, second: str = "") -> dict[str, Any]:
 def behaviour(bus: Bus, text: str) -> list[object]:
     """Return what clients see now, and who is quorate after any split and any second failure."""
     nodes = listed(text)
-    world = World(load(text, 2))
+    world = QuorumModel(load(text, 2))
     world.states = {n: node_of(bus, n).engine.votequorum.state for n in nodes}
     world.rings = (frozenset(nodes),)
     seen: list[object] = [VotequorumClient(bus, n).info() for n in nodes]

@@ -27,7 +27,7 @@ TIMERS_SECONDS = 2.2
 """The token timeout of one second, plus the consensus timeout."""
 
 
-class Lab:
+class WatchedCluster:
     """A quorate cluster, and what the libquorum client on each node has been told since."""
 
     def __init__(self, size: int, transport: str, *quorum: str) -> None:
@@ -118,13 +118,13 @@ def make_stock(monkeypatch: pytest.MonkeyPatch, node: int) -> None:
 def test_majority_keeps_quorum_without_leases(
     size: int, fault: str, quorum: tuple[str, ...]
 ) -> None:
-    lab = Lab(size, "udpu", *quorum)
+    lab = WatchedCluster(size, "udpu", *quorum)
     lab.play(fault, 30)
     assert lab.losers <= set(parse_fault(fault).nodes)
 
 
 def test_deaf_node_stops_disturbing_the_others() -> None:
-    lab = Lab(3, "udpu")
+    lab = WatchedCluster(3, "udpu")
     lab.play("cut 3 in", 10)
     settled = lab[1].totem.ring
     lab.play(120)
@@ -133,14 +133,14 @@ def test_deaf_node_stops_disturbing_the_others() -> None:
 
 def test_node_that_keeps_disturbing_a_ring_steps_down() -> None:
     """Node 1 hears the others' joins, but loses every commit token and never forms a ring."""
-    lab = Lab(3, "udpu")
+    lab = WatchedCluster(3, "udpu")
     lab.play("cut 1 out peers=2", 2 * TIMERS_SECONDS + 0.2)
     assert (lab.members(1), lab.members(2), lab.losers) == ((1, 2, 3), (2, 3), {1})
 
 
 def test_mute_node_steps_down_once_the_others_have_failed_it() -> None:
     """Node 1 is waiting for its commit token when they do, so it forms no ring of its own."""
-    lab = Lab(4, "udpu")
+    lab = WatchedCluster(4, "udpu")
     lab.play("cut 1 out")
     cluster = lab.cluster
     assert cluster.scheduler.run_until(cluster.now + 5 * SECOND, lambda: 1 not in lab.members(2))
@@ -158,7 +158,7 @@ def test_overtime_lasts_while_a_majority_hears_each_other(
 ) -> None:
     if "Corosync" in transport:
         make_stock(monkeypatch, 2)
-    lab = Lab(3, transport.split(maxsplit=1)[0])
+    lab = WatchedCluster(3, transport.split(maxsplit=1)[0])
     lose_commit_tokens(monkeypatch)
     lab.play("crash 3", 5 * TIMERS_SECONDS)
     assert not lab.losers
@@ -169,7 +169,7 @@ def test_overtime_lasts_while_a_majority_hears_each_other(
 
 @pytest.mark.parametrize("seconds", [4, 5])
 def test_failed_list_ends_overtime(seconds: float, monkeypatch: pytest.MonkeyPatch) -> None:
-    lab = Lab(3, "udpu")
+    lab = WatchedCluster(3, "udpu")
     monkeypatch.setattr(Ring, "_try_commit", lambda *_: False)
     lab.play("crash 3", seconds, "crash 1")
     assert not lab.losers
@@ -182,7 +182,7 @@ def test_early_exclusion_outwaits_the_joins_that_stand_in_for_grants(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Node 3 never forms a ring of its own, so only its lease can make it step down."""
-    lab = Lab(3, "udpu")
+    lab = WatchedCluster(3, "udpu")
     on_commit_token = Ring.on_commit_token
     monkeypatch.setattr(
         Ring,
@@ -204,7 +204,7 @@ def test_early_exclusion_outwaits_the_joins_that_stand_in_for_grants(
 def test_nodes_that_freeze_together_report_no_loss(
     transport: str, apart: float, size: int, quorum: tuple[str, ...]
 ) -> None:
-    lab = Lab(size, transport, *quorum)
+    lab = WatchedCluster(size, transport, *quorum)
     lab.freeze(*range(1, size + 1), apart=apart)
     lab.play(3)
     assert (lab.losers, lab.ask(1), len(lab.members(1))) == (set(), True, size)
@@ -212,14 +212,14 @@ def test_nodes_that_freeze_together_report_no_loss(
 
 def test_resumed_node_waits_for_the_links_of_corosync(monkeypatch: pytest.MonkeyPatch) -> None:
     make_stock(monkeypatch, 2)
-    lab = Lab(2, "knet")
+    lab = WatchedCluster(2, "knet")
     lab.freeze(1, 2, apart=0.85)
     assert (lab.losers, lab.ask(1)) == (set(), True)
 
 
 @each_transport
 def test_nodes_that_freeze_while_gathering_report_no_loss(transport: str) -> None:
-    lab = Lab(3, transport)
+    lab = WatchedCluster(3, transport)
     lab.play("crash 3", 1.5)
     lab.freeze(1, 2, apart=0.1)
     lab.play(4)
@@ -231,7 +231,7 @@ def test_nodes_that_freeze_while_gathering_report_no_loss(transport: str) -> Non
 def test_frozen_node_that_rejoins_at_once_reports_no_loss(
     transport: str, size: int, quorum: tuple[str, ...]
 ) -> None:
-    lab = Lab(size, transport, *quorum)
+    lab = WatchedCluster(size, transport, *quorum)
     lab.freeze(2)
     assert 2 not in lab.members(1)
     lab.play(1)
@@ -243,7 +243,7 @@ def test_frozen_node_that_rejoins_at_once_reports_no_loss(
 def test_resumed_node_that_stays_alone_reports_the_loss_in_time(
     transport: str, size: int, quorum: tuple[str, ...]
 ) -> None:
-    lab = Lab(size, transport, *quorum)
+    lab = WatchedCluster(size, transport, *quorum)
     lab[2].pause()
     lab.play("cut 2", 4)
     assert lab.ask(2) is None
@@ -255,7 +255,7 @@ def test_resumed_node_that_stays_alone_reports_the_loss_in_time(
 
 
 def test_ring_that_waits_for_the_device_does_not_end_the_doubt() -> None:
-    lab = Lab(2, "udpu", DEVICE)
+    lab = WatchedCluster(2, "udpu", DEVICE)
     lab.play("cut 2")
     lab.freeze(2, apart=0.05)
     lab.hear(2, failed=[NodeId(2)])
@@ -266,7 +266,7 @@ def test_ring_that_waits_for_the_device_does_not_end_the_doubt() -> None:
 
 
 def test_joins_from_during_the_pause_vouch_for_nothing() -> None:
-    lab = Lab(3, "udpu")
+    lab = WatchedCluster(3, "udpu")
     lab[3].pause()
     lab.play("cut 3", 4)
     for _ in range(2):
@@ -277,7 +277,7 @@ def test_joins_from_during_the_pause_vouch_for_nothing() -> None:
 
 
 def test_report_from_during_the_pause_excludes_no_peer() -> None:
-    lab = Lab(3, "udpu")
+    lab = WatchedCluster(3, "udpu")
     lab[3].pause()
     lab.play(4)
     for node in (1, 2):
@@ -288,7 +288,7 @@ def test_report_from_during_the_pause_excludes_no_peer() -> None:
 
 
 def test_further_pauses_do_not_prolong_the_doubt() -> None:
-    lab = Lab(3, "udpu")
+    lab = WatchedCluster(3, "udpu")
     lab.play("cut 3")
     lab.freeze(3, apart=0.2)
     lab.freeze(3, seconds=0.7, apart=0.05)

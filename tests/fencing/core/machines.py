@@ -1,7 +1,7 @@
 """Ground truth for simulated runs: hosts, their hypervisors, migrating VMs and fencing history.
 
 `Hypervisor` is the backend of one host's daemon. A daemon that starts a VM a second time, which
-fencing must prevent, is recorded in `World.violations`.
+fencing must prevent, is recorded in `GroundTruth.violations`.
 """
 
 import asyncio
@@ -64,7 +64,7 @@ class VirtualMachine:
         return next((each.host for each in self.instances if not each.is_saved), None)
 
 
-class World:
+class GroundTruth:
     """The true state of all hosts and VMs."""
 
     def __init__(self, hosts: int, machines: int, random: Random, now: Callable[[], float]) -> None:
@@ -207,7 +207,7 @@ class World:
 class Hypervisor:
     """A simulated `Backend` for one host."""
 
-    def __init__(self, world: World, host: int) -> None:
+    def __init__(self, world: GroundTruth, host: int) -> None:
         self._world = world
         self._host = host
 

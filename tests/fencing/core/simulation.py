@@ -14,7 +14,7 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
-from tests.fencing.core.machines import Hypervisor, VirtualMachine, World
+from tests.fencing.core.machines import GroundTruth, Hypervisor, VirtualMachine
 from tests.simulation.model_cluster import ModelCluster
 from unisono._base.errors import CommitUnknown, UsageError
 from unisono._base.ids import SECOND
@@ -74,7 +74,7 @@ class History:
     name = "history"
     interval_seconds = HISTORY_SECONDS
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: GroundTruth) -> None:
         self._world = world
 
     async def read(self, host: sources.Host) -> Reading:
@@ -115,7 +115,7 @@ class Disk:
         return SimpleNamespace(boot=self.boot, read=self.read, write=write)
 
 
-class Host:
+class FencingNode:
     """A simulated host and its daemon's components, which are None while it is not running."""
 
     def __init__(self, number: int) -> None:
@@ -172,8 +172,8 @@ class Simulation:
             self.cluster = kind(count, seed=seed, settings=ring_settings(TOKEN_MS))
         if isinstance(self.cluster, ModelCluster):
             self.cluster._rings.is_always_quorate = count == 2
-        self.world = World(count, machines, self.random, lambda: self.cluster.now)
-        self.hosts = {number: Host(number) for number in self.world.hosts}
+        self.world = GroundTruth(count, machines, self.random, lambda: self.cluster.now)
+        self.hosts = {number: FencingNode(number) for number in self.world.hosts}
         self.lines: list[str] = []
         self.is_strict = False
         self.answers = 0
@@ -194,7 +194,7 @@ class Simulation:
         if host.process is None and number in self.world.powered:
             host.process = self.cluster.spawn(number, self._run_daemon, host)
 
-    async def _run_daemon(self, instance: Process, host: Host) -> None:
+    async def _run_daemon(self, instance: Process, host: FencingNode) -> None:
         hypervisor = Hypervisor(self.world, host.number)
         settings = ClusterSettings(is_strict=self.is_strict)
         clock = partial(self.world.clock, host.number)
@@ -241,7 +241,7 @@ class Simulation:
         for number in numbers:
             self.world.hooks[number] = partial(self._call_hook, self.hosts[number])
 
-    async def _call_hook(self, host: Host, machine: VirtualMachine) -> bool:
+    async def _call_hook(self, host: FencingNode, machine: VirtualMachine) -> bool:
         if (group := host.group) is None:
             return False
         group.local.admit(machine.renamed.get(host.number, machine.name), machine.uuid)
@@ -334,7 +334,7 @@ class Simulation:
         self._check_response(client, client.answer.result())
         return client.answer.result()
 
-    async def _serve(self, host: Host, backend: ClusterBackend, client: Client) -> None:
+    async def _serve(self, host: FencingNode, backend: ClusterBackend, client: Client) -> None:
         """Handle a request as a listener would, previewing it only if it was multicast."""
         if client.key:
             seen = await backend.preview(client.action, client.machine.name, client.key)

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 import unisono
-from tests.fencing.core.machines import Hypervisor, World
+from tests.fencing.core.machines import GroundTruth, Hypervisor
 from tests.fencing.core.simulation import Disk, Simulation
 from tests.fencing.daemon.test_guest_keys import MULTICAST
 from unisono._base.errors import UsageError
@@ -58,7 +58,7 @@ class Site(Simulation):
 
     async def start_impostor(self, number: int) -> HostGroup:
         """Start a daemon that has another key and no VMs, and that waits for no other host."""
-        hypervisor = Hypervisor(World(3, 0, self.random, self.world.now), number)
+        hypervisor = Hypervisor(GroundTruth(3, 0, self.random, self.world.now), number)
         settings = ClusterSettings(hosts=1)
         group = HostGroup(hypervisor, settings, HostKeys([b"guess"]), Disk(), print)
         self.cluster.spawn(number, group.run)

@@ -11,7 +11,7 @@ import pytest
 
 from tests.fencing.core import test_evidence
 from tests.fencing.core.machines import VirtualMachine
-from tests.fencing.core.simulation import Host
+from tests.fencing.core.simulation import FencingNode
 from tests.fencing.core.test_evidence import ALL, Script
 from tests.fencing.core.test_ownership import BOTH, move, play
 from unisono._base.errors import CommitUnknown, UsageError
@@ -140,7 +140,7 @@ class Libvirt:
             raise ConnectionRefusedError
         return {self._s.vm.uuid: self._s.vm.name} if self.has_failed else {}
 
-    async def _call_hook(self, host: Host, machine: VirtualMachine) -> bool:
+    async def _call_hook(self, host: FencingNode, machine: VirtualMachine) -> bool:
         try:
             if self._service is None or host.group is None:
                 raise UsageError("the daemon is not running")

@@ -38,10 +38,10 @@ OFFLINE = TEST._replace(is_on=False)
 GUEST = Signer(b"guest")
 
 
-class Host(ReportChannel):
+class StandaloneHost(ReportChannel):
     """A hypervisor, a daemon and a disk on an in-memory link."""
 
-    def __init__(self, address: str, link: "list[Host]") -> None:
+    def __init__(self, address: str, link: "list[StandaloneHost]") -> None:
         super().__init__()
         self.address, self.link = address, link
         self.hypervisor = FakeHypervisor()
@@ -92,7 +92,9 @@ class Host(ReportChannel):
 
 
 @pytest.fixture
-async def hosts(virtual_time: None, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[list[Host]]:
+async def hosts(
+    virtual_time: None, monkeypatch: pytest.MonkeyPatch
+) -> AsyncIterator[list[StandaloneHost]]:
     """Yield two hosts, of which the first runs the VM."""
 
     async def is_reachable(addresses: Iterable[str]) -> bool:
@@ -100,9 +102,9 @@ async def hosts(virtual_time: None, monkeypatch: pytest.MonkeyPatch) -> AsyncIte
         return any(host.is_up and host.address in addresses for host in link)
 
     monkeypatch.setattr(report_exchange, "is_reachable", is_reachable)
-    link: list[Host] = []
+    link: list[StandaloneHost] = []
     for address in "ab":
-        link.append(Host(address, link))
+        link.append(StandaloneHost(address, link))
         link[-1].start()
     await link[0].has(TEST)
     yield link
@@ -114,7 +116,7 @@ async def hosts(virtual_time: None, monkeypatch: pytest.MonkeyPatch) -> AsyncIte
 @pytest.mark.parametrize("is_transient", [False, True])
 @pytest.mark.parametrize("is_other_up", [False, True])
 async def test_dead_vm_can_be_fenced(
-    hosts: list[Host], is_transient: bool, is_other_up: bool
+    hosts: list[StandaloneHost], is_transient: bool, is_other_up: bool
 ) -> None:
     a, b = hosts
     await b.has(OFFLINE)
@@ -128,7 +130,7 @@ async def test_dead_vm_can_be_fenced(
     assert a.backend.find_unfenceable() == b.backend.find_unfenceable() == {}
 
 
-async def test_unseen_vm_is_off_only_on_a_single_host(hosts: list[Host]) -> None:
+async def test_unseen_vm_is_off_only_on_a_single_host(hosts: list[StandaloneHost]) -> None:
     a, b = hosts
     a.stop()
     b.disk = b"{}"
@@ -142,7 +144,9 @@ async def test_unseen_vm_is_off_only_on_a_single_host(hosts: list[Host]) -> None
 
 
 @pytest.mark.parametrize(("key", "uuid"), [(b"another key", UUID), (KEY, "another UUID")])
-async def test_later_run_on_a_lost_host_counts(hosts: list[Host], key: bytes, uuid: str) -> None:
+async def test_later_run_on_a_lost_host_counts(
+    hosts: list[StandaloneHost], key: bytes, uuid: str
+) -> None:
     a, b = hosts
     b.key = key
     b.start()
@@ -156,7 +160,7 @@ async def test_later_run_on_a_lost_host_counts(hosts: list[Host], key: bytes, uu
     await a.assert_vouches()
 
 
-async def test_restarted_host_asks_before_it_vouches(hosts: list[Host]) -> None:
+async def test_restarted_host_asks_before_it_vouches(hosts: list[StandaloneHost]) -> None:
     a, b = hosts
     await a.has(OFFLINE)
     a.stop()
@@ -165,7 +169,7 @@ async def test_restarted_host_asks_before_it_vouches(hosts: list[Host]) -> None:
     await a.assert_refuses()
 
 
-async def test_host_without_daemon_blocks_only_its_own_vms(hosts: list[Host]) -> None:
+async def test_host_without_daemon_blocks_only_its_own_vms(hosts: list[StandaloneHost]) -> None:
     a, b = hosts
     await a.has(OFFLINE)
     b.stop()
@@ -184,7 +188,7 @@ async def test_host_without_daemon_blocks_only_its_own_vms(hosts: list[Host]) ->
 
 
 @pytest.mark.parametrize("is_alone", [False, True])
-async def test_migration_is_remembered(hosts: list[Host], is_alone: bool) -> None:
+async def test_migration_is_remembered(hosts: list[StandaloneHost], is_alone: bool) -> None:
     a, _ = hosts
     a.hypervisor.ending = Ending.MIGRATED
     await a.has(OFFLINE)
@@ -195,14 +199,14 @@ async def test_migration_is_remembered(hosts: list[Host], is_alone: bool) -> Non
     await a.assert_refuses("has migrated")
 
 
-async def test_unknown_end_is_not_vouched_for(hosts: list[Host]) -> None:
+async def test_unknown_end_is_not_vouched_for(hosts: list[StandaloneHost]) -> None:
     a, _ = hosts
     a.hypervisor.ending = Ending.UNKNOWN
     await a.has(OFFLINE)
     await a.assert_refuses("does not know how its last run ended")
 
 
-async def test_failed_incoming_migration_is_not_a_run(hosts: list[Host]) -> None:
+async def test_failed_incoming_migration_is_not_a_run(hosts: list[StandaloneHost]) -> None:
     a, b = hosts
     b.hypervisor.migrating = frozenset([UUID])
     await b.has(TEST)
@@ -213,7 +217,9 @@ async def test_failed_incoming_migration_is_not_a_run(hosts: list[Host]) -> None
     await b.assert_refuses()
 
 
-async def test_image_of_an_unseen_run_objects_but_does_not_answer(hosts: list[Host]) -> None:
+async def test_image_of_an_unseen_run_objects_but_does_not_answer(
+    hosts: list[StandaloneHost],
+) -> None:
     a, b = hosts
     b.hypervisor.saved, b.backend.shares_requests = frozenset([UUID]), True
     await b.has(TEST)
@@ -224,7 +230,7 @@ async def test_image_of_an_unseen_run_objects_but_does_not_answer(hosts: list[Ho
     await a.assert_refuses("has saved it")
 
 
-async def test_start_needs_every_host_that_has_the_vm(hosts: list[Host]) -> None:
+async def test_start_needs_every_host_that_has_the_vm(hosts: list[StandaloneHost]) -> None:
     a, b = hosts
     await b.has(OFFLINE)
     await a.has(OFFLINE)
@@ -236,7 +242,7 @@ async def test_start_needs_every_host_that_has_the_vm(hosts: list[Host]) -> None
     assert (await a.backend.execute(ON, "test")).outcome is Outcome.DONE
 
 
-async def test_host_that_cannot_hear_the_others_does_not_vouch(hosts: list[Host]) -> None:
+async def test_host_that_cannot_hear_the_others_does_not_vouch(hosts: list[StandaloneHost]) -> None:
     a, b = hosts
     b.stop()
     a.disk = b"{}"
@@ -249,7 +255,7 @@ async def test_host_that_cannot_hear_the_others_does_not_vouch(hosts: list[Host]
 
 
 async def test_guest_cannot_reply_for_a_host(
-    hosts: list[Host], monkeypatch: pytest.MonkeyPatch
+    hosts: list[StandaloneHost], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The guest intercepts queries. It forges replies, and asks the host about no VM instead."""
     a, b = hosts
@@ -273,7 +279,7 @@ def notification(signer: Signer, presence: Presence, time_ns: int) -> bytes:
     return signer.encode(Report(signer.host, Kind.NOTIFICATION, True, time_ns, bytes(16), [entry]))
 
 
-async def test_guest_cannot_keep_itself_from_being_fenced(hosts: list[Host]) -> None:
+async def test_guest_cannot_keep_itself_from_being_fenced(hosts: list[StandaloneHost]) -> None:
     a, _ = hosts
     a.backend.shares_requests = True
     for time_ns, action in enumerate((REBOOT, OFF)):
@@ -282,7 +288,9 @@ async def test_guest_cannot_keep_itself_from_being_fenced(hosts: list[Host]) -> 
             assert (await step(action, "test")).outcome is Outcome.DONE
 
 
-async def test_relayed_reports_do_not_make_a_host_look_unreachable(hosts: list[Host]) -> None:
+async def test_relayed_reports_do_not_make_a_host_look_unreachable(
+    hosts: list[StandaloneHost],
+) -> None:
     a, b = hosts
     await b.has(OFFLINE)
     await a.has(OFFLINE)
@@ -292,7 +300,9 @@ async def test_relayed_reports_do_not_make_a_host_look_unreachable(hosts: list[H
     await a.assert_refuses("does not reply")
 
 
-async def test_replayed_copied_and_malformed_reports_are_ignored(hosts: list[Host]) -> None:
+async def test_replayed_copied_and_malformed_reports_are_ignored(
+    hosts: list[StandaloneHost],
+) -> None:
     a, b = hosts
     await b.has(OFFLINE)
     claim, report = a.sent[-1], decode_report(a.sent[-1])

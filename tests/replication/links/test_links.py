@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from tests.replication.links.world import PID, World
+from tests.replication.links.world import PID, LinkedProcesses
 from unisono._base.errors import UsageError
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono._base.limits import KIB, MIB
@@ -25,14 +25,14 @@ SMALL = ((2,), 100)
 CHUNK = ((2,), 512 * KIB)
 
 
-def lose_next(world: World, *, is_report: bool = False) -> None:
+def lose_next(world: LinkedProcesses, *, is_report: bool = False) -> None:
     world.network.cut_one_way(ONE, TWO)
     world.send(1, SMALL, is_report=is_report)
     world.network.heal()
 
 
 def test_messages_of_one_call_share_a_datagram() -> None:
-    world = World()
+    world = LinkedProcesses()
     world.send(1, SMALL, ((2, 3), 10_000), SMALL)
     world.settle(2 * MS)
     assert [target for _, target, _ in world.datagrams] == [2, 3]
@@ -42,7 +42,7 @@ def test_messages_of_one_call_share_a_datagram() -> None:
 
 @pytest.mark.parametrize("round_trip_ms", [0, 20, 100])
 def test_steady_requests_carry_all_acknowledgements(round_trip_ms: int) -> None:
-    world = World(delay_min_ns=round_trip_ms * MS // 2)
+    world = LinkedProcesses(delay_min_ns=round_trip_ms * MS // 2)
     world.processes[2].on_message = lambda sender: world.send(2, ((sender,), 20))
     for _ in range(50):
         world.send(1, SMALL)
@@ -51,7 +51,7 @@ def test_steady_requests_carry_all_acknowledgements(round_trip_ms: int) -> None:
 
 
 def test_report_needs_no_acknowledgement() -> None:
-    world = World()
+    world = LinkedProcesses()
     world.processes[2].on_message = lambda sender: world.send(2, ((sender,), 20), is_report=True)
     for _ in range(20):
         world.send(1, SMALL)
@@ -60,7 +60,7 @@ def test_report_needs_no_acknowledgement() -> None:
 
 
 def test_next_message_reveals_a_lost_report_and_later_ones_are_acknowledged() -> None:
-    world = World()
+    world = LinkedProcesses()
     lose_next(world, is_report=True)
     world.run(SECOND)
     world.send(1, SMALL)
@@ -71,7 +71,7 @@ def test_next_message_reveals_a_lost_report_and_later_ones_are_acknowledged() ->
 
 
 def test_lost_report_is_repaired_if_it_carried_an_acknowledgement() -> None:
-    world = World()
+    world = LinkedProcesses()
     world.send(2, ((1,), 100))
     world.settle(2 * MS)
     lose_next(world, is_report=True)
@@ -79,14 +79,14 @@ def test_lost_report_is_repaired_if_it_carried_an_acknowledgement() -> None:
 
 
 def test_reports_alone_do_not_close_the_window() -> None:
-    world = World()
+    world = LinkedProcesses()
     for _ in range(600):
         world.send(1, SMALL, is_report=True)
     world.settle(30 * MS)
 
 
 def test_loss_is_repaired_as_soon_as_a_later_datagram_arrives() -> None:
-    world = World()
+    world = LinkedProcesses()
     lose_next(world)
     world.send(1, SMALL)
     world.settle(3 * MS)
@@ -94,7 +94,7 @@ def test_loss_is_repaired_as_soon_as_a_later_datagram_arrives() -> None:
 
 
 def test_lost_tail_is_probed_and_sooner_on_a_lossy_path() -> None:
-    world = World()
+    world = LinkedProcesses()
     for limit_ms in (30, 8):
         lose_next(world)
         world.settle(limit_ms * MS)
@@ -103,7 +103,7 @@ def test_lost_tail_is_probed_and_sooner_on_a_lossy_path() -> None:
 
 
 def test_without_a_channel_each_message_is_multicast_once() -> None:
-    world = World(without_channel=(1,))
+    world = LinkedProcesses(without_channel=(1,))
     world.send(1, ((3,), 100), ((2, 3), 50_000), SMALL)
     world.settle(world.group_ns)
     assert (len(world.multicasts), world.datagrams) == (3, [])
@@ -111,7 +111,7 @@ def test_without_a_channel_each_message_is_multicast_once() -> None:
 
 @pytest.mark.parametrize("cut", [[(1, 2)], [(2, 1)], [(1, 2), (2, 1)]])
 def test_failed_path_falls_back_to_the_group_and_returns(cut: Any) -> None:
-    world = World()
+    world = LinkedProcesses()
     world.network.cut(cut)
     world.send(1, SMALL, CHUNK)
     world.settle(300 * MS)
@@ -129,7 +129,7 @@ def test_failed_path_falls_back_to_the_group_and_returns(cut: Any) -> None:
 
 def test_fallback_does_not_flood_the_group() -> None:
     """The path may only be congested, and the ring shares it."""
-    world = World()
+    world = LinkedProcesses()
     world.network.cut([(1, 2)])
     world.send(1, CHUNK)
     while not world.count("link_fallbacks"):
@@ -139,7 +139,7 @@ def test_fallback_does_not_flood_the_group() -> None:
 
 
 def test_hung_peer_costs_little_traffic_and_loses_nothing() -> None:
-    world = World()
+    world = LinkedProcesses()
     world.processes[2].is_hung = True
     for _ in range(200):
         world.send(1, ((2,), 10_000))
@@ -158,7 +158,7 @@ def test_backlog_for_a_hung_peer_is_bounded(
     without_channel: tuple[int, ...], count: int, size: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(endpoint, "BACKLOG_MESSAGES_MAX", 500)
-    world = World(without_channel=without_channel)
+    world = LinkedProcesses(without_channel=without_channel)
     world.processes[2].is_hung = True
     for _ in range(count):
         world.send(1, ((2,), size))
@@ -171,7 +171,7 @@ def test_backlog_for_a_hung_peer_is_bounded(
 
 def test_packets_that_overflow_the_relay_are_sent_again(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(relay, "MULTICASTS_MAX", 10)
-    world = World(without_channel=(1,))
+    world = LinkedProcesses(without_channel=(1,))
     world.send(1, *[SMALL] * 15)
     world.run(10 * MS)
     assert len(world.multicasts) == 10
@@ -182,7 +182,7 @@ def test_packets_that_overflow_the_relay_are_sent_again(monkeypatch: pytest.Monk
 def test_bulk_data_fills_a_slow_link_but_not_its_queue(rate: int, round_trip_ms: int) -> None:
     """The token would wait in that queue."""
     delay_ns = round_trip_ms * MS // 2
-    world = World(capacity_bytes_s=rate, backlog_bytes=8 * MIB, delay_min_ns=delay_ns)
+    world = LinkedProcesses(capacity_bytes_s=rate, backlog_bytes=8 * MIB, delay_min_ns=delay_ns)
     for second in range(6 * MIB // rate + 2):
         world.send(1, *[((2,), rate // 4)] * 4)
         for _ in range(10):
@@ -194,7 +194,7 @@ def test_bulk_data_fills_a_slow_link_but_not_its_queue(rate: int, round_trip_ms:
 
 @pytest.mark.parametrize("node", [1, 2])
 def test_busy_event_loop_is_not_mistaken_for_congestion(node: int) -> None:
-    world = World()
+    world = LinkedProcesses()
     world.send(1, *[CHUNK] * 10)
     for _ in range(40):
         world.processes[node].is_hung = True
@@ -204,14 +204,14 @@ def test_busy_event_loop_is_not_mistaken_for_congestion(node: int) -> None:
 
 
 def test_datagrams_shrink_until_they_get_through() -> None:
-    world = World(datagram_bytes_max=1_200)
+    world = LinkedProcesses(datagram_bytes_max=1_200)
     world.send(1, ((2,), 10_000))
     world.settle(100 * MS)
     assert not world.multicasts
 
 
 def test_longest_message_arrives_and_a_longer_one_is_refused() -> None:
-    world = World()
+    world = LinkedProcesses()
     world.send(1, ((2,), MESSAGE_BYTES_MAX))
     world.settle(50 * MS)
     with pytest.raises(UsageError, match="message too long"):
@@ -219,7 +219,7 @@ def test_longest_message_arrives_and_a_longer_one_is_refused() -> None:
 
 
 def test_corrupt_stream_restarts_the_link() -> None:
-    world = World()
+    world = LinkedProcesses()
     lose_next(world)
     world.forgive(1, 2)
     world.network.send(ONE, TWO, world.datagrams[0][2][:HEADER_BYTES] + b"\xff" * 4)
@@ -231,7 +231,7 @@ def test_corrupt_stream_restarts_the_link() -> None:
 
 def test_arbitrary_fields_in_a_valid_session_raise_nothing() -> None:
     for seed in range(10):
-        world = World(seed)
+        world = LinkedProcesses(seed)
         random, links = world.random, world.processes[2].links
         links._deliver = lambda *_: None
         world.processes[1].links._deliver = lambda *_: None
@@ -262,7 +262,7 @@ def test_segments_after_a_gap_are_bounded() -> None:
 
 
 def test_closed_links_send_nothing() -> None:
-    world = World()
+    world = LinkedProcesses()
     lose_next(world)
     world.processes[1].stack.close()
     world.send(1, SMALL)

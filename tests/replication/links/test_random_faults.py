@@ -3,7 +3,7 @@
 import pytest
 
 from tests.mutants.mutant import Mutant
-from tests.replication.links.world import Process, World
+from tests.replication.links.world import LinkedProcesses, Process
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono.replication.links import HEADER_BYTES, Inbound, Link, Links, Outbound
 
@@ -11,32 +11,32 @@ SEEDS = range(25)
 SIZES = (4, 5, 30, 100, 1_094, 1_095, 3_000, 11_258, 40_000, 150_000)
 
 
-def send(world: World, process: Process, other: Process) -> None:
+def send(world: LinkedProcesses, process: Process, other: Process) -> None:
     random, peers = world.random, tuple(node for node in world.processes if node != process.node)
     messages = [(random.choice([peers, (other.node,)]), random.choice(SIZES)) for _ in range(3)]
     if not process.is_hung:
         world.send(process.node, *messages[: random.randint(1, 3)])
 
 
-def cut(world: World, process: Process, other: Process) -> None:
+def cut(world: LinkedProcesses, process: Process, other: Process) -> None:
     world.network.cut_one_way(process.node, other.node)
 
 
-def heal(world: World, *_processes: Process) -> None:
+def heal(world: LinkedProcesses, *_processes: Process) -> None:
     world.network.heal()
 
 
-def hang(world: World, process: Process, _other: Process) -> None:
+def hang(world: LinkedProcesses, process: Process, _other: Process) -> None:
     process.is_hung = True
     world.scheduler.after(world.random.randrange(SECOND), process.resume)
 
 
-def miss_multicasts(world: World, process: Process, _other: Process) -> None:
+def miss_multicasts(world: LinkedProcesses, process: Process, _other: Process) -> None:
     process.misses_multicasts = True
     world.scheduler.after(world.random.randrange(300 * MS), world.install_ring)
 
 
-def restart(world: World, process: Process, other: Process) -> None:
+def restart(world: LinkedProcesses, process: Process, other: Process) -> None:
     """Restart with the same PID, without the others seeing it leave."""
     process.start()
     other.see(*world.processes)
@@ -48,13 +48,13 @@ def restart(world: World, process: Process, other: Process) -> None:
     rejoin(world)
 
 
-def see_leave(world: World, process: Process, other: Process) -> None:
+def see_leave(world: LinkedProcesses, process: Process, other: Process) -> None:
     process.see(*(node for node in world.processes if node != other.node))
     world.forgive(process.node, other.node)
     rejoin(world)
 
 
-def rejoin(world: World) -> None:
+def rejoin(world: LinkedProcesses) -> None:
     """Wait for one round of multicasts, as a view change does."""
     for process in world.processes.values():
         process.resume()
@@ -62,20 +62,20 @@ def rejoin(world: World) -> None:
     world.run(world.group_ns)
 
 
-def replay(world: World, *_processes: Process) -> None:
+def replay(world: LinkedProcesses, *_processes: Process) -> None:
     for source, target, data in world.random.sample(world.datagrams, min(20, len(world.datagrams))):
         world.network.send(NodeId(source), NodeId(target), data)
         world.network.send(NodeId(target), NodeId(source), data)
 
 
-def garble(world: World, process: Process, other: Process) -> None:
+def garble(world: LinkedProcesses, process: Process, other: Process) -> None:
     noise = world.random.randbytes(world.random.randrange(2 * HEADER_BYTES))
     process.links.receive_multicast(b"\xc1\x01\x00" + noise, other.me)
     process.links.on_datagram(noise, other.me)
 
 
-def run(seed: int) -> World:
-    world = World(seed, without_channel=(seed % 9,), delay_min_ns=seed % 4 * 3 * MS)
+def run(seed: int) -> LinkedProcesses:
+    world = LinkedProcesses(seed, without_channel=(seed % 9,), delay_min_ns=seed % 4 * 3 * MS)
     random = world.random
     rates = {name: random.choice([0, 0.03, 0.3]) for name in ("loss", "duplicate", "reorder")}
     world.network.change(**rates, reorder_ns=random.choice([MS, 300 * MS]))

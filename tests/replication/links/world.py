@@ -37,7 +37,7 @@ class Timer:
 class Process:
     """One process, which is also the event loop, node, group and channel of its `Links`."""
 
-    def __init__(self, world: "World", node: int, *, has_channel: bool) -> None:
+    def __init__(self, world: "LinkedProcesses", node: int, *, has_channel: bool) -> None:
         self.world = world
         self.node = NodeId(node)
         self.me = (node, PID)
@@ -122,7 +122,7 @@ class Process:
         self.on_message(sender[0])
 
 
-class World:
+class LinkedProcesses:
     def __init__(
         self, seed: int = 0, *, without_channel: tuple[int, ...] = (), **options: Any
     ) -> None:

@@ -68,7 +68,7 @@ class Entry:
     """None while the fencing is pending."""
 
 
-class World:
+class ObservedHost:
     """A host, its cluster manager with a clock that jumps, and an observer that polls at random."""
 
     def __init__(self, seed: int) -> None:
@@ -151,7 +151,7 @@ class World:
 def find_faults(rule: str, seeds: int) -> Counter[str]:
     found: Counter[str] = Counter()
     for seed in range(seeds):
-        world = World(seed)
+        world = ObservedHost(seed)
         for _ in range(60):
             world.step()
             if world.is_due and not (world.is_on or world.pending):

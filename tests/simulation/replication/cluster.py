@@ -14,7 +14,7 @@ from tests.simulation.replication.groups import Groups, Message
 from tests.simulation.replication.history import Request
 from tests.simulation.replication.ledger import Ledger
 from tests.simulation.replication.links import ModelLinks
-from tests.simulation.replication.member import Host, Member
+from tests.simulation.replication.member import Member, PersistentState
 from tests.simulation.replication.message_text import describe_message
 from tests.simulation.replication.plan import HOSTS, Action, Plan
 from tests.simulation.replication.system import Observer
@@ -60,7 +60,9 @@ class ModelCluster:
         )
         self._plan = plan
         self._is_tracing = log is not None
-        self.hosts = {number: Host(number, Disk(self.random), scheduler) for number in HOSTS}
+        self.hosts = {
+            number: PersistentState(number, Disk(self.random), scheduler) for number in HOSTS
+        }
         self.levels: dict[int, Levels] = {}
         """The format levels of the hosts that run another release."""
         self._pids = count(1)

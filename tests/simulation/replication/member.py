@@ -57,7 +57,7 @@ class Environment(Protocol):
 
 
 @dataclass(slots=True)
-class Host:
+class PersistentState:
     """What outlives a member's process."""
 
     number: int
@@ -78,7 +78,11 @@ class Member:
     """One run of a member's process."""
 
     def __init__(
-        self, cluster: Environment, host: Host, process: ProcessId, settings: ReplicaSettings
+        self,
+        cluster: Environment,
+        host: PersistentState,
+        process: ProcessId,
+        settings: ReplicaSettings,
     ) -> None:
         self.process = process
         self.ledger = Ledger(partial(cluster.observer.on_ledger, host.number))

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from tests.engine.services.quorum_world import Ring, World, settings
+from tests.engine.services.quorum_world import QuorumModel, Ring, settings
 from tests.support.cases import examples
 from unisono._base.ids import NodeId
 from unisono.engine.config.settings import QuorumSettings
@@ -16,16 +16,16 @@ from unisono.engine.services.votes import QuorumState
 WALKS, STEPS = examples(20), 60
 
 
-def newcomers(size: int) -> World:
+def newcomers(size: int) -> QuorumModel:
     """Create `size` isolated members whose IDs are not in the node list."""
     common = settings([1] * size, QuorumSettings(votequorum=True, expected_votes=size))
-    world = World(common)
+    world = QuorumModel(common)
     nodes = [NodeId(100 + number) for number in range(size)]
     world.states = {node: QuorumState(node, common) for node in nodes}
     return world.with_rings([frozenset((node,)) for node in nodes])
 
 
-def replaced(world: World, gone: NodeId, new: NodeId) -> World:
+def replaced(world: QuorumModel, gone: NodeId, new: NodeId) -> QuorumModel:
     """Replace a member permanently with a new one that has a different ID."""
     world = world.clone()
     del world.states[gone]

@@ -52,7 +52,7 @@ class Cost:
     entries: int = 0
 
 
-class Lab:
+class MeteredCluster:
     """A simulated cluster with constant network and disk latencies."""
 
     def __init__(self, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -167,11 +167,11 @@ async def busy(operation: Operation, clients: list[Items]) -> AsyncIterator[None
 
 
 @pytest.fixture
-def lab(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Lab:
-    return Lab(tmp_path, monkeypatch)
+def lab(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> MeteredCluster:
+    return MeteredCluster(tmp_path, monkeypatch)
 
 
-async def count_datagrams(lab: Lab, items: Items, pause: float) -> float:
+async def count_datagrams(lab: MeteredCluster, items: Items, pause: float) -> float:
     """Return the mean per request. An idle ring's token is a heartbeat too, and is deducted."""
     with lab.count() as idle:
         await asyncio.sleep(2)
@@ -184,7 +184,7 @@ async def count_datagrams(lab: Lab, items: Items, pause: float) -> float:
 
 
 @pytest.mark.parametrize("pause", [0, 0.6], ids=["back to back", "isolated"])
-def test_request_takes_at_most_ten_datagrams(lab: Lab, pause: float) -> None:
+def test_request_takes_at_most_ten_datagrams(lab: MeteredCluster, pause: float) -> None:
     async def main() -> None:
         for items in await lab.connect(*NODES):
             assert 4 <= await count_datagrams(lab, items, pause) <= 10
@@ -193,7 +193,7 @@ def test_request_takes_at_most_ten_datagrams(lab: Lab, pause: float) -> None:
 
 
 @both_paces
-def test_write_takes_one_round_trip(lab: Lab, pause: float) -> None:
+def test_write_takes_one_round_trip(lab: MeteredCluster, pause: float) -> None:
     async def main() -> None:
         for items in await lab.connect(*NODES):
             assert 1 <= await lab.repeat(write, items, pause) / RTT <= 1.1
@@ -202,7 +202,9 @@ def test_write_takes_one_round_trip(lab: Lab, pause: float) -> None:
 
 
 @pytest.mark.parametrize("pause", [0, 0.047], ids=["back to back", "out of step"])
-def test_request_takes_two_round_trips_beside_busy_clients(lab: Lab, pause: float) -> None:
+def test_request_takes_two_round_trips_beside_busy_clients(
+    lab: MeteredCluster, pause: float
+) -> None:
     async def main() -> None:
         clients = await lab.connect(*NODES)
         async with busy(request, await lab.connect(*NODES)):
@@ -213,7 +215,7 @@ def test_request_takes_two_round_trips_beside_busy_clients(lab: Lab, pause: floa
 
 
 @both_paces
-def test_write_waits_for_one_sync(lab: Lab, pause: float) -> None:
+def test_write_waits_for_one_sync(lab: MeteredCluster, pause: float) -> None:
     async def main() -> None:
         clients = await lab.connect(*NODES)
         lab.sync_seconds = 0.02
@@ -224,7 +226,7 @@ def test_write_waits_for_one_sync(lab: Lab, pause: float) -> None:
 
 
 @pytest.mark.parametrize("rtt", [0.001, 0.1])
-def test_read_takes_one_round_trip_and_no_sync(lab: Lab, rtt: float) -> None:
+def test_read_takes_one_round_trip_and_no_sync(lab: MeteredCluster, rtt: float) -> None:
     async def main() -> None:
         clients = await lab.connect(*NODES)
         with lab.count() as cost:
@@ -235,7 +237,7 @@ def test_read_takes_one_round_trip_and_no_sync(lab: Lab, rtt: float) -> None:
 
 
 @pytest.mark.parametrize("rtt", [0.001, 0.1])
-def test_reads_beside_writes_add_no_entry_and_no_sync(lab: Lab, rtt: float) -> None:
+def test_reads_beside_writes_add_no_entry_and_no_sync(lab: MeteredCluster, rtt: float) -> None:
     async def main() -> None:
         clients = await lab.connect(*NODES)
         async with busy(read, await lab.connect(*NODES)):
@@ -248,7 +250,7 @@ def test_reads_beside_writes_add_no_entry_and_no_sync(lab: Lab, rtt: float) -> N
     lab.run(main, rtt)
 
 
-def test_read_does_not_wait_for_the_write_of_another_client(lab: Lab) -> None:
+def test_read_does_not_wait_for_the_write_of_another_client(lab: MeteredCluster) -> None:
     async def main() -> None:
         writers, readers = await lab.connect(*NODES), await lab.connect(*NODES)
         lab.sync_seconds = 0.05
@@ -258,7 +260,9 @@ def test_read_does_not_wait_for_the_write_of_another_client(lab: Lab) -> None:
     lab.run(main)
 
 
-def test_concurrent_reads_share_a_confirmation(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrent_reads_share_a_confirmation(
+    lab: MeteredCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The reads arrive in one loop iteration, as they do at a member that was busy."""
 
     async def main() -> None:
@@ -278,7 +282,7 @@ def test_concurrent_reads_share_a_confirmation(lab: Lab, monkeypatch: pytest.Mon
     lab.run(main)
 
 
-def test_clients_share_datagrams_and_syncs(lab: Lab) -> None:
+def test_clients_share_datagrams_and_syncs(lab: MeteredCluster) -> None:
     """A lone write takes six or seven datagrams, and a sync on each member."""
 
     async def main() -> None:
@@ -292,7 +296,7 @@ def test_clients_share_datagrams_and_syncs(lab: Lab) -> None:
     lab.run(main)
 
 
-def test_idle_backup_is_served_in_batches(lab: Lab) -> None:
+def test_idle_backup_is_served_in_batches(lab: MeteredCluster) -> None:
     async def main() -> None:
         clients = await lab.connect(1)
         async with busy(write, clients):
@@ -307,7 +311,7 @@ def test_idle_backup_is_served_in_batches(lab: Lab) -> None:
 
 
 @pytest.mark.parametrize("node", NODES)
-def test_stalled_disk_delays_one_write_by_one_batch(lab: Lab, node: int) -> None:
+def test_stalled_disk_delays_one_write_by_one_batch(lab: MeteredCluster, node: int) -> None:
     async def main() -> None:
         (items,) = await lab.connect(1)
         await lab.repeat(write, items)
@@ -319,7 +323,7 @@ def test_stalled_disk_delays_one_write_by_one_batch(lab: Lab, node: int) -> None
 
 
 @pytest.mark.parametrize("node", NODES[1:])
-def test_clients_of_a_backup_do_not_wait_for_a_batch(lab: Lab, node: int) -> None:
+def test_clients_of_a_backup_do_not_wait_for_a_batch(lab: MeteredCluster, node: int) -> None:
     async def main() -> None:
         writer, other = await lab.connect(1, node)
         for operation in read, write:
@@ -336,7 +340,7 @@ def test_clients_of_a_backup_do_not_wait_for_a_batch(lab: Lab, node: int) -> Non
 
 
 @pytest.mark.parametrize("recipient", [1, 3])
-def test_snapshot_reaches_only_its_recipient(lab: Lab, recipient: int) -> None:
+def test_snapshot_reaches_only_its_recipient(lab: MeteredCluster, recipient: int) -> None:
     size = 400_000
 
     async def main() -> None:

@@ -40,7 +40,7 @@ STOPPED = "a healthy majority has stopped committing"
 class SizedStore(simulated_host.VirtualStore):
     """A store that needs room for all that it holds, and for two copies of a transaction."""
 
-    def __init__(self, world: "World", *arguments) -> None:
+    def __init__(self, world: "SmallDiskCluster", *arguments) -> None:
         super().__init__(*arguments)
         self._world, self._node = world, self._process.node
 
@@ -66,7 +66,7 @@ class SizedStore(simulated_host.VirtualStore):
         return super()._write(transaction)
 
 
-class World:
+class SmallDiskCluster:
     def __init__(self, seed: int, kibibytes: list[int]) -> None:
         self.cluster = Cluster(len(kibibytes), seed=seed)
         self.members = Members(self.cluster)
@@ -134,7 +134,7 @@ def run_random_faults(seed: int, rounds: int) -> Counter[str]:
     size = random.choice((1, 2, 3, 3, 3, 5))
     volume, tolerated = random.choice((400, 400, 800)), (size - 1) // 2
     small = random.choice((0, tolerated))
-    world = World(seed, [volume] * (size - small) + [volume // 3] * small)
+    world = SmallDiskCluster(seed, [volume] * (size - small) + [volume // 3] * small)
     members, nodes = world.members, world.cluster.nodes
 
     async def scenario() -> None:
@@ -188,7 +188,7 @@ def test_mutant_stops_the_cluster(bug: str) -> None:
 
 @pytest.mark.long
 def test_budget_is_what_a_majority_of_those_present_can_hold() -> None:
-    world = World(0, [800, 400, 1_600])
+    world = SmallDiskCluster(0, [800, 400, 1_600])
 
     async def scenario() -> None:
         assert "the volume of member node1 has room for 0.1 MiB" in await world.grow()
@@ -201,7 +201,7 @@ def test_budget_is_what_a_majority_of_those_present_can_hold() -> None:
 
 
 def test_budget_follows_the_limits_but_not_their_noise() -> None:
-    world = World(0, [800])
+    world = SmallDiskCluster(0, [800])
 
     async def scenario() -> None:
         await asyncio.sleep(2)
@@ -221,7 +221,7 @@ def test_budget_follows_the_limits_but_not_their_noise() -> None:
 
 
 def test_deletion_frees_the_volume_without_further_writes() -> None:
-    world = World(0, [1_600])
+    world = SmallDiskCluster(0, [1_600])
 
     async def scenario() -> None:
         await world.grow()

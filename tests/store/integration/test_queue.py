@@ -22,7 +22,7 @@ from unisono.store.state.catalog import Catalog
 from unisono.testing import Cluster, Process
 
 
-class Lab:
+class QueueCluster:
     """Members, and a client outside of their nodes."""
 
     cluster: unisono.Cluster
@@ -33,7 +33,7 @@ class Lab:
         self.sim = Cluster(nodes, failover_timeout=0.4 if nodes == 1 else 0)
         self._data_dir = data_dir
 
-    def run(self, scenario: Callable[["Lab", Queue[Any]], Awaitable[None]]) -> None:
+    def run(self, scenario: Callable[["QueueCluster", Queue[Any]], Awaitable[None]]) -> None:
         async def main() -> None:
             self.members = self.sim.start_members(data_dir=self._data_dir)
             async with unisono.connect(self.sim.url) as self.cluster:
@@ -53,8 +53,10 @@ class Lab:
         return self.sim.spawn(node, main)
 
 
-def simulated(scenario: Callable[[Lab, Queue[Any]], Awaitable[None]]) -> Callable[[], None]:
-    return lambda: Lab().run(scenario)
+def simulated(
+    scenario: Callable[[QueueCluster, Queue[Any]], Awaitable[None]],
+) -> Callable[[], None]:
+    return lambda: QueueCluster().run(scenario)
 
 
 async def take(jobs: Queue[Any], seconds: float = 0, **options: Any) -> tuple[Any, int]:
@@ -73,7 +75,7 @@ async def run_for(seconds: float, *work: Awaitable[object]) -> None:
 
 
 @simulated
-async def test_each_job_goes_to_one_consumer_in_order(lab: Lab, jobs: Queue[Any]) -> None:
+async def test_each_job_goes_to_one_consumer_in_order(lab: QueueCluster, jobs: Queue[Any]) -> None:
     async def work() -> list[int]:
         return [(await take(jobs))[0] for _ in range(4)]
 
@@ -83,7 +85,9 @@ async def test_each_job_goes_to_one_consumer_in_order(lab: Lab, jobs: Queue[Any]
 
 
 @simulated
-async def test_failing_job_backs_off_and_becomes_a_dead_letter(lab: Lab, jobs: Queue[Any]) -> None:
+async def test_failing_job_backs_off_and_becomes_a_dead_letter(
+    lab: QueueCluster, jobs: Queue[Any]
+) -> None:
     async def handle(job: Job[Any]) -> None:
         seen.append((job.value, round(lab.sim.now - start)))
         _ = 1 / job.value
@@ -99,7 +103,7 @@ async def test_failing_job_backs_off_and_becomes_a_dead_letter(lab: Lab, jobs: Q
 
 
 @simulated
-async def test_delayed_job_is_not_handed_out_early(lab: Lab, jobs: Queue[Any]) -> None:
+async def test_delayed_job_is_not_handed_out_early(lab: QueueCluster, jobs: Queue[Any]) -> None:
     start = lab.sim.now
     await jobs.put("later", delay=2)
     for timeout in (0, 0.5):
@@ -112,7 +116,9 @@ async def test_delayed_job_is_not_handed_out_early(lab: Lab, jobs: Queue[Any]) -
 
 
 @simulated
-async def test_deadline_frees_both_the_job_and_its_consumer(lab: Lab, jobs: Queue[Any]) -> None:
+async def test_deadline_frees_both_the_job_and_its_consumer(
+    lab: QueueCluster, jobs: Queue[Any]
+) -> None:
     await jobs.put("hangs")
     with pytest.raises(LeaseLost, match="deadline"):
         await take(jobs, 1000, deadline=1)
@@ -120,7 +126,9 @@ async def test_deadline_frees_both_the_job_and_its_consumer(lab: Lab, jobs: Queu
 
 
 @simulated
-async def test_overlapping_blocks_have_their_own_deadlines(lab: Lab, jobs: Queue[Any]) -> None:
+async def test_overlapping_blocks_have_their_own_deadlines(
+    lab: QueueCluster, jobs: Queue[Any]
+) -> None:
     async def work(seconds: float, deadline: float | None) -> int:
         with suppress(LeaseLost):
             await take(jobs, seconds, deadline=deadline)
@@ -133,7 +141,9 @@ async def test_overlapping_blocks_have_their_own_deadlines(lab: Lab, jobs: Queue
 
 
 @simulated
-async def test_concurrent_jobs_share_writes_at_any_size(lab: Lab, jobs: Queue[Any]) -> None:
+async def test_concurrent_jobs_share_writes_at_any_size(
+    lab: QueueCluster, jobs: Queue[Any]
+) -> None:
     values = [bytes(size if size % 10 else 5_000) for size in range(200)]
     await asyncio.gather(*map(jobs.put, values))
     writer = lab.cluster._session.core.writer
@@ -143,18 +153,18 @@ async def test_concurrent_jobs_share_writes_at_any_size(lab: Lab, jobs: Queue[An
 
 
 def test_large_job_that_is_lost_before_it_is_read_is_skipped() -> None:
-    async def scenario(_: Lab, jobs: Queue[Any]) -> None:
+    async def scenario(_: QueueCluster, jobs: Queue[Any]) -> None:
         large, _small = await jobs.put(bytes(5_000)), await jobs.put("small")
         taking = asyncio.create_task(take(jobs))
         await asyncio.sleep(0)
         await jobs.discard(large)
         assert await taking == ("small", 1)
 
-    Lab().run(scenario)
+    QueueCluster().run(scenario)
 
 
 @simulated
-async def test_acknowledgement_after_a_takeover_raises(lab: Lab, jobs: Queue[Any]) -> None:
+async def test_acknowledgement_after_a_takeover_raises(lab: QueueCluster, jobs: Queue[Any]) -> None:
     async def ignore_deadline() -> None:
         async with jobs.reserve(deadline=1):
             with suppress(asyncio.CancelledError):
@@ -167,7 +177,7 @@ async def test_acknowledgement_after_a_takeover_raises(lab: Lab, jobs: Queue[Any
 
 
 @simulated
-async def test_cancelled_call_costs_no_attempt(lab: Lab, jobs: Queue[Any]) -> None:
+async def test_cancelled_call_costs_no_attempt(lab: QueueCluster, jobs: Queue[Any]) -> None:
     async def work() -> None:
         async with jobs.reserve() as job:
             seen.append(job.attempt)
@@ -183,7 +193,7 @@ async def test_cancelled_call_costs_no_attempt(lab: Lab, jobs: Queue[Any]) -> No
 
 
 @simulated
-async def test_cancelled_block_is_an_interruption(lab: Lab, jobs: Queue[Any]) -> None:
+async def test_cancelled_block_is_an_interruption(lab: QueueCluster, jobs: Queue[Any]) -> None:
     """Otherwise a job that always exceeds the application's own timeout would block the queue."""
     await jobs.put("slow")
     await run_for(0.1, take(jobs, 1000))
@@ -191,7 +201,7 @@ async def test_cancelled_block_is_an_interruption(lab: Lab, jobs: Queue[Any]) ->
 
 
 @simulated
-async def test_undecodable_job_fails_alone(lab: Lab, jobs: Queue[Any]) -> None:
+async def test_undecodable_job_fails_alone(lab: QueueCluster, jobs: Queue[Any]) -> None:
     typed = await lab.cluster.open("jobs", Queue[int])
     await asyncio.gather(jobs.put("text", attempts=1), typed.put(7))
     assert await take(typed, timeout=0) == (7, 1)
@@ -203,7 +213,9 @@ async def test_undecodable_job_fails_alone(lab: Lab, jobs: Queue[Any]) -> None:
 
 
 @simulated
-async def test_closing_ends_consumers_and_returns_their_jobs(lab: Lab, jobs: Queue[Any]) -> None:
+async def test_closing_ends_consumers_and_returns_their_jobs(
+    lab: QueueCluster, jobs: Queue[Any]
+) -> None:
     await jobs.put("resize")
     async with unisono.connect(lab.sim.url) as other:
         own = await other.open("jobs", Queue)
@@ -216,7 +228,7 @@ async def test_closing_ends_consumers_and_returns_their_jobs(lab: Lab, jobs: Que
 
 
 @simulated
-async def test_only_the_acknowledgement_is_unfenced(lab: Lab, jobs: Queue[Any]) -> None:
+async def test_only_the_acknowledgement_is_unfenced(lab: QueueCluster, jobs: Queue[Any]) -> None:
     await asyncio.gather(jobs.put(1), jobs.put(2))
     await (block := jobs.reserve()).__aenter__()
     with lab.cluster.fenced(12345):
@@ -227,7 +239,7 @@ async def test_only_the_acknowledgement_is_unfenced(lab: Lab, jobs: Queue[Any]) 
 
 
 @simulated
-async def test_idle_consumer_outlives_its_lease(lab: Lab, jobs: Queue[Any]) -> None:
+async def test_idle_consumer_outlives_its_lease(lab: QueueCluster, jobs: Queue[Any]) -> None:
     waiting = asyncio.create_task(take(jobs))
     await asyncio.sleep(0.5)
     lab.members[1].kill()
@@ -238,7 +250,9 @@ async def test_idle_consumer_outlives_its_lease(lab: Lab, jobs: Queue[Any]) -> N
 
 
 @simulated
-async def test_killed_consumers_job_moves_within_ten_seconds(lab: Lab, jobs: Queue[Any]) -> None:
+async def test_killed_consumers_job_moves_within_ten_seconds(
+    lab: QueueCluster, jobs: Queue[Any]
+) -> None:
     await jobs.put("resize")
     consumer = lab.spawn(1, lambda own: take(own, 1000))
     await asyncio.sleep(0.1)
@@ -247,7 +261,7 @@ async def test_killed_consumers_job_moves_within_ten_seconds(lab: Lab, jobs: Que
 
 
 @simulated
-async def test_invalid_arguments_are_refused(lab: Lab, jobs: Queue[Any]) -> None:
+async def test_invalid_arguments_are_refused(lab: QueueCluster, jobs: Queue[Any]) -> None:
     values: list[Any] = [-1, float("nan"), "1", 10**400]
     for value in values:
         for name in ("delay", "priority", "attempts", "backoff"):
@@ -265,7 +279,7 @@ async def test_invalid_arguments_are_refused(lab: Lab, jobs: Queue[Any]) -> None
 
 
 @simulated
-async def test_samples_of_the_manual_work(lab: Lab, jobs: Queue[Any]) -> None:
+async def test_samples_of_the_manual_work(lab: QueueCluster, jobs: Queue[Any]) -> None:
     page = Path(__file__).parents[3] / "docs" / "how-to" / "run-jobs.md"
     code = "".join(re.findall(r"```python\n(.*?)```", page.read_text(), re.DOTALL))
     names: dict[str, Any] = {"cluster": lab.cluster, "unisono": unisono}
@@ -275,13 +289,13 @@ async def test_samples_of_the_manual_work(lab: Lab, jobs: Queue[Any]) -> None:
 
 @pytest.mark.parametrize("limit", ["JOB_PAGE_ROWS", "JOB_PAGE_BYTES"])
 def test_listing_spans_pages(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(_: Lab, jobs: Queue[Any]) -> None:
+    async def scenario(_: QueueCluster, jobs: Queue[Any]) -> None:
         ids = await asyncio.gather(*(jobs.put(each, attempts=1) for each in range(5)))
         await run_for(0.1, *(take(jobs, 9) for _ in ids))
         assert [job.id async for job in jobs.failed() if await jobs.discard(job.id)] == ids
 
     monkeypatch.setattr(limits, limit, 2)
-    Lab().run(scenario)
+    QueueCluster().run(scenario)
 
 
 def test_job_wakes_one_consumer_and_others_if_that_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -291,7 +305,7 @@ def test_job_wakes_one_consumer_and_others_if_that_hangs(monkeypatch: pytest.Mon
         calls["request"] += 1
         return request(*arguments)
 
-    async def scenario(lab: Lab, jobs: Queue[Any]) -> None:
+    async def scenario(lab: QueueCluster, jobs: Queue[Any]) -> None:
         hung = asyncio.ensure_future(lab.cluster._session.read("Queue", "jobs", "wait"))
         waiting = asyncio.gather(*(take(jobs) for _ in range(6)))
         await asyncio.sleep(1)
@@ -303,7 +317,7 @@ def test_job_wakes_one_consumer_and_others_if_that_hangs(monkeypatch: pytest.Mon
             await asyncio.gather(jobs.put(number), asyncio.sleep(0.2))
         assert len(await waiting) - 1 == calls["request"]
 
-    Lab().run(scenario)
+    QueueCluster().run(scenario)
 
 
 @pytest.mark.parametrize("delay", [0, 1])
@@ -317,7 +331,7 @@ def test_idle_consumers_take_turns_and_add_no_work(
         calls["read"] += 1
         return read(*arguments)
 
-    async def scenario(lab: Lab, jobs: Queue[Any]) -> None:
+    async def scenario(lab: QueueCluster, jobs: Queue[Any]) -> None:
         consumers = [asyncio.create_task(take(jobs)) for _ in range(50)]
         await asyncio.sleep(1)
         monkeypatch.setattr(Catalog, "read_builtin", count)
@@ -326,11 +340,13 @@ def test_idle_consumers_take_turns_and_add_no_work(
         assert calls["read"] < 15
         await run_for(0.1, *consumers)
 
-    Lab().run(scenario)
+    QueueCluster().run(scenario)
 
 
 @simulated
-async def test_many_frozen_consumers_delay_a_job_only_briefly(lab: Lab, jobs: Queue[Any]) -> None:
+async def test_many_frozen_consumers_delay_a_job_only_briefly(
+    lab: QueueCluster, jobs: Queue[Any]
+) -> None:
     read = lab.cluster._session.read
     frozen = asyncio.gather(*(read("Queue", "jobs", "wait") for _ in range(100)))
     consumer = asyncio.create_task(take(jobs))
@@ -341,7 +357,7 @@ async def test_many_frozen_consumers_delay_a_job_only_briefly(lab: Lab, jobs: Qu
 
 @simulated
 async def test_idle_consumer_learns_that_the_name_has_another_type(
-    lab: Lab, jobs: Queue[Any]
+    lab: QueueCluster, jobs: Queue[Any]
 ) -> None:
     consumer = asyncio.create_task(take(jobs))
     await asyncio.sleep(1)
@@ -352,7 +368,9 @@ async def test_idle_consumer_learns_that_the_name_has_another_type(
 
 
 @simulated
-async def test_limits_refuse_only_the_jobs_that_exceed_them(lab: Lab, jobs: Queue[Any]) -> None:
+async def test_limits_refuse_only_the_jobs_that_exceed_them(
+    lab: QueueCluster, jobs: Queue[Any]
+) -> None:
     await jobs.set_limits(jobs_max=2)
     results = await asyncio.gather(*map(jobs.put, range(3)), return_exceptions=True)
     assert [*map(type, results)] == [int, int, QuotaExceeded]
@@ -366,7 +384,7 @@ async def test_limits_refuse_only_the_jobs_that_exceed_them(lab: Lab, jobs: Queu
 
 
 @simulated
-async def test_lack_of_space_does_not_bury_a_job(lab: Lab, jobs: Queue[Any]) -> None:
+async def test_lack_of_space_does_not_bury_a_job(lab: QueueCluster, jobs: Queue[Any]) -> None:
     results, runs = await lab.cluster.open("results", unisono.Dict), Counter[str]()
 
     async def handle(job: Job[Any]) -> None:
@@ -390,7 +408,7 @@ def test_partitioned_consumer_loses_its_job() -> None:
         with pytest.raises(LeaseLost):
             await take(jobs, 1000)
 
-    async def scenario(lab: Lab, jobs: Queue[Any]) -> None:
+    async def scenario(lab: QueueCluster, jobs: Queue[Any]) -> None:
         await jobs.put("resize")
         consumer = lab.spawn(3, work)
         await asyncio.sleep(0.5)
@@ -399,12 +417,12 @@ def test_partitioned_consumer_loses_its_job() -> None:
         lab.sim.heal()
         await consumer.wait()
 
-    Lab(3).run(scenario)
+    QueueCluster(3).run(scenario)
 
 
 @pytest.mark.long
 def test_reservation_survives_a_restart_of_its_member() -> None:
-    async def scenario(lab: Lab, jobs: Queue[Any]) -> None:
+    async def scenario(lab: QueueCluster, jobs: Queue[Any]) -> None:
         await jobs.put("resize")
         consumer = lab.spawn(3, lambda own: take(own, 14))
         await asyncio.sleep(0.5)
@@ -414,11 +432,11 @@ def test_reservation_survives_a_restart_of_its_member() -> None:
         await run_for(14, take(jobs))
         await consumer.wait()
 
-    Lab(3).run(scenario)
+    QueueCluster(3).run(scenario)
 
 
 def test_jobs_and_acknowledgements_survive_an_outage(tmp_path: Path) -> None:
-    async def scenario(lab: Lab, jobs: Queue[Any]) -> None:
+    async def scenario(lab: QueueCluster, jobs: Queue[Any]) -> None:
         await asyncio.gather(jobs.put("long"), jobs.put("short"), jobs.put("later", delay=5))
         long, short = (asyncio.create_task(take(jobs, seconds)) for seconds in (24, 1))
         await asyncio.sleep(0.5)
@@ -429,7 +447,7 @@ def test_jobs_and_acknowledgements_survive_an_outage(tmp_path: Path) -> None:
         assert (await take(jobs), await long) == (("later", 1), ("long", 1))
         assert await jobs.count() == 0
 
-    Lab(1, tmp_path).run(scenario)
+    QueueCluster(1, tmp_path).run(scenario)
 
 
 @pytest.mark.long
@@ -441,15 +459,15 @@ def test_reservation_through_a_member_with_a_full_disk_is_not_stranded(tmp_path:
             await asyncio.wait_for(take(jobs, 1000), 2)
         lab.sim.fill_disk(3, full=False)
 
-    async def scenario(lab: Lab, jobs: Queue[Any]) -> None:
+    async def scenario(lab: QueueCluster, jobs: Queue[Any]) -> None:
         await lab.spawn(3, work).wait()
         assert (await take(jobs))[0] == "resize"
 
-    (lab := Lab(3, tmp_path)).run(scenario)
+    (lab := QueueCluster(3, tmp_path)).run(scenario)
 
 
 @simulated
-async def test_taken_jobs_are_acknowledged_or_released(lab: Lab, jobs: Queue[Any]) -> None:
+async def test_taken_jobs_are_acknowledged_or_released(lab: QueueCluster, jobs: Queue[Any]) -> None:
     other, large = await lab.cluster.open("other", Queue), bytes(5_000)
     await asyncio.gather(jobs.put("low", attempts=1), jobs.put(large, priority=1), other.put(0))
     high, low = await jobs.take(5, also=[other])
@@ -465,7 +483,9 @@ async def test_taken_jobs_are_acknowledged_or_released(lab: Lab, jobs: Queue[Any
 
 
 @simulated
-async def test_idle_take_writes_nothing_and_reports_an_outage(lab: Lab, jobs: Queue[Any]) -> None:
+async def test_idle_take_writes_nothing_and_reports_an_outage(
+    lab: QueueCluster, jobs: Queue[Any]
+) -> None:
     other, stop = await lab.cluster.open("other", Queue), asyncio.Event()
     waiting = asyncio.create_task(jobs.take(also=[other], stop=stop))
     await jobs.count()
@@ -482,7 +502,9 @@ async def test_idle_take_writes_nothing_and_reports_an_outage(lab: Lab, jobs: Qu
 
 
 @simulated
-async def test_each_job_of_several_queues_wakes_one_consumer(lab: Lab, jobs: Queue[Any]) -> None:
+async def test_each_job_of_several_queues_wakes_one_consumer(
+    lab: QueueCluster, jobs: Queue[Any]
+) -> None:
     """The same consumer is the first in line for all of the jobs."""
     others = [await lab.cluster.open(name, Queue) for name in "abc"]
     consumers = [asyncio.create_task(jobs.take(also=others)) for _ in range(10)]
@@ -495,7 +517,7 @@ async def test_each_job_of_several_queues_wakes_one_consumer(lab: Lab, jobs: Que
 
 
 @simulated
-async def test_late_acknowledgement_counts(lab: Lab, jobs: Queue[Any]) -> None:
+async def test_late_acknowledgement_counts(lab: QueueCluster, jobs: Queue[Any]) -> None:
     await asyncio.gather(*(jobs.put(each, attempts=1) for each in range(3)))
     overdue, *orphans = await jobs.take(deadline=1) + await jobs.take(2)
     await asyncio.sleep(2)
@@ -508,7 +530,7 @@ async def test_late_acknowledgement_counts(lab: Lab, jobs: Queue[Any]) -> None:
 
 
 @simulated
-async def test_purge_spares_reserved_and_later_jobs(lab: Lab, jobs: Queue[Any]) -> None:
+async def test_purge_spares_reserved_and_later_jobs(lab: QueueCluster, jobs: Queue[Any]) -> None:
     await asyncio.gather(*(jobs.put(n, delay=n % 2 * 60, priority=n % 3) for n in range(600)))
     (held,) = await jobs.take()
     purging = asyncio.create_task(jobs.purge())
@@ -520,7 +542,7 @@ async def test_purge_spares_reserved_and_later_jobs(lab: Lab, jobs: Queue[Any]) 
 
 @simulated
 async def test_consumers_outlast_an_outage_and_stop_between_jobs(
-    lab: Lab, jobs: Queue[Any]
+    lab: QueueCluster, jobs: Queue[Any]
 ) -> None:
     async def handle(_: Job[Any]) -> None:
         if lab.sim.now < 25:
@@ -535,7 +557,7 @@ async def test_consumers_outlast_an_outage_and_stop_between_jobs(
 
 
 def test_ids_are_unique_across_queues_deletions_and_restarts(tmp_path: Path) -> None:
-    async def scenario(lab: Lab, jobs: Queue[Any]) -> None:
+    async def scenario(lab: QueueCluster, jobs: Queue[Any]) -> None:
         other = await lab.cluster.open("other", Queue)
         ids = [await each.put(0) for each in (jobs, other, jobs, other)]
         await lab.cluster._session.command("objects", "other", "delete")
@@ -543,7 +565,7 @@ def test_ids_are_unique_across_queues_deletions_and_restarts(tmp_path: Path) -> 
         lab.sim.start_members(1)
         assert len({*ids, await jobs.put(0), await other.put(0)}) == 6
 
-    Lab(1, tmp_path).run(scenario)
+    QueueCluster(1, tmp_path).run(scenario)
 
 
 @pytest.mark.long
@@ -565,7 +587,7 @@ def test_prefetching_consumers_finish_every_job_under_faults(seed: int, tmp_path
                     with suppress(LeaseLost, CommitUnknown):
                         await end(job, wait=process.node == 1)
 
-    async def scenario(lab: Lab, _: Queue[Any]) -> None:
+    async def scenario(lab: QueueCluster, _: Queue[Any]) -> None:
         queues, ids = [await lab.cluster.open(name, Queue) for name in "abc"], set[int]()
         workers = {node: lab.sim.spawn(node, work) for node in lab.sim.nodes}
         for node in random.choices(lab.sim.nodes, k=6):
@@ -584,4 +606,4 @@ def test_prefetching_consumers_finish_every_job_under_faults(seed: int, tmp_path
             worker.kill()
         assert (done, len(ids)) == (ids, 48)
 
-    (lab := Lab(3, tmp_path)).run(scenario)
+    (lab := QueueCluster(3, tmp_path)).run(scenario)

@@ -37,7 +37,7 @@ class Path:
     pings: int = 0
 
 
-class World:
+class LinksToPeer:
     """One node's links to a peer that answers every ping while it is alive."""
 
     def __init__(
@@ -82,7 +82,7 @@ class World:
         """The virtual time elapsed, in seconds."""
         return (self.now - self._created_at) / SECOND
 
-    def adopt(self, link: int = 0) -> "World":
+    def adopt(self, link: int = 0) -> "LinksToPeer":
         """Confirm a session over `link`."""
         self.links.on_session(link, self.now)
         self.settle()

@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from tests.engine.net.links.paths import Path, World, plan
+from tests.engine.net.links.paths import LinksToPeer, Path, plan
 from tests.support.cases import examples, in_one_test, one_in
 from unisono._base.errors import UsageError
 from unisono._base.ids import MS, SECOND, Nanos
@@ -22,9 +22,9 @@ from unisono.engine.limits import (
 from unisono.engine.net.links.links import Links
 
 
-def two_links(mode: str = "passive", priorities: tuple[int, int] = (1, 1)) -> World:
+def two_links(mode: str = "passive", priorities: tuple[int, int] = (1, 1)) -> LinksToPeer:
     plans = [plan(number, priority) for number, priority in enumerate(priorities)]
-    return World(plans, mode)
+    return LinksToPeer(plans, mode)
 
 
 # -- up and down -----------------------------------------------------------------------------------
@@ -141,7 +141,7 @@ def test_pause_is_not_compensated_twice() -> None:
 
 
 def test_link_recovers_after_latency_jump() -> None:
-    world = World([plan(0)]).adopt()
+    world = LinksToPeer([plan(0)]).adopt()
     world.run(70.05)
     world.paths[0].delay_ns = 190 * MS
     world.run(5)
@@ -150,7 +150,7 @@ def test_link_recovers_after_latency_jump() -> None:
 
 @in_one_test("is_gradual", [False, True])
 def test_link_is_down_while_round_trips_exceed_timeout(is_gradual: bool) -> None:
-    world = World([plan(0)]).adopt()
+    world = LinksToPeer([plan(0)]).adopt()
     world.run(2)
     for delay in range(10, 1_500, 10) if is_gradual else ():
         world.paths[0].delay_ns = delay * MS
@@ -197,7 +197,7 @@ def test_late_pongs_after_pause_of_peer_leave_links_healthy(seconds: float) -> N
 
 
 def test_pongs_that_are_ten_seconds_late_reach_the_hook() -> None:
-    world = World([plan(0)], paths={0: Path(delay_ns=5 * SECOND)}).adopt()
+    world = LinksToPeer([plan(0)], paths={0: Path(delay_ns=5 * SECOND)}).adopt()
     round_trips: list[int] = []
     world.links.on_answer = lambda _link, sent, now: round_trips.append(now - sent)
     world.run_with_extra_pings(12, interval=0.025)
@@ -206,7 +206,7 @@ def test_pongs_that_are_ten_seconds_late_reach_the_hook() -> None:
 
 
 def test_extra_pings_do_not_bring_link_up() -> None:
-    world = World([replace(plan(0), ping_interval_ns=SECOND, ping_timeout_ns=2 * SECOND)])
+    world = LinksToPeer([replace(plan(0), ping_interval_ns=SECOND, ping_timeout_ns=2 * SECOND)])
     world.links.resume(world.now)
     world.run_with_extra_pings(0.9, interval=0.025)
     assert not world.links.any_up
@@ -240,7 +240,7 @@ def test_active_mode_uses_all_up_links() -> None:
 
 
 def test_round_robin_alternates_between_up_links() -> None:
-    world = World([plan(number) for number in range(3)], "rr").adopt()
+    world = LinksToPeer([plan(number) for number in range(3)], "rr").adopt()
     world.run(1)
     turn = [world.links.chosen() for _ in range(6)]
     assert turn[:3] == turn[3:] and sorted(turn[:3]) == [(0,), (1,), (2,)]
@@ -260,7 +260,7 @@ def test_best_link_is_used_if_none_is_up(mode: str) -> None:
 
 def test_max_payload_is_minimum_over_links() -> None:
     paths = {0: Path(8_972, 8_972), 1: Path(1_472, 1_472)}
-    world = World([plan(0), plan(1)], "active", paths=paths).adopt()
+    world = LinksToPeer([plan(0), plan(1)], "active", paths=paths).adopt()
     world.run(1)
     assert world.links.max_payload([0]) == 8_972
     assert world.links.max_payload(world.links.chosen()) == 1_472
@@ -278,7 +278,7 @@ def test_invalid_mode_or_link_count_is_rejected() -> None:
     with pytest.raises(UsageError):
         two_links("fastest")
     with pytest.raises(UsageError):
-        World([plan(number) for number in range(9)])
+        LinksToPeer([plan(number) for number in range(9)])
 
 
 # -- pings and pongs -------------------------------------------------------------------------------
@@ -319,7 +319,7 @@ def test_unsolicited_pongs_are_only_counted() -> None:
 
 
 def test_ping_timestamps_are_unique() -> None:
-    world = World([plan(number) for number in range(8)])
+    world = LinksToPeer([plan(number) for number in range(8)])
     world.links.on_session(0, world.now)
     world.links.ping_all(world.now)
     times = [probe.time_ns for probe in world.links.take_probes()]
@@ -348,7 +348,7 @@ def test_undrained_probes_and_changes_are_bounded() -> None:
 
 
 def test_mtu_check_accompanies_every_second_heartbeat() -> None:
-    world = World([plan(0)], paths={0: Path(8_972, 8_972)}).adopt()
+    world = LinksToPeer([plan(0)], paths={0: Path(8_972, 8_972)}).adopt()
     world.run(1)
     world.sizes.clear()
     world.run(2.05)
@@ -356,9 +356,9 @@ def test_mtu_check_accompanies_every_second_heartbeat() -> None:
     assert sizes.count(53) == 20 and sizes.count(8_972) == 10 and len(sizes) == 30
 
 
-def idle(paths: dict[int, Path] | None = None, *, pings_second: bool = False) -> World:
+def idle(paths: dict[int, Path] | None = None, *, pings_second: bool = False) -> LinksToPeer:
     """Return a link that has been idle for two seconds."""
-    world = World([plan(0)], paths=paths, is_idle=True, pings_second=pings_second).adopt()
+    world = LinksToPeer([plan(0)], paths=paths, is_idle=True, pings_second=pings_second).adopt()
     world.run(2.05)
     world.sizes.clear()
     return world
@@ -422,7 +422,7 @@ def test_busy_down_or_unknown_link_does_not_piggyback() -> None:
 
 @pytest.mark.parametrize("seconds", one_in(2, [5, 60]))
 def test_timer_wakeups_do_not_exceed_ping_count(seconds: int) -> None:
-    world = World([plan(number) for number in range(8)]).adopt()
+    world = LinksToPeer([plan(number) for number in range(8)]).adopt()
     world.run(seconds)
     assert world.expired <= seconds * 10 * 8 + 8 * 4
 
@@ -472,7 +472,7 @@ def test_pongs_after_stop_are_ignored() -> None:
 
 
 def test_incoming_packets_speed_up_pings_on_down_link() -> None:
-    world = World([replace(plan(0), ping_interval_ns=SECOND, pong_count=3)])
+    world = LinksToPeer([replace(plan(0), ping_interval_ns=SECOND, pong_count=3)])
     world.links.resume(world.now)
     world.settle()
     world.run(0.01)
@@ -518,7 +518,7 @@ def test_mtu_rediscovery_starts_from_minimum() -> None:
 def test_link_state_converges_to_path_state(
     steps: list[tuple[int, bool, int]],
 ) -> None:
-    world = World([plan(number) for number in range(3)], "active").adopt()
+    world = LinksToPeer([plan(number) for number in range(3)], "active").adopt()
     for link, works, milliseconds in steps:
         world.paths[link].there = works
         world.run(milliseconds / 1_000)
@@ -538,7 +538,7 @@ class LinksStateMachine(RuleBasedStateMachine):
             1: Path(4_000, 8_972, delay_ns=5 * MS),
             2: Path(1_232, 1_232, delay_ns=250 * MS),
         }
-        self.world = World([plan(0), plan(1, 3), plan(2, 0, 5)], "rr", paths=paths)
+        self.world = LinksToPeer([plan(0), plan(1, 3), plan(2, 0, 5)], "rr", paths=paths)
         self.has_session = False
 
     @rule(link=st.integers(0, 3))

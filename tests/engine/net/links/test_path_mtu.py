@@ -6,7 +6,7 @@ from random import Random
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.engine.net.links.paths import Path, World, plan
+from tests.engine.net.links.paths import LinksToPeer, Path, plan
 from tests.support.cases import examples, in_one_test
 from unisono._base.ids import MS, SECOND
 from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
@@ -15,8 +15,8 @@ from unisono.engine.limits import PAYLOAD_BYTES_BASE, PAYLOAD_BYTES_MIN
 from unisono.engine.net.links.path_mtu import PROBE_ATTEMPTS, STEP_BYTES
 
 
-def make_world(path: Path, mtu_bytes: int = 0) -> World:
-    return World([plan(0)], mtu_bytes=mtu_bytes, paths={0: path}).adopt()
+def make_world(path: Path, mtu_bytes: int = 0) -> LinksToPeer:
+    return LinksToPeer([plan(0)], mtu_bytes=mtu_bytes, paths={0: path}).adopt()
 
 
 @in_one_test("limit", [1_472, 1_452, 8_972, 1_232, UDP_PAYLOAD_BYTES_MAX])
@@ -72,7 +72,7 @@ def test_black_hole_falls_back_to_minimum_and_searches_again() -> None:
 
 def test_unconfirmed_size_is_rechecked_on_idle_link() -> None:
     path = Path(carries=8_972, limit=8_972)
-    world = World([plan(0)], paths={0: path}, is_idle=True).adopt()
+    world = LinksToPeer([plan(0)], paths={0: path}, is_idle=True).adopt()
     world.run(0.001)
     assert world.payloads() == (8_972,)
     path.carries = 1_472
@@ -83,7 +83,7 @@ def test_unconfirmed_size_is_rechecked_on_idle_link() -> None:
 def test_black_hole_is_found_soon_after_idle_link_becomes_busy() -> None:
     """knet pings a peer only every five seconds in a cluster of 30 nodes."""
     rare = replace(plan(0), ping_interval_ns=5 * SECOND, ping_timeout_ns=10 * SECOND)
-    world = World([rare], is_idle=True).adopt()
+    world = LinksToPeer([rare], is_idle=True).adopt()
     world.run(10.1)
     world.paths[0].carries = 1_000
     world.is_idle = False
@@ -131,7 +131,7 @@ def test_occasional_lost_check_keeps_size() -> None:
 def test_black_hole_is_found_quickly_despite_slow_heartbeats(carries: int) -> None:
     path = Path(carries=8_972, limit=8_972)
     slow = replace(plan(0), ping_interval_ns=5 * SECOND, ping_timeout_ns=10 * SECOND)
-    world = World([slow], paths={0: path}).adopt()
+    world = LinksToPeer([slow], paths={0: path}).adopt()
 
     def send_for(seconds: float) -> None:
         for _ in range(round(seconds * 20)):
@@ -152,7 +152,7 @@ def test_black_hole_is_found_quickly_despite_slow_heartbeats(carries: int) -> No
 def test_heavy_loss_is_not_mistaken_for_a_narrow_path() -> None:
     random = Random(1)
     path = Path(lose=lambda _count, _size: random.random() < 0.4)
-    world = World([replace(plan(0), ping_timeout_ns=5 * SECOND)], paths={0: path}).adopt()
+    world = LinksToPeer([replace(plan(0), ping_timeout_ns=5 * SECOND)], paths={0: path}).adopt()
     world.run(5)
     world.payloads_seen.clear()
     world.run(60)
@@ -168,7 +168,7 @@ def test_new_link_never_exceeds_a_narrow_path() -> None:
 @in_one_test("after", [0, 5])
 def test_link_below_minimum_is_down_until_repaired(after: int) -> None:
     path = Path()
-    world = make_world(path) if after else World([plan(0)], paths={0: path})
+    world = make_world(path) if after else LinksToPeer([plan(0)], paths={0: path})
     world.run(after)
     path.carries = PAYLOAD_BYTES_MIN - 1
     world.adopt().run(1.5)
@@ -182,7 +182,7 @@ def test_link_below_minimum_is_down_until_repaired(after: int) -> None:
 
 
 def test_peer_is_not_too_narrow_if_another_link_works_or_it_is_silent() -> None:
-    world = World([plan(0), plan(1)], paths={0: Path(carries=300), 1: Path()}).adopt()
+    world = LinksToPeer([plan(0), plan(1)], paths={0: Path(carries=300), 1: Path()}).adopt()
     world.run(2)
     assert world.links.chosen() == (1,) and not world.links.is_too_narrow
     world.alive = False
@@ -247,7 +247,7 @@ def test_link_down_resets_payload_to_base() -> None:
 
 def test_size_is_not_ruled_out_while_heartbeats_fail_too() -> None:
     patient = replace(plan(0), ping_timeout_ns=5 * SECOND)
-    world = World([patient]).adopt()
+    world = LinksToPeer([patient]).adopt()
     world.run(1)
     world.payloads_seen.clear()
     world.alive = False

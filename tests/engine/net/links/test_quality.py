@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from tests.engine.net.links.paths import Path, World, plan
+from tests.engine.net.links.paths import LinksToPeer, Path, plan
 from tests.support.cases import in_one_test
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono._base.log_events import LogEvent
@@ -17,18 +17,18 @@ from unisono.engine.status import Kind
 MODES = ["passive", "active", "rr"]
 
 
-def two_links(mode: str = "passive") -> World:
+def two_links(mode: str = "passive") -> LinksToPeer:
     """Return two links that are up, with knet's slow heartbeats."""
     slow = [
         replace(plan(number), ping_interval_ns=750 * MS, ping_timeout_ns=1_500 * MS)
         for number in range(2)
     ]
-    world = World(slow, mode).adopt()
+    world = LinksToPeer(slow, mode).adopt()
     world.run_with_extra_pings(2)
     return world
 
 
-def in_use(world: World) -> set[int]:
+def in_use(world: LinksToPeer) -> set[int]:
     return {link for _ in range(2) for link in world.links.chosen()}
 
 
@@ -137,14 +137,14 @@ def test_traffic_leaves_shrunken_path_until_new_size_has_held() -> None:
 
 
 def test_new_link_is_not_used_before_it_has_carried_a_probe() -> None:
-    world = World([plan(0), plan(1)], paths={0: Path(carries=400), 1: Path()}).adopt(1)
+    world = LinksToPeer([plan(0), plan(1)], paths={0: Path(carries=400), 1: Path()}).adopt(1)
     while not world.links.is_up(0):
         world.run(0.01)
     assert world.links.chosen() == (1,)
 
 
 def test_flapping_link_takes_over_when_the_other_dies() -> None:
-    world = World([plan(0), plan(1)]).adopt()
+    world = LinksToPeer([plan(0), plan(1)]).adopt()
     for _ in range(5):
         world.run(4)
         world.paths[0].there = False
@@ -178,7 +178,7 @@ def test_degraded_link_is_used_when_the_other_dies(mode: str) -> None:
 
 
 def test_only_link_is_kept_despite_loss() -> None:
-    world = World([replace(plan(0), ping_timeout_ns=2 * SECOND)]).adopt()
+    world = LinksToPeer([replace(plan(0), ping_timeout_ns=2 * SECOND)]).adopt()
     drop(world.paths[0], 0.2)
     world.run(15)
     (row,) = world.links.status()
@@ -186,7 +186,7 @@ def test_only_link_is_kept_despite_loss() -> None:
 
 
 def test_outage_counts_as_loss_only_while_it_lasts() -> None:
-    world = World([plan(0)]).adopt()
+    world = LinksToPeer([plan(0)]).adopt()
     world.run(2)
     world.alive = False
     world.run(3)
@@ -197,11 +197,11 @@ def test_outage_counts_as_loss_only_while_it_lasts() -> None:
 
 
 def test_link_to_an_absent_peer_does_not_look_free_of_loss() -> None:
-    assert World([plan(0)]).links.status()[0]["loss_percent"] == 100
+    assert LinksToPeer([plan(0)]).links.status()[0]["loss_percent"] == 100
 
 
 def test_outage_shorter_than_the_timeout_does_not_make_a_link_lossy() -> None:
-    world = World([replace(plan(0), ping_timeout_ns=2 * SECOND)]).adopt()
+    world = LinksToPeer([replace(plan(0), ping_timeout_ns=2 * SECOND)]).adopt()
     for is_alive in (True, False, True):
         world.alive = is_alive
         world.run_with_extra_pings(1)

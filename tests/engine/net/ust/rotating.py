@@ -46,7 +46,7 @@ class Ring:
         self.position = dict.fromkeys(self.members, 0)
 
 
-class World:
+class RotatingCluster:
     """A cluster of nodes 1 to `size`."""
 
     def __init__(self, size: int = 3, seed: int = 1, disks: dict[int, Authkeys] | None = None):

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.engine.net.links.paths import World, plan
+from tests.engine.net.links.paths import LinksToPeer, plan
 from tests.engine.net.ust.network import Network
 from unisono._base.ids import MS, NodeId
 from unisono.engine.net.links.events import Reconfigure
@@ -23,7 +23,7 @@ def reconfigure(network: Network, members: set[int], others: set[int]) -> None:
 
 
 def test_priority_change_switches_link_without_outage() -> None:
-    world = World([plan(0), plan(1)]).adopt()
+    world = LinksToPeer([plan(0), plan(1)]).adopt()
     world.run(1)
     assert world.links.chosen() == (0,)
     changes = len(world.changes)
@@ -36,7 +36,7 @@ def test_priority_change_switches_link_without_outage() -> None:
 
 
 def test_new_ping_timeouts_take_effect() -> None:
-    world = World([plan(0), plan(1)]).adopt()
+    world = LinksToPeer([plan(0), plan(1)]).adopt()
     world.run(2.05)
     quick = [replace(plan(n), ping_interval_ns=20 * MS, ping_timeout_ns=80 * MS) for n in (0, 1)]
     world.links.reconfigure(quick, "passive")

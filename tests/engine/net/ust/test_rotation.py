@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.engine.net.ust.rotating import KEYS, NEW, OLD, OTHER, World
+from tests.engine.net.ust.rotating import KEYS, NEW, OLD, OTHER, RotatingCluster
 from tests.support.cases import examples, in_one_test, one_in
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND, ClientId, Nanos, NodeId
@@ -28,12 +28,12 @@ NOW = Nanos(0)
 INSTALL, USE, REMOVE, SHOW = Verb.INSTALL, Verb.USE, Verb.REMOVE, Verb.SHOW
 
 
-def all_nodes_have(world: World, role: str, key: Authkey | None) -> bool:
+def all_nodes_have(world: RotatingCluster, role: str, key: Authkey | None) -> bool:
     kid = key.kid if key is not None else None
     return set(world.kids(role).values()) == {kid}
 
 
-def rotate(world: World, node: int = 1, key: Authkey = NEW) -> None:
+def rotate(world: RotatingCluster, node: int = 1, key: Authkey = NEW) -> None:
     """Run install, use and remove to completion."""
     for verb, argument in ((INSTALL, key.raw), (USE, b""), (REMOVE, b"")):
         answer = world.run_command(node, verb, argument)
@@ -45,7 +45,7 @@ def rotate(world: World, node: int = 1, key: Authkey = NEW) -> None:
 
 @in_one_test("seed", range(examples(20)))
 def test_all_nodes_accept_key_before_any_activates_it(seed: int) -> None:
-    world = World(4, seed)
+    world = RotatingCluster(4, seed)
     incompatible_pairs: list[tuple[int, int]] = []
 
     def observe(_node: int, _effect: Effect) -> None:
@@ -66,14 +66,14 @@ def test_all_nodes_accept_key_before_any_activates_it(seed: int) -> None:
 
 
 def test_largest_key_is_transferred_in_chunks() -> None:
-    world = World(2)
+    world = RotatingCluster(2)
     key = Authkey.from_bytes(bytes(range(256)) * 16, "demo")
     rotate(world, key=key)
     assert world.disks[2].active == key
 
 
 def test_key_material_never_appears_on_ring() -> None:
-    world = World(3)
+    world = RotatingCluster(3)
     sent: list[bytes] = []
 
     def observe(_node: int, effect: Effect) -> None:
@@ -90,7 +90,7 @@ def test_key_material_never_appears_on_ring() -> None:
 
 def test_repr_and_show_reveal_only_fingerprints() -> None:
     key = Authkey.from_bytes(b"s3cret--" * 32, "demo")
-    world = World(2)
+    world = RotatingCluster(2)
     world.run_command(1, INSTALL, key.raw)
     shown = repr(
         [world.up[1].keys, world.contexts[1], world.run_command(1, SHOW), StoreKeys(world.disks[1])]
@@ -101,7 +101,7 @@ def test_repr_and_show_reveal_only_fingerprints() -> None:
 
 
 def test_key_is_sent_once_by_one_node() -> None:
-    world = World(4)
+    world = RotatingCluster(4)
     world.run_command(3, INSTALL, NEW.raw)
     assert sorted(set(world.transfers)) == [(3, 1), (3, 2), (3, 4)]
     transfers = len(world.transfers)
@@ -110,14 +110,14 @@ def test_key_is_sent_once_by_one_node() -> None:
 
 
 def test_key_transfer_is_retried_under_loss() -> None:
-    world = World(4, seed=5)
+    world = RotatingCluster(4, seed=5)
     world.transfer_loss = 0.9
     assert world.run_command(1, INSTALL, NEW.raw).error is CsError.OK
     assert all_nodes_have(world, "next", NEW)
 
 
 def test_install_times_out_and_names_unresponsive_node() -> None:
-    world = World(3)
+    world = RotatingCluster(3)
     world.full_disks.add(3)
     answer = world.run_command(1, INSTALL, NEW.raw)
     assert (answer.error, answer.body["missing"]) == (CsError.TIMEOUT, [3])
@@ -131,7 +131,7 @@ def test_install_times_out_and_names_unresponsive_node() -> None:
 
 
 def test_install_completes_once_disk_has_space() -> None:
-    world = World(3)
+    world = RotatingCluster(3)
     world.full_disks.add(3)
     request = world.command(1, INSTALL, NEW.raw)
     world.settle()
@@ -147,13 +147,13 @@ def test_install_completes_once_disk_has_space() -> None:
 
 
 def test_use_without_install_suggests_install() -> None:
-    answer = World(2).run_command(1, USE)
+    answer = RotatingCluster(2).run_command(1, USE)
     assert answer.error is CsError.NOT_EXIST
     assert "install" in str(answer.body["text"])
 
 
 def test_use_requires_force_if_a_member_lacks_key() -> None:
-    world = World(3)
+    world = RotatingCluster(3)
     world.transfer_loss = 1.0
     world.command(1, INSTALL, NEW.raw, seconds=1)
     world.settle()
@@ -183,7 +183,7 @@ def test_use_requires_force_if_a_member_lacks_key() -> None:
 def test_invalid_command_is_rejected_without_changes(
     verb: Verb, argument: bytes, text: str
 ) -> None:
-    world = World(2)
+    world = RotatingCluster(2)
     answer = world.run_command(1, verb, argument)
     assert answer.error is not CsError.OK
     assert text in str(answer.body["text"])
@@ -191,7 +191,7 @@ def test_invalid_command_is_rejected_without_changes(
 
 
 def test_install_requires_force_while_previous_key_exists() -> None:
-    world = World(2)
+    world = RotatingCluster(2)
     world.run_command(1, INSTALL, NEW.raw)
     world.run_command(1, USE)
     assert "remove" in str(world.run_command(1, INSTALL, OTHER.raw).body["text"])
@@ -199,13 +199,13 @@ def test_install_requires_force_while_previous_key_exists() -> None:
 
 
 def test_removed_key_cannot_be_reinstalled() -> None:
-    world = World(2)
+    world = RotatingCluster(2)
     rotate(world)
     assert "was removed" in str(world.run_command(1, INSTALL, OLD.raw).body["text"])
 
 
 def test_next_key_can_be_removed_by_fingerprint() -> None:
-    world = World(3)
+    world = RotatingCluster(3)
     world.run_command(1, INSTALL, NEW.raw)
     assert world.run_command(2, REMOVE, NEW.kid).error is CsError.OK
     assert all_nodes_have(world, "next", None)
@@ -213,14 +213,14 @@ def test_next_key_can_be_removed_by_fingerprint() -> None:
 
 
 def test_pending_commands_are_limited() -> None:
-    world = World(2)
+    world = RotatingCluster(2)
     world.full_disks.add(2)
     requests = [world.command(1, INSTALL, NEW.raw) for _ in range(9)]
     assert world.answers[requests[-1]].error is CsError.TRY_AGAIN
 
 
 def test_show_includes_last_report_of_absent_node() -> None:
-    world = World(3)
+    world = RotatingCluster(3)
     world.settle()
     world.crash(3)
     world.run_command(1, INSTALL, NEW.raw)
@@ -235,7 +235,7 @@ def test_show_includes_last_report_of_absent_node() -> None:
 
 @in_one_test("seed", range(examples(20)))
 def test_concurrent_installs_agree_on_one_key(seed: int) -> None:
-    world = World(3, seed)
+    world = RotatingCluster(3, seed)
     world.settle()
     requests = {
         world.command(1, INSTALL, NEW.raw): NEW,
@@ -250,7 +250,7 @@ def test_concurrent_installs_agree_on_one_key(seed: int) -> None:
 
 @in_one_test("seed", range(examples(20)))
 def test_concurrent_use_and_remove_agree(seed: int) -> None:
-    world = World(3, seed)
+    world = RotatingCluster(3, seed)
     world.run_command(1, INSTALL, NEW.raw)
     world.command(1, USE)
     world.command(2, REMOVE, NEW.kid)
@@ -265,7 +265,7 @@ def test_concurrent_use_and_remove_agree(seed: int) -> None:
 
 @in_one_test("down_at", range(3))
 def test_node_down_during_rotation_catches_up(down_at: int) -> None:
-    world = World(3)
+    world = RotatingCluster(3)
     world.settle()
     for step, (verb, argument) in enumerate(((INSTALL, NEW.raw), (USE, b""))):
         if step == down_at:
@@ -283,7 +283,7 @@ def test_node_down_during_rotation_catches_up(down_at: int) -> None:
 
 
 def test_node_with_previous_key_is_updated_before_joining() -> None:
-    world = World(3)
+    world = RotatingCluster(3)
     world.settle()
     world.crash(3)
     world.run_command(1, INSTALL, NEW.raw)
@@ -295,7 +295,7 @@ def test_node_with_previous_key_is_updated_before_joining() -> None:
 
 
 def test_remove_names_absent_node_that_it_locks_out() -> None:
-    world = World(3)
+    world = RotatingCluster(3)
     world.settle()
     world.crash(3)
     world.run_command(1, INSTALL, NEW.raw)
@@ -309,7 +309,7 @@ def test_remove_names_absent_node_that_it_locks_out() -> None:
 
 
 def test_absent_node_with_next_key_rejoins_after_removal() -> None:
-    world = World(3)
+    world = RotatingCluster(3)
     world.run_command(1, INSTALL, NEW.raw)
     world.crash(3)
     world.run_command(1, USE)
@@ -324,7 +324,7 @@ def test_absent_node_with_next_key_rejoins_after_removal() -> None:
 
 
 def test_partitioned_node_with_live_sessions_catches_up() -> None:
-    world = World(3)
+    world = RotatingCluster(3)
     world.settle()
     world.partition([1, 2], [3])
     rotate(world)
@@ -338,7 +338,7 @@ def test_partitioned_node_with_live_sessions_catches_up() -> None:
 
 @in_one_test("seed", range(examples(10)))
 def test_diverged_partitions_converge_on_one_key(seed: int) -> None:
-    world = World(5, seed)
+    world = RotatingCluster(5, seed)
     world.settle()
     world.partition([1, 2, 3], [4, 5])
     world.run_command(1, INSTALL, NEW.raw)
@@ -352,7 +352,7 @@ def test_diverged_partitions_converge_on_one_key(seed: int) -> None:
 
 
 def test_install_resumes_after_installer_restart() -> None:
-    world = World(3)
+    world = RotatingCluster(3)
     world.transfer_loss = 1.0
     world.command(1, INSTALL, NEW.raw)
     world.settle()
@@ -368,7 +368,7 @@ def test_install_resumes_after_installer_restart() -> None:
 
 
 def test_command_is_resent_after_membership_change() -> None:
-    world = World(3, seed=3)
+    world = RotatingCluster(3, seed=3)
     request = world.command(1, INSTALL, NEW.raw)
     world.form_ring([1, 2])
     world.form_ring(world.ids)
@@ -381,7 +381,7 @@ def test_command_is_resent_after_membership_change() -> None:
 
 
 def test_key_with_wrong_fingerprint_is_rejected() -> None:
-    world = World(2)
+    world = RotatingCluster(2)
     world.settle()
 
     def forge(_node: int, effect: Effect) -> None:
@@ -396,7 +396,7 @@ def test_key_with_wrong_fingerprint_is_rejected() -> None:
 
 
 def test_delayed_transfer_of_removed_key_is_ignored() -> None:
-    world = World(2)
+    world = RotatingCluster(2)
     late: list[tuple[int, Effect]] = []
     world.on_effect = lambda node, effect: (
         late.append((node, effect)) if isinstance(effect, SendRecord) else None
@@ -495,7 +495,7 @@ def test_assembly_resets_after_complete_key() -> None:
 
 
 def test_transfer_to_non_member_gives_up_silently() -> None:
-    world = World(3)
+    world = RotatingCluster(3)
     world.settle()
     world.crash(3)
     world.run_command(1, INSTALL, NEW.raw)
@@ -509,7 +509,7 @@ def test_transfer_to_non_member_gives_up_silently() -> None:
 
 
 def test_install_survives_full_disk_and_membership_change() -> None:
-    world = World(3)
+    world = RotatingCluster(3)
     world.settle()
     world.full_disks.add(1)
     request = world.command(1, INSTALL, NEW.raw)
@@ -525,7 +525,7 @@ def test_install_survives_full_disk_and_membership_change() -> None:
 # -- crashes and faults ----------------------------------------------------------------------------
 
 
-def script(world: World) -> None:
+def script(world: RotatingCluster) -> None:
     """Run a full rotation, retrying failed steps as an operator would."""
     for verb, argument in ((INSTALL, NEW.raw), (USE, b""), (REMOVE, b"")):
         for _ in range(3):
@@ -541,7 +541,7 @@ def script(world: World) -> None:
 class CrashAt:
     """An effect hook that crashes and restarts a node just before its n-th effect."""
 
-    def __init__(self, world: World, victim: int, at: int) -> None:
+    def __init__(self, world: RotatingCluster, victim: int, at: int) -> None:
         self.world = world
         self.victim = victim
         self.left = at
@@ -563,7 +563,7 @@ def test_rotation_survives_crash_at_any_effect(
     victim: int,
 ) -> None:
     for crash_at in range(200):
-        world = World(3, seed=crash_at)
+        world = RotatingCluster(3, seed=crash_at)
         world.settle()
         world.on_effect = crash = CrashAt(world, victim, crash_at)
         script(world)
@@ -578,7 +578,7 @@ def test_rotation_survives_crash_at_any_effect(
 
 def check_convergence(seed: int) -> None:
     """Apply random commands, crashes and partitions, then check that all nodes agree."""
-    world = World(4, seed)
+    world = RotatingCluster(4, seed)
     random = world.random
     world.transfer_loss = 0.3
     for _ in range(40):
