@@ -1,4 +1,13 @@
-"""Administration of a replicated log."""
+"""Administration of a running replica: its status, its voters and its backups.
+
+`LogAdmin` answers the requests, which arrive from the store's clients or through the control socket
+in the replica's directory (`serve_admin`). Most have to wait for a majority, and a timeout then
+tells the operator what the replica was waiting for.
+
+The protocol ignores a change of the voters or of the primary that it cannot grant safely. The
+checks here exist only to explain that to the operator, so it does not matter if the cluster changes
+right after them.
+"""
 
 from __future__ import annotations
 
@@ -31,21 +40,211 @@ from unisono.replication.storage import maintenance
 from unisono.replication.storage.backup_file import encode_backup
 from unisono.replication.storage.records import Progress
 
-# -- Waiting ---------------------------------------------------------------------------------------
-# Waiting for a replica, with errors that tell an operator what it was waiting for.
-
-
+LOG: Final = logging.getLogger("unisono")
+SOCKET_NAME: Final = "admin.sock"
+ADMIN_LEVELS: Final = Levels(2, 2)
+"""The levels of the requests and their results."""
+AIS_LOG_NAME: Final = b"unisono-aisd"
+"""The name of the AIS daemon's log, whose entries only that daemon can execute."""
+NO_OBJECTS: Final = {
+    "ais": "this is the state of unisono-aisd: use `unisono ais list` to see its objects",
+    "application": "this is the state of a `replicate()` group: only its application can read it",
+}
+TIMEOUT_SECONDS: Final = 30.0
 POLL_INTERVAL_SECONDS: Final = 0.02
 SETTLE_SECONDS_MAX: Final = 2.0
 """How long a status request waits for the outcome of a view change, or for a slow disk."""
+RETRY_SECONDS: Final = 0.5
+"""The delay between attempts, each of which pauses all writers for a view change."""
+START_SECONDS_MAX: Final = 5.0
+"""How long an unknown member is assumed to be starting, before its name counts as a mistake."""
+BATCH_BYTES: Final = 256 * KIB
+"""The size of the records that are encoded before the event loop gets control again."""
+CHECK_INTERVAL_SECONDS: Final = 1.0
+PART_BYTES: Final = 256 * KIB
+DOWNLOADS_MAX: Final = 4
+"""A further download replaces the one that has been idle for longest."""
+IDLE_SECONDS_MAX: Final = 60.0
+_TICKET_BYTES: Final = 16
 
 
-async def wait_until(driver: ReplicaDriver, condition: Callable[[], object]) -> None:
-    """Wait until `condition` holds. Raises UsageError if the replica stops first."""
-    while not condition():
-        if driver.stopped.is_set():
-            raise UsageError("the member has stopped")
-        await asyncio.sleep(POLL_INTERVAL_SECONDS)
+class AdminRequest(NamedTuple):
+    """The types of a request's arguments, and whether it is only for administrators."""
+
+    arguments: object = tuple[()]
+    is_restricted: bool = True
+
+
+REQUESTS: Final = {
+    "status": AdminRequest(is_restricted=False),
+    "objects": AdminRequest(tuple[bytes], is_restricted=False),
+    "delete_object": AdminRequest(tuple[str]),
+    "quota": AdminRequest(is_restricted=False),
+    "download": AdminRequest(tuple[bytes, int], is_restricted=False),  # it needs a ticket instead
+    "show": AdminRequest(tuple[str]),
+    "flush": AdminRequest(),
+    "begin_backup": AdminRequest(tuple[bool]),
+    "blackbox": AdminRequest(tuple[bool]),
+    "add_member": AdminRequest(tuple[str]),
+    "remove_member": AdminRequest(tuple[str]),
+    "replace_member": AdminRequest(tuple[str, str]),
+    "move_primary": AdminRequest(tuple[str]),
+    "raise_level": AdminRequest(),
+    "end_lock_delay": AdminRequest(),
+    "keys": AdminRequest(),
+    "rotate_key": AdminRequest(tuple[str, bytes, bool]),
+    "set_quota": AdminRequest(tuple[int]),
+}
+"""The methods of `StoreAdmin` that clients and the control socket may call."""
+
+
+class LogAdmin:
+    """The requests that every durable log answers: its status, its voters and its backups."""
+
+    def __init__(self, driver: ReplicaDriver, log_name: bytes, refusal: str = "") -> None:
+        """Prepare to administer a replica. `refusal` is the error for all other requests."""
+        self._driver = driver
+        self._log_name = log_name
+        self._refusal = refusal
+        self._downloads = Downloads()
+
+    async def call(self, method: str, arguments: Any, timeout: float | None) -> Any:
+        """Call a method by its name."""
+        if not hasattr(self, method):
+            raise UsageError(self._refusal)
+        if method in ("status", "download", "blackbox"):  # these never wait for a majority
+            return await getattr(self, method)(*arguments)
+        return await getattr(self, method)(*arguments, timeout=timeout)
+
+    async def status(self) -> StoreStatus:
+        """Return the state of the cluster as this member sees it, even without a majority."""
+        return replace(await observe(self._driver), waits=list_waits(self._driver))
+
+    async def add_member(
+        self, name: str, *, timeout: float | None = TIMEOUT_SECONDS
+    ) -> StoreStatus:
+        """Make a running member a voter, as soon as it has caught up."""
+        return await change_voters(self._driver, Reconfiguration(add=(name,)), timeout)
+
+    async def remove_member(
+        self, name: str, *, timeout: float | None = TIMEOUT_SECONDS
+    ) -> StoreStatus:
+        """Take away a member's vote, so that it can be switched off."""
+        return await change_voters(self._driver, Reconfiguration(remove=(name,)), timeout)
+
+    async def replace_member(
+        self, old: str, new: str, *, timeout: float | None = TIMEOUT_SECONDS
+    ) -> StoreStatus:
+        """Atomically remove one voter and add another."""
+        return await change_voters(
+            self._driver, Reconfiguration(add=(new,), remove=(old,)), timeout
+        )
+
+    async def move_primary(
+        self, name: str, *, timeout: float | None = TIMEOUT_SECONDS
+    ) -> StoreStatus:
+        """Make a voter the primary, as soon as it has caught up."""
+        async with time_limit(self._driver, timeout, "move the primary"):
+            await move_primary(self._driver, name)
+        return await self.status()
+
+    async def flush(self, *, timeout: float | None) -> int:
+        """Wait until the member has stored all committed writes, and return the last index."""
+        async with time_limit(self._driver, timeout, "start a backup"):
+            return await flush(self._driver)
+
+    async def begin_backup(self, is_stale: bool, *, timeout: float | None) -> bytes:
+        """Return a ticket for a backup."""
+        if not is_stale:
+            await self.flush(timeout=timeout)
+        return self._downloads.open(stream_backup(self._driver, self._log_name))
+
+    async def backup(
+        self,
+        path: str | os.PathLike[str],
+        *,
+        stale: bool = False,
+        timeout: float | None = TIMEOUT_SECONDS,
+        progress: Callable[[int, int], None] | None = None,
+    ) -> None:
+        """Write all objects and the lock table to a file, while the cluster goes on serving."""
+        if not stale:
+            await self.flush(timeout=timeout)
+        await write_backup(self._driver, self._log_name, Path(path), progress)
+
+    async def download(self, ticket: bytes, number: int) -> bytes:
+        """Return a part of the result for which another request has returned a ticket."""
+        return self._downloads.read(ticket, number)
+
+
+# -- Serving requests ------------------------------------------------------------------------------
+
+
+def admin_endpoint(directory: Path) -> Endpoint:
+    """Return the control socket of the member in a directory."""
+    path = directory.absolute() / SOCKET_NAME
+    return Endpoint(f"the member in {directory}", path, has_account=True)
+
+
+@asynccontextmanager
+async def serve_admin(
+    directory: Path, admin: LogAdmin, audit: Callable[[str, str], object]
+) -> AsyncGenerator[None, None]:
+    """Serve for the duration of the block. A socket that cannot be created is only logged."""
+
+    async def execute(request: dict[str, Any], peer: Credentials) -> Response | None:
+        fields = [*map(request.get, ("command", "arguments", "timeout"))]
+        try:
+            method, arguments, timeout = parse_request(fields)
+        except UsageError:
+            return None
+        if REQUESTS[method].is_restricted:
+            audit(f"unix:{peer.uid} on the control socket", describe_call(method, arguments))
+        return {"result": to_builtins(await admin.call(method, arguments, timeout))}
+
+    server = ControlServer(admin_endpoint(directory), OWNER, execute=execute, levels=ADMIN_LEVELS)
+    process = forks.current()
+    try:
+        try:
+            await asyncio.to_thread(server.listen)
+            server.start()
+        except UnisonoError as error:
+            LOG.warning("Cannot listen for `unisono admin` in %s: %s", directory, error)
+        yield
+    finally:
+        server.stop()
+        if not process.is_ancestor():  # a child has no worker threads, and must leave the socket
+            try:
+                await asyncio.to_thread(server.close)
+            except RuntimeError:  # the interpreter is exiting, and starts no more threads
+                server.close()
+
+
+def parse_request(request: object) -> tuple[str, tuple[Any, ...], float | None]:
+    """Return the method, the arguments and the timeout of a request. Raises UsageError."""
+    try:
+        method, arguments, timeout = convert(request, tuple[str, object, float | None])
+        return method, convert(arguments, REQUESTS[method].arguments), timeout
+    except (KeyError, ValidationError) as error:
+        raise UsageError(f"invalid administrative request: {error}") from None
+
+
+def describe_call(method: str, arguments: object) -> str:
+    """Return a request as it is logged. Bytes may be secret, so only their size is shown."""
+    values = arguments if isinstance(arguments, list | tuple) else [arguments]
+    return " ".join([method, *map(_describe_argument, values[:8])])
+
+
+def _describe_argument(value: object) -> str:
+    if isinstance(value, bytes):
+        return f"<{len(value)} bytes>"
+    is_plain = isinstance(value, str | float | None) or (
+        isinstance(value, int) and value.bit_length() <= 64
+    )
+    return f"{value!r:.200}" if is_plain else f"<{type(value).__name__}>"
+
+
+# -- Waiting for the replica -----------------------------------------------------------------------
 
 
 async def observe(driver: ReplicaDriver) -> StoreStatus:
@@ -78,6 +277,14 @@ async def catch_up(driver: ReplicaDriver) -> None:
         await catch_up(driver)  # a barrier has no effect, so it can always be repeated
 
 
+async def wait_until(driver: ReplicaDriver, condition: Callable[[], object]) -> None:
+    """Wait until `condition` holds. Raises UsageError if the replica stops first."""
+    while not condition():
+        if driver.stopped.is_set():
+            raise UsageError("the member has stopped")
+        await asyncio.sleep(POLL_INTERVAL_SECONDS)
+
+
 @asynccontextmanager
 async def time_limit(
     driver: ReplicaDriver, seconds: float | None, action: str
@@ -93,169 +300,7 @@ async def time_limit(
         raise ClusterTimeout(f"could not {action} within {seconds:g} s: {reason}") from None
 
 
-# -- Backup ----------------------------------------------------------------------------------------
-# Backups of a running member, and the downloads that carry large results to a client.
-
-
-BATCH_BYTES: Final = 256 * KIB
-"""The size of the records that are encoded before the event loop gets control again."""
-CHECK_INTERVAL_SECONDS: Final = 1.0
-PART_BYTES: Final = 256 * KIB
-DOWNLOADS_MAX: Final = 4
-"""A further download replaces the one that has been idle for longest."""
-IDLE_SECONDS_MAX: Final = 60.0
-_TICKET_BYTES: Final = 16
-
-
-async def flush(driver: ReplicaDriver) -> int:
-    """Wait until the store has every write that was committed before the call; return its index.
-
-    A write is committed once a majority has stored it, which need not include this member.
-    """
-    await catch_up(driver)
-    index = driver.core.state.commit
-    await wait_until(driver, lambda: driver.core.state.stored_index >= index)
-    return index
-
-
-async def write_backup(
-    driver: ReplicaDriver, name: bytes, file: Path, progress: Progress | None
-) -> None:
-    """Back up the current state of a running replica, which goes on executing writes meanwhile."""
-    with _Worker(progress) as worker:
-        header, records = _take_snapshot(driver)
-        snapshot = header, worker.fetch(iter(records))
-        await asyncio.to_thread(maintenance.write_backup, file, name, snapshot, worker.report)
-
-
-def stream_backup(driver: ReplicaDriver, name: bytes) -> Iterator[bytes]:
-    """Return the contents of a backup file, which are encoded as they are consumed."""
-    return encode_backup(maintenance.collect_snapshot(name, _take_snapshot(driver)))
-
-
-def _take_snapshot(driver: ReplicaDriver) -> maintenance.Snapshot:
-    if driver.core.state.is_damaged:
-        raise StorageError("cannot back up this member: its data is being repaired")
-    return driver.core.state.executor.snapshot()
-
-
-class _Worker:
-    """The link from a worker thread to the event loop. Leaving the block aborts the thread."""
-
-    def __init__(self, progress: Progress | None) -> None:
-        self._loop = asyncio.get_running_loop()
-        self._is_inline = run_inline.get()
-        self._progress = progress
-        self._is_abandoned = False
-
-    def __enter__(self) -> "_Worker":
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._is_abandoned = True
-
-    def report(self, done: int, total: int) -> None:
-        """Pass a progress report on to the event loop."""
-        self._check()
-        if self._progress is not None:
-            self._loop.call_soon_threadsafe(self._progress, done, total)
-
-    def fetch(self, records: Iterator[bytes]) -> Iterator[bytes]:
-        """Yield records that only the event loop may produce, because it owns the objects."""
-        while batch := _take_batch(records) if self._is_inline else self._request_batch(records):
-            yield from batch
-
-    def _request_batch(self, records: Iterator[bytes]) -> list[bytes]:
-        batch: Future[list[bytes]] = Future()
-
-        def produce() -> None:
-            try:
-                batch.set_result(_take_batch(records))
-            except Exception as error:  # noqa: BLE001  # raised again in the thread
-                batch.set_exception(error)
-
-        self._loop.call_soon_threadsafe(produce)
-        while not wait([batch], CHECK_INTERVAL_SECONDS).done:
-            self._check()  # the loop may have stopped for good
-        return batch.result()
-
-    def _check(self) -> None:
-        if self._is_abandoned:
-            raise StorageError("the backup was cancelled")
-
-
-def _take_batch(records: Iterator[bytes]) -> list[bytes]:
-    batch, size = [], 0
-    for record in records:
-        batch.append(record)
-        size += len(record)
-        if size >= BATCH_BYTES:
-            break
-    return batch
-
-
-@dataclass(slots=True)
-class _Download:
-    parts: Iterator[bytes]
-    number: int = -1
-    part: bytes = b""
-
-
-class Downloads:
-    """A member's downloads. A ticket is a secret that entitles its holder to one of them."""
-
-    def __init__(self) -> None:
-        self._open: dict[bytes, tuple[_Download, asyncio.TimerHandle]] = {}
-
-    def open(self, pieces: Iterable[bytes]) -> bytes:
-        """Return the ticket for some data, which is consumed only as fast as it is read."""
-        if len(self._open) >= DOWNLOADS_MAX:
-            self._take(next(iter(self._open)))
-        self._keep(ticket := random_bytes(_TICKET_BYTES), _Download(_cut(pieces)))
-        return ticket
-
-    def read(self, ticket: bytes, number: int) -> bytes:
-        """Return the next part, or the last one again. An empty part marks the end."""
-        download = self._take(ticket) if ticket in self._open else None
-        if download is None or number - download.number not in (0, 1):
-            raise UsageError("the transfer from the member was interrupted: try again")
-        if number > download.number:
-            download.number, download.part = number, next(download.parts, b"")
-        self._keep(ticket, download)  # not after an error, which would then look like the end
-        return download.part
-
-    def _keep(self, ticket: bytes, download: _Download) -> None:
-        timer = asyncio.get_running_loop().call_later(IDLE_SECONDS_MAX, self._take, ticket)
-        self._open[ticket] = download, timer
-
-    def _take(self, ticket: bytes) -> _Download:
-        download, timer = self._open.pop(ticket)
-        timer.cancel()
-        return download
-
-
-def _cut(pieces: Iterable[bytes]) -> Iterator[bytes]:
-    buffer = bytearray()
-    for piece in pieces:
-        buffer += piece
-        while len(buffer) >= PART_BYTES:
-            yield bytes(buffer[:PART_BYTES])
-            del buffer[:PART_BYTES]
-    yield bytes(buffer)
-
-
-# -- Reconfiguration -------------------------------------------------------------------------------
-# Changes of the voters, the primary and the format level, at an operator's request.
-#
-# The protocol ignores a request that it cannot grant safely. Most checks here exist only to explain
-# that to the operator, so it does not matter if the cluster changes right after them. The exception
-# is the check that the connected clients support a new level.
-
-
-RETRY_SECONDS: Final = 0.5
-"""The delay between attempts, each of which pauses all writers for a view change."""
-START_SECONDS_MAX: Final = 5.0
-"""How long an unknown member is assumed to be starting, before its name counts as a mistake."""
+# -- Changing the voters and the primary -----------------------------------------------------------
 
 
 async def change_voters(
@@ -285,6 +330,27 @@ async def change_voters(
                     await propose(driver, request)
             if not is_applied(request, describe_cluster(driver)):
                 await asyncio.sleep(RETRY_SECONDS)  # for example, another primary has won
+
+
+async def move_primary(driver: ReplicaDriver, name: str) -> None:
+    """Make a voter the primary. It has to catch up first, or all writers would wait for it.
+
+    Raises:
+        UsageError: If no running voter has that name.
+    """
+    while True:
+        await catch_up(driver)
+        status = await observe(driver)
+        if status.primary == name:
+            return
+        running = {x.name: x for x in status.members if x.role == "voter" and x.state != "absent"}
+        if status.is_available and driver.core.reconfiguration is None:
+            if name not in running:
+                raise UsageError(f"{name} is not a running voter: choose from {', '.join(running)}")
+            if running[name].state == "present":
+                await propose(driver, Reconfiguration(primary=name))
+        if describe_cluster(driver).primary != name:
+            await asyncio.sleep(RETRY_SECONDS)
 
 
 async def _wait_for_start(
@@ -377,216 +443,141 @@ def _check_majority(request: Reconfiguration, promoted: int, status: StoreStatus
         )
 
 
-async def move_primary(driver: ReplicaDriver, name: str) -> None:
-    """Make a voter the primary. It has to catch up first, or all writers would wait for it.
+# -- Backups and downloads -------------------------------------------------------------------------
 
-    Raises:
-        UsageError: If no running voter has that name.
+
+async def flush(driver: ReplicaDriver) -> int:
+    """Wait until the store has every write that was committed before the call; return its index.
+
+    A write is committed once a majority has stored it, which need not include this member.
     """
-    while True:
-        await catch_up(driver)
-        status = await observe(driver)
-        if status.primary == name:
-            return
-        running = {x.name: x for x in status.members if x.role == "voter" and x.state != "absent"}
-        if status.is_available and driver.core.reconfiguration is None:
-            if name not in running:
-                raise UsageError(f"{name} is not a running voter: choose from {', '.join(running)}")
-            if running[name].state == "present":
-                await propose(driver, Reconfiguration(primary=name))
-        if describe_cluster(driver).primary != name:
-            await asyncio.sleep(RETRY_SECONDS)
+    await catch_up(driver)
+    index = driver.core.state.commit
+    await wait_until(driver, lambda: driver.core.state.stored_index >= index)
+    return index
 
 
-# -- Control socket --------------------------------------------------------------------------------
-# The control socket in a member's directory, through which root and its own user administer it.
+async def write_backup(
+    driver: ReplicaDriver, name: bytes, file: Path, progress: Progress | None
+) -> None:
+    """Back up the current state of a running replica, which goes on executing writes meanwhile."""
+    with _Worker(progress) as worker:
+        header, records = _take_snapshot(driver)
+        snapshot = header, worker.fetch(iter(records))
+        await asyncio.to_thread(maintenance.write_backup, file, name, snapshot, worker.report)
 
 
-def describe_call(method: str, arguments: object) -> str:
-    """Return a request as it is logged. Bytes may be secret, so only their size is shown."""
-    values = arguments if isinstance(arguments, list | tuple) else [arguments]
-    return " ".join([method, *map(_describe_argument, values[:8])])
+def stream_backup(driver: ReplicaDriver, name: bytes) -> Iterator[bytes]:
+    """Return the contents of a backup file, which are encoded as they are consumed."""
+    return encode_backup(maintenance.collect_snapshot(name, _take_snapshot(driver)))
 
 
-def _describe_argument(value: object) -> str:
-    if isinstance(value, bytes):
-        return f"<{len(value)} bytes>"
-    is_plain = isinstance(value, str | float | None) or (
-        isinstance(value, int) and value.bit_length() <= 64
-    )
-    return f"{value!r:.200}" if is_plain else f"<{type(value).__name__}>"
+def _take_snapshot(driver: ReplicaDriver) -> maintenance.Snapshot:
+    if driver.core.state.is_damaged:
+        raise StorageError("cannot back up this member: its data is being repaired")
+    return driver.core.state.executor.snapshot()
 
 
-TIMEOUT_SECONDS: Final = 30.0
+class _Worker:
+    """The link from a worker thread to the event loop. Leaving the block aborts the thread."""
 
+    def __init__(self, progress: Progress | None) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._is_inline = run_inline.get()
+        self._progress = progress
+        self._is_abandoned = False
 
-class AdminRequest(NamedTuple):
-    """The types of a request's arguments, and whether it is only for administrators."""
+    def __enter__(self) -> _Worker:
+        return self
 
-    arguments: object = tuple[()]
-    is_restricted: bool = True
+    def __exit__(self, *_: object) -> None:
+        self._is_abandoned = True
 
+    def report(self, done: int, total: int) -> None:
+        """Pass a progress report on to the event loop."""
+        self._check()
+        if self._progress is not None:
+            self._loop.call_soon_threadsafe(self._progress, done, total)
 
-REQUESTS: Final = {
-    "status": AdminRequest(is_restricted=False),
-    "objects": AdminRequest(tuple[bytes], is_restricted=False),
-    "delete_object": AdminRequest(tuple[str]),
-    "quota": AdminRequest(is_restricted=False),
-    "download": AdminRequest(tuple[bytes, int], is_restricted=False),  # it needs a ticket instead
-    "show": AdminRequest(tuple[str]),
-    "flush": AdminRequest(),
-    "begin_backup": AdminRequest(tuple[bool]),
-    "blackbox": AdminRequest(tuple[bool]),
-    "add_member": AdminRequest(tuple[str]),
-    "remove_member": AdminRequest(tuple[str]),
-    "replace_member": AdminRequest(tuple[str, str]),
-    "move_primary": AdminRequest(tuple[str]),
-    "raise_level": AdminRequest(),
-    "end_lock_delay": AdminRequest(),
-    "keys": AdminRequest(),
-    "rotate_key": AdminRequest(tuple[str, bytes, bool]),
-    "set_quota": AdminRequest(tuple[int]),
-}
-"""The methods of `StoreAdmin` that clients and the control socket may call."""
+    def fetch(self, records: Iterator[bytes]) -> Iterator[bytes]:
+        """Yield records that only the event loop may produce, because it owns the objects."""
+        while batch := _take_batch(records) if self._is_inline else self._request_batch(records):
+            yield from batch
 
+    def _request_batch(self, records: Iterator[bytes]) -> list[bytes]:
+        batch: Future[list[bytes]] = Future()
 
-def parse_request(request: object) -> tuple[str, tuple[Any, ...], float | None]:
-    """Return the method, the arguments and the timeout of a request. Raises UsageError."""
-    try:
-        method, arguments, timeout = convert(request, tuple[str, object, float | None])
-        return method, convert(arguments, REQUESTS[method].arguments), timeout
-    except (KeyError, ValidationError) as error:
-        raise UsageError(f"invalid administrative request: {error}") from None
-
-
-class LogAdmin:
-    """The requests that every durable log answers: its status, its voters and its backups."""
-
-    def __init__(self, driver: ReplicaDriver, log_name: bytes, refusal: str = "") -> None:
-        """Prepare to administer a replica. `refusal` is the error for all other requests."""
-        self._driver = driver
-        self._log_name = log_name
-        self._refusal = refusal
-        self._downloads = Downloads()
-
-    async def call(self, method: str, arguments: Any, timeout: float | None) -> Any:
-        """Call a method by its name."""
-        if not hasattr(self, method):
-            raise UsageError(self._refusal)
-        if method in ("status", "download", "blackbox"):  # these never wait for a majority
-            return await getattr(self, method)(*arguments)
-        return await getattr(self, method)(*arguments, timeout=timeout)
-
-    async def status(self) -> StoreStatus:
-        """Return the state of the cluster as this member sees it, even without a majority."""
-        return replace(await observe(self._driver), waits=list_waits(self._driver))
-
-    async def add_member(
-        self, name: str, *, timeout: float | None = TIMEOUT_SECONDS
-    ) -> StoreStatus:
-        """Make a running member a voter, as soon as it has caught up."""
-        return await change_voters(self._driver, Reconfiguration(add=(name,)), timeout)
-
-    async def remove_member(
-        self, name: str, *, timeout: float | None = TIMEOUT_SECONDS
-    ) -> StoreStatus:
-        """Take away a member's vote, so that it can be switched off."""
-        return await change_voters(self._driver, Reconfiguration(remove=(name,)), timeout)
-
-    async def replace_member(
-        self, old: str, new: str, *, timeout: float | None = TIMEOUT_SECONDS
-    ) -> StoreStatus:
-        """Atomically remove one voter and add another."""
-        return await change_voters(
-            self._driver, Reconfiguration(add=(new,), remove=(old,)), timeout
-        )
-
-    async def move_primary(
-        self, name: str, *, timeout: float | None = TIMEOUT_SECONDS
-    ) -> StoreStatus:
-        """Make a voter the primary, as soon as it has caught up."""
-        async with time_limit(self._driver, timeout, "move the primary"):
-            await move_primary(self._driver, name)
-        return await self.status()
-
-    async def flush(self, *, timeout: float | None) -> int:
-        """Wait until the member has stored all committed writes, and return the last index."""
-        async with time_limit(self._driver, timeout, "start a backup"):
-            return await flush(self._driver)
-
-    async def begin_backup(self, is_stale: bool, *, timeout: float | None) -> bytes:
-        """Return a ticket for a backup."""
-        if not is_stale:
-            await self.flush(timeout=timeout)
-        return self._downloads.open(stream_backup(self._driver, self._log_name))
-
-    async def backup(
-        self,
-        path: str | os.PathLike[str],
-        *,
-        stale: bool = False,
-        timeout: float | None = TIMEOUT_SECONDS,
-        progress: Callable[[int, int], None] | None = None,
-    ) -> None:
-        """Write all objects and the lock table to a file, while the cluster goes on serving."""
-        if not stale:
-            await self.flush(timeout=timeout)
-        await write_backup(self._driver, self._log_name, Path(path), progress)
-
-    async def download(self, ticket: bytes, number: int) -> bytes:
-        """Return a part of the result for which another request has returned a ticket."""
-        return self._downloads.read(ticket, number)
-
-
-LOG: Final = logging.getLogger("unisono")
-SOCKET_NAME: Final = "admin.sock"
-ADMIN_LEVELS: Final = Levels(2, 2)
-"""The levels of the requests and their results."""
-
-
-def admin_endpoint(directory: Path) -> Endpoint:
-    """Return the control socket of the member in a directory."""
-    path = directory.absolute() / SOCKET_NAME
-    return Endpoint(f"the member in {directory}", path, has_account=True)
-
-
-@asynccontextmanager
-async def serve_admin(
-    directory: Path, admin: LogAdmin, audit: Callable[[str, str], object]
-) -> AsyncGenerator[None, None]:
-    """Serve for the duration of the block. A socket that cannot be created is only logged."""
-
-    async def execute(request: dict[str, Any], peer: Credentials) -> Response | None:
-        fields = [*map(request.get, ("command", "arguments", "timeout"))]
-        try:
-            method, arguments, timeout = parse_request(fields)
-        except UsageError:
-            return None
-        if REQUESTS[method].is_restricted:
-            audit(f"unix:{peer.uid} on the control socket", describe_call(method, arguments))
-        return {"result": to_builtins(await admin.call(method, arguments, timeout))}
-
-    server = ControlServer(admin_endpoint(directory), OWNER, execute=execute, levels=ADMIN_LEVELS)
-    process = forks.current()
-    try:
-        try:
-            await asyncio.to_thread(server.listen)
-            server.start()
-        except UnisonoError as error:
-            LOG.warning("Cannot listen for `unisono admin` in %s: %s", directory, error)
-        yield
-    finally:
-        server.stop()
-        if not process.is_ancestor():  # a child has no worker threads, and must leave the socket
+        def produce() -> None:
             try:
-                await asyncio.to_thread(server.close)
-            except RuntimeError:  # the interpreter is exiting, and starts no more threads
-                server.close()
+                batch.set_result(_take_batch(records))
+            except Exception as error:  # noqa: BLE001  # raised again in the thread
+                batch.set_exception(error)
+
+        self._loop.call_soon_threadsafe(produce)
+        while not wait([batch], CHECK_INTERVAL_SECONDS).done:
+            self._check()  # the loop may have stopped for good
+        return batch.result()
+
+    def _check(self) -> None:
+        if self._is_abandoned:
+            raise StorageError("the backup was cancelled")
 
 
-AIS_LOG_NAME: Final = b"unisono-aisd"
-"""The name of the AIS daemon's log, whose entries only that daemon can execute."""
-NO_OBJECTS: Final = {
-    "ais": "this is the state of unisono-aisd: use `unisono ais list` to see its objects",
-    "application": "this is the state of a `replicate()` group: only its application can read it",
-}
+def _take_batch(records: Iterator[bytes]) -> list[bytes]:
+    batch, size = [], 0
+    for record in records:
+        batch.append(record)
+        size += len(record)
+        if size >= BATCH_BYTES:
+            break
+    return batch
+
+
+class Downloads:
+    """A member's downloads. A ticket is a secret that entitles its holder to one of them."""
+
+    def __init__(self) -> None:
+        self._open: dict[bytes, tuple[_Download, asyncio.TimerHandle]] = {}
+
+    def open(self, pieces: Iterable[bytes]) -> bytes:
+        """Return the ticket for some data, which is consumed only as fast as it is read."""
+        if len(self._open) >= DOWNLOADS_MAX:
+            self._take(next(iter(self._open)))
+        self._keep(ticket := random_bytes(_TICKET_BYTES), _Download(_cut(pieces)))
+        return ticket
+
+    def read(self, ticket: bytes, number: int) -> bytes:
+        """Return the next part, or the last one again. An empty part marks the end."""
+        download = self._take(ticket) if ticket in self._open else None
+        if download is None or number - download.number not in (0, 1):
+            raise UsageError("the transfer from the member was interrupted: try again")
+        if number > download.number:
+            download.number, download.part = number, next(download.parts, b"")
+        self._keep(ticket, download)  # not after an error, which would then look like the end
+        return download.part
+
+    def _keep(self, ticket: bytes, download: _Download) -> None:
+        timer = asyncio.get_running_loop().call_later(IDLE_SECONDS_MAX, self._take, ticket)
+        self._open[ticket] = download, timer
+
+    def _take(self, ticket: bytes) -> _Download:
+        download, timer = self._open.pop(ticket)
+        timer.cancel()
+        return download
+
+
+@dataclass(slots=True)
+class _Download:
+    parts: Iterator[bytes]
+    number: int = -1
+    part: bytes = b""
+
+
+def _cut(pieces: Iterable[bytes]) -> Iterator[bytes]:
+    buffer = bytearray()
+    for piece in pieces:
+        buffer += piece
+        while len(buffer) >= PART_BYTES:
+            yield bytes(buffer[:PART_BYTES])
+            del buffer[:PART_BYTES]
+    yield bytes(buffer)

@@ -1,4 +1,9 @@
-"""The asyncio driver that connects a `ReplicaCore` to its group, links, store and timer."""
+"""The asyncio driver that connects a `ReplicaCore` to its group, links, store and timer.
+
+`ReplicaDriver` feeds the core and acts on its output, and `DiskWriter` stores its transactions.
+Notes and surveys share the replicas' group but bypass the log. `HostNames` translates the names of
+the replicas in every text that an operator reads.
+"""
 
 from __future__ import annotations
 
@@ -44,103 +49,11 @@ from unisono.replication.protocol.settings import BATCH_SECONDS, TICK_SECONDS, R
 from unisono.replication.protocol.storage import Contents, Metadata, Transaction
 from unisono.replication.protocol.view_change import MERGEABLE_CLUSTER
 
-# -- Host names ------------------------------------------------------------------------------------
-# The names by which operators know the replicas on a daemon's ring.
-#
-# The log calls such a replica `node` followed by its node ID, so that renaming a host affects neither
-# its vote nor which replica may take its place. Names are translated on their way to and from people.
-
-
-_STORED_NAME: Final = re.compile(r"\bnode\d+\b")
-_FORMER: Final = "former-"
-"""Marks a node that has left the node list, if another has been given its name."""
-
-
-class HostNames:
-    """The names in the node list. Without any, nothing is translated."""
-
-    def __init__(self, names: Mapping[int, str]) -> None:
-        self.nodes = {*names}
-        # With two hosts of one name, a command could take the wrong one's vote.
-        is_unique = len({*names.values()}) == len(names)
-        self._shown = {f"node{node}": name for node, name in names.items() if is_unique}
-        self._stored = {name: stored for stored, name in self._shown.items()}
-
-    def show(self, text: str) -> str:
-        """Replace the stored names in a text of the protocol. This is not idempotent."""
-        return _STORED_NAME.sub(self._replace, text)
-
-    def _replace(self, match: re.Match[str]) -> str:
-        name = match[0]
-        return self._shown.get(name) or (_FORMER + name if name in self._stored else name)
-
-    def find_stored(self, name: str) -> str:
-        """Return the stored name that `show` turns into `name`."""
-        return self._stored.get(name) or (name.removeprefix(_FORMER) if self._stored else name)
-
-
-# -- Survey ----------------------------------------------------------------------------------------
-# A request to every replica in the group, for local facts that do not belong in the log.
-
-
-SURVEY: Final = b"\xc0survey"
-"""The start of a message. A nonce follows, and in a response also a report, which is not empty."""
-_NONCE_BYTES: Final = 8
-_HEAD_BYTES: Final = len(SURVEY) + _NONCE_BYTES
-
-
-class Survey:
-    """Sends requests, and responds to the latest request of each replica."""
-
-    def __init__(
-        self, list_members: Callable[[], Collection[ProcessId]], on_output: Callable[[], object]
-    ) -> None:
-        self.report: Callable[[], Awaitable[bytes]] | None = None
-        """Returns this replica's report."""
-        self.output: dict[ProcessId | None, bytes] = {}
-        """The messages to multicast: the response for each replica, and this one's request."""
-        self._list_members, self._on_output = list_members, on_output
-        self._requests: dict[ProcessId, bytes] = {}
-        self._responder: asyncio.Task[None] | None = None
-        self._lock, self._is_complete = asyncio.Lock(), asyncio.Event()
-        self._head = b""
-        self._reports: dict[ProcessId, bytes] = {}
-
-    async def ask(self, seconds: float) -> dict[ProcessId, bytes]:
-        """Return the report of each replica in the group, which is empty if it is late."""
-        async with self._lock:
-            self._head = self.output[None] = SURVEY + random_bytes(_NONCE_BYTES)
-            self._reports = dict.fromkeys(self._list_members(), b"")
-            self._is_complete.clear()
-            self._on_output()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(seconds):
-                    await self._is_complete.wait()
-            return self._reports
-
-    def receive(self, message: bytes, sender: ProcessId) -> None:
-        """Handle a message that starts with `SURVEY`."""
-        head, report = message[:_HEAD_BYTES], message[_HEAD_BYTES:]
-        if not report and self.report is not None:
-            self._requests[sender] = head
-            if self._responder is None or self._responder.done():
-                self._responder = asyncio.create_task(self._respond(self.report))
-        elif head == self._head and sender in self._reports:
-            self._reports[sender] = report
-            if all(self._reports.values()):
-                self._is_complete.set()
-
-    async def _respond(self, create_report: Callable[[], Awaitable[bytes]]) -> None:
-        report = await create_report()
-        self.output |= {sender: head + report for sender, head in self._requests.items()}
-        self._requests.clear()
-        self._on_output()
-
-
-# -- Driver ----------------------------------------------------------------------------------------
-
-
 LOG: Final = logging.getLogger("unisono")
+core_factory: Final[ContextVar[Callable[..., ReplicaCore]]] = ContextVar(
+    "unisono_core_factory", default=ReplicaCore
+)
+"""Creates the core of each driver. A simulation substitutes one that checks its invariants."""
 CLOSE_SECONDS_MAX: Final = 30.0
 """How long shutdown waits for the disk. Everything that was acknowledged is already on it."""
 LAPSE_SECONDS_MAX: Final = 2.0
@@ -150,6 +63,12 @@ Otherwise each late token on a busy host would cost a view change, and send the 
 """
 NAMES_SECONDS: Final = 30.0
 """How long the renaming of a host may go unnoticed."""
+WRITE_RETRY_SECONDS: Final = 1.0
+SLOW_WRITE_SECONDS: Final = 2.0
+FINAL_CHECKPOINT_BYTES_MAX: Final = 64 * MIB
+"""The largest snapshot that is always rewritten on shutdown."""
+FINAL_CHECKPOINT_SECONDS: Final = 8.0
+"""When shutdown abandons the checkpoint of a larger state. Docker kills a process after 10 s."""
 KEY_MISSING: Final = (
     "the members of this namespace have a key, and this replica has none: give a member the same "
     "--key-file, or let the program be a client of its node's member"
@@ -158,17 +77,14 @@ NOTE: Final = b"\xc0note"
 """The start of a message between the owners of the replicas, which bypasses the log."""
 NOTES_MAX: Final = 1_024
 """The number of those that may wait for the group. The oldest are dropped."""
+SURVEY: Final = b"\xc0survey"
+"""The start of a `Survey` message. A nonce follows, and in a response a report, never empty."""
+_NONCE_BYTES: Final = 8
+_HEAD_BYTES: Final = len(SURVEY) + _NONCE_BYTES
 _EXITS: Final = Reason.LEAVE, Reason.PROCDOWN
-core_factory: Final[ContextVar[Callable[..., ReplicaCore]]] = ContextVar(
-    "unisono_core_factory", default=ReplicaCore
-)
-"""Creates the core of each driver. A simulation substitutes one that checks its invariants."""
-WRITE_RETRY_SECONDS: Final = 1.0
-SLOW_WRITE_SECONDS: Final = 2.0
-FINAL_CHECKPOINT_BYTES_MAX: Final = 64 * MIB
-"""The largest snapshot that is always rewritten on shutdown."""
-FINAL_CHECKPOINT_SECONDS: Final = 8.0
-"""When shutdown abandons the checkpoint of a larger state. Docker kills a process after 10 s."""
+_STORED_NAME: Final = re.compile(r"\bnode\d+\b")
+_FORMER: Final = "former-"
+"""Marks a node that has left the node list, if another has been given its name."""
 
 
 class KeyMissing(ClusterError):
@@ -1026,3 +942,82 @@ class DiskWriter:
                     break
         except StorageError as error:  # everything that was acknowledged is already on disk
             LOG.warning("Failed to write the final checkpoint: %s", error)
+
+
+class HostNames:
+    """The names by which operators know the replicas on a daemon's ring.
+
+    The log calls such a replica `node` followed by its node ID, so that renaming a host affects
+    neither its vote nor which replica may take its place. The names in the node list are used on
+    the way to and from people. Without any, nothing is translated.
+    """
+
+    def __init__(self, names: Mapping[int, str]) -> None:
+        self.nodes = {*names}
+        # With two hosts of one name, a command could take the wrong one's vote.
+        is_unique = len({*names.values()}) == len(names)
+        self._shown = {f"node{node}": name for node, name in names.items() if is_unique}
+        self._stored = {name: stored for stored, name in self._shown.items()}
+
+    def show(self, text: str) -> str:
+        """Replace the stored names in a text of the protocol. This is not idempotent."""
+        return _STORED_NAME.sub(self._replace, text)
+
+    def _replace(self, match: re.Match[str]) -> str:
+        name = match[0]
+        return self._shown.get(name) or (_FORMER + name if name in self._stored else name)
+
+    def find_stored(self, name: str) -> str:
+        """Return the stored name that `show` turns into `name`."""
+        return self._stored.get(name) or (name.removeprefix(_FORMER) if self._stored else name)
+
+
+class Survey:
+    """Asks every replica in the group for local facts that do not belong in the log.
+
+    It also responds to the latest request of each replica.
+    """
+
+    def __init__(
+        self, list_members: Callable[[], Collection[ProcessId]], on_output: Callable[[], object]
+    ) -> None:
+        self.report: Callable[[], Awaitable[bytes]] | None = None
+        """Returns this replica's report."""
+        self.output: dict[ProcessId | None, bytes] = {}
+        """The messages to multicast: the response for each replica, and this one's request."""
+        self._list_members, self._on_output = list_members, on_output
+        self._requests: dict[ProcessId, bytes] = {}
+        self._responder: asyncio.Task[None] | None = None
+        self._lock, self._is_complete = asyncio.Lock(), asyncio.Event()
+        self._head = b""
+        self._reports: dict[ProcessId, bytes] = {}
+
+    async def ask(self, seconds: float) -> dict[ProcessId, bytes]:
+        """Return the report of each replica in the group, which is empty if it is late."""
+        async with self._lock:
+            self._head = self.output[None] = SURVEY + random_bytes(_NONCE_BYTES)
+            self._reports = dict.fromkeys(self._list_members(), b"")
+            self._is_complete.clear()
+            self._on_output()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(seconds):
+                    await self._is_complete.wait()
+            return self._reports
+
+    def receive(self, message: bytes, sender: ProcessId) -> None:
+        """Handle a message that starts with `SURVEY`."""
+        head, report = message[:_HEAD_BYTES], message[_HEAD_BYTES:]
+        if not report and self.report is not None:
+            self._requests[sender] = head
+            if self._responder is None or self._responder.done():
+                self._responder = asyncio.create_task(self._respond(self.report))
+        elif head == self._head and sender in self._reports:
+            self._reports[sender] = report
+            if all(self._reports.values()):
+                self._is_complete.set()
+
+    async def _respond(self, create_report: Callable[[], Awaitable[bytes]]) -> None:
+        report = await create_report()
+        self.output |= {sender: head + report for sender, head in self._requests.items()}
+        self._requests.clear()
+        self._on_output()

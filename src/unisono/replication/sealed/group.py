@@ -1,4 +1,7 @@
-"""The asyncio driver of `sealed_members`: a group that hides the processes without the key."""
+"""A process group that hides the processes without the key, and the reader of that key.
+
+`SealedGroup` is the asyncio driver of the protocol in `members`.
+"""
 
 import asyncio
 from abc import ABC, abstractmethod
@@ -26,9 +29,6 @@ from unisono.engine.client.aio.stream import DatagramReceiver
 from unisono.engine.values import Batch, BatchEvent, Gap, GroupMember, Reason, Ring, View
 from unisono.replication.limits import SEALED_AUTH_TIMEOUT_SECONDS
 from unisono.replication.sealed.members import Process, ProvenView, SealedMembers
-
-# -- Group -----------------------------------------------------------------------------------------
-
 
 HALVINGS_MAX: Final = 6
 """How often the authentication timeout can be halved. The minimum of 16 ms fits a few messages."""
@@ -284,10 +284,6 @@ def _raise_error(task: "asyncio.Task[None]") -> None:
     """Re-raise a task's unexpected exception, so that the event loop reports it."""
     if not task.cancelled() and (error := task.exception()) is not None:
         raise error
-
-
-# -- Keys ------------------------------------------------------------------------------------------
-# Reads the keys of a sealed group.
 
 
 def read_group_keys(path: Path) -> tuple[bytes, ...]:

@@ -1,10 +1,15 @@
 """One daemon's side of the group authentication protocol, without I/O.
 
+`SealedMembers` runs the protocol. It uses `ProvenMembers`, which computes the view of the members
+that have shown the key, and `GroupSeal`, which does the cryptography. The replica receives messages
+only from members of that view.
+
 The caller passes in the group's events in delivery order, sends whatever `take` returns, and calls
 `on_timeout` periodically until authentication is complete. Proofs cover this member's own nonce,
-which is renewed whenever a process joins. The replica receives messages only from members of its
-view, which `proven_members` computes.
+which is renewed whenever a process joins.
 """
+
+from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
@@ -22,63 +27,334 @@ from unisono._base.crypto import ReplayWindow, hmac_sha256
 from unisono._base.errors import WireError
 from unisono.replication.limits import SEALED_HELLO_BYTES_MAX, SEALED_NONCES_MAX
 
-# -- Group seal ------------------------------------------------------------------------------------
-# Authenticated encryption of process group messages with a shared key.
-#
-# A message consists of a type byte, the sender's 16-byte random salt, an eight-byte counter and the
-# AES-GCM ciphertext. Each process's key is derived from its salt, node ID and PID, so one process
-# cannot replay another's messages as its own. Because PIDs are reused, a sender is accepted only
-# after a *proof*: a message that authenticates a fresh challenge.
-#
-# A counter is never reused with the same key. Each message is accepted once, in the order sent.
-#
-# A *datagram* is a message for one process, whose salt it authenticates. It is accepted once too, but
-# in any order, and only if it is newer than the proof that admitted its sender.
-#
-# A process keeps its own key when the shared key is rotated, so that no message is lost. Its proofs
-# then begin with that key, encrypted under the new shared key, for peers that never had the old one.
-# Once every peer has proved itself with the new shared key, `renew` derives the process's key from
-# that, which shuts out whoever knows only the old one. Receivers find the change by trial.
-
-
+Process = tuple[int, int]
+"""A node ID and a PID."""
 MESSAGE: Final = 1
 PROOF: Final = 2
 REKEYED_PROOF: Final = 3
 DATAGRAM: Final = 4
+NONCE: Final = b"n"
+"""The type byte of an unencrypted message that carries a phase ID, a nonce and a hello.
+
+Every version of the protocol must begin this way, so that daemons can name a mismatch.
+"""
+PRESENT: Final = b"h"
+"""The type byte of a proof that authenticates its sender and carries its claim."""
+CLOSED: Final = b"c"
+"""The type byte of a proof that ends the phase, excluding unauthenticated members."""
+NONCE_BYTES: Final = 16
+PHASE_BYTES: Final = 8
+SALT_BYTES: Final = 16
 REORDERING_MAX: Final = 1024
 """How many of its sender's later messages may precede a datagram."""
-SALT_BYTES: Final = 16
 _HEAD: Final = Struct(f"<B{SALT_BYTES}sQ")
 _PROCESS: Final = Struct("<II")
 _TAG_BYTES: Final = 16
 OVERHEAD_BYTES: Final = _HEAD.size + _TAG_BYTES
 _KEY_BYTES: Final = 32
 _REKEYED: Final = bytes([REKEYED_PROOF])
+_PROOFS: Final = bytes([PROOF]), bytes([REKEYED_PROOF])
 _WRAPPED_END: Final = 1 + _KEY_BYTES + _TAG_BYTES
 _FORGED: Final = "message authentication failed: wrong key or corrupted data"
-Process = tuple[int, int]
-"""A node ID and a PID."""
 
 
-class _Sender:
-    """The decryption state of an authenticated sender."""
+class ProvenView(NamedTuple):
+    """The authenticated members of the group and whether they have quorum, if that is known."""
 
-    __slots__ = ("cipher", "datagrams", "former", "last", "proof", "renewed_at", "salt")
+    members: frozenset[Process]
+    quorate: bool | None
 
-    def __init__(self, salt: bytes, cipher: AESGCM, counter: int) -> None:
-        self.salt = salt
-        self.cipher = cipher
-        self.datagrams = ReplayWindow(REORDERING_MAX, counter)
-        self.last = 0
-        """The counter of the last accepted message."""
-        self.former, self.renewed_at = cipher, 0
-        """The cipher before a renewal, and the counter below which it may still be in use."""
-        self.proof = b"", b""
-        """The ciphertext and associated data that show which shared key the sender uses."""
+
+class SealedMembers:
+    """The authentication protocol for one group, valid until the ring daemon is lost."""
+
+    def __init__(
+        self,
+        secrets: Sequence[bytes],
+        purpose: bytes,
+        me: Process,
+        random_bytes: Callable[[int], bytes],
+        *,
+        hello: bytes = b"",
+        claim: bytes = b"",
+        on_claim: Callable[[Process, bytes], None] = lambda sender, claim: None,
+    ) -> None:
+        """Initialise the protocol.
+
+        Args:
+            secrets: The group keys. The first is used for sending.
+            purpose: A name that no other service uses, which separates the derived keys.
+            me: This process's identity in the group.
+            random_bytes: A function that returns the given number of random bytes.
+            hello: What this member states in the clear, for peers that cannot authenticate it.
+            claim: What this member states in its proofs.
+            on_claim: Called with each authenticated claim. It may raise WireError.
+        """
+        self._seal = GroupSeal(secrets, purpose, me, random_bytes(SALT_BYTES))
+        self.seal_datagram = self._seal.seal_datagram
+        self.open_datagram = self._seal.open_datagram
+        self._me = me
+        self._random_bytes = random_bytes
+        self._hello = hello
+        self._claim = claim
+        self._on_claim = on_claim
+        self.hellos: dict[Process, bytes] = {}
+        """Each member's hello. It is not authenticated, so use it for diagnostics only."""
+        self._group = ProvenMembers()
+        self._phase = self._nonce = b""
+        self._is_nonce_sent = True
+        self._is_nonce_delivered = False
+        self._covered: bytes | None = None
+        """The challenge covered by the last proof that this member sent."""
+        self._waits_for_nonces = True
+        """Whether to wait for all members' nonces before sending a proof."""
+        self._must_close = False
+        self._renews = False
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the phase has ended and this member is authenticated."""
+        return self._group.is_complete and self._me not in self._group.unauthenticated
+
+    @property
+    def all_members(self) -> frozenset[Process]:
+        """All members of the group, authenticated or not."""
+        return self._group.all_members
+
+    @property
+    def unauthenticated(self) -> frozenset[Process]:
+        """The members that have not authenticated."""
+        return self._group.unauthenticated
+
+    # -- Input -------------------------------------------------------------------------------------
+
+    def rekey(self, secrets: Sequence[bytes]) -> None:
+        """Use other group keys for future proofs. Members that have authenticated stay valid."""
+        self._seal.rekey(secrets)
+
+    def rotate(self, secrets: Sequence[bytes]) -> None:
+        """Like `rekey`, but also encrypt with the first key as soon as all members use it."""
+        self.rekey(secrets)
+        self._renews, self._covered = True, None
+        if self.unauthenticated:  # a member may have been excluded for want of its key
+            self._is_nonce_sent = False
+
+    def prepare_view(self, members: Collection[Process]) -> None:
+        """Prepare a new nonce if the upcoming view has new members. Call this before `view`."""
+        if not self._group.all_members.issuperset(members):
+            self._phase, self._nonce = phase_id(members), self._random_bytes(NONCE_BYTES)
+            self._is_nonce_sent = self._is_nonce_delivered = self._must_close = False
+            self._covered = None
+            self._waits_for_nonces = True
+
+    def view(self, members: Collection[Process], *, quorate: bool | None) -> ProvenView | None:
+        """Handle a membership change, and return the replica's new view if it has changed."""
+        self._seal.retain(members)
+        self.hellos = {key: hello for key, hello in self.hellos.items() if key in members}
+        return self._group.view(members, quorate=quorate)
+
+    def receive(self, payload: bytes, sender: Process) -> bytes | ProvenView | None:
+        """Process a message and return a payload for the replica, a new view, or None.
+
+        Raises:
+            WireError: If the message is malformed or fails authentication.
+        """
+        kind = payload[:1]
+        if kind == NONCE:
+            phase, nonce = payload[1 : 1 + PHASE_BYTES], payload[1 + PHASE_BYTES :][:NONCE_BYTES]
+            if sender in self._group.all_members:
+                hello = payload[1 + PHASE_BYTES + NONCE_BYTES :]
+                self.hellos[sender] = hello[:SEALED_HELLO_BYTES_MAX]
+            if self._group.nonce(sender, phase, nonce) and sender == self._me:
+                self._is_nonce_delivered |= nonce == self._nonce
+            return None
+        if kind in _PROOFS:
+            return self._on_proof(self._seal.admit(payload, sender, self._group.challenge), sender)
+        data = self._seal.open(payload, sender)
+        return data if sender in self._group.reported_members else None
+
+    def _on_proof(self, proof: bytes, sender: Process) -> ProvenView | None:
+        if proof[:1] == CLOSED:
+            return self._group.on_close()
+        self._on_claim(sender, proof[1:])
+        return self._group.on_proof(sender)
+
+    # -- Output ------------------------------------------------------------------------------------
+
+    def seal(self, data: bytes) -> bytes:
+        """Encrypt a message from the replica."""
+        return self._seal.seal(data)
+
+    def take(self) -> bytes | None:
+        """Return the next control message to send, or None."""
+        if not self._is_nonce_sent:
+            self._is_nonce_sent = True
+            return NONCE + self._phase + self._nonce + self._hello
+        if self._renews and self.is_complete and self._seal.renew():
+            self._covered = None  # even in an idle group, peers follow before the keys change again
+        challenge = self._group.challenge
+        is_ready = self._group.is_challenged or not self._waits_for_nonces
+        if self._is_nonce_delivered and is_ready and self._covered != challenge:
+            self._covered = challenge
+            return self._seal.prove(PRESENT + self._claim, challenge)
+        if self._must_close:
+            self._must_close = False
+            return self._seal.prove(CLOSED, challenge)
+        return None
+
+    def on_timeout(self) -> None:
+        """Stop waiting for other members, and resend the last step in case it was lost."""
+        self._waits_for_nonces = False
+        if not self._is_nonce_delivered:
+            self._is_nonce_sent = False
+        elif self._me in self._group.unauthenticated:
+            self._covered = None
+        else:
+            self._must_close = not self._group.is_complete
+
+
+class ProvenMembers:
+    """The view of a group, restricted to members with the key. It ends when the daemon is lost.
+
+    Whenever a process joins, a new authentication *phase* begins. Each member sends a nonce, then
+    proves that it has the key with a message that covers the *challenge*, a hash of all nonces. Its
+    own nonce assures each member that no proof was replayed by a process that reuses a dead
+    member's PID.
+
+    New members enter the view once all have authenticated. A member that sends no nonce in time is
+    no longer waited for, and any authenticated member can close the phase without those that sent a
+    nonce but no proof. Late members are added afterwards. Members that are already authenticated
+    continue in the meantime, but a partition without quorum waits for the new view.
+
+    Only totally ordered events affect the result, so all members compute the same views. This class
+    does no cryptography: the caller verifies a proof before it calls `on_proof` or `on_close`.
+
+    The methods that handle events return the new view, or None if it has not changed.
+    """
+
+    def __init__(self) -> None:
+        self._members: frozenset[Process] = frozenset()
+        self._quorate: bool | None = False
+        self._reported = ProvenView(frozenset(), False)
+        self._phase = b""
+        self.challenge = b""
+        """The value that a proof must cover. Each nonce changes it."""
+        self._nonces: Counter[Process] = Counter()
+        """The number of nonces that each member has sent in this phase."""
+        self._authenticated: set[Process] = set()
+        """The members that have sent a proof for the current challenge."""
+        self._has_proof = False
+        """Whether a proof has arrived in this phase, which ends the wait for nonces."""
+        self._is_closed = True
+        """Whether the phase has ended."""
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the phase has ended, so that the authenticated members are known."""
+        return self._is_closed
+
+    @property
+    def is_challenged(self) -> bool:
+        """Whether members should now send their proofs."""
+        return self._has_proof or self._nonces.keys() == self._members
+
+    @property
+    def all_members(self) -> frozenset[Process]:
+        """All members of the group, authenticated or not."""
+        return self._members
+
+    @property
+    def reported_members(self) -> frozenset[Process]:
+        """The members of the last reported view. Only their messages reach the replica."""
+        return self._reported.members
+
+    @property
+    def unauthenticated(self) -> frozenset[Process]:
+        """The members that have not authenticated."""
+        return self._members - self._authenticated
+
+    def view(self, members: Iterable[Process], *, quorate: bool | None) -> ProvenView | None:
+        """Handle a change of the group's membership."""
+        previous, self._members = self._members, frozenset(members)
+        self._quorate = quorate
+        if self._members - previous:
+            self._begin_phase()
+        for member in previous - self._members:
+            self._authenticated.discard(member)
+            del self._nonces[member]
+        if self._is_closed or self._all_authenticated():
+            return self._finish_phase()
+        remaining = self._reported.members & self._members
+        return self._report(remaining, quorate=self._reported.quorate is not False and quorate)
+
+    def _begin_phase(self) -> None:
+        self.challenge = self._phase = phase_id(self._members)
+        self._nonces.clear()
+        self._authenticated.clear()
+        self._has_proof = self._is_closed = False
+
+    def nonce(self, member: Process, phase: bytes, value: bytes) -> bool:
+        """Add a member's nonce to the challenge. Return False if it is stale or over the limit."""
+        is_stale = member not in self._members or phase != self._phase
+        if is_stale or self._nonces[member] >= SEALED_NONCES_MAX:
+            return False
+        self._nonces[member] += 1
+        self.challenge = sha256(self.challenge + _PROCESS.pack(*member) + value).digest()
+        self._authenticated.clear()
+        self._is_closed = False
+        return True
+
+    def on_proof(self, member: Process) -> ProvenView | None:
+        """Record a member's valid proof."""
+        self._authenticated.add(member)
+        self._has_proof = True
+        return self._finish_phase() if self._is_closed or self._all_authenticated() else None
+
+    def on_close(self) -> ProvenView | None:
+        """End the phase because an authenticated member has timed out."""
+        return None if self._is_closed else self._finish_phase()
+
+    def _all_authenticated(self) -> bool:
+        return self._has_proof and self._authenticated == self._nonces.keys()
+
+    def _finish_phase(self) -> ProvenView | None:
+        self._is_closed = True
+        return self._report(frozenset(self._authenticated), quorate=self._quorate)
+
+    def _report(self, members: frozenset[Process], *, quorate: bool | None) -> ProvenView | None:
+        view = ProvenView(members, quorate)
+        if view == self._reported:
+            return None
+        self._reported = view
+        return view
+
+
+def phase_id(members: Iterable[Process]) -> bytes:
+    """Return the ID of the phase that these members start, used to detect stale nonces."""
+    return sha256(b"".join(_PROCESS.pack(*member) for member in sorted(members))).digest()[
+        :PHASE_BYTES
+    ]
 
 
 class GroupSeal:
-    """One process's encryption and decryption state for a group."""
+    """One process's authenticated encryption of a group's messages with a shared key.
+
+    A message consists of a type byte, the sender's 16-byte random salt, an eight-byte counter and
+    the AES-GCM ciphertext. Each process's key is derived from its salt, node ID and PID, so one
+    process cannot replay another's messages as its own. Because PIDs are reused, a sender is
+    accepted only after a *proof*: a message that authenticates a fresh challenge.
+
+    A counter is never reused with the same key. Each message is accepted once, in the order sent.
+
+    A *datagram* is a message for one process, whose salt it authenticates. It is accepted once too,
+    but in any order, and only if it is newer than the proof that admitted its sender.
+
+    A process keeps its own key when the shared key is rotated, so that no message is lost. Its
+    proofs then begin with that key, encrypted under the new shared key, for peers that never had
+    the old one. Once every peer has proved itself with the new shared key, `renew` derives the
+    process's key from that, which shuts out whoever knows only the old one. Receivers find the
+    change by trial.
+    """
 
     def __init__(self, secrets: Sequence[bytes], purpose: bytes, me: Process, salt: bytes) -> None:
         """Derive the keys.
@@ -232,6 +508,23 @@ class GroupSeal:
             self._may_renew = True
 
 
+class _Sender:
+    """The decryption state of an authenticated sender."""
+
+    __slots__ = ("cipher", "datagrams", "former", "last", "proof", "renewed_at", "salt")
+
+    def __init__(self, salt: bytes, cipher: AESGCM, counter: int) -> None:
+        self.salt = salt
+        self.cipher = cipher
+        self.datagrams = ReplayWindow(REORDERING_MAX, counter)
+        self.last = 0
+        """The counter of the last accepted message."""
+        self.former, self.renewed_at = cipher, 0
+        """The cipher before a renewal, and the counter below which it may still be in use."""
+        self.proof = b"", b""
+        """The ciphertext and associated data that show which shared key the sender uses."""
+
+
 def _derive(root: bytes, process: Process, salt: bytes) -> bytes:
     context = _PROCESS.pack(*process) + salt
     return HKDFExpand(SHA256(), _KEY_BYTES, context).derive(root)
@@ -253,306 +546,3 @@ def _decrypt(cipher: AESGCM, message: bytes, covered: bytes) -> bytes:
         return cipher.decrypt(head[-12:], message[_HEAD.size :], head + covered)
     except InvalidTag:
         raise WireError(_FORGED) from None
-
-
-# -- Proven members --------------------------------------------------------------------------------
-# The view of a process group, restricted to members that have the group key.
-#
-# Whenever a process joins, a new authentication *phase* begins. Each member sends a nonce, then
-# proves that it has the key with a message that covers the *challenge*, a hash of all nonces. Its own
-# nonce assures each member that no proof was replayed by a process that reuses a dead member's PID.
-#
-# New members enter the view once all have authenticated. A member that sends no nonce in time is no
-# longer waited for, and any authenticated member can close the phase without those that sent a nonce
-# but no proof. Late members are added afterwards. Members that are already authenticated continue in
-# the meantime, but a partition without quorum waits for the new view.
-#
-# Only totally ordered events affect the result, so all members compute the same views. This module
-# does no cryptography: the caller verifies a proof before it calls `on_proof` or `on_close`.
-
-
-_MEMBER: Final = Struct("<II")
-
-
-PHASE_BYTES: Final = 8
-
-
-def phase_id(members: Iterable[Process]) -> bytes:
-    """Return the ID of the phase that these members start, used to detect stale nonces."""
-    return sha256(b"".join(_MEMBER.pack(*member) for member in sorted(members))).digest()[
-        :PHASE_BYTES
-    ]
-
-
-class ProvenView(NamedTuple):
-    """The authenticated members of the group and whether they have quorum, if that is known."""
-
-    members: frozenset[Process]
-    quorate: bool | None
-
-
-class ProvenMembers:
-    """The authentication state of a group, valid until the ring daemon is lost.
-
-    The methods that handle events return the new view, or None if it has not changed.
-    """
-
-    def __init__(self) -> None:
-        self._members: frozenset[Process] = frozenset()
-        self._quorate: bool | None = False
-        self._reported = ProvenView(frozenset(), False)
-        self._phase = b""
-        self.challenge = b""
-        """The value that a proof must cover. Each nonce changes it."""
-        self._nonces: Counter[Process] = Counter()
-        """The number of nonces that each member has sent in this phase."""
-        self._authenticated: set[Process] = set()
-        """The members that have sent a proof for the current challenge."""
-        self._has_proof = False
-        """Whether a proof has arrived in this phase, which ends the wait for nonces."""
-        self._is_closed = True
-        """Whether the phase has ended."""
-
-    @property
-    def is_complete(self) -> bool:
-        """Whether the phase has ended, so that the authenticated members are known."""
-        return self._is_closed
-
-    @property
-    def is_challenged(self) -> bool:
-        """Whether members should now send their proofs."""
-        return self._has_proof or self._nonces.keys() == self._members
-
-    @property
-    def all_members(self) -> frozenset[Process]:
-        """All members of the group, authenticated or not."""
-        return self._members
-
-    @property
-    def reported_members(self) -> frozenset[Process]:
-        """The members of the last reported view. Only their messages reach the replica."""
-        return self._reported.members
-
-    @property
-    def unauthenticated(self) -> frozenset[Process]:
-        """The members that have not authenticated."""
-        return self._members - self._authenticated
-
-    def view(self, members: Iterable[Process], *, quorate: bool | None) -> ProvenView | None:
-        """Handle a change of the group's membership."""
-        previous, self._members = self._members, frozenset(members)
-        self._quorate = quorate
-        if self._members - previous:
-            self._begin_phase()
-        for member in previous - self._members:
-            self._authenticated.discard(member)
-            del self._nonces[member]
-        if self._is_closed or self._all_authenticated():
-            return self._finish_phase()
-        remaining = self._reported.members & self._members
-        return self._report(remaining, quorate=self._reported.quorate is not False and quorate)
-
-    def _begin_phase(self) -> None:
-        self.challenge = self._phase = phase_id(self._members)
-        self._nonces.clear()
-        self._authenticated.clear()
-        self._has_proof = self._is_closed = False
-
-    def nonce(self, member: Process, phase: bytes, value: bytes) -> bool:
-        """Add a member's nonce to the challenge. Return False if it is stale or over the limit."""
-        is_stale = member not in self._members or phase != self._phase
-        if is_stale or self._nonces[member] >= SEALED_NONCES_MAX:
-            return False
-        self._nonces[member] += 1
-        self.challenge = sha256(self.challenge + _MEMBER.pack(*member) + value).digest()
-        self._authenticated.clear()
-        self._is_closed = False
-        return True
-
-    def on_proof(self, member: Process) -> ProvenView | None:
-        """Record a member's valid proof."""
-        self._authenticated.add(member)
-        self._has_proof = True
-        return self._finish_phase() if self._is_closed or self._all_authenticated() else None
-
-    def on_close(self) -> ProvenView | None:
-        """End the phase because an authenticated member has timed out."""
-        return None if self._is_closed else self._finish_phase()
-
-    def _all_authenticated(self) -> bool:
-        return self._has_proof and self._authenticated == self._nonces.keys()
-
-    def _finish_phase(self) -> ProvenView | None:
-        self._is_closed = True
-        return self._report(frozenset(self._authenticated), quorate=self._quorate)
-
-    def _report(self, members: frozenset[Process], *, quorate: bool | None) -> ProvenView | None:
-        view = ProvenView(members, quorate)
-        if view == self._reported:
-            return None
-        self._reported = view
-        return view
-
-
-# -- Sealed members --------------------------------------------------------------------------------
-
-
-NONCE: Final = b"n"
-"""The type byte of an unencrypted message that carries a phase ID, a nonce and a hello.
-
-Every version of the protocol must begin this way, so that daemons can name a mismatch.
-"""
-NONCE_BYTES: Final = 16
-PRESENT: Final = b"h"
-"""The type byte of a proof that authenticates its sender and carries its claim."""
-CLOSED: Final = b"c"
-"""The type byte of a proof that ends the phase, excluding unauthenticated members."""
-_PROOFS: Final = bytes([PROOF]), bytes([REKEYED_PROOF])
-
-
-class SealedMembers:
-    """The authentication protocol for one group, valid until the ring daemon is lost."""
-
-    def __init__(
-        self,
-        secrets: Sequence[bytes],
-        purpose: bytes,
-        me: Process,
-        random_bytes: Callable[[int], bytes],
-        *,
-        hello: bytes = b"",
-        claim: bytes = b"",
-        on_claim: Callable[[Process, bytes], None] = lambda sender, claim: None,
-    ) -> None:
-        """Initialise the protocol.
-
-        Args:
-            secrets: The group keys. The first is used for sending.
-            purpose: A name that no other service uses, which separates the derived keys.
-            me: This process's identity in the group.
-            random_bytes: A function that returns the given number of random bytes.
-            hello: What this member states in the clear, for peers that cannot authenticate it.
-            claim: What this member states in its proofs.
-            on_claim: Called with each authenticated claim. It may raise WireError.
-        """
-        self._seal = GroupSeal(secrets, purpose, me, random_bytes(SALT_BYTES))
-        self.seal_datagram = self._seal.seal_datagram
-        self.open_datagram = self._seal.open_datagram
-        self._me = me
-        self._random_bytes = random_bytes
-        self._hello = hello
-        self._claim = claim
-        self._on_claim = on_claim
-        self.hellos: dict[Process, bytes] = {}
-        """Each member's hello. It is not authenticated, so use it for diagnostics only."""
-        self._group = ProvenMembers()
-        self._phase = self._nonce = b""
-        self._is_nonce_sent = True
-        self._is_nonce_delivered = False
-        self._covered: bytes | None = None
-        """The challenge covered by the last proof that this member sent."""
-        self._waits_for_nonces = True
-        """Whether to wait for all members' nonces before sending a proof."""
-        self._must_close = False
-        self._renews = False
-
-    @property
-    def is_complete(self) -> bool:
-        """Whether the phase has ended and this member is authenticated."""
-        return self._group.is_complete and self._me not in self._group.unauthenticated
-
-    @property
-    def all_members(self) -> frozenset[Process]:
-        """All members of the group, authenticated or not."""
-        return self._group.all_members
-
-    @property
-    def unauthenticated(self) -> frozenset[Process]:
-        """The members that have not authenticated."""
-        return self._group.unauthenticated
-
-    # -- Input -------------------------------------------------------------------------------------
-
-    def rekey(self, secrets: Sequence[bytes]) -> None:
-        """Use other group keys for future proofs. Members that have authenticated stay valid."""
-        self._seal.rekey(secrets)
-
-    def rotate(self, secrets: Sequence[bytes]) -> None:
-        """Like `rekey`, but also encrypt with the first key as soon as all members use it."""
-        self.rekey(secrets)
-        self._renews, self._covered = True, None
-        if self.unauthenticated:  # a member may have been excluded for want of its key
-            self._is_nonce_sent = False
-
-    def prepare_view(self, members: Collection[Process]) -> None:
-        """Prepare a new nonce if the upcoming view has new members. Call this before `view`."""
-        if not self._group.all_members.issuperset(members):
-            self._phase, self._nonce = phase_id(members), self._random_bytes(NONCE_BYTES)
-            self._is_nonce_sent = self._is_nonce_delivered = self._must_close = False
-            self._covered = None
-            self._waits_for_nonces = True
-
-    def view(self, members: Collection[Process], *, quorate: bool | None) -> ProvenView | None:
-        """Handle a membership change, and return the replica's new view if it has changed."""
-        self._seal.retain(members)
-        self.hellos = {key: hello for key, hello in self.hellos.items() if key in members}
-        return self._group.view(members, quorate=quorate)
-
-    def receive(self, payload: bytes, sender: Process) -> bytes | ProvenView | None:
-        """Process a message and return a payload for the replica, a new view, or None.
-
-        Raises:
-            WireError: If the message is malformed or fails authentication.
-        """
-        kind = payload[:1]
-        if kind == NONCE:
-            phase, nonce = payload[1 : 1 + PHASE_BYTES], payload[1 + PHASE_BYTES :][:NONCE_BYTES]
-            if sender in self._group.all_members:
-                hello = payload[1 + PHASE_BYTES + NONCE_BYTES :]
-                self.hellos[sender] = hello[:SEALED_HELLO_BYTES_MAX]
-            if self._group.nonce(sender, phase, nonce) and sender == self._me:
-                self._is_nonce_delivered |= nonce == self._nonce
-            return None
-        if kind in _PROOFS:
-            return self._on_proof(self._seal.admit(payload, sender, self._group.challenge), sender)
-        data = self._seal.open(payload, sender)
-        return data if sender in self._group.reported_members else None
-
-    def _on_proof(self, proof: bytes, sender: Process) -> ProvenView | None:
-        if proof[:1] == CLOSED:
-            return self._group.on_close()
-        self._on_claim(sender, proof[1:])
-        return self._group.on_proof(sender)
-
-    # -- Output ------------------------------------------------------------------------------------
-
-    def seal(self, data: bytes) -> bytes:
-        """Encrypt a message from the replica."""
-        return self._seal.seal(data)
-
-    def take(self) -> bytes | None:
-        """Return the next control message to send, or None."""
-        if not self._is_nonce_sent:
-            self._is_nonce_sent = True
-            return NONCE + self._phase + self._nonce + self._hello
-        if self._renews and self.is_complete and self._seal.renew():
-            self._covered = None  # even in an idle group, peers follow before the keys change again
-        challenge = self._group.challenge
-        is_ready = self._group.is_challenged or not self._waits_for_nonces
-        if self._is_nonce_delivered and is_ready and self._covered != challenge:
-            self._covered = challenge
-            return self._seal.prove(PRESENT + self._claim, challenge)
-        if self._must_close:
-            self._must_close = False
-            return self._seal.prove(CLOSED, challenge)
-        return None
-
-    def on_timeout(self) -> None:
-        """Stop waiting for other members, and resend the last step in case it was lost."""
-        self._waits_for_nonces = False
-        if not self._is_nonce_delivered:
-            self._is_nonce_sent = False
-        elif self._me in self._group.unauthenticated:
-            self._covered = None
-        else:
-            self._must_close = not self._group.is_complete

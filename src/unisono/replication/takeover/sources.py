@@ -1,8 +1,14 @@
 """Sources of evidence that a host was fenced: Pacemaker, a fence agent or a custom command.
 
+`SourceWatch` polls them for unisono-fenced and for `unisono admin pair watch`. It asks about
+running hosts too. That tests each source before a failure depends on it, and shows which entries of
+its history are old.
+
 Each source runs a local program. Its run time and output size are limited, and output that cannot
 be parsed never counts as a confirmation. No source fences a host itself.
 """
+
+from __future__ import annotations
 
 import asyncio
 import errno
@@ -30,9 +36,15 @@ from unisono._os.trusted_path import Role, check_path, explain_distrust
 from unisono._os.wall_clock import wall_time
 from unisono.replication.takeover.evidence import NEVER, Ledger, Reading
 
-# -- Sources ---------------------------------------------------------------------------------------
-
-
+TICK_SECONDS: Final = 0.5
+LOST_SECONDS: Final = 2.0
+"""Interval between readings about a lost host."""
+HISTORY_SECONDS: Final = 5.0
+"""Interval between readings of a history while the host is running."""
+DEVICE_SECONDS: Final = 60.0
+"""Interval between tests that may have to log in to a device."""
+INTERVAL_SECONDS_MAX: Final = 30.0
+"""The limit up to which the interval grows with the number of hosts, to keep the load constant."""
 FENCING_SOURCE_SECONDS_MAX: Final = 10
 """Timeout for a program that reports when a host was fenced."""
 FENCING_SOURCE_BYTES_MAX: Final = MIB
@@ -41,10 +53,6 @@ FENCE_AGENT_SECONDS_MAX: Final = 30
 """Timeout for a fence agent, which has to log in to its device."""
 FENCE_AGENTS_FILE_BYTES_MAX: Final = 64 * KIB
 FENCE_AGENTS_FILE: Final = Path("/etc/cluster/fence-agents")
-DEVICE_SECONDS: Final = 60.0
-"""Interval between tests that may have to log in to a device."""
-HISTORY_SECONDS: Final = 5.0
-"""Interval between readings of a history while the host is running."""
 STONITH_ADMIN: Final = "stonith_admin"
 CIBADMIN: Final = "cibadmin"
 _NOT_CONNECTED: Final = 102
@@ -76,6 +84,8 @@ _FORBIDDEN_PARAMETERS: Final = {
     "option": "the action is always status",
     "missing_as_off": "a misspelt plug would count as off",
 }
+Ledgers: TypeAlias = dict[int, dict[str, Ledger]]
+"""The ledgers by node ID and name of the source."""
 
 
 class NotInUse(OSError):
@@ -115,10 +125,86 @@ class Source(Protocol):
         """
 
 
-def find_agents_file(instance: Path | None) -> Path | None:
-    """Return the agents file of a ring, if it exists. Each ring has its own names and IDs."""
-    path = instance / FENCE_AGENTS_FILE.name if instance else FENCE_AGENTS_FILE
-    return path if os.path.lexists(path) else None
+class SourceWatch:
+    """Keeps a ledger of each source for each host, and logs why a source would fail."""
+
+    def __init__(
+        self, sources: Sequence[Source], ledgers: Ledgers, log: Callable[[str], None]
+    ) -> None:
+        self.sources = sources
+        self.problems: dict[tuple[str, int], str] = {}
+        """The result of the latest test of each source for each node: a reason, or ""."""
+        self.unused: set[str] = set()
+        """The sources that are installed but not running."""
+        self._ledgers = ledgers
+        self._log = log
+        self._off: dict[tuple[str, int], Host] = {}
+        """The hosts that a source has reported as off while they were present."""
+        self._mistaken: set[tuple[str, int]] = set()
+
+    async def run(
+        self,
+        list_hosts: Callable[[], Sequence[Host]],
+        on_reading: Callable[[str, Host], Awaitable[None]],
+    ) -> None:
+        """Read regularly and whenever a host changes, until cancelled. No source delays another."""
+        polls: dict[tuple[str, int], tuple[Host, Nanos, asyncio.Task[None]]] = {}
+
+        async def poll(source: Source, host: Host) -> None:
+            await self._read(source, host)
+            await on_reading(source.name, host)
+
+        async with asyncio.TaskGroup() as tasks:
+            while self.sources:
+                hosts, now = list_hosts(), loop_time()
+                for source, host in product(self.sources, hosts):
+                    shared = min(source.interval_seconds * len(hosts), INTERVAL_SECONDS_MAX)
+                    seconds = LOST_SECONDS if host.is_lost else max(source.interval_seconds, shared)
+                    last, at, task = polls.get((source.name, host.node), (None, now, None))
+                    is_due = host != last or now >= at + seconds * SECOND
+                    if is_due and (task is None or task.done()):
+                        task = tasks.create_task(poll(source, host))
+                        polls[source.name, host.node] = host, now, task
+                await asyncio.sleep(TICK_SECONDS)
+
+    async def _read(self, source: Source, host: Host) -> None:
+        key, began = (source.name, host.node), loop_time()
+        try:
+            reading = self._check_power(key, host, await source.read(host))
+        except (OSError, RuntimeError) as reason:  # on Python 3.11, a subprocess needs a thread
+            problem, is_unused = str(reason), isinstance(reason, NotInUse)
+        else:
+            ledger = self._ledgers.setdefault(host.node, {}).setdefault(source.name, Ledger())
+            ledger.add(reading, began, loop_time())
+            problem, is_unused = reading.problem, False
+        (self.unused.add if is_unused else self.unused.discard)(source.name)
+        if problem:
+            problem = f"{source.name} cannot report a fencing of {host.name}: {problem}"
+            if problem != self.problems.get(key):
+                self._log(problem)
+        self.problems[key] = problem
+
+    def _check_power(self, key: tuple[str, int], host: Host, reading: Reading) -> Reading:
+        """Disregard a source that has twice called a running host off, until it says otherwise.
+
+        Once is not enough, because a host that has just lost power is present for a few seconds.
+        """
+        before = self._off.pop(key, None)
+        if not reading.is_off:
+            self._mistaken.discard(key)
+        elif host.is_present:
+            self._off[key] = host
+            if before == host:
+                self._mistaken.add(key)
+        if key in self._mistaken or key in self._off:
+            problem = "it reports the running host as off: check its address and plug"
+            return Reading(is_off=key not in self._mistaken, problem=problem)
+        return reading
+
+
+def loop_time() -> Nanos:
+    """Return the monotonic time by which fencings and signs of life are dated."""
+    return Nanos(int(asyncio.get_running_loop().time() * SECOND))
 
 
 def make_sources(instance: Path | None, command: str, *, pacemaker: bool = True) -> list[Source]:
@@ -131,6 +217,15 @@ def make_sources(instance: Path | None, command: str, *, pacemaker: bool = True)
     if path := find_agents_file(instance):
         sources.append(FenceAgents(path))
     return sources
+
+
+def find_agents_file(instance: Path | None) -> Path | None:
+    """Return the agents file of a ring, if it exists. Each ring has its own names and IDs."""
+    path = instance / FENCE_AGENTS_FILE.name if instance else FENCE_AGENTS_FILE
+    return path if os.path.lexists(path) else None
+
+
+# -- Pacemaker -------------------------------------------------------------------------------------
 
 
 class Pacemaker:
@@ -258,6 +353,9 @@ async def _run_xml(*arguments: str) -> ElementTree.Element:
         return ElementTree.fromstring(result.output)
     except ElementTree.ParseError as reason:
         raise OSError(f"cannot parse the output of {arguments[0]}: {reason}") from reason
+
+
+# -- Commands and fence agents ---------------------------------------------------------------------
 
 
 class Command:
@@ -400,6 +498,9 @@ def _find_age(seconds: float) -> int:
     return max(wall_time() - int(seconds) * SECOND - int(seconds % 1 * SECOND), 0)
 
 
+# -- Running a program -----------------------------------------------------------------------------
+
+
 class _Exit(NamedTuple):
     status: int
     output: bytes
@@ -408,14 +509,6 @@ class _Exit(NamedTuple):
     def describe(self, line: int = 0) -> str:
         text = self.error_output.decode(errors="replace").strip().split("\n")[line]
         return f"exit status {self.status}: {text or 'no error output'}"
-
-
-def _find_program(name: str) -> str:
-    """Return the path of a program. Raises OSError if it is missing or another user controls it."""
-    if (program := name if "/" in name else which(name)) is None:
-        raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), name)
-    check_path(program, Role.FILE)
-    return program
 
 
 async def _execute(arguments: Sequence[str], seconds: float, given: bytes = b"") -> _Exit:
@@ -449,6 +542,14 @@ async def _execute(arguments: Sequence[str], seconds: float, given: bytes = b"")
     return result
 
 
+def _find_program(name: str) -> str:
+    """Return the path of a program. Raises OSError if it is missing or another user controls it."""
+    if (program := name if "/" in name else which(name)) is None:
+        raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), name)
+    check_path(program, Role.FILE)
+    return program
+
+
 async def _read(stream: asyncio.StreamReader) -> bytes:
     """Read until end of file; raise OSError if the size limit is exceeded."""
     data = b""
@@ -457,102 +558,3 @@ async def _read(stream: asyncio.StreamReader) -> bytes:
         if len(data) > FENCING_SOURCE_BYTES_MAX:
             raise OSError(f"command output exceeds {FENCING_SOURCE_BYTES_MAX} bytes")
     return data
-
-
-# -- Source watch ----------------------------------------------------------------------------------
-# Reads the sources of host fencing, for unisono-fenced and for `unisono admin pair watch`.
-#
-# A running host is read about too. That tests each source before a failure depends on it, and shows
-# which entries of its history are old.
-
-
-TICK_SECONDS: Final = 0.5
-LOST_SECONDS: Final = 2.0
-"""Interval between readings about a lost host."""
-INTERVAL_SECONDS_MAX: Final = 30.0
-"""The limit up to which the interval grows with the number of hosts, to keep the load constant."""
-
-Ledgers: TypeAlias = dict[int, dict[str, Ledger]]
-"""The ledgers by node ID and name of the source."""
-
-
-def loop_time() -> Nanos:
-    """Return the monotonic time by which fencings and signs of life are dated."""
-    return Nanos(int(asyncio.get_running_loop().time() * SECOND))
-
-
-class SourceWatch:
-    """Keeps a ledger of each source for each host, and logs why a source would fail."""
-
-    def __init__(
-        self, sources: Sequence[Source], ledgers: Ledgers, log: Callable[[str], None]
-    ) -> None:
-        self.sources = sources
-        self.problems: dict[tuple[str, int], str] = {}
-        """The result of the latest test of each source for each node: a reason, or ""."""
-        self.unused: set[str] = set()
-        """The sources that are installed but not running."""
-        self._ledgers = ledgers
-        self._log = log
-        self._off: dict[tuple[str, int], Host] = {}
-        """The hosts that a source has reported as off while they were present."""
-        self._mistaken: set[tuple[str, int]] = set()
-
-    async def run(
-        self,
-        list_hosts: Callable[[], Sequence[Host]],
-        on_reading: Callable[[str, Host], Awaitable[None]],
-    ) -> None:
-        """Read regularly and whenever a host changes, until cancelled. No source delays another."""
-        polls: dict[tuple[str, int], tuple[Host, Nanos, asyncio.Task[None]]] = {}
-
-        async def poll(source: Source, host: Host) -> None:
-            await self._read(source, host)
-            await on_reading(source.name, host)
-
-        async with asyncio.TaskGroup() as tasks:
-            while self.sources:
-                hosts, now = list_hosts(), loop_time()
-                for source, host in product(self.sources, hosts):
-                    shared = min(source.interval_seconds * len(hosts), INTERVAL_SECONDS_MAX)
-                    seconds = LOST_SECONDS if host.is_lost else max(source.interval_seconds, shared)
-                    last, at, task = polls.get((source.name, host.node), (None, now, None))
-                    is_due = host != last or now >= at + seconds * SECOND
-                    if is_due and (task is None or task.done()):
-                        task = tasks.create_task(poll(source, host))
-                        polls[source.name, host.node] = host, now, task
-                await asyncio.sleep(TICK_SECONDS)
-
-    async def _read(self, source: Source, host: Host) -> None:
-        key, began = (source.name, host.node), loop_time()
-        try:
-            reading = self._check_power(key, host, await source.read(host))
-        except (OSError, RuntimeError) as reason:  # on Python 3.11, a subprocess needs a thread
-            problem, is_unused = str(reason), isinstance(reason, NotInUse)
-        else:
-            ledger = self._ledgers.setdefault(host.node, {}).setdefault(source.name, Ledger())
-            ledger.add(reading, began, loop_time())
-            problem, is_unused = reading.problem, False
-        (self.unused.add if is_unused else self.unused.discard)(source.name)
-        if problem:
-            problem = f"{source.name} cannot report a fencing of {host.name}: {problem}"
-            if problem != self.problems.get(key):
-                self._log(problem)
-        self.problems[key] = problem
-
-    def _check_power(self, key: tuple[str, int], host: Host, reading: Reading) -> Reading:
-        """Disregard a source that has twice called a running host off, until it says otherwise.
-
-        Once is not enough, because a host that has just lost power is present for a few seconds.
-        """
-        before = self._off.pop(key, None)
-        if not reading.is_off:
-            self._mistaken.discard(key)
-        elif host.is_present:
-            self._off[key] = host
-            if before == host:
-                self._mistaken.add(key)
-        if key in self._mistaken or key in self._off:
-            problem = "it reports the running host as off: check its address and plug"
-            return Reading(is_off=key not in self._mistaken, problem=problem)
-        return reading

@@ -180,6 +180,8 @@ async def rotate(
 async def raise_level(driver: ReplicaDriver, catalog: Catalog) -> None:
     """Raise the log to the highest level that this member supports, and wait for the commit.
 
+    The protocol checks the members again, but only this function checks the connected clients.
+
     Raises:
         UsageError: If a voter is absent, or a member or a connected client lacks that level.
     """
