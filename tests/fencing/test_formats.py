@@ -29,7 +29,7 @@ from unisono.fencing.core.versions import GROUP_LEVELS, STATE_LEVELS, HostVersio
 from unisono.fencing.daemon import state_files
 from unisono.fencing.daemon.hypervisors.libvirt_hypervisor import DomainSet, _set_directory
 from unisono.fencing.daemon.owners_file import COPY_NAME, FILE_NAME, OwnersFile, StateDirectory
-from unisono.fencing.daemon.sealed_hosts import GROUP_SUFFIX, PURPOSE
+from unisono.fencing.daemon.sealed_hosts import GROUP_PURPOSE, VERSIONS_SUFFIX
 from unisono.fencing.daemon.state_files import Neighbours, check_state_format
 
 GOLDEN = Path(__file__).with_name("golden")
@@ -45,8 +45,8 @@ def compare(name: str, lines: Iterable[str]) -> None:
 
 def test_permanent_formats_are_unchanged() -> None:
     """These must never change, because they are how releases find each other."""
-    assert PURPOSE == b"unisono-fenced group "
-    assert GROUP_SUFFIX == b"/versions"
+    assert GROUP_PURPOSE == b"unisono-fenced group "
+    assert VERSIONS_SUFFIX == b"/versions"
     assert HostVersion("1.0", Levels(2, 3)).encode() == b'["1.0",[2,3]]'
     assert HostVersion.decode(b'["1.0",[2,3],"a later addition"]') == ("1.0", (2, 3))
     compare("announcement.txt", [encode_announcement(bytes(range(16)), b"key").hex()])

@@ -1,4 +1,9 @@
-"""Assembles and runs the components of cluster mode."""
+"""Assembles and runs the components of cluster mode, and shuts them down in order.
+
+`ClusterMode` also serves the control socket, which is behind the libvirt hook and `unisono fence
+confirm`, `retire` and `hook`. It resigns before the local cluster daemon stops, and withdraws the
+hook if this daemon may not come back.
+"""
 
 import asyncio
 import os
@@ -32,147 +37,15 @@ from unisono.fencing.limits import FENCING_CONTROL_CLIENTS_MAX, FENCING_CONTROL_
 from unisono.fencing.paths import FENCED_RUN_DIR, fenced_suffix, unused_hook_path
 from unisono.replication.takeover.sources import make_sources
 
-# -- Commands --------------------------------------------------------------------------------------
-# The commands behind the libvirt hook and `unisono fence confirm`, `retire` and `hook`.
-
-
-def serve_commands(path: Path, confirmer: Confirmer, hook: HookService) -> ControlServer:
-    """Serve root and the daemon's own user until the result is closed. Raises ListenError."""
-
-    async def execute(request: dict[str, Any], _peer: object) -> Response | None:
-        try:
-            async with asyncio.timeout(FENCING_CONTROL_SECONDS_MAX):
-                return await _execute(request, confirmer, hook)
-        except TimeoutError:
-            return {"error": "the request timed out: check the log of unisono-fenced"}
-        except ValueError:
-            return None
-
-    endpoint = Endpoint("unisono-fenced", path)
-    server = ControlServer(
-        endpoint, OWNER, execute=execute, connections_max=FENCING_CONTROL_CLIENTS_MAX
-    )
-    server.start()
-    return server
-
-
-async def _execute(request: object, confirmer: Confirmer, hook: HookService) -> Response | None:
-    match request:
-        case {"command": "confirm", "host": str(host), "is_sure": True}:
-            return {"text": await confirmer.confirm(host)}
-        case {"command": "retire", "host": str(host), "is_sure": True}:
-            return {"text": await confirmer.retire(host)}
-        case {"command": "confirm" | "retire" as command, "host": str(host)}:
-            return {"text": confirmer.explain(host, is_retiring=command == "retire")}
-        case {"command": "admit", "name": str(name), "uuid": str(uuid)}:
-            await hook.admit(name, uuid)
-            return {}
-        case {"command": "hook status"}:
-            return await hook.status()
-        case {"command": "hook release"}:
-            await hook.release()
-            return {}
-    return None
-
-
-# -- Ring shutdown ---------------------------------------------------------------------------------
-# Resigns before the local cluster daemon stops, and rejoins afterwards.
-#
-# Pacemaker does not fence a node that has left cleanly, so nothing else would release the VMs that
-# are off here. The cluster daemon lets its CFG clients vote on a shutdown and serves them meanwhile;
-# see Corosync's exec/cfg.c. This client never objects. It consents by disconnecting, which needs no
-# request that the daemon could refuse.
-
-
-RETRY_SECONDS: Final = 0.5
+CLOSE_SECONDS_MAX: Final = 5.0
+VOTE_RETRY_SECONDS: Final = 0.5
 VOTE_SECONDS_MAX: Final = 6.0
 """Time after which a shutdown must have been vetoed or abandoned. A vote lasts up to 5 s."""
-
-
-async def follow_shutdowns(group: HostGroup, instance: str | None) -> None:
-    """Take part in the cluster daemon's shutdown votes until cancelled."""
-    while True:
-        try:
-            await _vote(group, instance)
-        except (UnisonoError, OSError, RuntimeError):  # the latter if no thread can start
-            group.resume()  # the cluster daemon is gone, so the group waits for the next one
-        await asyncio.sleep(RETRY_SECONDS)
-
-
-async def _vote(group: HostGroup, instance: str | None) -> None:
-    loop, connection = asyncio.get_running_loop(), ExitStack()
-
-    def subscribe() -> Service:
-        service = connection.enter_context(Service("cfg", instance))
-        service.execute(cfg.encode_trackstart())
-        return service
-
-    subscribing = loop.run_in_executor(None, subscribe)  # the libqb handshake blocks
-    try:
-        service = await asyncio.shield(subscribing)
-        while service.read_event() is None:
-            if not await _wait_readable(service):
-                group.resume()
-        await group.suspend()
-    finally:
-        subscribing.add_done_callback(lambda _: connection.close())
-
-
-async def _wait_readable(service: Service) -> bool:
-    loop, descriptors = asyncio.get_running_loop(), service.descriptors()
-    readable = loop.create_future()
-    for descriptor in descriptors:
-        loop.add_reader(descriptor, readable.cancel)
-    try:
-        await asyncio.wait([readable], timeout=VOTE_SECONDS_MAX)
-    finally:
-        for descriptor in descriptors:
-            loop.remove_reader(descriptor)
-    return readable.done()
-
-
-# -- Decommissioning -------------------------------------------------------------------------------
-# Tells the end of this host's daemon from a restart or a reboot.
-#
-# The other hosts go on relying on the libvirt hook of a stopped daemon. One that may not come back
-# withdraws the hook first, because its host may have no code left with which to do that later.
-
-
 UNIT: Final = "unisono-fenced"
 UNITS_DIRECTORY: Final = Path("/etc/systemd/system")
 DEBIAN_DIRECTORY: Final = Path("/usr/lib/python3/dist-packages")
 SYSTEM_STATE: Final = ("systemctl", "is-system-running")
 SYSTEM_STATE_SECONDS_MAX: Final = 3.0
-
-
-async def is_final_stop() -> bool:
-    """Return True if this may be the last chance to withdraw the hook."""
-    try:
-        return await asyncio.to_thread(_is_final_stop)
-    except (OSError, RuntimeError, subprocess.TimeoutExpired):
-        return True
-
-
-def _is_final_stop() -> bool:
-    unit = Path(os.environ.get("RUNTIME_DIRECTORY", "").rpartition(":")[2]).name
-    is_service = unit.partition("@")[0] == UNIT
-    if not Path(__file__).exists():
-        return True
-    if is_service and not any(UNITS_DIRECTORY.glob(f"*/{unit}.service")):
-        return True
-    if not is_service or Path(__file__).is_relative_to(DEBIAN_DIRECTORY):
-        return False
-    # Unlike dpkg, pip runs no script before it removes a package.
-    state = subprocess.run(
-        SYSTEM_STATE, capture_output=True, timeout=SYSTEM_STATE_SECONDS_MAX, check=False
-    )
-    return state.stdout.strip() != b"stopping"
-
-
-# -- Cluster mode ----------------------------------------------------------------------------------
-
-
-CLOSE_SECONDS_MAX: Final = 5.0
 
 
 class ClusterMode:
@@ -311,3 +184,119 @@ class ClusterMode:
         if not task.cancelled() and (error := task.exception()) is not None:
             context = {"message": "cluster mode failed", "exception": error}
             task.get_loop().call_exception_handler(context)
+
+
+def serve_commands(path: Path, confirmer: Confirmer, hook: HookService) -> ControlServer:
+    """Serve root and the daemon's own user until the result is closed. Raises ListenError."""
+
+    async def execute(request: dict[str, Any], _peer: object) -> Response | None:
+        try:
+            async with asyncio.timeout(FENCING_CONTROL_SECONDS_MAX):
+                return await _execute(request, confirmer, hook)
+        except TimeoutError:
+            return {"error": "the request timed out: check the log of unisono-fenced"}
+        except ValueError:
+            return None
+
+    endpoint = Endpoint("unisono-fenced", path)
+    server = ControlServer(
+        endpoint, OWNER, execute=execute, connections_max=FENCING_CONTROL_CLIENTS_MAX
+    )
+    server.start()
+    return server
+
+
+async def _execute(request: object, confirmer: Confirmer, hook: HookService) -> Response | None:
+    match request:
+        case {"command": "confirm", "host": str(host), "is_sure": True}:
+            return {"text": await confirmer.confirm(host)}
+        case {"command": "retire", "host": str(host), "is_sure": True}:
+            return {"text": await confirmer.retire(host)}
+        case {"command": "confirm" | "retire" as command, "host": str(host)}:
+            return {"text": confirmer.explain(host, is_retiring=command == "retire")}
+        case {"command": "admit", "name": str(name), "uuid": str(uuid)}:
+            await hook.admit(name, uuid)
+            return {}
+        case {"command": "hook status"}:
+            return await hook.status()
+        case {"command": "hook release"}:
+            await hook.release()
+            return {}
+    return None
+
+
+async def follow_shutdowns(group: HostGroup, instance: str | None) -> None:
+    """Resign before the local cluster daemon stops, and rejoin afterwards, until cancelled.
+
+    Pacemaker does not fence a node that has left cleanly, so nothing else would release the VMs
+    that are off here. The cluster daemon lets its CFG clients vote on a shutdown and serves them
+    meanwhile; see Corosync's exec/cfg.c. This client never objects. It consents by disconnecting,
+    which needs no request that the daemon could refuse.
+    """
+    while True:
+        try:
+            await _vote(group, instance)
+        except (UnisonoError, OSError, RuntimeError):  # the latter if no thread can start
+            group.resume()  # the cluster daemon is gone, so the group waits for the next one
+        await asyncio.sleep(VOTE_RETRY_SECONDS)
+
+
+async def _vote(group: HostGroup, instance: str | None) -> None:
+    loop, connection = asyncio.get_running_loop(), ExitStack()
+
+    def subscribe() -> Service:
+        service = connection.enter_context(Service("cfg", instance))
+        service.execute(cfg.encode_trackstart())
+        return service
+
+    subscribing = loop.run_in_executor(None, subscribe)  # the libqb handshake blocks
+    try:
+        service = await asyncio.shield(subscribing)
+        while service.read_event() is None:
+            if not await _wait_readable(service):
+                group.resume()
+        await group.suspend()
+    finally:
+        subscribing.add_done_callback(lambda _: connection.close())
+
+
+async def _wait_readable(service: Service) -> bool:
+    loop, descriptors = asyncio.get_running_loop(), service.descriptors()
+    readable = loop.create_future()
+    for descriptor in descriptors:
+        loop.add_reader(descriptor, readable.cancel)
+    try:
+        await asyncio.wait([readable], timeout=VOTE_SECONDS_MAX)
+    finally:
+        for descriptor in descriptors:
+            loop.remove_reader(descriptor)
+    return readable.done()
+
+
+async def is_final_stop() -> bool:
+    """Return True if this may be the end of the daemon, rather than a restart or a reboot.
+
+    The other hosts go on relying on the libvirt hook of a stopped daemon. One that may not come
+    back withdraws the hook first, because its host may have no code left with which to do that
+    later.
+    """
+    try:
+        return await asyncio.to_thread(_is_final_stop)
+    except (OSError, RuntimeError, subprocess.TimeoutExpired):
+        return True
+
+
+def _is_final_stop() -> bool:
+    unit = Path(os.environ.get("RUNTIME_DIRECTORY", "").rpartition(":")[2]).name
+    is_service = unit.partition("@")[0] == UNIT
+    if not Path(__file__).exists():
+        return True
+    if is_service and not any(UNITS_DIRECTORY.glob(f"*/{unit}.service")):
+        return True
+    if not is_service or Path(__file__).is_relative_to(DEBIAN_DIRECTORY):
+        return False
+    # Unlike dpkg, pip runs no script before it removes a package.
+    state = subprocess.run(
+        SYSTEM_STATE, capture_output=True, timeout=SYSTEM_STATE_SECONDS_MAX, check=False
+    )
+    return state.stdout.strip() != b"stopping"

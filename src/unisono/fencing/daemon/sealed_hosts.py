@@ -1,4 +1,11 @@
-"""The host daemons' process groups, sealed with the key in `cluster.key_file`."""
+"""The host daemons' two process groups, sealed with the key in `cluster.key_file`.
+
+The records' group carries the replicated log and the markers of the `RingBarrier`. A daemon joins
+the versions' group first, to learn whether it is compatible with the others. There it also
+announces its `GuestKeys`.
+"""
+
+from __future__ import annotations
 
 import asyncio
 import hmac
@@ -29,12 +36,62 @@ from unisono.replication.limits import SEALED_AUTH_TIMEOUT_SECONDS
 from unisono.replication.sealed.group import SealedGroup, SealedNode, describe_exclusion
 from unisono.replication.sealed.members import Process, ProvenView, SealedMembers
 
-# -- Host keys -------------------------------------------------------------------------------------
-# The keys with which the host daemons authenticate each other.
-
-
-READ_SECONDS_MAX: Final = 0.25
+GROUP_PURPOSE: Final = b"unisono-fenced group "
+"""Followed by the group's name, this separates its keys from all other uses of the key file."""
+GUEST_KEYS_PURPOSE: Final = b"unisono-fenced guest key "
+VERSIONS_SUFFIX: Final = b"/versions"
+PREFIX_BYTES_MAX: Final = 100
+"""How much of the name of the records' group is used, so that the suffix always fits."""
+MARKER: Final = b"b"
+"""The type byte of a marker, which is not sealed: a daemon accepts only its own."""
+FINGERPRINT_BYTES: Final = 8
+KEY_READ_SECONDS_MAX: Final = 0.25
 """How long authentication waits for the disk, which leaves it most of its timeout."""
+SETTLE_SECONDS_MAX: Final = 3 * SEALED_AUTH_TIMEOUT_SECONDS
+"""How long a daemon waits for the others' announcements. One that hangs sends none."""
+
+
+class SealedHosts(SealedNode):
+    """One connection to the ring daemon, and what it has seen of unauthenticated processes."""
+
+    def __init__(self, node: Node, keys: HostKeys, log: Callable[[str], None]) -> None:
+        super().__init__(node)
+        self.keys = keys
+        self.log = log
+        self.barrier = RingBarrier()
+        self.all_members: frozenset[Process] = frozenset()
+        """All members of the records' group, authenticated or not."""
+        self.excluded: frozenset[Process] = frozenset()
+        """Those that have failed to authenticate in time."""
+        self.mismatches: dict[Process, str] = {}
+        """The processes that claim to be incompatible daemons. Use this for diagnostics only."""
+
+    @property
+    def warning(self) -> str:
+        """A description of the excluded processes that no version mismatch explains, or ""."""
+        if not (processes := self.excluded - self.mismatches.keys()):
+            return ""
+        hint = "if it is unisono-fenced, it hangs or its cluster.key_file differs from this host's"
+        return f"{describe_exclusion(processes)}; {hint}"
+
+    def group(self, name: str | bytes, *, rings: bool) -> SealedGroup:
+        """Return the records' group, without joining it."""
+        return _RecordsGroup(self, name, rings=rings)
+
+
+class HostsGroup(SealedGroup):
+    """A sealed group that reads the key again when a process joins, which may have a newer one."""
+
+    def __init__(self, hosts: SealedHosts, name: str | bytes, *, rings: bool) -> None:
+        super().__init__(hosts.node.group(name, rings=rings))
+        self._hosts = hosts
+        self._purpose = GROUP_PURPOSE + os.fsencode(name)
+
+    async def _on_view(self, event: View) -> ProvenView | None:
+        if event.joined:
+            await self._hosts.keys.refresh(self._hosts.log)
+            self._members.rekey(self._hosts.keys.secrets)
+        return await super()._on_view(event)
 
 
 class HostKeys:
@@ -54,7 +111,7 @@ class HostKeys:
         if self._read is not None:
             if self._reading is None or self._reading.done():
                 self._reading = asyncio.create_task(self._replace(self._read, log))
-            await asyncio.wait([self._reading], timeout=READ_SECONDS_MAX)
+            await asyncio.wait([self._reading], timeout=KEY_READ_SECONDS_MAX)
 
     async def _replace(
         self, read: Callable[[], Sequence[bytes]], log: Callable[[str], None]
@@ -67,20 +124,57 @@ class HostKeys:
                 log(f"still using the previous cluster.key_file: {error}")
 
 
-# -- Ring barrier ----------------------------------------------------------------------------------
-# Proof that this daemon's knowledge of the ring and its quorum is current.
-#
-# A commit is no such proof. The log bypasses the ring, so the daemons of a view can commit while the
-# other nodes exclude them, and a daemon that is alone needs no message at all. A marker with safe
-# delivery returns only if the whole ring has received it, and after all earlier events of the group.
+class _RecordsGroup(HostsGroup):
+    """The group that replicates the records.
 
+    After rings have merged, it sends nothing until the daemons have authenticated. Each side would
+    otherwise commit on its own, with the quorum of the whole ring.
+    """
 
-MARKER: Final = b"b"
-"""The type byte of a marker, which is not sealed: a daemon accepts only its own."""
+    def __init__(self, hosts: SealedHosts, name: str | bytes, *, rings: bool) -> None:
+        super().__init__(hosts, name, rings=rings)
+        self._may_send = asyncio.Event()
+        hosts.barrier.send = partial(self._send_unsealed, safe=True)
+
+    def _create_protocol(self) -> SealedMembers:
+        return SealedMembers(self._hosts.keys.secrets, self._purpose, self.me, random_bytes)
+
+    async def send_many(self, payloads: Sequence[bytes], *, safe: bool = False) -> None:
+        await self._may_send.wait()
+        await super().send_many(payloads, safe=safe)
+
+    def _receive(self, payload: bytes, batch: Batch) -> bytes | ProvenView | None:
+        if not payload.startswith(MARKER):
+            return super()._receive(payload, batch)
+        if batch.sender == self.me and not batch.transitional:
+            self._hosts.barrier.on_marker(payload)
+        return None
+
+    async def _on_ring(self, ring: Ring) -> None:
+        self._hosts.barrier.resend()  # a reconnection also reports the ring
+        if not self._members.is_complete:
+            self._may_send.clear()
+
+    def _on_progress(self) -> None:
+        self._hosts.all_members = self._members.all_members
+        self._hosts.excluded &= self._members.unauthenticated
+        if self._members.is_complete:
+            self._may_send.set()
+
+    def _on_excluded(self, processes: frozenset[Process]) -> None:
+        self._hosts.excluded = processes
 
 
 class RingBarrier:
-    """Keeps at most one marker in flight. The callers that arrive meanwhile share the next."""
+    """Proof that this daemon's knowledge of the ring and its quorum is current.
+
+    A commit is no such proof. The log bypasses the ring, so the daemons of a view can commit while
+    the other nodes exclude them, and a daemon that is alone needs no message at all. A marker with
+    safe delivery returns only if the whole ring has received it, and after all earlier events of
+    the group.
+
+    At most one marker is in flight. The callers that arrive meanwhile share the next.
+    """
 
     def __init__(self) -> None:
         self.send: Callable[[bytes], None] = lambda marker: None
@@ -125,18 +219,103 @@ class RingBarrier:
         return MARKER + b"%d" % (self._returned + 1)
 
 
-# -- Guest keys ------------------------------------------------------------------------------------
-# Compares the requests that the hosts accept from their guests.
-#
-# Any host answers for all VMs, so a key or an address that only one host has works until it dies.
+@asynccontextmanager
+async def exchange_versions(
+    hosts: SealedHosts,
+    name: str,
+    roster: Roster,
+    guest_keys: GuestKeys,
+    on_change: Callable[[], None],
+) -> AsyncGenerator[None, None]:
+    """Keep `roster` and `guest_keys` current during the block. `name` is the records' group."""
+    is_settled = asyncio.Event()
+
+    async def announce(group: _VersionsGroup) -> None:
+        while await guest_keys.is_stale.wait():
+            guest_keys.is_stale.clear()
+            with suppress(ClusterError, UsageError):  # the view after a reconnection repeats it
+                await group.send_many([guest_keys.encode()])
+
+    async def receive(group: _VersionsGroup) -> None:
+        async for event in group.batches():
+            match event:
+                case View(members=members):
+                    roster.on_view(members)
+                    guest_keys.on_view([each.node_id for each in members], hosts.keys.secrets)
+                    for member in members:
+                        roster.on_announcement(member.node_id, group.versions[member])
+                case Batch(sender=sender, payloads=[*_, latest]):
+                    guest_keys.on_announcement(sender.node_id, bytes(latest))
+                    continue
+                case Gap():
+                    roster.on_view(())
+            if roster.is_settled:
+                is_settled.set()
+            on_change()
+
+    roster.on_view(())
+    try:
+        async with _VersionsGroup(hosts, name, roster.own) as group, asyncio.TaskGroup() as tasks:
+            running = [tasks.create_task(each(group)) for each in (receive, announce)]
+            with suppress(TimeoutError):
+                async with asyncio.timeout(SETTLE_SECONDS_MAX):
+                    await is_settled.wait()
+            yield
+            for task in running:
+                task.cancel()
+    except BaseExceptionGroup as errors:
+        raise errors.exceptions[0] from None
 
 
-GUEST_KEYS_PURPOSE: Final = b"unisono-fenced guest key "
-FINGERPRINT_BYTES: Final = 8
+class _VersionsGroup(HostsGroup):
+    """Announces this daemon's version to the other hosts, and collects theirs.
+
+    The announcement that counts is the claim in a daemon's proof. Each daemon also sends it in the
+    clear, so that releases which cannot authenticate each other can still name the mismatch.
+
+    The group's sealed messages are the announcements of `GuestKeys`, which older releases ignore.
+    """
+
+    def __init__(self, hosts: SealedHosts, name: str, own: HostVersion) -> None:
+        super().__init__(hosts, os.fsencode(name)[:PREFIX_BYTES_MAX] + VERSIONS_SUFFIX, rings=False)
+        self._own = own
+        self.versions: dict[Process, HostVersion] = {}
+        """The authenticated announcements."""
+
+    def _create_protocol(self) -> SealedMembers:
+        self.versions.clear()
+        self._hosts.mismatches.clear()
+        return SealedMembers(
+            self._hosts.keys.secrets, self._purpose, self.me, random_bytes,
+            claim=self._own.encode(), on_claim=self._on_claim,
+        )  # fmt: skip
+
+    def _on_claim(self, sender: Process, claim: bytes) -> None:
+        self.versions[sender] = HostVersion.decode(claim)
+
+    async def _on_view(self, event: View) -> ProvenView | None:
+        for member in {*self.versions, *self._hosts.mismatches}.difference(event.members):
+            self.versions.pop(member, None)
+            self._hosts.mismatches.pop(member, None)
+        if event.joined:
+            self._send_unsealed(self._own.encode())
+        return await super()._on_view(event)
+
+    def _receive(self, payload: bytes, batch: Batch) -> bytes | ProvenView | None:
+        if not payload.startswith(b"["):
+            return super()._receive(payload, batch)
+        peer, sender = HostVersion.decode(payload), batch.sender
+        if sender in self._members.all_members and not common([peer.levels, self._own.levels]):
+            name = f"unisono-fenced on node {sender.node_id}"
+            self._hosts.mismatches[sender] = self._own.describe_mismatch(name, peer)
+        return None
 
 
 class GuestKeys:
-    """This host's listeners and keys, and the fingerprints that each host has announced."""
+    """Compares the requests that the hosts accept from their guests, by fingerprints.
+
+    Any host answers for all VMs, so a key or an address that only one host has works until it dies.
+    """
 
     def __init__(self) -> None:
         self.is_stale = asyncio.Event()
@@ -207,194 +386,3 @@ def _fingerprint(host_key: bytes, listener: str, secret: bytes) -> bytes:
     """Return a value against which no guess of `secret` can be tested without the hosts' key."""
     message = GUEST_KEYS_PURPOSE + listener.encode() + b"\0" + secret
     return hmac.digest(host_key, message, "sha256")[:FINGERPRINT_BYTES]
-
-
-# -- Sealed hosts ----------------------------------------------------------------------------------
-
-
-PURPOSE: Final = b"unisono-fenced group "
-"""Followed by the group's name, this separates its keys from all other uses of the key file."""
-
-
-class SealedHosts(SealedNode):
-    """One connection to the ring daemon, and what it has seen of unauthenticated processes."""
-
-    def __init__(self, node: Node, keys: HostKeys, log: Callable[[str], None]) -> None:
-        super().__init__(node)
-        self.keys = keys
-        self.log = log
-        self.barrier = RingBarrier()
-        self.all_members: frozenset[Process] = frozenset()
-        """All members of the records' group, authenticated or not."""
-        self.excluded: frozenset[Process] = frozenset()
-        """Those that have failed to authenticate in time."""
-        self.mismatches: dict[Process, str] = {}
-        """The processes that claim to be incompatible daemons. Use this for diagnostics only."""
-
-    @property
-    def warning(self) -> str:
-        """A description of the excluded processes that no version mismatch explains, or ""."""
-        if not (processes := self.excluded - self.mismatches.keys()):
-            return ""
-        hint = "if it is unisono-fenced, it hangs or its cluster.key_file differs from this host's"
-        return f"{describe_exclusion(processes)}; {hint}"
-
-    def group(self, name: str | bytes, *, rings: bool) -> SealedGroup:
-        """Return the records' group, without joining it."""
-        return _RecordsGroup(self, name, rings=rings)
-
-
-class HostsGroup(SealedGroup):
-    """A sealed group that reads the key again when a process joins, which may have a newer one."""
-
-    def __init__(self, hosts: SealedHosts, name: str | bytes, *, rings: bool) -> None:
-        super().__init__(hosts.node.group(name, rings=rings))
-        self._hosts = hosts
-        self._purpose = PURPOSE + os.fsencode(name)
-
-    async def _on_view(self, event: View) -> ProvenView | None:
-        if event.joined:
-            await self._hosts.keys.refresh(self._hosts.log)
-            self._members.rekey(self._hosts.keys.secrets)
-        return await super()._on_view(event)
-
-
-class _RecordsGroup(HostsGroup):
-    """The group that replicates the records.
-
-    After rings have merged, it sends nothing until the daemons have authenticated. Each side would
-    otherwise commit on its own, with the quorum of the whole ring.
-    """
-
-    def __init__(self, hosts: SealedHosts, name: str | bytes, *, rings: bool) -> None:
-        super().__init__(hosts, name, rings=rings)
-        self._may_send = asyncio.Event()
-        hosts.barrier.send = partial(self._send_unsealed, safe=True)
-
-    def _create_protocol(self) -> SealedMembers:
-        return SealedMembers(self._hosts.keys.secrets, self._purpose, self.me, random_bytes)
-
-    async def send_many(self, payloads: Sequence[bytes], *, safe: bool = False) -> None:
-        await self._may_send.wait()
-        await super().send_many(payloads, safe=safe)
-
-    def _receive(self, payload: bytes, batch: Batch) -> bytes | ProvenView | None:
-        if not payload.startswith(MARKER):
-            return super()._receive(payload, batch)
-        if batch.sender == self.me and not batch.transitional:
-            self._hosts.barrier.on_marker(payload)
-        return None
-
-    async def _on_ring(self, ring: Ring) -> None:
-        self._hosts.barrier.resend()  # a reconnection also reports the ring
-        if not self._members.is_complete:
-            self._may_send.clear()
-
-    def _on_progress(self) -> None:
-        self._hosts.all_members = self._members.all_members
-        self._hosts.excluded &= self._members.unauthenticated
-        if self._members.is_complete:
-            self._may_send.set()
-
-    def _on_excluded(self, processes: frozenset[Process]) -> None:
-        self._hosts.excluded = processes
-
-
-# -- Version exchange ------------------------------------------------------------------------------
-# Announces this daemon's version to the other hosts, and collects theirs.
-#
-# The announcement that counts is the claim in a daemon's proof. Each daemon also sends it in the
-# clear, so that releases which cannot authenticate each other can still name the mismatch.
-#
-# The group's sealed messages are the announcements of `GuestKeys`, which older releases ignore.
-
-
-GROUP_SUFFIX: Final = b"/versions"
-PREFIX_BYTES_MAX: Final = 100
-"""How much of the name of the records' group is used, so that the suffix always fits."""
-SETTLE_SECONDS_MAX: Final = 3 * SEALED_AUTH_TIMEOUT_SECONDS
-"""How long a daemon waits for the others' announcements. One that hangs sends none."""
-
-
-class _VersionsGroup(HostsGroup):
-    def __init__(self, hosts: SealedHosts, name: str, own: HostVersion) -> None:
-        super().__init__(hosts, os.fsencode(name)[:PREFIX_BYTES_MAX] + GROUP_SUFFIX, rings=False)
-        self._own = own
-        self.versions: dict[Process, HostVersion] = {}
-        """The authenticated announcements."""
-
-    def _create_protocol(self) -> SealedMembers:
-        self.versions.clear()
-        self._hosts.mismatches.clear()
-        return SealedMembers(
-            self._hosts.keys.secrets, self._purpose, self.me, random_bytes,
-            claim=self._own.encode(), on_claim=self._on_claim,
-        )  # fmt: skip
-
-    def _on_claim(self, sender: Process, claim: bytes) -> None:
-        self.versions[sender] = HostVersion.decode(claim)
-
-    async def _on_view(self, event: View) -> ProvenView | None:
-        for member in {*self.versions, *self._hosts.mismatches}.difference(event.members):
-            self.versions.pop(member, None)
-            self._hosts.mismatches.pop(member, None)
-        if event.joined:
-            self._send_unsealed(self._own.encode())
-        return await super()._on_view(event)
-
-    def _receive(self, payload: bytes, batch: Batch) -> bytes | ProvenView | None:
-        if not payload.startswith(b"["):
-            return super()._receive(payload, batch)
-        peer, sender = HostVersion.decode(payload), batch.sender
-        if sender in self._members.all_members and not common([peer.levels, self._own.levels]):
-            name = f"unisono-fenced on node {sender.node_id}"
-            self._hosts.mismatches[sender] = self._own.describe_mismatch(name, peer)
-        return None
-
-
-@asynccontextmanager
-async def exchange_versions(
-    hosts: SealedHosts,
-    name: str,
-    roster: Roster,
-    guest_keys: GuestKeys,
-    on_change: Callable[[], None],
-) -> AsyncGenerator[None, None]:
-    """Keep `roster` and `guest_keys` current during the block. `name` is the records' group."""
-    is_settled = asyncio.Event()
-
-    async def announce(group: _VersionsGroup) -> None:
-        while await guest_keys.is_stale.wait():
-            guest_keys.is_stale.clear()
-            with suppress(ClusterError, UsageError):  # the view after a reconnection repeats it
-                await group.send_many([guest_keys.encode()])
-
-    async def receive(group: _VersionsGroup) -> None:
-        async for event in group.batches():
-            match event:
-                case View(members=members):
-                    roster.on_view(members)
-                    guest_keys.on_view([each.node_id for each in members], hosts.keys.secrets)
-                    for member in members:
-                        roster.on_announcement(member.node_id, group.versions[member])
-                case Batch(sender=sender, payloads=[*_, latest]):
-                    guest_keys.on_announcement(sender.node_id, bytes(latest))
-                    continue
-                case Gap():
-                    roster.on_view(())
-            if roster.is_settled:
-                is_settled.set()
-            on_change()
-
-    roster.on_view(())
-    try:
-        async with _VersionsGroup(hosts, name, roster.own) as group, asyncio.TaskGroup() as tasks:
-            running = [tasks.create_task(each(group)) for each in (receive, announce)]
-            with suppress(TimeoutError):
-                async with asyncio.timeout(SETTLE_SECONDS_MAX):
-                    await is_settled.wait()
-            yield
-            for task in running:
-                task.cancel()
-    except BaseExceptionGroup as errors:
-        raise errors.exceptions[0] from None
