@@ -27,7 +27,7 @@ from typing import Final
 from bench.engine.idle import cached_bytecode
 from bench.engine.ring import form
 from bench.results import RESULTS, Metrics, first_output_line, run_metadata
-from tests.interop.lab import Lab
+from tests.rigs.namespaces.ring import Lab
 from tests.rigs.processes.downloads import unpack
 from tests.rigs.processes.usage import busy_seconds, cpu_seconds
 

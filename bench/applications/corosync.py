@@ -7,7 +7,7 @@ from bench.applications import report
 from bench.applications.systems import Plan
 from bench.engine.pairs import measure_alternately
 from bench.engine.ring import BENCH_DIR, NODES, Client, Row, add_loss, form, median
-from tests.interop.cpg_client import build
+from tests.rigs.namespaces.cpg_client import build
 
 RINGS: Final = {
     report.CURRENT: ("u", False),

@@ -20,7 +20,7 @@ from bench.applications import report
 from bench.applications.workloads import MEMORY, Row
 from bench.baseline import export_baseline
 from bench.results import ROOT, first_output_line
-from tests.interop.netns import Network
+from tests.rigs.namespaces.network import Network
 from tests.rigs.processes.downloads import find_redis
 from tests.rigs.processes.programs import Process, free_ports, running, wait_until
 from tests.rigs.processes.usage import cpu_seconds, resident_mb

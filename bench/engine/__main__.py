@@ -14,7 +14,7 @@ from bench.engine.beside import compare_checkouts
 from bench.engine.idle import cached_bytecode, idle
 from bench.engine.ring import BENCH_DIR, STREAM, Client, compare, form, memory, ratios, rows
 from bench.results import RESULTS, Metrics, run_metadata
-from tests.interop.cpg_client import build
+from tests.rigs.namespaces.cpg_client import build
 from tests.rigs.processes.usage import resident_mb
 
 

@@ -16,10 +16,10 @@ from typing import Any, Final, Self
 from bench.engine.observations import Observations
 from bench.engine.ring import BENCH_DIR, DEFAULT_TIMERS
 from bench.jobs import sleep
-from tests.interop.cpg_client import build
-from tests.interop.lab import CONF_PATH
-from tests.interop.netns import Network, run
-from tests.interop.secure_lab import encrypted_corosync, secure
+from tests.rigs.namespaces.cpg_client import build
+from tests.rigs.namespaces.network import Network, run
+from tests.rigs.namespaces.ring import CONF_PATH
+from tests.rigs.namespaces.secure import encrypted_corosync, secure
 from unisono._base.ids import MS
 from unisono.engine.config.timers import recommended_timeout_ns
 

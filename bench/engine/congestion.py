@@ -11,8 +11,8 @@ from typing import Final
 from bench.engine.libcpg import CONTROL, RINGS
 from bench.engine.ring import BENCH_DIR, NODES, Client, Row, form, measure
 from bench.results import RESULTS, Metrics, run_metadata
-from tests.interop.cpg_client import build
-from tests.interop.netns import run
+from tests.rigs.namespaces.cpg_client import build
+from tests.rigs.namespaces.network import run
 
 MESSAGE_BYTES: Final = 128_000
 MESSAGES: Final = 203

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from tests.interop.lab import DAEMONS, Lab
+from tests.rigs.namespaces.ring import DAEMONS, Lab
 from tests.rigs.processes.usage import cpu_seconds, resident_mb
 
 SETTLE_SECONDS: Final = 5.0

@@ -16,7 +16,7 @@ from bench.engine.idle import cached_bytecode
 from bench.engine.pairs import measure_alternately, ratio
 from bench.engine.ring import BENCH_DIR, Client, Row, form, median
 from bench.results import RESULTS, Metrics, run_metadata
-from tests.interop.cpg_client import build
+from tests.rigs.namespaces.cpg_client import build
 
 CONTROL: Final = "corosync"
 SECURE: Final = "unisono ust"

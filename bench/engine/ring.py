@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Final
 
 from bench.results import Metrics
-from tests.interop.lab import Lab
-from tests.interop.netns import Network
-from tests.interop.secure_lab import encrypted_corosync, secure
+from tests.rigs.namespaces.network import Network
+from tests.rigs.namespaces.ring import Lab
+from tests.rigs.namespaces.secure import encrypted_corosync, secure
 from tests.rigs.processes.usage import busy_seconds, cpu_seconds, resident_mb
 
 BENCH_DIR: Final = Path(__file__).resolve().parent

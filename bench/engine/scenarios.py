@@ -17,8 +17,8 @@ from bench.engine.cluster import (
     sent_to,
     traffic_of,
 )
-from tests.interop.netns import Network
-from tests.interop.secure_lab import OTHER_AUTHKEY, install_key
+from tests.rigs.namespaces.network import Network
+from tests.rigs.namespaces.secure import OTHER_AUTHKEY, install_key
 
 NODES: Final = (1, 2, 3, 4, 5)
 VICTIM: Final = 3

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from bench.results import RESULTS, Metrics, first_output_line, run_metadata
-from tests.interop.fencing_host import OURS, THEIRS, FencingHost
+from tests.interop.fencing.fencing_host import OURS, THEIRS, FencingHost
 
 LOAD: Final = Path(__file__).with_name("load.py")
 MACHINES: Final = 50

@@ -18,9 +18,9 @@ from bench.engine.cluster import (
 )
 from bench.jobs import sleep
 from bench.results import ROOT
-from tests.interop.attacker import inside
-from tests.interop.netns import Network
-from tests.interop.secure_lab import AUTHKEY
+from tests.interop.engine.attacker import inside
+from tests.rigs.namespaces.network import Network
+from tests.rigs.namespaces.secure import AUTHKEY
 from unisono.store.embedded.peer_table import Peer, node_id_of
 
 LOAD: Final = (sys.executable, Path(__file__).with_name("failover_load.py"))

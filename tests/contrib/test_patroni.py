@@ -20,7 +20,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.servers.guests.marks import ROTATION
+from tests.rigs.guests.marks import ROTATION
 
 pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(1800)]
 

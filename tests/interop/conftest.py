@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from tests.interop.conf import Section
-from tests.interop.lab import Lab
+from tests.rigs.namespaces.conf import Section
+from tests.rigs.namespaces.ring import Lab
 
 TOOLS = ("corosync", "gcc", "ip", "nft", "nsenter", "setpriv", "unshare")
 CPG_HEADER = Path("/usr/include/corosync/cpg.h")

@@ -7,8 +7,8 @@ from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 
-from tests.servers.container import Container, containers
-from tests.servers.debian import CLUSTER, ROOT, build_packages, debian_tree
+from tests.rigs.debian import CLUSTER, ROOT, build_packages, debian_tree
+from tests.rigs.namespaces.container import Container, containers
 
 PACKAGES = (*CLUSTER, "corosync-qnetd", "crmsh", "psmisc", "resource-agents")
 STOCK, PACKAGE, DROP_IN = "stock", "package", "drop-in"

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.servers.container import Container, build_layer, containers
-from tests.servers.debian import ROOT, build_packages, debian_tree
+from tests.rigs.debian import ROOT, build_packages, debian_tree
+from tests.rigs.namespaces.container import Container, build_layer, containers
 
 pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(1800)]
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.lab import Lab
-from tests.interop.secure_lab import install_key
+from tests.rigs.namespaces.ring import Lab
+from tests.rigs.namespaces.secure import install_key
 from tests.upgrade import releases
 from tests.upgrade.deployment import TOKEN_MS, Deployment
 from tests.upgrade.hosts import CLIENT_HOST, NODES, Hosts

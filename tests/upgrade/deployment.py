@@ -3,9 +3,9 @@
 from abc import ABC, abstractmethod
 from typing import ClassVar, Final
 
-from tests.interop.conf import Section
-from tests.interop.lab import CONF_PATH
-from tests.interop.secure_lab import OURS
+from tests.rigs.namespaces.conf import Section
+from tests.rigs.namespaces.ring import CONF_PATH
+from tests.rigs.namespaces.secure import OURS
 from tests.upgrade.hosts import NODES, Hosts
 from tests.upgrade.releases import Release
 

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Final
 from uuid import NAMESPACE_DNS, uuid5
 
-from tests.interop.netns import Network
+from tests.rigs.namespaces.network import Network
 from tests.upgrade.deployment import OnRing
 from tests.upgrade.hosts import CLIENT_HOST, NODES, SECONDS_MAX, Hosts
 from tests.upgrade.load import KEY_FILE

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
-from tests.interop.lab import Lab
+from tests.rigs.namespaces.ring import Lab
 from tests.upgrade.history import Event, Outage, violations
 from tests.upgrade.releases import Release
 

@@ -3,7 +3,7 @@
 from functools import partial
 from typing import Any, Final
 
-from tests.interop.netns import Network
+from tests.rigs.namespaces.network import Network
 from tests.upgrade.deployment import Deployment
 from tests.upgrade.hosts import CLIENT_HOST, NODES, Hosts
 from tests.upgrade.load import CREDENTIALS, DATA_DIR, KEY_FILE

@@ -3,9 +3,9 @@
 import itertools
 from typing import Any, Final
 
-from tests.interop.lab import CONF_PATH
-from tests.interop.rings import assert_same
-from tests.interop.secure_lab import THEIRS
+from tests.interop.engine.rings import assert_same
+from tests.rigs.namespaces.ring import CONF_PATH
+from tests.rigs.namespaces.secure import THEIRS
 from tests.upgrade.deployment import TOKEN_MS, Deployment, start_ring_daemon
 from tests.upgrade.hosts import NODES, Hosts
 from tests.upgrade.releases import Release

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.lab import CONF_PATH, Lab
+from tests.rigs.namespaces.ring import CONF_PATH, Lab
 
 PROGRAM = str(Path(sys.executable).with_name("unisono-aisd"))
 CONFIGURATION = "ais {{\n    key_file: /run/ais.key\n    allow_insecure_ring: {}\n}}\n"

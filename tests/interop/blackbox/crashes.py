@@ -14,8 +14,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from tests.interop.cpg_client import CpgClient
-from tests.interop.lab import Lab
+from tests.rigs.namespaces.cpg_client import CpgClient
+from tests.rigs.namespaces.ring import Lab
 from unisono._os.linux.syscalls import pidfd_open, pidfd_send_signal
 from unisono.blackbox.dump import Dump, decode_dump
 

@@ -19,10 +19,10 @@ from tests.interop.blackbox.crashes import (
     suspended,
 )
 from tests.interop.blackbox.test_blackbox import qb_blackbox, unisono_blackbox
-from tests.interop.cpg_client import CpgClient, build
-from tests.interop.lab import DAEMONS, Lab
-from tests.interop.rings import assert_load_ordered, history
-from tests.interop.secure_lab import secure
+from tests.interop.engine.rings import assert_load_ordered, history
+from tests.rigs.namespaces.cpg_client import CpgClient, build
+from tests.rigs.namespaces.ring import DAEMONS, Lab
+from tests.rigs.namespaces.secure import secure
 
 pytestmark = pytest.mark.root
 

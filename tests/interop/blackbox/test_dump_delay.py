@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.attacker import inside
 from tests.interop.blackbox.crashes import (
     await_event,
     children,
@@ -17,9 +16,10 @@ from tests.interop.blackbox.crashes import (
     start_client,
     suspended,
 )
-from tests.interop.lab import LONG_TIMEOUTS, Lab
-from tests.interop.rings import assert_load_ordered
-from tests.interop.secure_lab import secure
+from tests.interop.engine.attacker import inside
+from tests.interop.engine.rings import assert_load_ordered
+from tests.rigs.namespaces.ring import LONG_TIMEOUTS, Lab
+from tests.rigs.namespaces.secure import secure
 from unisono._base.limits import MIB
 from unisono._base.log_events import LogEvent
 from unisono.blackbox.dump import decode_dump

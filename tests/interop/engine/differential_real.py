@@ -7,10 +7,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from tests.interop import netns
-from tests.interop.cpg_client import CpgClient
 from tests.interop.engine.differential_driver import Burst, Event, Mark, Message, Ring, View
-from tests.interop.lab import Lab, LabError
+from tests.rigs.namespaces import network
+from tests.rigs.namespaces.cpg_client import CpgClient
+from tests.rigs.namespaces.ring import Lab, LabError
 
 GROUP: Final = "choir"
 CLIENT: Final = str(Path(__file__).with_name("differential_client.py"))
@@ -121,11 +121,11 @@ class RealDriver:
 
     def drop_multicasts(self, node: int) -> None:
         self._filtered_nodes.append(node)
-        netns.run([*self._nft(node), "-f", "-"], _DROP_MULTICASTS)
+        network.run([*self._nft(node), "-f", "-"], _DROP_MULTICASTS)
 
     def restore_multicasts(self) -> None:
         for node in self._filtered_nodes:
-            netns.run([*self._nft(node), "flush", "ruleset"])
+            network.run([*self._nft(node), "flush", "ruleset"])
         self._filtered_nodes.clear()
 
     def _nft(self, node: int) -> list[str]:

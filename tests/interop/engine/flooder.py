@@ -17,7 +17,7 @@ from random import Random
 from typing import NamedTuple
 
 from tests.engine.net.ust.mutations import forgeries
-from tests.interop.attacker import UDP_SEGMENT, Address, Spoofer
+from tests.interop.engine.attacker import UDP_SEGMENT, Address, Spoofer
 from unisono.engine.net.ust.wire import HEADER_BYTES, Flag, PacketType
 
 PORT = 5405

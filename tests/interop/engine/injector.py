@@ -16,7 +16,7 @@ import time
 from struct import Struct
 from typing import Final, NamedTuple
 
-from tests.interop.attacker import Recorder, inside
+from tests.interop.engine.attacker import Recorder, inside
 from unisono._base.errors import WireError
 from unisono.engine.net.ust.wire import (
     FRAGMENT_HEADER_BYTES,

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.interop.lab import Lab
+from tests.rigs.namespaces.ring import Lab
 
 
 @contextmanager

@@ -7,8 +7,8 @@ from contextlib import closing, suppress
 import pytest
 
 from bench.engine.ring import add_loss
-from tests.interop.attacker import UDP_SEGMENT, inside
-from tests.interop.netns import Network
+from tests.interop.engine.attacker import UDP_SEGMENT, inside
+from tests.rigs.namespaces.network import Network
 
 pytestmark = pytest.mark.root
 

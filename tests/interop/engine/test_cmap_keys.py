@@ -11,8 +11,8 @@ from typing import Final
 
 import pytest
 
-from tests.interop.lab import CONF_PATH, Lab
-from tests.interop.secure_lab import install_key
+from tests.rigs.namespaces.ring import CONF_PATH, Lab
+from tests.rigs.namespaces.secure import install_key
 
 DATA: Final = Path(__file__).parents[2] / "engine" / "config" / "data"
 MANUAL: Final = Path(__file__).parents[3] / "docs" / "reference" / "compatibility.md"

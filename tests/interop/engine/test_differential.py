@@ -27,7 +27,7 @@ from tests.interop.engine.differential_scripts import (
     generate_script,
 )
 from tests.interop.engine.differential_simulated import SimulatedDriver
-from tests.interop.lab import LONG_TIMEOUTS, Lab
+from tests.rigs.namespaces.ring import LONG_TIMEOUTS, Lab
 from tests.support.cases import one_in
 
 ALLOWED_DIFFERENCES: Final = {

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.cpg_client import build
 from tests.interop.engine.monitors import monitoring, read_until
-from tests.interop.lab import Lab
+from tests.rigs.namespaces.cpg_client import build
+from tests.rigs.namespaces.ring import Lab
 
 BOTH_DAEMONS = pytest.mark.parametrize("kind", ["c", "u"])
 PROBE = Path(__file__).parents[2] / "engine" / "ipc" / "cpg_probe.c"

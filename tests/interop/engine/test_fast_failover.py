@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.interop.lab import SECONDS_MAX
-from tests.interop.rings import assert_load_ordered
-from tests.interop.secure_lab import encrypted_corosync, secure, status
+from tests.interop.engine.rings import assert_load_ordered
+from tests.rigs.namespaces.ring import SECONDS_MAX
+from tests.rigs.namespaces.secure import encrypted_corosync, secure, status
 
 pytestmark = pytest.mark.root
 

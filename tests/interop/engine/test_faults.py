@@ -4,8 +4,8 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.interop.lab import LONG_TIMEOUTS, Lab
-from tests.interop.rings import CONTROL, SLOW, assert_load_ordered, history, ring
+from tests.interop.engine.rings import CONTROL, SLOW, assert_load_ordered, history, ring
+from tests.rigs.namespaces.ring import LONG_TIMEOUTS, Lab
 
 REASON_NODE_DOWN = 3
 REASON_NODE_UP = 4

@@ -4,8 +4,8 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.interop.lab import Lab
-from tests.interop.rings import CONTROL, NETS, SLOW, assert_same, ring
+from tests.interop.engine.rings import CONTROL, NETS, SLOW, assert_same, ring
+from tests.rigs.namespaces.ring import Lab
 
 RELAXED_TIMEOUTS = {"token": 3000}
 """A token timeout long enough that a busy machine is not mistaken for a node failure."""

@@ -4,8 +4,8 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.interop.lab import CONF_PATH, Lab
-from tests.interop.netns import Network
+from tests.rigs.namespaces.network import Network
+from tests.rigs.namespaces.ring import CONF_PATH, Lab
 
 CFGTOOL = "/usr/sbin/corosync-cfgtool"
 PACKETS = 100

@@ -9,15 +9,15 @@ from typing import Any, Final
 
 import pytest
 
-from tests.interop.lab import CONF_PATH, Lab
-from tests.interop.rings import CONTROL, assert_load_ordered, assert_same
-from tests.interop.secure_lab import (
+from tests.interop.engine.rings import CONTROL, assert_load_ordered, assert_same
+from tests.interop.engine.two_links import CUT, add_second_link, filter_packets, with_second_link
+from tests.rigs.namespaces.ring import CONF_PATH, Lab
+from tests.rigs.namespaces.secure import (
     OTHER_AUTHKEY,
     UNISONO,
     install_key,
     ring_counts,
 )
-from tests.interop.two_links import CUT, add_second_link, filter_packets, with_second_link
 
 CFGTOOL: Final = "/usr/sbin/corosync-cfgtool"
 NO_CRYPTO: Final = ("none", "none")

@@ -7,9 +7,9 @@ from contextlib import contextmanager
 import pytest
 
 from tests.interop.engine.monitors import monitoring, read_until
-from tests.interop.lab import CONF_PATH, Lab
-from tests.interop.secure_lab import UNISONO, status
-from tests.interop.two_links import CUT, filter_packets, form_with_all_links
+from tests.interop.engine.two_links import CUT, filter_packets, form_with_all_links
+from tests.rigs.namespaces.ring import CONF_PATH, Lab
+from tests.rigs.namespaces.secure import UNISONO, status
 from unisono.store.metrics import measure_status
 
 SLOW = pytest.mark.slow

@@ -4,8 +4,8 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.interop.lab import Lab
-from tests.interop.rings import CONTROL, SLOW, assert_same, ring
+from tests.interop.engine.rings import CONTROL, SLOW, assert_same, ring
+from tests.rigs.namespaces.ring import Lab
 
 LONG_TIMEOUTS = {"token": 8000, "token_retransmits_before_loss_const": 150}
 """Retransmit a lost token every 53 ms, as fast as Corosync allows, and in effect forever."""

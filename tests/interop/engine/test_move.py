@@ -14,8 +14,8 @@ from typing import Final
 
 import pytest
 
-from tests.interop.guests import WRITER
-from tests.interop.netns import Network
+from tests.interop.fencing.pacemaker_guests import WRITER
+from tests.rigs.namespaces.network import Network
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.interop.lab import CONF_PATH, Lab
+from tests.rigs.namespaces.ring import CONF_PATH, Lab
 
 EXTRA_KEYS = {
     "totem.interface.0.bindnetaddr": "Corosync has it too, but loses it at the first reload",

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from tests.interop.engine.monitors import monitoring, read_until
-from tests.interop.lab import Lab
-from tests.interop.two_links import form_with_all_links
+from tests.interop.engine.two_links import form_with_all_links
+from tests.rigs.namespaces.ring import Lab
 
 BOTH_DAEMONS = pytest.mark.parametrize("kind", ["c", "u"])
 EVERY_TRANSPORT = [("uu", transport) for transport in ("ust", "knet", "udp", "udpu")]

@@ -4,10 +4,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.interop.lab import Lab
-from tests.interop.netns import Network
-from tests.interop.rings import assert_load_ordered, assert_same
-from tests.interop.secure_lab import secure
+from tests.interop.engine.rings import assert_load_ordered, assert_same
+from tests.rigs.namespaces.network import Network
+from tests.rigs.namespaces.ring import Lab
+from tests.rigs.namespaces.secure import secure
 
 pytestmark = pytest.mark.slow
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.device_lab import PROGRAMS, DeviceLab
+from tests.interop.engine.device_lab import PROGRAMS, DeviceLab
 
 TOOLS = ("corosync", "corosync-cfgtool", "corosync-cmapctl", "corosync-quorumtool")
 CALLS = {

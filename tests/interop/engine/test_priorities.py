@@ -8,9 +8,9 @@ from contextlib import suppress
 
 import pytest
 
-from tests.interop.conf import Section
-from tests.interop.lab import SECONDS_MAX, Lab
-from tests.interop.secure_lab import OURS, install_key
+from tests.rigs.namespaces.conf import Section
+from tests.rigs.namespaces.ring import SECONDS_MAX, Lab
+from tests.rigs.namespaces.secure import OURS, install_key
 
 
 def _scheduling(lab: Lab) -> set[tuple[int, int, int]]:

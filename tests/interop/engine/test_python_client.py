@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.lab import Lab
-from tests.interop.rings import assert_same
+from tests.interop.engine.rings import assert_same
+from tests.rigs.namespaces.ring import Lab
 
 PY_NODE = str(Path(__file__).with_name("py_node.py"))
 

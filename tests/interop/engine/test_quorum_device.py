@@ -9,10 +9,10 @@ import time
 
 import pytest
 
-from tests.interop.device_lab import PROGRAMS, DeviceLab
-from tests.interop.lab import SECONDS_MAX
-from tests.interop.rings import CONTROL
-from tests.interop.secure_lab import UNISONO
+from tests.interop.engine.device_lab import PROGRAMS, DeviceLab
+from tests.interop.engine.rings import CONTROL
+from tests.rigs.namespaces.ring import SECONDS_MAX
+from tests.rigs.namespaces.secure import UNISONO
 
 pytestmark = pytest.mark.skipif(
     not all(map(shutil.which, PROGRAMS)),

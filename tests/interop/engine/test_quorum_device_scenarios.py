@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 import pytest
 
-from tests.interop.device_lab import SYNC_TIMEOUT_MS, DeviceLab
+from tests.interop.engine.device_lab import SYNC_TIMEOUT_MS, DeviceLab
 from tests.interop.engine.votequorum_client import Program
 
 pytestmark = pytest.mark.slow

@@ -5,8 +5,8 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.interop.lab import CONF_PATH, Lab
-from tests.interop.secure_lab import UNISONO
+from tests.rigs.namespaces.ring import CONF_PATH, Lab
+from tests.rigs.namespaces.secure import UNISONO
 
 CFGTOOL = "/usr/sbin/corosync-cfgtool"
 CS_ERR_INVALID_PARAM = 7

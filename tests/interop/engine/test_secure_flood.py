@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.attacker import Recorder
+from tests.interop.engine.attacker import Recorder
 from tests.interop.engine.flooder import write_recording
-from tests.interop.lab import LONG_TIMEOUTS, Lab
-from tests.interop.rings import assert_load_ordered
-from tests.interop.secure_lab import drop_counts, read_events_for, ring_counts, secure
+from tests.interop.engine.rings import assert_load_ordered
+from tests.rigs.namespaces.ring import LONG_TIMEOUTS, Lab
+from tests.rigs.namespaces.secure import drop_counts, read_events_for, ring_counts, secure
 
 ROOT = Path(__file__).resolve().parents[3]
 STREAM = str(Path(__file__).with_name("stream_client.py"))

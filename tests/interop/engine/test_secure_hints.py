@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from tests.interop.attacker import inside
-from tests.interop.lab import LONG_TIMEOUTS, Lab
-from tests.interop.secure_lab import ring_counts, secure, status
+from tests.interop.engine.attacker import inside
+from tests.rigs.namespaces.ring import LONG_TIMEOUTS, Lab
+from tests.rigs.namespaces.secure import ring_counts, secure, status
 
 ATTACKER, PORT = 4, 5405
 _IP = Struct(">BBHHHBBH4s4s")

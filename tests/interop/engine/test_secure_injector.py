@@ -8,10 +8,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from tests.interop.lab import LONG_TIMEOUTS, Lab
-from tests.interop.netns import run
-from tests.interop.rings import assert_load_ordered, assert_same
-from tests.interop.secure_lab import drop_counts, ring_counts, secure, status
+from tests.interop.engine.rings import assert_load_ordered, assert_same
+from tests.rigs.namespaces.network import run
+from tests.rigs.namespaces.ring import LONG_TIMEOUTS, Lab
+from tests.rigs.namespaces.secure import drop_counts, ring_counts, secure, status
 
 ROOT = Path(__file__).resolve().parents[3]
 RATE_MBIT = 50

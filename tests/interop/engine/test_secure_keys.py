@@ -5,10 +5,10 @@ import resource
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from tests.interop.attacker import Recorder
-from tests.interop.lab import Lab
-from tests.interop.rings import assert_load_ordered
-from tests.interop.secure_lab import (
+from tests.interop.engine.attacker import Recorder
+from tests.interop.engine.rings import assert_load_ordered
+from tests.rigs.namespaces.ring import Lab
+from tests.rigs.namespaces.secure import (
     AUTHKEY,
     OTHER_AUTHKEY,
     UNISONO,

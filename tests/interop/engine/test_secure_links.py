@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.interop.lab import LONG_TIMEOUTS, Lab
-from tests.interop.secure_lab import ring_counts, secure, status
-from tests.interop.two_links import CUT, add_second_link, filter_packets
+from tests.interop.engine.two_links import CUT, add_second_link, filter_packets
+from tests.rigs.namespaces.ring import LONG_TIMEOUTS, Lab
+from tests.rigs.namespaces.secure import ring_counts, secure, status
 from tests.support.cases import one_in
 
 pytestmark = pytest.mark.root

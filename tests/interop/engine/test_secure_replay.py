@@ -5,10 +5,10 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.interop.attacker import Datagram, Recorder, Spoofer
-from tests.interop.lab import LONG_TIMEOUTS, Lab
-from tests.interop.rings import assert_load_ordered
-from tests.interop.secure_lab import drop_counts, ring_counts, secure
+from tests.interop.engine.attacker import Datagram, Recorder, Spoofer
+from tests.interop.engine.rings import assert_load_ordered
+from tests.rigs.namespaces.ring import LONG_TIMEOUTS, Lab
+from tests.rigs.namespaces.secure import drop_counts, ring_counts, secure
 
 ATTACKER = 4
 RECORDED_MIN = 400

@@ -1,17 +1,29 @@
 """Tests forward secrecy with traffic recorded from real daemons."""
 
+import sys
 from collections.abc import Callable
+from pathlib import Path
 
 from tests.engine.net.ust.attacker import Attacker
-from tests.interop.attacker import Recorder
-from tests.interop.lab import Lab
-from tests.interop.rings import assert_load_ordered
-from tests.interop.secure_lab import AUTHKEY, leaked, secure
+from tests.interop.engine.attacker import Recorder
+from tests.interop.engine.rings import assert_load_ordered
+from tests.rigs.namespaces.ring import DAEMONS, Lab
+from tests.rigs.namespaces.secure import AUTHKEY, secure
 from unisono.engine.net.ust.wire import PacketType
 
 CLUSTER = "unison"
 GROUP = "the-secret-choir"
 ENCRYPTED_TYPES = (PacketType.ANSWER, PacketType.PAIR, PacketType.GROUP)
+LEAK_PATH = "/run/entropy"
+LEAKY = str(Path(__file__).with_name("leaky_unisonod.py"))
+DAEMONS["l"] = (sys.executable, LEAKY, LEAK_PATH, *DAEMONS["u"][1:])
+"""Daemon kind `l`: unisonod with its random secrets leaked to a file."""
+
+
+def leaked(lab: Lab) -> list[bytes]:
+    """Return all 32-byte secrets that the leaky daemons have generated."""
+    data = b"".join(lab.network.host(n).path(LEAK_PATH).read_bytes() for n in lab.nodes)
+    return [data[offset : offset + 32] for offset in range(0, len(data), 32)]
 
 
 def test_stolen_authkey_cannot_decrypt_recorded_traffic(

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from tests.interop.engine.monitors import monitoring, read_until
-from tests.interop.lab import Lab
+from tests.rigs.namespaces.ring import Lab
 
 BOTH_DAEMONS = pytest.mark.parametrize("kind", ["c", "u"])
 LINE = re.compile(r"(stats\.\S+) \((\w+)\) = (.*)")

@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.interop.lab import Lab
-from tests.interop.rings import CONTROL, assert_load_ordered, assert_same, ring
+from tests.interop.engine.rings import CONTROL, assert_load_ordered, assert_same, ring
+from tests.rigs.namespaces.ring import Lab
 
 REASON_LEAVE = 2
 REASON_PROCESS_DOWN = 5

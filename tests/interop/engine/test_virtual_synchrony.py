@@ -10,8 +10,8 @@ from random import Random
 import pytest
 
 from tests.interop.engine.evs_checker import EvsChecker
-from tests.interop.lab import SECONDS_MAX, Lab
-from tests.interop.secure_lab import secure
+from tests.rigs.namespaces.ring import SECONDS_MAX, Lab
+from tests.rigs.namespaces.secure import secure
 
 CLIENT = str(Path(__file__).with_name("evs_client.py"))
 ROUNDS = 50

@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
+from tests.interop.engine.rings import CONTROL, SLOW
 from tests.interop.engine.votequorum_client import Program
-from tests.interop.lab import Lab
-from tests.interop.rings import CONTROL, SLOW
+from tests.rigs.namespaces.ring import Lab
 
 KINDS = [pytest.param("ccc", marks=CONTROL), "uuu", "cuc"]
 TIMEOUT_SECONDS = 60.0

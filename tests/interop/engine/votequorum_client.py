@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 from typing import Any, Final
 
-from tests.interop.lab import Lab
+from tests.rigs.namespaces.ring import Lab
 
 _PROGRAM: Final = Path(__file__).with_name("votequorum_program.py")
 

@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from tests.interop.fencing_host import FencingHost
+from tests.interop.fencing.fencing_host import FencingHost
 
 TOOLS: Final = ("fence_virtd", "fence_xvm", "fence_virt", "ip", "nsenter", "setpriv", "unshare")
 SECONDS_MAX: Final = 60

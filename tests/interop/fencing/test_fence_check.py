@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.interop.fencing.agents import missing_tools
-from tests.interop.fencing_host import THEIRS, FencingHost
+from tests.interop.fencing.fencing_host import THEIRS, FencingHost
 
 CONFIGURATION = """fence_virtd { listener = "multicast"; backend = "libvirt"; }
 listeners { multicast { key_file = "{key}"; interface = "eth0"; } }

@@ -13,9 +13,9 @@ from uuid import uuid4
 
 import pytest
 
-from tests.interop.fencing_host import OURS, SECONDS_MAX, THEIRS, FencingHost, wait_for_exit
-from tests.interop.libvirt_host import URI, Libvirtd, processes_of
-from tests.interop.netns import Network
+from tests.interop.fencing.fencing_host import OURS, SECONDS_MAX, THEIRS, FencingHost, wait_for_exit
+from tests.interop.fencing.libvirt_host import URI, Libvirtd, processes_of
+from tests.rigs.namespaces.network import Network
 from unisono._base.config.grammar import ConfigErrors
 from unisono._os.linux.syscalls import pidfd_open
 from unisono.fencing.core.configuration import parse

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from tests.interop.fencing.agents import missing_tools
+from tests.interop.fencing.fencing_host import OURS, FencingHost
 from tests.interop.fencing.test_fence_check import UNISONO, filter_input
-from tests.interop.fencing_host import OURS, FencingHost
-from tests.interop.netns import Network, run
+from tests.rigs.namespaces.network import Network, run
 
 CONFIGURATION = """fence_virtd {{ listener = "multicast"; backend = "null"; {main} }}
 listeners {{ multicast {{ key_file = "{{key}}"; {listener} }} }}

@@ -8,9 +8,9 @@ from uuid import uuid4
 
 import pytest
 
-from tests.interop.fencing_host import OURS, FencingHost
-from tests.interop.libvirt_host import TOOLS, URI, Libvirtd, processes_of
-from tests.interop.netns import Network
+from tests.interop.fencing.fencing_host import OURS, FencingHost
+from tests.interop.fencing.libvirt_host import TOOLS, URI, Libvirtd, processes_of
+from tests.rigs.namespaces.network import Network
 from unisono.fencing.daemon.hypervisors.libvirt_hypervisor import _set_directory
 
 CONFIGURATION = f"""fence_virtd {{ listener = "multicast"; backend = "libvirt"; }}

@@ -10,11 +10,11 @@ from typing import TypeAlias
 
 import pytest
 
-from tests.interop import libvirt_host
+from tests.interop.fencing import libvirt_host
 from tests.interop.fencing.agents import Agents, missing_tools
-from tests.interop.fencing_host import OURS, THEIRS, FencingHost
-from tests.interop.hypervisor import Hypervisor, node
-from tests.interop.netns import Network
+from tests.interop.fencing.fencing_host import OURS, THEIRS, FencingHost
+from tests.interop.fencing.hypervisor import Hypervisor, node
+from tests.rigs.namespaces.network import Network
 
 Start: TypeAlias = Callable[..., Agents]
 HOSTS = {"fence_virtd": THEIRS, "unisono-fenced": OURS}

@@ -15,7 +15,6 @@ from tests.interop.fencing.chaos.__main__ import main
 from tests.interop.fencing.chaos.agents import FENCE_XVM, Answer
 from tests.interop.fencing.chaos.autostart import GRACE_SECONDS, Autostart
 from tests.interop.fencing.chaos.evidence import TICKS_PER_SECOND, Evidence, File, Process
-from tests.interop.fencing.chaos.host import wait_until
 from tests.interop.fencing.chaos.installation import FENCED
 from tests.interop.fencing.chaos.knowledge import REPORT_SECONDS, Conditions, Knowledge
 from tests.interop.fencing.chaos.layouts import LAYOUTS, Mode
@@ -32,7 +31,8 @@ from tests.interop.fencing.chaos.steps import (
     decode_step,
     encode_step,
 )
-from tests.interop.libvirt_host import TOOLS
+from tests.interop.fencing.libvirt_host import TOOLS
+from tests.rigs.namespaces.machine import wait_until
 
 VM = GUESTS[0]
 OLD = Process(2, VM, "vm1", pid=10, boot_id="old")

@@ -8,8 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.interop.fencing_cluster import OFF, ON, TRIES_MAX, FencingCluster
-from tests.interop.lab import Lab
+from tests.interop.fencing.fencing_cluster import OFF, ON, TRIES_MAX, FencingCluster
+from tests.rigs.namespaces.ring import Lab
 from unisono.fencing.daemon.virtd_peer import POLL_INTERVAL_SECONDS
 
 TOOLS = ("fence_xvm", "qemu-system-x86_64")

@@ -8,9 +8,16 @@ from shutil import which
 
 import pytest
 
-from tests.interop import libvirt_host
-from tests.interop.fencing.chaos.host import Host
-from tests.interop.two_hypervisors import BIN, FENCED, TwoHypervisors, read_blocks, shell, write
+from tests.interop.fencing import libvirt_host
+from tests.interop.fencing.two_hypervisors import (
+    BIN,
+    FENCED,
+    TwoHypervisors,
+    read_blocks,
+    shell,
+    write,
+)
+from tests.rigs.namespaces.machine import Host
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 CONFIG, KEY = "/etc/fence_virt.d/db.conf", "/etc/cluster/db.key"

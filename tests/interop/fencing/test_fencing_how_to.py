@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.libvirt_host import TOOLS, Libvirtd
-from tests.interop.netns import Namespace, Network
+from tests.interop.fencing.libvirt_host import TOOLS, Libvirtd
+from tests.rigs.namespaces.network import Namespace, Network
 
 PAGE = Path(__file__).parents[3] / "docs" / "how-to" / "fence-virtual-machines.md"
 REPLACEMENT = PAGE.with_name("replace-fence-virtd.md")

@@ -10,9 +10,9 @@ from uuid import uuid4
 
 import pytest
 
-from tests.interop.fencing_host import OURS, FencingHost
-from tests.interop.libvirt_host import URI, Libvirtd, processes_of
-from tests.interop.netns import Network
+from tests.interop.fencing.fencing_host import OURS, FencingHost
+from tests.interop.fencing.libvirt_host import URI, Libvirtd, processes_of
+from tests.rigs.namespaces.network import Network
 
 pytestmark = pytest.mark.slow
 CONFIGURATION = """fence_virtd {{ listener = "tcp"; backend = "libvirt"; }}

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop import libvirt_host
-from tests.interop.two_hypervisors import (
+from tests.interop.fencing import libvirt_host
+from tests.interop.fencing.two_hypervisors import (
     BIN,
     FENCED,
     TwoHypervisors,

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.fencing_host import OURS, FencingHost
-from tests.interop.netns import Namespace, Network
+from tests.interop.fencing.fencing_host import OURS, FencingHost
+from tests.rigs.namespaces.network import Namespace, Network
 
 FENCER = Path("/usr/lib/pacemaker/pacemaker-fenced")
 TOOLS = ("stonith_admin", "pcs")

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.guests import Guests
+from tests.interop.fencing.pacemaker_guests import Guests
 
 TOOLS = ("pacemakerd", "stonith_admin", "pcs", "unshare", "nsenter")
 QUIT_SECONDS_MAX = 5

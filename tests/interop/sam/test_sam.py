@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.cpg_client import HERE, build
-from tests.interop.lab import CONF_PATH, Lab
+from tests.rigs.namespaces.cpg_client import build
+from tests.rigs.namespaces.ring import CONF_PATH, Lab
 from tests.sam.trees import Tree, wait_until
 
 pytestmark = pytest.mark.skipif(
@@ -29,7 +29,7 @@ LIMIT = ("timeout", "--signal=KILL", str(2 * SECONDS_MAX))
 
 
 def program() -> str:
-    return str(build(HERE / "sam_program.c", "-lsam"))
+    return str(build(Path(__file__).with_name("sam_program.c"), "-lsam"))
 
 
 def normalize(text: str) -> list[str]:

@@ -6,7 +6,7 @@ import sys
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-from tests.interop.netns import Namespace, Network, run
+from tests.rigs.namespaces.network import Namespace, Network, run
 from unisono import blocking
 
 PUBLISHED = [(1, 7001), (1, 7002), (2, 7001)]

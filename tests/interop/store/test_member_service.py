@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.lab import Lab
+from tests.rigs.namespaces.ring import Lab
 from tests.sam.trees import wait_until
 
 pytestmark = pytest.mark.long

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.lab import QUICK, Lab
+from tests.rigs.namespaces.ring import QUICK, Lab
 
 MEMBER = str(Path(__file__).with_name("object_member.py"))
 ADDITIONS = 200

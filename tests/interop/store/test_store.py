@@ -6,9 +6,9 @@ from random import Random
 
 import pytest
 
-from tests.interop.lab import Lab
-from tests.interop.secure_lab import secure
-from tests.interop.store_lab import FAULTS, PROGRAM, LostWrite, Stores
+from tests.interop.store.store_lab import FAULTS, PROGRAM, LostWrite, Stores
+from tests.rigs.namespaces.ring import Lab
+from tests.rigs.namespaces.secure import secure
 
 KILLS, CUTS = 18, 6
 MANY_KILLS, MANY_CUTS = 200, 50

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.device_lab import PROGRAMS, DeviceLab
-from tests.interop.lab import Lab
+from tests.interop.engine.device_lab import PROGRAMS, DeviceLab
+from tests.rigs.namespaces.ring import Lab
 from unisono.replication.protocol.pair import BOTH_WROTE
 
 pytestmark = [

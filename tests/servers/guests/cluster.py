@@ -10,8 +10,8 @@ import secrets
 from collections.abc import Callable, Sequence
 from typing import Final, Literal, TypeAlias
 
+from tests.rigs.guests.qemu import ADDRESSES, Guest, Lab
 from tests.servers.guests import observer
-from tests.servers.guests.qemu import ADDRESSES, Guest, Lab
 
 Fencing: TypeAlias = Literal["disk", "watchdog"]
 Resume: TypeAlias = Callable[[Fencing], None]

@@ -11,9 +11,10 @@ from typing import Final
 
 import pytest
 
-from tests.servers import debian
-from tests.servers.guests import cluster, image
-from tests.servers.guests.qemu import Lab
+from tests.rigs import debian
+from tests.rigs.guests import image
+from tests.rigs.guests.qemu import Lab
+from tests.servers.guests import cluster
 
 CACHE: Final = debian.ROOT / "build" / "guests"
 

@@ -5,9 +5,9 @@ from typing import Final
 
 import pytest
 
+from tests.rigs.guests.marks import MARKS
+from tests.rigs.guests.qemu import Guest, Lab
 from tests.servers.guests import cluster
-from tests.servers.guests.marks import MARKS
-from tests.servers.guests.qemu import Guest, Lab
 
 pytestmark = MARKS
 

@@ -12,10 +12,10 @@ from typing import Final
 
 import pytest
 
+from tests.rigs.guests.marks import MARKS
+from tests.rigs.guests.qemu import ADDRESSES, Lab
 from tests.servers.guests import cluster, observer
 from tests.servers.guests.cluster import WITNESS_ADDRESS
-from tests.servers.guests.marks import MARKS
-from tests.servers.guests.qemu import ADDRESSES, Lab
 
 pytestmark = MARKS
 

@@ -4,10 +4,10 @@ from typing import Final
 
 import pytest
 
+from tests.rigs.guests.marks import MARKS
+from tests.rigs.guests.qemu import Lab
 from tests.servers.guests import cluster, observer
 from tests.servers.guests.cluster import MAIN_PID, Fencing, Resume
-from tests.servers.guests.marks import MARKS
-from tests.servers.guests.qemu import Lab
 
 pytestmark = MARKS
 

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.rigs.guests.marks import MARKS
+from tests.rigs.guests.qemu import Guest, Lab
 from tests.servers.guests import cluster
-from tests.servers.guests.marks import MARKS
-from tests.servers.guests.qemu import Guest, Lab
 
 pytestmark = MARKS
 

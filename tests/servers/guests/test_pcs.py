@@ -1,8 +1,8 @@
 """The life cycle of a cluster that pcs manages through pcsd."""
 
+from tests.rigs.guests.marks import MARKS
+from tests.rigs.guests.qemu import WAIT_SECONDS_MAX, Lab
 from tests.servers.guests import cluster, observer
-from tests.servers.guests.marks import MARKS
-from tests.servers.guests.qemu import WAIT_SECONDS_MAX, Lab
 
 pytestmark = MARKS
 

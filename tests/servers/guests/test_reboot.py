@@ -1,8 +1,8 @@
 """Orderly reboots and shutdowns of whole machines."""
 
+from tests.rigs.guests.marks import MARKS
+from tests.rigs.guests.qemu import Lab
 from tests.servers.guests import cluster
-from tests.servers.guests.marks import MARKS
-from tests.servers.guests.qemu import Lab
 
 pytestmark = MARKS
 

@@ -28,7 +28,7 @@ from tests.interop.engine.everyday_faults.scoring import (
     missed_targets,
     total,
 )
-from tests.interop.netns import NetworkError
+from tests.rigs.namespaces.network import NetworkError
 
 COMMAND: Final = "python -m tests.interop.engine.everyday_faults"
 UNISONOD: Final = Path(sys.executable).with_name("unisonod")

@@ -18,13 +18,13 @@ from pathlib import Path
 from threading import Event, Thread
 from typing import Final, Self
 
-from tests.interop.attacker import inside
-from tests.interop.conf import AUTHKEY, SECURE, corosync_conf
-from tests.interop.cpg_client import BUILD, build
+from tests.interop.engine.attacker import inside
 from tests.interop.engine.everyday_faults.schedule import Fault, Kind, Schedule
 from tests.interop.engine.everyday_faults.scoring import STALL_SECONDS, Change, Trace, View
-from tests.interop.lab import CONF_PATH
-from tests.interop.netns import Network, run
+from tests.rigs.namespaces.conf import AUTHKEY, SECURE, corosync_conf
+from tests.rigs.namespaces.cpg_client import BUILD, build
+from tests.rigs.namespaces.network import Network, run
+from tests.rigs.namespaces.ring import CONF_PATH
 
 BOOT_SECONDS_MAX: Final = 90
 POLL_SECONDS: Final = 0.1

@@ -8,9 +8,9 @@ from enum import StrEnum
 from itertools import cycle
 from typing import Final
 
-from tests.interop.fencing.chaos.host import SECONDS_MAX
 from tests.interop.fencing.chaos.steps import GUESTS, Request
-from tests.interop.netns import Namespace, Network
+from tests.rigs.namespaces.machine import SECONDS_MAX
+from tests.rigs.namespaces.network import Namespace, Network
 from unisono.fencing.agent.options import Options
 from unisono.fencing.agent.transports import send_request
 

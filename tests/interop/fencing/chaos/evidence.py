@@ -12,7 +12,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from tests.interop.fencing.chaos.host import Host
+from tests.rigs.namespaces.machine import Host
 
 MEMORY_MIB: Final = 5
 """A size that tells the guest's memory from QEMU's other mappings."""

@@ -5,12 +5,12 @@ from pathlib import Path
 from typing import Final
 from uuid import uuid4
 
-from tests.interop.conf import corosync_conf
 from tests.interop.fencing.chaos.fencing_history import FencingHistory
-from tests.interop.fencing.chaos.host import Host
 from tests.interop.fencing.chaos.layouts import Layout, Mode
-from tests.interop.libvirt_host import CONFIGURATION, URI, USERS
-from tests.interop.netns import Network
+from tests.interop.fencing.libvirt_host import CONFIGURATION, URI, USERS
+from tests.rigs.namespaces.conf import corosync_conf
+from tests.rigs.namespaces.machine import Host
+from tests.rigs.namespaces.network import Network
 
 FENCED: Final = "unisono-fenced"
 RING: Final = "unisonod"

@@ -13,10 +13,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from tests.interop.fencing.chaos.evidence import FIRMWARE, MEMORY_MIB, Process, processes_on
-from tests.interop.fencing.chaos.host import SECONDS_MAX, CommandFailed, Host, wait_until
 from tests.interop.fencing.chaos.steps import GuestAction
-from tests.interop.libvirt_host import URI
-from tests.interop.netns import Network
+from tests.interop.fencing.libvirt_host import URI
+from tests.rigs.namespaces.machine import SECONDS_MAX, CommandFailed, Host, wait_until
+from tests.rigs.namespaces.network import Network
 
 QEMU: Final = "/usr/bin/qemu-system-x86_64"
 PANIC: Final = "o /b 0x505 1"

@@ -17,7 +17,6 @@ from tests.interop.fencing.chaos.autostart import GRACE_SECONDS, Autostart
 from tests.interop.fencing.chaos.evidence import Evidence, due_autostarts, processes_on
 from tests.interop.fencing.chaos.fencing_history import POWER_AGENT
 from tests.interop.fencing.chaos.generator import Generator
-from tests.interop.fencing.chaos.host import CommandFailed, wait_until
 from tests.interop.fencing.chaos.installation import FENCED
 from tests.interop.fencing.chaos.knowledge import Hosts, Knowledge
 from tests.interop.fencing.chaos.layouts import Layout, Mode
@@ -44,6 +43,7 @@ from tests.interop.fencing.chaos.steps import (
     decode_step,
     encode_step,
 )
+from tests.rigs.namespaces.machine import CommandFailed, wait_until
 
 PATIENT_SECONDS: Final = 30
 """The agent's timeout for a request that must succeed, which is also its default."""

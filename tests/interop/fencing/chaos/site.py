@@ -14,14 +14,14 @@ from tests.interop.fencing.chaos import installation
 from tests.interop.fencing.chaos.agents import Agents
 from tests.interop.fencing.chaos.evidence import Evidence, collect
 from tests.interop.fencing.chaos.fencing_history import POWER_AGENT, FencingHistory
-from tests.interop.fencing.chaos.host import SECONDS_MAX, CommandFailed, Host, wait_until
 from tests.interop.fencing.chaos.installation import ARBITER, FENCED, RING
 from tests.interop.fencing.chaos.knowledge import Conditions, Hosts
 from tests.interop.fencing.chaos.layouts import Layout, Mode
 from tests.interop.fencing.chaos.managers import LibvirtManager, QmpManager
 from tests.interop.fencing.chaos.steps import GuestAction, HostAction
-from tests.interop.libvirt_host import URI
-from tests.interop.netns import Network
+from tests.interop.fencing.libvirt_host import URI
+from tests.rigs.namespaces.machine import SECONDS_MAX, CommandFailed, Host, wait_until
+from tests.rigs.namespaces.network import Network
 
 AGENT_MACHINES: Final = (4, 5)
 WITH_AGENTS: Final = "with agents"

@@ -13,13 +13,13 @@ from typing import Final
 from uuid import uuid4
 
 from tests.interop.fencing.chaos.evidence import FIRMWARE, MEMORY_MIB, Process, processes_on
-from tests.interop.fencing.chaos.host import Host
 from tests.interop.fencing.chaos.managers import DOMAIN, QEMU
 from tests.interop.fencing.guide.page import PLACES, REWRITES, Block, Command
+from tests.interop.fencing.libvirt_host import CONFIGURATION, USERS
 from tests.interop.fencing.test_fencing_how_to import matches_documented
-from tests.interop.libvirt_host import CONFIGURATION, USERS
-from tests.interop.netns import Network, run
-from tests.interop.two_hypervisors import BIN, BMC, BMC_COMMANDS, shell, write
+from tests.interop.fencing.two_hypervisors import BIN, BMC, BMC_COMMANDS, shell, write
+from tests.rigs.namespaces.machine import Host
+from tests.rigs.namespaces.network import Network, run
 
 ROOT: Final = Path(__file__).parents[4]
 ADDRESSES: Final = {"kvm1": 1, "kvm2": 2, "web1": 11, "web2": 12, "bmcs": 100}

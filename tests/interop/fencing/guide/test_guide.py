@@ -13,11 +13,11 @@ from typing import Final
 
 import pytest
 
-from tests.interop import libvirt_host
-from tests.interop.fencing.chaos.host import wait_until
+from tests.interop.fencing import libvirt_host
 from tests.interop.fencing.guide.page import PAGE, PLACES, Block, read_sections
 from tests.interop.fencing.guide.site import Site
-from tests.interop.two_hypervisors import succeeds
+from tests.interop.fencing.two_hypervisors import succeeds
+from tests.rigs.namespaces.machine import wait_until
 
 TOOLS: Final = (*libvirt_host.TOOLS, "pacemakerd", "pcsd", "fence_xvm", "ipmitool", "ipmi_sim")
 HOSTS: Final = PLACES["hosts"]

@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from tests.interop.netns import SPACES, Namespace, run
+from tests.rigs.namespaces.network import SPACES, Namespace, run
 from unisono._os.linux.syscalls import pidfd_send_signal
 
 SECONDS_MAX: Final = 120

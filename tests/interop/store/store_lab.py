@@ -16,10 +16,10 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from tests.interop.lab import Lab
-from tests.interop.secure_lab import status
+from tests.rigs.namespaces.ring import Lab
+from tests.rigs.namespaces.secure import status
 
-PROGRAM: Final = Path(__file__).parents[2] / "examples/kv_store.py"
+PROGRAM: Final = Path(__file__).parents[3] / "examples/kv_store.py"
 WRITES_MAX: Final = 1_500
 """Writes per replica and round. Rounds reuse the same keys to keep the state small."""
 SECONDS_MAX: Final = 60.0

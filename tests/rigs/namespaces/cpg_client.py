@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 HERE = Path(__file__).resolve().parent
-BUILD = HERE.parent.parent / "build" / "interop"
+BUILD = HERE.parents[2] / "build" / "interop"
 Event = dict[str, Any]
 
 

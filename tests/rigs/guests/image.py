@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from tests.servers import debian
+from tests.rigs import debian
 
 FILES: Final = Path(__file__).parent / "files"
 PACKAGES: Final = (

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from tests.interop.netns import Network
+from tests.rigs.namespaces.network import Network
 
 Section = Mapping[str, object]
 SECURE: Final = {"transport": "ust", "crypto_cipher": None, "crypto_hash": None}

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final, Self
 from uuid import NAMESPACE_DNS, uuid5
 
-from tests.interop.lab import Lab
+from tests.rigs.namespaces.ring import Lab
 
 FENCED: Final = str(Path(sys.executable).with_name("unisono-fenced"))
 UNISONO: Final = str(Path(sys.executable).with_name("unisono"))

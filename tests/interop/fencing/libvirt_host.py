@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final, Self
 from uuid import uuid4
 
-from tests.interop.netns import Namespace
+from tests.rigs.namespaces.network import Namespace
 
 TOOLS: Final = ("libvirtd", "virsh", "qemu-system-x86_64")
 URI: Final = "qemu:///system"

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.interop.lab import Event, Lab
+from tests.rigs.namespaces.ring import Event, Lab
 
 _NUMBERS = itertools.count()
 """Counter that keeps marker labels unique."""

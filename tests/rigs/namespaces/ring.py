@@ -14,9 +14,9 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final, Self
 
-from tests.interop.conf import Section, corosync_conf
-from tests.interop.cpg_client import CpgClient, Event, build
-from tests.interop.netns import Network
+from tests.rigs.namespaces.conf import Section, corosync_conf
+from tests.rigs.namespaces.cpg_client import CpgClient, Event, build
+from tests.rigs.namespaces.network import Network
 
 CONF_PATH: Final = "/etc/corosync/corosync.conf"
 DAEMONS: Final[dict[str, tuple[str, ...]]] = {

@@ -11,20 +11,12 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final
 
-from tests.interop.attacker import inside
-from tests.interop.conf import Section
-from tests.interop.lab import DAEMONS, Lab
+from tests.interop.engine.attacker import inside
+from tests.rigs.namespaces.conf import Section
+from tests.rigs.namespaces.ring import Lab
 from unisono import blocking
 
 KEY_PATH: Final = "/etc/corosync/authkey"
-LEAK_PATH: Final = "/run/entropy"
-DAEMONS["l"] = (
-    sys.executable,
-    str(Path(__file__).with_name("leaky_unisonod.py")),
-    LEAK_PATH,
-    *DAEMONS["u"][1:],
-)
-"""Daemon kind `l`: unisonod with its random secrets leaked to a file."""
 UNISONO: Final = str(Path(sys.executable).with_name("unisono"))
 AUTHKEY: Final = Random("authkey of the laboratory").randbytes(256)
 OTHER_AUTHKEY: Final = Random("some other authkey").randbytes(256)
@@ -54,12 +46,6 @@ def encrypted_corosync(kinds: str = "ccc", *, totem: Section | None = None, **ke
     for n in lab.nodes:
         install_key(lab, n)
     return lab
-
-
-def leaked(lab: Lab) -> list[bytes]:
-    """Return all 32-byte secrets that the leaky daemons have generated."""
-    data = b"".join(lab.network.host(n).path(LEAK_PATH).read_bytes() for n in lab.nodes)
-    return [data[offset : offset + 32] for offset in range(0, len(data), 32)]
 
 
 def ring_counts(lab: Lab) -> dict[int, int]:

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, Self
 
-from tests.interop.netns import Network
+from tests.rigs.namespaces.network import Network
 
 SECONDS_MAX: Final = 60
 KEY: Final = b"unisono-throwaway-test-key-0032!"

@@ -7,9 +7,9 @@ and an empty string to restore it.
 from collections.abc import Callable
 from typing import Final
 
-from tests.interop.lab import CONF_PATH, Lab
-from tests.interop.netns import Network, run
-from tests.interop.secure_lab import OURS, install_key
+from tests.rigs.namespaces.network import Network, run
+from tests.rigs.namespaces.ring import CONF_PATH, Lab
+from tests.rigs.namespaces.secure import OURS, install_key
 
 CUT: Final = """table inet cut {
   chain input { type filter hook input priority 0; meta nfproto ipv4 udp dport 5405 drop; }

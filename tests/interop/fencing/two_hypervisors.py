@@ -13,16 +13,16 @@ from pathlib import Path
 from typing import Any, Final
 from uuid import uuid4
 
-from tests.interop.conf import corosync_conf
-from tests.interop.fencing.chaos.host import CommandFailed, Host, wait_until
-from tests.interop.libvirt_host import CONFIGURATION, URI, USERS
-from tests.interop.netns import Network
+from tests.interop.fencing.libvirt_host import CONFIGURATION, URI, USERS
+from tests.rigs.namespaces.conf import corosync_conf
+from tests.rigs.namespaces.machine import CommandFailed, Host, wait_until
+from tests.rigs.namespaces.network import Network
 from unisono.engine.client.daemon_status import read_status
 from unisono.engine.client.discovery import Endpoint
 from unisono.fencing.paths import fenced_endpoint
 
 BIN: Final = Path(sys.executable).parent
-GUIDES: Final = Path(__file__).parents[2] / "docs" / "how-to"
+GUIDES: Final = Path(__file__).parents[3] / "docs" / "how-to"
 FENCED: Final = "unisono-fenced"
 SECONDS_MAX: Final = 150
 _PACEMAKER: Final = """

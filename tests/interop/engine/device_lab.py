@@ -12,9 +12,9 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from tests.interop.conf import AUTHKEY, SECURE
-from tests.interop.lab import CONF_PATH, SECONDS_MAX, Lab
-from tests.interop.netns import run
+from tests.rigs.namespaces.conf import AUTHKEY, SECURE
+from tests.rigs.namespaces.network import run
+from tests.rigs.namespaces.ring import CONF_PATH, SECONDS_MAX, Lab
 
 PROGRAMS: Final = ("corosync-qdevice", "corosync-qnetd", "corosync-qdevice-net-certutil")
 TIMEOUT_MS: Final = 2000

@@ -15,8 +15,8 @@ from itertools import groupby
 from pathlib import Path
 from typing import Final, Self
 
-from tests.interop.fencing_host import OURS, FencingHost
-from tests.interop.netns import Network
+from tests.interop.fencing.fencing_host import OURS, FencingHost
+from tests.rigs.namespaces.network import Network
 
 BIN: Final = Path(sys.executable).parent
 MACHINE: Final = Path(__file__).with_name("guest_machine.py")
