@@ -27,7 +27,7 @@ from typing import Final
 from bench.engine.idle import cached_bytecode
 from bench.engine.ring import form
 from bench.results import RESULTS, Metrics, first_output_line, run_metadata
-from tests.rigs.namespaces.ring import Lab
+from tests.rigs.namespaces.ring import RingLab
 from tests.rigs.processes.downloads import unpack
 from tests.rigs.processes.usage import busy_seconds, cpu_seconds
 
@@ -52,7 +52,7 @@ WAIT_SECONDS_MAX: Final = 60
 class Servers:
     """The server processes of all systems under test, three per system."""
 
-    def __init__(self, lab: Lab, data: Path, storage: str) -> None:
+    def __init__(self, lab: RingLab, data: Path, storage: str) -> None:
         self.lab = lab
         self.processes: dict[str, list[subprocess.Popen[bytes]]] = {}
         self._data = data

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from tests.rigs.namespaces.ring import DAEMONS, Lab
+from tests.rigs.namespaces.ring import DAEMONS, RingLab
 from tests.rigs.processes.usage import cpu_seconds, resident_mb
 
 SETTLE_SECONDS: Final = 5.0
@@ -47,7 +47,7 @@ def _environment(**variables: str) -> Iterator[None]:
         os.environ.update(before)
 
 
-def idle(labs: Mapping[str, Lab], starts: int) -> Metrics:
+def idle(labs: Mapping[str, RingLab], starts: int) -> Metrics:
     """Print and return each engine's mean idle usage and its median over `starts` restarts."""
     time.sleep(SETTLE_SECONDS)
     before = {name: _mean_cpu_seconds(lab) for name, lab in labs.items()}
@@ -78,11 +78,11 @@ def idle(labs: Mapping[str, Lab], starts: int) -> Metrics:
     return {row: {k: round(v, 3) for k, v in cells.items()} for row, cells in results.items()}
 
 
-def _mean_cpu_seconds(lab: Lab) -> float:
+def _mean_cpu_seconds(lab: RingLab) -> float:
     return statistics.mean(cpu_seconds(daemon.pid) for daemon in lab.daemons.values())
 
 
-def _restart(lab: Lab) -> tuple[float, float]:
+def _restart(lab: RingLab) -> tuple[float, float]:
     """Restart one daemon and return the wall-clock and CPU seconds until it is ready."""
     lab.stop(RESTARTED)
     time.sleep(1)  # Let the other nodes form a ring without it.

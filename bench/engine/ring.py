@@ -16,7 +16,7 @@ from typing import Final
 
 from bench.results import Metrics
 from tests.rigs.namespaces.network import Network
-from tests.rigs.namespaces.ring import Lab
+from tests.rigs.namespaces.ring import RingLab
 from tests.rigs.namespaces.secure import encrypted_corosync, secure
 from tests.rigs.processes.usage import busy_seconds, cpu_seconds, resident_mb
 
@@ -35,7 +35,7 @@ class Client:
     """A load generator and the ring that it runs on; one column of the table."""
 
     name: str
-    lab: Lab
+    lab: RingLab
     argv: tuple[str, ...]
 
 
@@ -169,7 +169,7 @@ def memory(client: Client, messages: int) -> Metrics:
     return metrics
 
 
-def form(kinds: str, *, clear: bool, mtu: int, loss: float = 0, knet: bool = False) -> Lab:
+def form(kinds: str, *, clear: bool, mtu: int, loss: float = 0, knet: bool = False) -> RingLab:
     """Start a ring of daemons with default timers and scheduling.
 
     Args:
@@ -181,7 +181,7 @@ def form(kinds: str, *, clear: bool, mtu: int, loss: float = 0, knet: bool = Fal
     """
     system = {"sched_rr": None}
     if clear:
-        lab = Lab(kinds, "udpu", 4, totem=DEFAULT_TIMERS, system=system, group=GROUP, mtu=mtu)
+        lab = RingLab(kinds, "udpu", 4, totem=DEFAULT_TIMERS, system=system, group=GROUP, mtu=mtu)
     else:
         factory = encrypted_corosync if knet or kinds.startswith("c") else secure
         lab = factory(kinds, totem=DEFAULT_TIMERS, system=system, group=GROUP, mtu=mtu)

@@ -1,7 +1,7 @@
 """Fixtures for tests that run real daemons in network namespaces."""
 
 import shutil
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.rigs.namespaces.conf import Section
-from tests.rigs.namespaces.ring import Lab
+from tests.rigs.namespaces.ring import MakeLab, RingLab
 
 TOOLS = ("corosync", "gcc", "ip", "nft", "nsenter", "setpriv", "unshare")
 CPG_HEADER = Path("/usr/include/corosync/cpg.h")
@@ -18,7 +18,7 @@ BUSY_MACHINE = {"token": 3000}
 
 
 @pytest.fixture
-def make_lab(request: pytest.FixtureRequest) -> Iterator[Callable[..., Lab]]:
+def make_lab(request: pytest.FixtureRequest) -> Iterator[MakeLab]:
     """Provide a factory for labs that are torn down when the test ends.
 
     CI may share its machine, so only `slow` tests keep the lab's short token timeout.
@@ -28,8 +28,8 @@ def make_lab(request: pytest.FixtureRequest) -> Iterator[Callable[..., Lab]]:
         pytest.skip(f"not installed: {missing or 'libcpg-dev'} (run `make daemons` as root)")
     defaults = {} if request.node.get_closest_marker("slow") else BUSY_MACHINE
 
-    def make(*args: Any, totem: Section | None = None, **keywords: Any) -> Lab:
-        return stack.enter_context(Lab(*args, totem={**defaults, **(totem or {})}, **keywords))
+    def make(*args: Any, totem: Section | None = None, **keywords: Any) -> RingLab:
+        return stack.enter_context(RingLab(*args, totem={**defaults, **(totem or {})}, **keywords))
 
     with ExitStack() as stack:
         yield make

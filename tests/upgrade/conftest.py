@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.rigs.namespaces.ring import Lab
+from tests.rigs.namespaces.ring import RingLab
 from tests.rigs.namespaces.secure import install_key
 from tests.upgrade import releases
 from tests.upgrade.deployment import TOKEN_MS, Deployment
@@ -32,7 +32,9 @@ def deploy(tmp_path: Path) -> Iterator[Callable[[type[Deployment], Release, Rele
 
     def prepare(kind: type[Deployment], old: Release, new: Release) -> Deployment:
         totem = {**kind.totem, "token": TOKEN_MS}
-        lab = stack.enter_context(Lab("u" * len(NODES), kind.transport, totem=totem, extra_hosts=1))
+        lab = stack.enter_context(
+            RingLab("u" * len(NODES), kind.transport, totem=totem, extra_hosts=1)
+        )
         for n in (*NODES, CLIENT_HOST):
             install_key(lab, n)
         return kind(stack.enter_context(closing(Hosts(lab, tmp_path))), old, new)

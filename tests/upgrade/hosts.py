@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
-from tests.rigs.namespaces.ring import Lab
+from tests.rigs.namespaces.ring import RingLab
 from tests.upgrade.history import Event, Outage, violations
 from tests.upgrade.releases import Release
 
@@ -29,7 +29,7 @@ LOG_LINES_SHOWN: Final = 12
 class Hosts:
     """Named processes on the hosts of a lab. Any exit that the test did not ask for fails it."""
 
-    def __init__(self, lab: Lab, directory: Path) -> None:
+    def __init__(self, lab: RingLab, directory: Path) -> None:
         self.lab = lab
         self.events: list[Event] = []
         self._directory = directory

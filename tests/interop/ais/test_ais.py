@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.rigs.namespaces.ring import CONF_PATH, Lab
+from tests.rigs.namespaces.ring import CONF_PATH, MakeLab
 
 PROGRAM = str(Path(sys.executable).with_name("unisono-aisd"))
 CONFIGURATION = "ais {{\n    key_file: /run/ais.key\n    allow_insecure_ring: {}\n}}\n"
@@ -40,7 +40,7 @@ with blocking.connect() as ais:
 class AisLab:
     """A lab with an AIS daemon on each host."""
 
-    def __init__(self, make_lab: Callable[..., Lab], kinds: str) -> None:
+    def __init__(self, make_lab: MakeLab, kinds: str) -> None:
         self.lab = make_lab(kinds)
         self.daemons: dict[int, subprocess.Popen[bytes]] = {}
         key = os.urandom(256)
@@ -85,7 +85,7 @@ class AisLab:
 
 
 @pytest.fixture
-def make_ais_lab(make_lab: Callable[..., Lab]) -> Iterator[Callable[[str], AisLab]]:
+def make_ais_lab(make_lab: MakeLab) -> Iterator[Callable[[str], AisLab]]:
     labs: list[AisLab] = []
 
     def build(kinds: str) -> AisLab:

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from tests.rigs.namespaces.cpg_client import CpgClient
-from tests.rigs.namespaces.ring import Lab
+from tests.rigs.namespaces.ring import RingLab
 from unisono._os.linux.syscalls import pidfd_open, pidfd_send_signal
 from unisono.blackbox.dump import Dump, decode_dump
 
@@ -65,7 +65,7 @@ def signal_and_watch(pid: int, signum: signal.Signals) -> tuple[int, int]:
     return killed_ns, wait_for_exit(pidfd)
 
 
-def kill(lab: Lab, n: int, signum: signal.Signals) -> Crash:
+def kill(lab: RingLab, n: int, signum: signal.Signals) -> Crash:
     """Kill the daemon on host `n` and wait for its crash dumper to write the dump."""
     daemon = lab.daemons.pop(n)
     (dumper,) = children(daemon.pid)
@@ -77,12 +77,12 @@ def kill(lab: Lab, n: int, signum: signal.Signals) -> Crash:
     return Crash(killed_ns, died_ns, file, decode_dump(file.read_bytes()))
 
 
-def start_client(lab: Lab, n: int, *arguments: object) -> CpgClient:
+def start_client(lab: RingLab, n: int, *arguments: object) -> CpgClient:
     """Start crash_client.py on host `n`. The caller must close it."""
     return CpgClient(n, lab.network.host(n).command(sys.executable, CLIENT, *map(str, arguments)))
 
 
-def close_clients(lab: Lab) -> None:
+def close_clients(lab: RingLab) -> None:
     """Close the clients that the lab started while forming the ring."""
     for client in lab.clients.values():
         client.close()

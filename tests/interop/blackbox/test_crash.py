@@ -3,7 +3,6 @@
 import random
 import signal
 import sys
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -21,7 +20,7 @@ from tests.interop.blackbox.crashes import (
 from tests.interop.blackbox.test_blackbox import qb_blackbox, unisono_blackbox
 from tests.interop.engine.rings import assert_load_ordered, history
 from tests.rigs.namespaces.cpg_client import CpgClient, build
-from tests.rigs.namespaces.ring import DAEMONS, Lab
+from tests.rigs.namespaces.ring import DAEMONS, MakeLab, RingLab
 from tests.rigs.namespaces.secure import secure
 
 pytestmark = pytest.mark.root
@@ -48,7 +47,7 @@ def per_second(client: CpgClient) -> float:
     return float((last["count"] - first["count"]) / (last["t"] - first["t"]) * 1e9)
 
 
-def load(lab: Lab, attempt: int) -> CpgClient:
+def load(lab: RingLab, attempt: int) -> CpgClient:
     """Start a client that sends 64-byte messages, for a random time that grows with `attempt`."""
     client = start_client(lab, VICTIM, "load", "crash", PER_SECOND)
     lab.clients[VICTIM] = client
@@ -97,7 +96,7 @@ def test_bb8_crash_dump_covers_last_milliseconds(
 
 @pytest.mark.parametrize("signum", FATAL)
 def test_stream_clients_detect_crash_before_dump_is_written(
-    make_lab: Callable[..., Lab], signum: signal.Signals
+    make_lab: MakeLab, signum: signal.Signals
 ) -> None:
     """The crash dumper is suspended, so only the closed connection can notify the clients."""
     lab = make_lab("u")
@@ -129,7 +128,7 @@ def test_stream_clients_detect_crash_before_dump_is_written(
     ],
 )
 def test_libcpg_clients_detect_crash_as_with_corosync(
-    make_lab: Callable[..., Lab], kind: str, ipc: str, signum: signal.Signals
+    make_lab: MakeLab, kind: str, ipc: str, signum: signal.Signals
 ) -> None:
     """An idle client is woken with shared memory IPC, but not with socket IPC.
 
@@ -160,15 +159,13 @@ def test_libcpg_clients_detect_crash_as_with_corosync(
         busy.close()
 
 
-def pid_of(lab: Lab, n: int) -> int:
+def pid_of(lab: RingLab, n: int) -> int:
     """Return the pid in host `n`'s pid file, or 0 if there is none."""
     file = lab.network.host(n).path(PID_FILE)
     return int(file.read_text() or 0) if file.exists() else 0
 
 
-def test_supervised_daemon_rejoins_after_crash_under_load(
-    make_lab: Callable[..., Lab],
-) -> None:
+def test_supervised_daemon_rejoins_after_crash_under_load(make_lab: MakeLab) -> None:
     lab = make_lab("usu")
     lab.form()
     lab.mark("start")
@@ -196,7 +193,7 @@ def test_supervised_daemon_rejoins_after_crash_under_load(
     assert lab.clients[VICTIM].all("ring")[0]["seq"] > highest
 
 
-def has_ring(lab: Lab, nodes: list[int], above: int, members: tuple[int, ...]) -> bool:
+def has_ring(lab: RingLab, nodes: list[int], above: int, members: tuple[int, ...]) -> bool:
     """Return True if each node's latest ring has these members and a sequence above `above`."""
     rings = [lab.clients[n].last("ring") for n in nodes]
     return all(

@@ -18,7 +18,7 @@ from tests.interop.blackbox.crashes import (
 )
 from tests.interop.engine.attacker import inside
 from tests.interop.engine.rings import assert_load_ordered
-from tests.rigs.namespaces.ring import LONG_TIMEOUTS, Lab
+from tests.rigs.namespaces.ring import LONG_TIMEOUTS, RingLab
 from tests.rigs.namespaces.secure import secure
 from unisono._base.limits import MIB
 from unisono._base.log_events import LogEvent
@@ -46,7 +46,7 @@ def longest_gap_ms(times: list[int], period: Period) -> float:
     return max(gaps) / 1e6
 
 
-def timed_dump(lab: Lab) -> tuple[Period, Path]:
+def timed_dump(lab: RingLab) -> tuple[Period, Path]:
     """Request a dump, and return the period that it took and the dump's path."""
     host = lab.network.host(NODE)
     with inside(host):
@@ -58,7 +58,7 @@ def timed_dump(lab: Lab) -> tuple[Period, Path]:
     return period, file
 
 
-def delays(lab: Lab) -> tuple[list[float], list[float]]:
+def delays(lab: RingLab) -> tuple[list[float], list[float]]:
     """Return the longest token gaps during dumps and during equally long control periods."""
     periods: list[Period] = []
     for _ in range(ROUNDS):

@@ -14,7 +14,7 @@ from typing import Final
 
 from tests.rigs.namespaces.conf import AUTHKEY, SECURE
 from tests.rigs.namespaces.network import run
-from tests.rigs.namespaces.ring import CONF_PATH, SECONDS_MAX, Lab
+from tests.rigs.namespaces.ring import CONF_PATH, SECONDS_MAX, RingLab
 
 PROGRAMS: Final = ("corosync-qdevice", "corosync-qnetd", "corosync-qdevice-net-certutil")
 TIMEOUT_MS: Final = 2000
@@ -42,7 +42,7 @@ _HEURISTICS: Final = f"""\
 """
 
 
-class DeviceLab(Lab):
+class DeviceLab(RingLab):
     """A cluster with a quorum device. The last host runs the arbiter."""
 
     def __init__(

@@ -1,4 +1,4 @@
-"""The differential test driver for real daemons and libcpg clients in a `Lab`."""
+"""The differential test driver for real daemons and libcpg clients in a `RingLab`."""
 
 import select
 import sys
@@ -10,7 +10,7 @@ from typing import Any, Final
 from tests.interop.engine.differential_driver import Burst, Event, Mark, Message, Ring, View
 from tests.rigs.namespaces import network
 from tests.rigs.namespaces.cpg_client import CpgClient
-from tests.rigs.namespaces.ring import Lab, LabError
+from tests.rigs.namespaces.ring import LabError, RingLab
 
 GROUP: Final = "choir"
 CLIENT: Final = str(Path(__file__).with_name("differential_client.py"))
@@ -30,7 +30,7 @@ table inet lab {{
 class RealDriver:
     """Executes script steps on the daemons of a lab."""
 
-    def __init__(self, lab: Lab) -> None:
+    def __init__(self, lab: RingLab) -> None:
         self.lab = lab
         self._clients: dict[str, CpgClient] = {}
         self._events: dict[str, list[Event]] = {}

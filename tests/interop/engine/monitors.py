@@ -7,11 +7,11 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.rigs.namespaces.ring import Lab
+from tests.rigs.namespaces.ring import RingLab
 
 
 @contextmanager
-def monitoring(lab: Lab, *program: str) -> Iterator["subprocess.Popen[str]"]:
+def monitoring(lab: RingLab, *program: str) -> Iterator["subprocess.Popen[str]"]:
     """Run a program on host 1 with line-buffered output, and kill it on exit."""
     command = lab.network.host(1).command("stdbuf", "-oL", *program)
     pipe = subprocess.PIPE

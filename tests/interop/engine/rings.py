@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.rigs.namespaces.ring import Event, Lab
+from tests.rigs.namespaces.ring import Event, RingLab
 
 _NUMBERS = itertools.count()
 """Counter that keeps marker labels unique."""
@@ -47,7 +47,7 @@ def assert_same(events: Iterable[Event], count: int | None = None) -> None:
         assert all(e["gaps"] == 0 for e in tallies), tallies
 
 
-def history(lab: Lab, node: int, label: str) -> list[Event]:
+def history(lab: RingLab, node: int, label: str) -> list[Event]:
     """Return the view, done and mark events that `node` reported after the marker `label`.
 
     Each event includes the delivery counters, so by virtual synchrony the result is identical on
@@ -68,7 +68,7 @@ def history(lab: Lab, node: int, label: str) -> list[Event]:
     ]
 
 
-def assert_load_ordered(lab: Lab, nodes: Iterable[int] = (), messages: int = 500) -> None:
+def assert_load_ordered(lab: RingLab, nodes: Iterable[int] = (), messages: int = 500) -> None:
     """Send from these hosts (default: all) and assert complete, totally ordered delivery."""
     senders = sorted(nodes or lab.clients)
     label = f"load {next(_NUMBERS)}"

@@ -5,13 +5,12 @@ the manual's table of differences names it, and only in the way that the table s
 """
 
 import re
-from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
 import pytest
 
-from tests.rigs.namespaces.ring import CONF_PATH, Lab
+from tests.rigs.namespaces.ring import CONF_PATH, MakeLab, RingLab
 from tests.rigs.namespaces.secure import install_key
 
 DATA: Final = Path(__file__).parents[2] / "engine" / "config" / "data"
@@ -66,7 +65,7 @@ FILES: Final = {
 }
 
 
-def _read_cmap(lab: Lab, kind: str) -> dict[str, str]:
+def _read_cmap(lab: RingLab, kind: str) -> dict[str, str]:
     """Run one daemon until it has formed a ring, and return `(type) = value` for each key."""
     lab.kinds[1] = kind
     lab.start(client=False)
@@ -82,7 +81,7 @@ def _read_cmap(lab: Lab, kind: str) -> dict[str, str]:
     return found
 
 
-def _find_differences(lab: Lab, text: str) -> dict[tuple[str, str], str]:
+def _find_differences(lab: RingLab, text: str) -> dict[tuple[str, str], str]:
     """Return both values for each key that differs, by its name and the kind of difference."""
     host = lab.network.host(1)
     host.path(CONF_PATH).write_text(text)
@@ -115,7 +114,7 @@ def _is_covered(difference: tuple[str, str], row: tuple[str, str]) -> bool:
     return bool(re.fullmatch(row[0], difference[0])) and difference[1].startswith(row[1])
 
 
-def test_cmap_differs_from_corosync_only_as_documented(make_lab: Callable[..., Lab]) -> None:
+def test_cmap_differs_from_corosync_only_as_documented(make_lab: MakeLab) -> None:
     rows = _documented_differences()
     unexplained, used = {}, set()
     for name, text in FILES.items():
@@ -129,9 +128,7 @@ def test_cmap_differs_from_corosync_only_as_documented(make_lab: Callable[..., L
 
 
 @pytest.mark.parametrize(("name", "ports"), [("two links", [5405, 6000]), ("sparse udpu", [])])
-def test_ports_of_knet_links_are_published(
-    make_lab: Callable[..., Lab], name: str, ports: list[int]
-) -> None:
+def test_ports_of_knet_links_are_published(make_lab: MakeLab, name: str, ports: list[int]) -> None:
     """Corosync has these keys since 3.1.10, so the installed one cannot vouch for their values."""
     lab = make_lab("r")
     lab.network.host(1).path(CONF_PATH).write_text(FILES[name])

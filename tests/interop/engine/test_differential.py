@@ -27,7 +27,7 @@ from tests.interop.engine.differential_scripts import (
     generate_script,
 )
 from tests.interop.engine.differential_simulated import SimulatedDriver
-from tests.rigs.namespaces.ring import LONG_TIMEOUTS, Lab
+from tests.rigs.namespaces.ring import LONG_TIMEOUTS, MakeLab, RingLab
 from tests.support.cases import one_in
 
 ALLOWED_DIFFERENCES: Final = {
@@ -43,7 +43,7 @@ RANDOM_SCRIPT_DIFFERENCES: Final = {Difference.STOP, Difference.AFTER_LEAVE}
 SEEDS: Final = (1, 2)
 
 
-def run_real(lab: Lab, title: str, script: str) -> Observation:
+def run_real(lab: RingLab, title: str, script: str) -> Observation:
     """Run a script on real daemons."""
     driver = RealDriver(lab)
     try:
@@ -60,7 +60,7 @@ def run_simulated(title: str, script: str, *, all_unisono: bool) -> Observation:
     return observation
 
 
-def compare(make_lab: Callable[..., Lab], script: str, allowed: set[Difference]) -> set[Difference]:
+def compare(make_lab: MakeLab, script: str, allowed: set[Difference]) -> set[Difference]:
     """Run a script everywhere, check the results and return the differences seen on Corosync."""
     # On a busy host, cutting and healing a real network can take longer than the usual timeout.
     totem = {"fail_recv_const": FAIL_RECV_CONST, **(LONG_TIMEOUTS if "blink" in script else {})}
@@ -87,18 +87,14 @@ def _assert_matches(observation: Observation, expected: Facts, allowed: set[Diff
 
 
 @pytest.mark.parametrize("title", one_in(4, SCRIPTS, pytest.mark.slow))
-def test_script_results_match_across_implementations(
-    make_lab: Callable[..., Lab], title: str
-) -> None:
+def test_script_results_match_across_implementations(make_lab: MakeLab, title: str) -> None:
     allowed = ALLOWED_DIFFERENCES.get(title, set())
     assert compare(make_lab, SCRIPTS[title], allowed) >= allowed & REQUIRED_DIFFERENCES
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.slow
-def test_random_script_results_match_across_implementations(
-    make_lab: Callable[..., Lab], seed: int
-) -> None:
+def test_random_script_results_match_across_implementations(make_lab: MakeLab, seed: int) -> None:
     compare(make_lab, generate_script(seed), RANDOM_SCRIPT_DIFFERENCES)
 
 

@@ -3,7 +3,6 @@
 import json
 import subprocess
 import time
-from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -11,7 +10,7 @@ import pytest
 
 from tests.interop.engine.monitors import monitoring, read_until
 from tests.rigs.namespaces.cpg_client import build
-from tests.rigs.namespaces.ring import Lab
+from tests.rigs.namespaces.ring import MakeLab, RingLab
 
 BOTH_DAEMONS = pytest.mark.parametrize("kind", ["c", "u"])
 PROBE = Path(__file__).parents[2] / "engine" / "ipc" / "cpg_probe.c"
@@ -27,12 +26,12 @@ UNPRIVILEGED_ID = 4711
 """A UID and GID that belong to no account."""
 
 
-def cmapctl(lab: Lab, *arguments: str, n: int = 1) -> "subprocess.CompletedProcess[str]":
+def cmapctl(lab: RingLab, *arguments: str, n: int = 1) -> "subprocess.CompletedProcess[str]":
     return lab.run(n, "corosync-cmapctl", *arguments)
 
 
 @BOTH_DAEMONS
-def test_cmapctl_sets_gets_and_deletes_keys(make_lab: Callable[..., Lab], kind: str) -> None:
+def test_cmapctl_sets_gets_and_deletes_keys(make_lab: MakeLab, kind: str) -> None:
     lab = make_lab(kind)
     lab.form()
     assert cmapctl(lab, "-s", "my.key", "str", "hello").returncode == 0
@@ -49,9 +48,7 @@ def test_cmapctl_sets_gets_and_deletes_keys(make_lab: Callable[..., Lab], kind: 
 
 
 @BOTH_DAEMONS
-def test_cmapctl_tracks_member_leaving_and_rejoining(
-    make_lab: Callable[..., Lab], kind: str
-) -> None:
+def test_cmapctl_tracks_member_leaving_and_rejoining(make_lab: MakeLab, kind: str) -> None:
     lab = make_lab(kind * 3)
     lab.form()
     with monitoring(lab, "corosync-cmapctl", "-T", "runtime.members.") as tracker:
@@ -68,7 +65,7 @@ def test_cmapctl_tracks_member_leaving_and_rejoining(
 
 
 @BOTH_DAEMONS
-def test_cfgtool_shuts_down_daemon_cleanly(make_lab: Callable[..., Lab], kind: str) -> None:
+def test_cfgtool_shuts_down_daemon_cleanly(make_lab: MakeLab, kind: str) -> None:
     lab = make_lab(kind)
     lab.form()
     lab.clients.pop(1).close()
@@ -78,7 +75,7 @@ def test_cfgtool_shuts_down_daemon_cleanly(make_lab: Callable[..., Lab], kind: s
 
 
 @BOTH_DAEMONS
-def test_client_can_veto_shutdown(make_lab: Callable[..., Lab], kind: str) -> None:
+def test_client_can_veto_shutdown(make_lab: MakeLab, kind: str) -> None:
     lab = make_lab(kind)
     lab.form()
     voter = str(build(VOTER, "-lcfg"))
@@ -95,7 +92,7 @@ def test_client_can_veto_shutdown(make_lab: Callable[..., Lab], kind: str) -> No
 
 
 @BOTH_DAEMONS
-def test_cmap_uidgid_key_grants_and_revokes_access(make_lab: Callable[..., Lab], kind: str) -> None:
+def test_cmap_uidgid_key_grants_and_revokes_access(make_lab: MakeLab, kind: str) -> None:
     lab = make_lab(kind)
     lab.form()
     guest = (
@@ -116,7 +113,7 @@ def test_cmap_uidgid_key_grants_and_revokes_access(make_lab: Callable[..., Lab],
 
 
 @BOTH_DAEMONS
-def test_corosync_blackbox_prints_dump(make_lab: Callable[..., Lab], kind: str) -> None:
+def test_corosync_blackbox_prints_dump(make_lab: MakeLab, kind: str) -> None:
     lab = make_lab(kind)
     lab.form()
     printed = lab.run(1, "corosync-blackbox")
@@ -126,7 +123,7 @@ def test_corosync_blackbox_prints_dump(make_lab: Callable[..., Lab], kind: str) 
 
 @BOTH_DAEMONS
 def test_zero_copy_messages_are_delivered_without_leaking_files(
-    make_lab: Callable[..., Lab], kind: str
+    make_lab: MakeLab, kind: str
 ) -> None:
     lab = make_lab(kind)
     lab.form()
@@ -140,7 +137,7 @@ def test_zero_copy_messages_are_delivered_without_leaking_files(
 
 
 @BOTH_DAEMONS
-def test_blocked_tools_fail_when_daemon_dies(make_lab: Callable[..., Lab], kind: str) -> None:
+def test_blocked_tools_fail_when_daemon_dies(make_lab: MakeLab, kind: str) -> None:
     lab = make_lab(kind)
     lab.form()
     lab.clients.pop(1).close()
@@ -162,9 +159,7 @@ def test_blocked_tools_fail_when_daemon_dies(make_lab: Callable[..., Lab], kind:
 
 
 @BOTH_DAEMONS
-def test_client_that_sends_without_reading_stays_connected(
-    make_lab: Callable[..., Lab], kind: str
-) -> None:
+def test_client_that_sends_without_reading_stays_connected(make_lab: MakeLab, kind: str) -> None:
     lab = make_lab(kind)
     lab.form()
     done = lab.run(1, str(build(PROBE)), "200", "1000000", "deaf")

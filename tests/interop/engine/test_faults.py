@@ -1,11 +1,9 @@
 """Tests that members agree on views and messages across crashes, joins and partitions."""
 
-from collections.abc import Callable
-
 import pytest
 
 from tests.interop.engine.rings import CONTROL, SLOW, assert_load_ordered, history, ring
-from tests.rigs.namespaces.ring import LONG_TIMEOUTS, Lab
+from tests.rigs.namespaces.ring import LONG_TIMEOUTS, MakeLab, RingLab
 
 REASON_NODE_DOWN = 3
 REASON_NODE_UP = 4
@@ -21,20 +19,20 @@ VICTIMS = [
 ]
 
 
-def reasons(lab: Lab, node: int, kind: str) -> dict[int, int]:
+def reasons(lab: RingLab, node: int, kind: str) -> dict[int, int]:
     """Return the reason by node ID for all `left` or `joined` entries that `node` saw."""
     views = lab.clients[node].all("view")
     return {entry[0]: entry[2] for view in views for entry in view[kind]}
 
 
-def stream(lab: Lab, messages: int = 1500) -> None:
+def stream(lab: RingLab, messages: int = 1500) -> None:
     """Start paced background traffic from every client."""
     lab.send(messages, 200, gap_us=1000)
 
 
 @pytest.mark.parametrize(("kinds", "transport", "family", "victim"), VICTIMS)
 def test_survivors_agree_after_crash_and_node_rejoins(
-    make_lab: Callable[..., Lab], kinds: str, transport: str, family: int, victim: int
+    make_lab: MakeLab, kinds: str, transport: str, family: int, victim: int
 ) -> None:
     lab = make_lab(kinds, transport, family)
     lab.form()
@@ -56,7 +54,7 @@ def test_survivors_agree_after_crash_and_node_rejoins(
 
 @pytest.mark.parametrize(("kinds", "transport", "family", "victim"), VICTIMS)
 def test_clean_shutdown_leaves_ring_without_token_timeout(
-    make_lab: Callable[..., Lab], kinds: str, transport: str, family: int, victim: int
+    make_lab: MakeLab, kinds: str, transport: str, family: int, victim: int
 ) -> None:
     lab = make_lab(kinds, transport, family, totem=LONG_TIMEOUTS)
     lab.form()
@@ -75,7 +73,7 @@ def test_clean_shutdown_leaves_ring_without_token_timeout(
 
 @pytest.mark.parametrize(("kinds", "transport", "family", "newcomer"), VICTIMS)
 def test_node_joins_ring_during_traffic(
-    make_lab: Callable[..., Lab], kinds: str, transport: str, family: int, newcomer: int
+    make_lab: MakeLab, kinds: str, transport: str, family: int, newcomer: int
 ) -> None:
     lab = make_lab(kinds, transport, family)
     first = [n for n in lab.nodes if n != newcomer]
@@ -105,7 +103,7 @@ def test_node_joins_ring_during_traffic(
     ],
 )
 def test_partitions_keep_delivering_and_merge_after_healing(
-    make_lab: Callable[..., Lab], kinds: str, transport: str, family: int, away: tuple[int, ...]
+    make_lab: MakeLab, kinds: str, transport: str, family: int, away: tuple[int, ...]
 ) -> None:
     lab = make_lab(kinds, transport, family)
     lab.form()
@@ -131,7 +129,7 @@ def test_partitions_keep_delivering_and_merge_after_healing(
 
 @pytest.mark.parametrize(("kinds", "transport", "family", "victim"), VICTIMS)
 def test_suspended_daemon_is_removed_and_rejoins_on_resume(
-    make_lab: Callable[..., Lab], kinds: str, transport: str, family: int, victim: int
+    make_lab: MakeLab, kinds: str, transport: str, family: int, victim: int
 ) -> None:
     lab = make_lab(kinds, transport, family)
     lab.form()

@@ -1,11 +1,9 @@
 """Tests ring formation and total order under load with Corosync and Unisono members."""
 
-from collections.abc import Callable
-
 import pytest
 
 from tests.interop.engine.rings import CONTROL, NETS, SLOW, assert_same, ring
-from tests.rigs.namespaces.ring import Lab
+from tests.rigs.namespaces.ring import MakeLab
 
 RELAXED_TIMEOUTS = {"token": 3000}
 """A token timeout long enough that a busy machine is not mistaken for a node failure."""
@@ -39,7 +37,7 @@ RINGS = [
 @pytest.mark.parametrize(("kinds", "transport", "family"), CONTROLS + OURS + RINGS)
 @pytest.mark.rotate(10)
 def test_small_and_large_messages_are_totally_ordered(
-    make_lab: Callable[..., Lab], kinds: str, transport: str, family: int
+    make_lab: MakeLab, kinds: str, transport: str, family: int
 ) -> None:
     lab = make_lab(kinds, transport, family, totem=RELAXED_TIMEOUTS)
     lab.form()
@@ -57,7 +55,7 @@ def test_small_and_large_messages_are_totally_ordered(
 @pytest.mark.parametrize("kinds", [pytest.param("ccc", marks=CONTROL), "cuc", "ucu"])
 @pytest.mark.slow
 def test_ring_forms_in_any_start_order(
-    make_lab: Callable[..., Lab], kinds: str, starts: tuple[int, ...]
+    make_lab: MakeLab, kinds: str, starts: tuple[int, ...]
 ) -> None:
     lab = make_lab(kinds)
     for count, node in enumerate(starts, 1):

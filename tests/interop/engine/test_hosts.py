@@ -5,27 +5,25 @@ from collections.abc import Callable
 import pytest
 
 from tests.rigs.namespaces.network import Network
-from tests.rigs.namespaces.ring import CONF_PATH, Lab
+from tests.rigs.namespaces.ring import CONF_PATH, MakeLab, RingLab
 
 CFGTOOL = "/usr/sbin/corosync-cfgtool"
 PACKETS = 100
 PACKET_BYTES = 20_000
 
 
-def edit_configurations(lab: Lab, change: Callable[[str], str]) -> None:
+def edit_configurations(lab: RingLab, change: Callable[[str], str]) -> None:
     """Apply an edit to corosync.conf on every host."""
     for n in lab.nodes:
         path = lab.network.host(n).path(CONF_PATH)
         path.write_text(change(path.read_text()))
 
 
-def has_logged(lab: Lab, n: int, text: str) -> Callable[[], bool]:
+def has_logged(lab: RingLab, n: int, text: str) -> Callable[[], bool]:
     return lambda: text in lab.log(n).read_text()
 
 
-def test_daemon_waits_for_its_address_and_then_joins(
-    make_lab: Callable[..., Lab],
-) -> None:
+def test_daemon_waits_for_its_address_and_then_joins(make_lab: MakeLab) -> None:
     lab = make_lab("cu")
     address = Network.addresses(2)[0]
     lab.network.host(2).ip(f"addr del {address}/24 dev eth0\n")
@@ -39,9 +37,7 @@ def test_daemon_waits_for_its_address_and_then_joins(
 
 
 @pytest.mark.parametrize("transport", ["udpu", "ust"])
-def test_ring_forms_on_link_local_addresses_without_zone(
-    make_lab: Callable[..., Lab], transport: str
-) -> None:
+def test_ring_forms_on_link_local_addresses_without_zone(make_lab: MakeLab, transport: str) -> None:
     lab = make_lab("uu", transport="udpu", family=6)
 
     def link_local(n: int) -> str:
@@ -66,9 +62,7 @@ def test_ring_forms_on_link_local_addresses_without_zone(
     lab.wait_views()
 
 
-def test_full_size_ipv6_packets_are_not_fragmented(
-    make_lab: Callable[..., Lab],
-) -> None:
+def test_full_size_ipv6_packets_are_not_fragmented(make_lab: MakeLab) -> None:
     lab = make_lab("uu", family=6)
     lab.form()
     lab.send(PACKETS, PACKET_BYTES, [1])
@@ -79,7 +73,7 @@ def test_full_size_ipv6_packets_are_not_fragmented(
 
 
 @pytest.mark.parametrize("kinds", ["uu", "uc"])
-def test_reload_refuses_to_renumber_running_nodes(make_lab: Callable[..., Lab], kinds: str) -> None:
+def test_reload_refuses_to_renumber_running_nodes(make_lab: MakeLab, kinds: str) -> None:
     lab = make_lab(kinds)
     lab.form()
     before = [client.ring for client in lab.clients.values()]
@@ -91,9 +85,7 @@ def test_reload_refuses_to_renumber_running_nodes(make_lab: Callable[..., Lab], 
     assert [client.ring for client in lab.clients.values()] == before
 
 
-def test_two_node_option_is_ignored_with_three_nodes(
-    make_lab: Callable[..., Lab],
-) -> None:
+def test_two_node_option_is_ignored_with_three_nodes(make_lab: MakeLab) -> None:
     lab = make_lab("uuu")
     provider = "provider: corosync_votequorum\n"
     edit_configurations(lab, lambda text: text.replace(provider, f"{provider}  two_node: 1\n"))

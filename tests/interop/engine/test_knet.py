@@ -11,7 +11,7 @@ import pytest
 
 from tests.interop.engine.rings import CONTROL, assert_load_ordered, assert_same
 from tests.interop.engine.two_links import CUT, add_second_link, filter_packets, with_second_link
-from tests.rigs.namespaces.ring import CONF_PATH, Lab
+from tests.rigs.namespaces.ring import CONF_PATH, MakeLab, RingLab
 from tests.rigs.namespaces.secure import (
     OTHER_AUTHKEY,
     UNISONO,
@@ -62,13 +62,13 @@ def ring(kinds: str, family: int, links: int, crypto: tuple[str, str], *more: ob
 
 
 def knet(
-    make_lab: Callable[..., Lab],
+    make_lab: MakeLab,
     kinds: str,
     family: int = 4,
     links: int = 1,
     crypto: tuple[str, str] = DEFAULT_CRYPTO,
     **totem: object,
-) -> Lab:
+) -> RingLab:
     """Create a knet lab, install the keys and wait for the ring to form."""
     cipher, digest = crypto
     crypto_keys = {"crypto_cipher": cipher, "crypto_hash": digest}
@@ -83,7 +83,7 @@ def knet(
     return lab
 
 
-def connected(lab: Lab, n: int) -> dict[tuple[int, int], int]:
+def connected(lab: RingLab, n: int) -> dict[tuple[int, int], int]:
     """Return the MTU by (peer, link) for the links that cfgtool lists as connected on host `n`."""
     found, node = {}, 0
     for line in lab.run(n, CFGTOOL, "-n").stdout.splitlines():
@@ -94,7 +94,7 @@ def connected(lab: Lab, n: int) -> dict[tuple[int, int], int]:
     return found
 
 
-def wait_connected(lab: Lab, link: int, *, is_up: bool = True) -> None:
+def wait_connected(lab: RingLab, link: int, *, is_up: bool = True) -> None:
     """Wait until every node reports `link` as up (or down) to all of its peers."""
     for n in lab.nodes:
         wanted = {(other, link) for other in lab.nodes if other != n} if is_up else set()
@@ -105,7 +105,7 @@ def wait_connected(lab: Lab, link: int, *, is_up: bool = True) -> None:
         lab.wait(f"link {link} of host {n} is up: {is_up}", condition)
 
 
-def wait_mtu(lab: Lab) -> None:
+def wait_mtu(lab: RingLab) -> None:
     """Wait until path MTU discovery has finished on every node."""
     for n in lab.nodes:
 
@@ -115,7 +115,7 @@ def wait_mtu(lab: Lab) -> None:
         lab.wait(f"MTU at host {n}", is_known)
 
 
-def exchange(lab: Lab, small: int, large: int) -> None:
+def exchange(lab: RingLab, small: int, large: int) -> None:
     """Send from all nodes concurrently, and assert total order and a stable ring."""
     lab.mark("start")
     before = ring_counts(lab)
@@ -129,7 +129,7 @@ def exchange(lab: Lab, small: int, large: int) -> None:
 
 @pytest.mark.parametrize(("kinds", "family", "links", "crypto"), [ring(*row) for row in SHORT])
 def test_messages_are_totally_ordered(
-    make_lab: Callable[..., Lab], kinds: str, family: int, links: int, crypto: tuple[str, str]
+    make_lab: MakeLab, kinds: str, family: int, links: int, crypto: tuple[str, str]
 ) -> None:
     exchange(knet(make_lab, kinds, family, links, crypto), 1_000, 3)
 
@@ -138,7 +138,7 @@ def test_messages_are_totally_ordered(
 @pytest.mark.parametrize(("kinds", "family", "links", "crypto"), [ring(*row) for row in LONG])
 @pytest.mark.rotate(3)
 def test_total_order_holds_under_load_loss_and_restarts(
-    make_lab: Callable[..., Lab], kinds: str, family: int, links: int, crypto: tuple[str, str]
+    make_lab: MakeLab, kinds: str, family: int, links: int, crypto: tuple[str, str]
 ) -> None:
     """Run a heavy load, then 5% packet loss on every host, then restart each daemon."""
     loss_tolerant = {
@@ -164,7 +164,7 @@ def test_total_order_holds_under_load_loss_and_restarts(
         assert_load_ordered(lab)
 
 
-def edit_and_reload(lab: Lab, edit: Callable[[str], str], node: int) -> None:
+def edit_and_reload(lab: RingLab, edit: Callable[[str], str], node: int) -> None:
     """Edit corosync.conf on every host and request a reload on one."""
     for n in lab.nodes:
         path = lab.network.host(n).path(CONF_PATH)
@@ -173,7 +173,7 @@ def edit_and_reload(lab: Lab, edit: Callable[[str], str], node: int) -> None:
     assert result.returncode == 0, result.stdout + result.stderr
 
 
-def count_delivered(lab: Lab, label: str) -> int:
+def count_delivered(lab: RingLab, label: str) -> int:
     """Send a marker, and return how many messages all hosts delivered since the previous one."""
     tallies = lab.mark(label)
     count: int = tallies[0]["count"]
@@ -182,9 +182,7 @@ def count_delivered(lab: Lab, label: str) -> int:
 
 
 @pytest.mark.parametrize("kinds", ["cu", pytest.param("uuc", marks=pytest.mark.slow)])
-def test_link_and_key_changes_under_load_keep_ring_stable(
-    make_lab: Callable[..., Lab], kinds: str
-) -> None:
+def test_link_and_key_changes_under_load_keep_ring_stable(make_lab: MakeLab, kinds: str) -> None:
     """Add a link, cut and restore the first, change key and cipher, then remove the new link."""
     # Corosync keeps using the cut link until its pings time out, and must resend the token later.
     lab = knet(make_lab, kinds, token=10_000, token_retransmits_before_loss_const=40)
@@ -214,9 +212,7 @@ def test_link_and_key_changes_under_load_keep_ring_stable(
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_no_messages_are_dropped_when_knet_sequence_wraps(
-    make_lab: Callable[..., Lab],
-) -> None:
+def test_no_messages_are_dropped_when_knet_sequence_wraps(make_lab: MakeLab) -> None:
     """The per-node sequence number in libknet has 16 bits."""
     lab = knet(make_lab, "cu", netmtu=1_500)  # one message per packet
     lab.mark("start")
@@ -231,9 +227,7 @@ def test_no_messages_are_dropped_when_knet_sequence_wraps(
         assert int(output.split("=")[1]) >= 70_000
 
 
-def test_tools_report_knet_status_as_with_corosync(
-    make_lab: Callable[..., Lab],
-) -> None:
+def test_tools_report_knet_status_as_with_corosync(make_lab: MakeLab) -> None:
     lab = knet(make_lab, "cu")
     wait_mtu(lab)
     output = []
@@ -254,7 +248,7 @@ def test_tools_report_knet_status_as_with_corosync(
     ("own", "other"), [("ust", "knet"), pytest.param("knet", "ust", marks=pytest.mark.slow)]
 )
 def test_transport_mismatch_is_logged_once_with_remedy(
-    make_lab: Callable[..., Lab], own: str, other: str
+    make_lab: MakeLab, own: str, other: str
 ) -> None:
     line = '"transport: knet" in the totem section'
     lab = make_lab("uu", "knet", totem={"crypto_cipher": "aes256", "crypto_hash": "sha256"})
@@ -268,9 +262,7 @@ def test_transport_mismatch_is_logged_once_with_remedy(
     assert f"transport {own}: totem.transport" in lab.log(1).read_text()
 
 
-def test_transport_defaults_to_knet_when_invoked_as_corosync(
-    make_lab: Callable[..., Lab],
-) -> None:
+def test_transport_defaults_to_knet_when_invoked_as_corosync(make_lab: MakeLab) -> None:
     """Debian's default configuration specifies neither a transport nor encryption."""
     lab = make_lab("u", "knet")
     path = lab.network.host(1).path(CONF_PATH)
@@ -285,7 +277,7 @@ def test_transport_defaults_to_knet_when_invoked_as_corosync(
     assert "transport ust: no totem.transport\n" in lab.run(1, f"{UNISONO}d", "-t").stdout
 
 
-def test_corosync_is_unaware_of_control_messages(make_lab: Callable[..., Lab]) -> None:
+def test_corosync_is_unaware_of_control_messages(make_lab: MakeLab) -> None:
     """The marker in Unisono's pings must not disturb libknet's log or its latency figures."""
     lab = knet(make_lab, "uuc")
     wait_mtu(lab)

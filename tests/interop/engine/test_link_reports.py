@@ -8,7 +8,7 @@ import pytest
 
 from tests.interop.engine.monitors import monitoring, read_until
 from tests.interop.engine.two_links import CUT, filter_packets, form_with_all_links
-from tests.rigs.namespaces.ring import CONF_PATH, Lab
+from tests.rigs.namespaces.ring import CONF_PATH, MakeLab, RingLab
 from tests.rigs.namespaces.secure import UNISONO, status
 from unisono.store.metrics import measure_status
 
@@ -16,7 +16,7 @@ SLOW = pytest.mark.slow
 NOTIFIERS = (("corosync-notifyd",), (UNISONO, "corosync", "notifyd"))
 
 
-def read_links(lab: Lab) -> dict[str, list[bool]]:
+def read_links(lab: RingLab) -> dict[str, list[bool]]:
     """Return whether each link from node 1 to node 2 is up, according to each reader."""
 
     def find(pattern: str, command: str) -> list[str]:
@@ -36,7 +36,7 @@ def read_links(lab: Lab) -> dict[str, list[bool]]:
     }
 
 
-def wait_links(lab: Lab, expected: list[bool]) -> None:
+def wait_links(lab: RingLab, expected: list[bool]) -> None:
     lab.wait(
         f"all readers to show {expected}",
         lambda: all(found == expected for found in read_links(lab).values()),
@@ -44,7 +44,7 @@ def wait_links(lab: Lab, expected: list[bool]) -> None:
 
 
 @contextmanager
-def notifications(lab: Lab) -> Iterator[Callable[..., None]]:
+def notifications(lab: RingLab) -> Iterator[Callable[..., None]]:
     """Run both versions of notifyd, and yield a function that waits for lines from each."""
     first, second = (monitoring(lab, *program, "-f", "-o", "-n") for program in NOTIFIERS)
     with first as theirs, second as ours:
@@ -57,16 +57,14 @@ def notifications(lab: Lab) -> Iterator[Callable[..., None]]:
         yield expect
 
 
-def reload(lab: Lab, text: str) -> None:
+def reload(lab: RingLab, text: str) -> None:
     for n in lab.nodes:
         lab.network.host(n).path(CONF_PATH).write_text(text)
     assert lab.run(1, "corosync-cfgtool", "-R").returncode == 0, lab.describe()
 
 
 @pytest.mark.parametrize("transport", ["ust", pytest.param("knet", marks=SLOW)])
-def test_readers_agree_about_cuts_and_a_stopped_peer(
-    make_lab: Callable[..., Lab], transport: str
-) -> None:
+def test_readers_agree_about_cuts_and_a_stopped_peer(make_lab: MakeLab, transport: str) -> None:
     lab = form_with_all_links(make_lab, "uu", transport)
     wait_links(lab, [True, True])
     with notifications(lab) as expect:
@@ -86,9 +84,7 @@ def test_readers_agree_about_cuts_and_a_stopped_peer(
 
 @SLOW
 @pytest.mark.parametrize("transport", ["ust", "knet"])
-def test_readers_follow_links_and_nodes_through_reloads(
-    make_lab: Callable[..., Lab], transport: str
-) -> None:
+def test_readers_follow_links_and_nodes_through_reloads(make_lab: MakeLab, transport: str) -> None:
     lab = form_with_all_links(make_lab, "uuu", transport)
     three_nodes = lab.network.host(1).path(CONF_PATH).read_text()
     two_nodes = re.sub(r"  node \{\n    name: host3[^}]*\}\n", "", three_nodes)
@@ -111,9 +107,7 @@ def test_readers_follow_links_and_nodes_through_reloads(
 
 @SLOW
 @pytest.mark.parametrize("transport", ["udp", "udpu"])
-def test_only_link_without_heartbeats_follows_the_ring(
-    make_lab: Callable[..., Lab], transport: str
-) -> None:
+def test_only_link_without_heartbeats_follows_the_ring(make_lab: MakeLab, transport: str) -> None:
     """Node 2 runs Corosync, which reports the same from its side."""
     lab = form_with_all_links(make_lab, "uc", transport)
 

@@ -1,11 +1,9 @@
 """Tests that random packet loss causes no message loss, reordering or ring change."""
 
-from collections.abc import Callable
-
 import pytest
 
 from tests.interop.engine.rings import CONTROL, SLOW, assert_same, ring
-from tests.rigs.namespaces.ring import Lab
+from tests.rigs.namespaces.ring import MakeLab
 
 LONG_TIMEOUTS = {"token": 8000, "token_retransmits_before_loss_const": 150}
 """Retransmit a lost token every 53 ms, as fast as Corosync allows, and in effect forever."""
@@ -23,7 +21,7 @@ LONG_TIMEOUTS = {"token": 8000, "token_retransmits_before_loss_const": 150}
     ],
 )
 def test_total_order_holds_under_packet_loss(
-    make_lab: Callable[..., Lab], kinds: str, transport: str, family: int, percent: int
+    make_lab: MakeLab, kinds: str, transport: str, family: int, percent: int
 ) -> None:
     lab = make_lab(kinds, transport, family, totem=LONG_TIMEOUTS)
     lab.form()

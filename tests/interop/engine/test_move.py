@@ -104,7 +104,7 @@ touch /run/replaced
 """
 
 
-class Cluster:
+class PacemakerHosts:
     """Three hosts with Corosync, Pacemaker, and a resource that writes to a shared disk."""
 
     def __init__(self, directory: Path) -> None:
@@ -208,10 +208,10 @@ class Cluster:
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[Cluster]:
+def cluster(tmp_path: Path) -> Iterator[PacemakerHosts]:
     if missing := [tool for tool in TOOLS if not shutil.which(tool)]:
         pytest.skip(f"not installed: {missing} (run `make daemons` as root)")
-    with closing(Cluster(tmp_path)) as cluster:
+    with closing(PacemakerHosts(tmp_path)) as cluster:
         cluster.start()
         cluster.wait_online()
         cluster.do(1, "crm_attribute -t crm_config -n stonith-enabled -v false")
@@ -231,7 +231,7 @@ def blocks(section: str) -> list[tuple[str, list[str]]]:
     ]
 
 
-def test_migration_guide_keeps_resource_running(cluster: Cluster) -> None:
+def test_migration_guide_keeps_resource_running(cluster: PacemakerHosts) -> None:
     _, before, replacing, changing = PAGE.read_text().split("\n## ")
     [(_, checks)] = blocks(before)
     [(_, steps)] = blocks(replacing)

@@ -4,11 +4,10 @@ Pacemaker, for one, calls a node by its host name only if CMAP has no name for i
 """
 
 import re
-from collections.abc import Callable
 
 import pytest
 
-from tests.rigs.namespaces.ring import CONF_PATH, Lab
+from tests.rigs.namespaces.ring import CONF_PATH, MakeLab, RingLab
 
 EXTRA_KEYS = {
     "totem.interface.0.bindnetaddr": "Corosync has it too, but loses it at the first reload",
@@ -16,14 +15,14 @@ EXTRA_KEYS = {
 """The reason for each key that only unisonod publishes."""
 
 
-def read_keys(lab: Lab, n: int) -> dict[str, str]:
+def read_keys(lab: RingLab, n: int) -> dict[str, str]:
     """Return the type and value of each key that describes the configuration."""
     done = lab.run(n, "corosync-cmapctl", "nodelist.", "totem.", "quorum.")
     assert done.returncode == 0, done.stderr
     return dict(line.split(" ", 1) for line in done.stdout.splitlines())
 
 
-def observe(lab: Lab, omitted: str) -> list[dict[str, str]]:
+def observe(lab: RingLab, omitted: str) -> list[dict[str, str]]:
     """Return the keys at the start, and after reloads that add and remove a name."""
     path = lab.network.host(1).path(CONF_PATH)
     nameless = re.sub(rf" +(name: host\d|{omitted})\n", "", lab.configuration)
@@ -42,7 +41,7 @@ def observe(lab: Lab, omitted: str) -> list[dict[str, str]]:
 @pytest.mark.parametrize(
     ("transport", "omitted"), [("knet", "transport: knet"), ("udpu", r"nodeid: \d")]
 )
-def test_keys_match_corosync(make_lab: Callable[..., Lab], transport: str, omitted: str) -> None:
+def test_keys_match_corosync(make_lab: MakeLab, transport: str, omitted: str) -> None:
     theirs, ours = (observe(make_lab(kinds, transport), omitted) for kinds in ("cc", "uu"))
     assert ["nodelist.node.1.name" in each for each in theirs] == [False, True, False]
     for expected, found in zip(theirs, ours, strict=True):

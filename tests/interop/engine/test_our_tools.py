@@ -3,14 +3,13 @@
 import re
 import signal
 import sys
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from tests.interop.engine.monitors import monitoring, read_until
 from tests.interop.engine.two_links import form_with_all_links
-from tests.rigs.namespaces.ring import Lab
+from tests.rigs.namespaces.ring import MakeLab, RingLab
 
 BOTH_DAEMONS = pytest.mark.parametrize("kind", ["c", "u"])
 EVERY_TRANSPORT = [("uu", transport) for transport in ("ust", "knet", "udp", "udpu")]
@@ -44,12 +43,12 @@ cpgtool -d ;
 """Command lines that both tools run in turn against the same daemon."""
 
 
-def run_tool(lab: Lab, *program: str) -> tuple[str, str, int]:
+def run_tool(lab: RingLab, *program: str) -> tuple[str, str, int]:
     done = lab.run(1, *program)
     return DATE_LINE.sub("", done.stdout), done.stderr, done.returncode
 
 
-def compare_link_reports(lab: Lab) -> None:
+def compare_link_reports(lab: RingLab) -> None:
     for arguments in (["-s"], ["-s", "-b"], ["-n"]):
         before = run_tool(lab, "corosync-cfgtool", *arguments)
         ours = run_tool(lab, UNISONO, "corosync", "cfgtool", *arguments)
@@ -59,9 +58,7 @@ def compare_link_reports(lab: Lab) -> None:
 
 @pytest.mark.parametrize(("kinds", "transport"), [("cc", "knet"), *EVERY_TRANSPORT])
 @pytest.mark.slow
-def test_tool_output_matches_corosync_tools(
-    make_lab: Callable[..., Lab], kinds: str, transport: str
-) -> None:
+def test_tool_output_matches_corosync_tools(make_lab: MakeLab, kinds: str, transport: str) -> None:
     lab = form_with_all_links(make_lab, kinds, transport)
     for command in COMMANDS.strip().splitlines():
         name, *arguments = command.split()
@@ -76,9 +73,7 @@ def test_tool_output_matches_corosync_tools(
     compare_link_reports(lab)
 
 
-def test_cfgtool_shows_local_address_where_corosync_shows_peer(
-    make_lab: Callable[..., Lab],
-) -> None:
+def test_cfgtool_shows_local_address_where_corosync_shows_peer(make_lab: MakeLab) -> None:
     lab = make_lab("cc")
     lab.form()
     assert "addr\t= 10.77.0.2" in run_tool(lab, "corosync-cfgtool", "-s")[0]
@@ -91,7 +86,7 @@ def test_cfgtool_shows_local_address_where_corosync_shows_peer(
 )
 @pytest.mark.slow
 def test_quorumtool_output_matches_corosync_quorumtool(
-    make_lab: Callable[..., Lab], kinds: str, transport: str
+    make_lab: MakeLab, kinds: str, transport: str
 ) -> None:
     if "u" in kinds:
         lab = form_with_all_links(make_lab, kinds, transport)
@@ -113,7 +108,7 @@ def test_quorumtool_output_matches_corosync_quorumtool(
 
 
 @BOTH_DAEMONS
-def test_cmapctl_tracks_changes_until_quit(make_lab: Callable[..., Lab], kind: str) -> None:
+def test_cmapctl_tracks_changes_until_quit(make_lab: MakeLab, kind: str) -> None:
     lab = make_lab(kind)
     lab.form()
     with monitoring(lab, UNISONO, "corosync", "cmapctl", "-T", "my.") as tracker:
@@ -131,7 +126,7 @@ def test_cmapctl_tracks_changes_until_quit(make_lab: Callable[..., Lab], kind: s
 
 @BOTH_DAEMONS
 @pytest.mark.slow
-def test_quorumtool_monitor_reports_quorum_loss(make_lab: Callable[..., Lab], kind: str) -> None:
+def test_quorumtool_monitor_reports_quorum_loss(make_lab: MakeLab, kind: str) -> None:
     lab = make_lab(kind * 2)
     lab.form()
     with monitoring(lab, UNISONO, "corosync", "quorumtool", "-m") as monitor:
@@ -142,7 +137,7 @@ def test_quorumtool_monitor_reports_quorum_loss(make_lab: Callable[..., Lab], ki
 
 
 @BOTH_DAEMONS
-def test_cmapctl_tracker_fails_when_daemon_exits(make_lab: Callable[..., Lab], kind: str) -> None:
+def test_cmapctl_tracker_fails_when_daemon_exits(make_lab: MakeLab, kind: str) -> None:
     lab = make_lab(kind)
     lab.form()
     with monitoring(lab, UNISONO, "corosync", "cmapctl", "-T", "my.") as tracker:
@@ -153,9 +148,7 @@ def test_cmapctl_tracker_fails_when_daemon_exits(make_lab: Callable[..., Lab], k
 
 @BOTH_DAEMONS
 @pytest.mark.slow
-def test_notifyd_reports_failed_node_by_nodelist_name(
-    make_lab: Callable[..., Lab], kind: str
-) -> None:
+def test_notifyd_reports_failed_node_by_nodelist_name(make_lab: MakeLab, kind: str) -> None:
     lab = make_lab(kind * 2)
     lab.form()
     with monitoring(lab, UNISONO, "corosync", "notifyd", "-f", "-o") as notifier:
@@ -169,7 +162,7 @@ def test_notifyd_reports_failed_node_by_nodelist_name(
 
 
 @BOTH_DAEMONS
-def test_cfgtool_shuts_down_daemon_cleanly(make_lab: Callable[..., Lab], kind: str) -> None:
+def test_cfgtool_shuts_down_daemon_cleanly(make_lab: MakeLab, kind: str) -> None:
     lab = make_lab(kind)
     lab.form()
     lab.clients.pop(1).close()
@@ -182,7 +175,7 @@ def test_cfgtool_shuts_down_daemon_cleanly(make_lab: Callable[..., Lab], kind: s
 
 
 @BOTH_DAEMONS
-def test_blackbox_tool_prints_new_dump(make_lab: Callable[..., Lab], kind: str) -> None:
+def test_blackbox_tool_prints_new_dump(make_lab: MakeLab, kind: str) -> None:
     lab = make_lab(kind)
     lab.form()
     host = "/run/tools"

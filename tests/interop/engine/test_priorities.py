@@ -3,17 +3,16 @@
 import os
 import re
 import subprocess
-from collections.abc import Callable
 from contextlib import suppress
 
 import pytest
 
 from tests.rigs.namespaces.conf import Section
-from tests.rigs.namespaces.ring import SECONDS_MAX, Lab
+from tests.rigs.namespaces.ring import SECONDS_MAX, MakeLab, RingLab
 from tests.rigs.namespaces.secure import OURS, install_key
 
 
-def _scheduling(lab: Lab) -> set[tuple[int, int, int]]:
+def _scheduling(lab: RingLab) -> set[tuple[int, int, int]]:
     """Return the policy, real-time priority and nice value of each thread of the daemon."""
     lab.form()
     tasks = map(int, os.listdir(f"/proc/{lab.daemons[1].pid}/task"))
@@ -36,15 +35,13 @@ def _scheduling(lab: Lab) -> set[tuple[int, int, int]]:
     [{"sched_rr": None}, {"sched_rr": None, "priority": 5}, {}, {"priority": "max"}],
     ids=["default", "priority is ignored", "no real time", "max"],
 )
-def test_replacement_is_scheduled_like_corosync(
-    make_lab: Callable[..., Lab], system: Section
-) -> None:
+def test_replacement_is_scheduled_like_corosync(make_lab: MakeLab, system: Section) -> None:
     theirs, ours = (make_lab(kind, system=system) for kind in "cr")
     theirs.wrapper = ("setsid",)  # Corosync applies a nice value to its whole process group
     assert _scheduling(ours) == _scheduling(theirs)
 
 
-def _traffic_classes(lab: Lab) -> set[int]:
+def _traffic_classes(lab: RingLab) -> set[int]:
     """Return the values of the IP header's type of service or traffic class in ring traffic."""
     for n in lab.nodes:
         install_key(lab, n)
@@ -74,14 +71,14 @@ def _traffic_classes(lab: Lab) -> set[int]:
 
 @pytest.mark.parametrize("family", [4, 6])
 @pytest.mark.parametrize("transport", ["ust", "knet", "udpu", "udp"])
-def test_packets_carry_dscp(make_lab: Callable[..., Lab], transport: str, family: int) -> None:
+def test_packets_carry_dscp(make_lab: MakeLab, transport: str, family: int) -> None:
     lab = make_lab("uu", transport, family, totem={**OURS, "ip_dscp": "af41"})
     assert _traffic_classes(lab) == {34 << 2}
 
 
 @pytest.mark.parametrize(("transport", "family"), [("knet", 4), ("knet", 6), ("udpu", 4)])
 def test_packets_are_marked_like_those_of_corosync_by_default(
-    make_lab: Callable[..., Lab], transport: str, family: int
+    make_lab: MakeLab, transport: str, family: int
 ) -> None:
     theirs, ours = (_traffic_classes(make_lab(kinds, transport, family)) for kinds in ("cc", "uu"))
     assert ours == theirs

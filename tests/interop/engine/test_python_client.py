@@ -1,13 +1,12 @@
 """Tests the Python client with Corosync, and in groups shared with libcpg clients."""
 
 import sys
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from tests.interop.engine.rings import assert_same
-from tests.rigs.namespaces.ring import Lab
+from tests.rigs.namespaces.ring import MakeLab
 
 PY_NODE = str(Path(__file__).with_name("py_node.py"))
 
@@ -28,7 +27,7 @@ PY_NODE = str(Path(__file__).with_name("py_node.py"))
     ],
 )
 def test_python_and_libcpg_clients_deliver_same_order(
-    make_lab: Callable[..., Lab], kinds: str, protocols: dict[int, str], ipc: str
+    make_lab: MakeLab, kinds: str, protocols: dict[int, str], ipc: str
 ) -> None:
     lab = make_lab(kinds, system={"qb_ipc_type": ipc})
     lab.form()

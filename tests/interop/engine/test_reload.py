@@ -1,11 +1,10 @@
 """Tests configuration reloads with corosync-cfgtool on Unisono and mixed rings."""
 
 import json
-from collections.abc import Callable
 
 import pytest
 
-from tests.rigs.namespaces.ring import CONF_PATH, Lab
+from tests.rigs.namespaces.ring import CONF_PATH, MakeLab, RingLab
 from tests.rigs.namespaces.secure import UNISONO
 
 CFGTOOL = "/usr/sbin/corosync-cfgtool"
@@ -14,7 +13,7 @@ LOSS_SECONDS_MAX = 20
 """Failure detection timeout. It takes 1.1 s after the reload and 22 s before it."""
 
 
-def edit(lab: Lab, n: int, before: str, after: str) -> None:
+def edit(lab: RingLab, n: int, before: str, after: str) -> None:
     """Replace text in host `n`'s corosync.conf."""
     path = lab.network.host(n).path(CONF_PATH)
     text = path.read_text()
@@ -22,7 +21,7 @@ def edit(lab: Lab, n: int, before: str, after: str) -> None:
     path.write_text(text.replace(before, after))
 
 
-def token_of(lab: Lab, n: int) -> int:
+def token_of(lab: RingLab, n: int) -> int:
     """Return the effective token timeout on host `n` from CMAP, in milliseconds."""
     result = lab.run(n, "/usr/sbin/corosync-cmapctl", "-g", "runtime.config.totem.token")
     return int(result.stdout.split("=")[1])
@@ -30,7 +29,7 @@ def token_of(lab: Lab, n: int) -> int:
 
 @pytest.mark.parametrize(("kinds", "node"), [("uu", 1), ("cu", 1), ("cu", 2), ("uc", 1)])
 def test_reload_applies_new_token_timeout_on_all_nodes(
-    make_lab: Callable[..., Lab], kinds: str, node: int
+    make_lab: MakeLab, kinds: str, node: int
 ) -> None:
     lab = make_lab(kinds, totem={"token": 10_000})
     lab.form()
@@ -43,9 +42,7 @@ def test_reload_applies_new_token_timeout_on_all_nodes(
     lab.wait_views([1], timeout=LOSS_SECONDS_MAX)
 
 
-def test_reload_is_aborted_if_any_node_has_invalid_file(
-    make_lab: Callable[..., Lab],
-) -> None:
+def test_reload_is_aborted_if_any_node_has_invalid_file(make_lab: MakeLab) -> None:
     """Corosync reports success in this case and leaves the nodes with different settings."""
     lab = make_lab("uu", totem={"token": 3000})
     lab.form()
@@ -57,9 +54,7 @@ def test_reload_is_aborted_if_any_node_has_invalid_file(
     assert [token_of(lab, n) for n in lab.nodes] == [3000, 3000]
 
 
-def test_cfgtool_reopens_rotated_log_file(
-    make_lab: Callable[..., Lab],
-) -> None:
+def test_cfgtool_reopens_rotated_log_file(make_lab: MakeLab) -> None:
     lab = make_lab("u")
     edit(lab, 1, "to_logfile: no", "to_logfile: yes\n  logfile: /run/rotated.log")
     lab.form()
@@ -70,9 +65,7 @@ def test_cfgtool_reopens_rotated_log_file(
     lab.wait("the log file is recreated", log.exists)
 
 
-def test_node_added_by_reload_joins_mixed_ring(
-    make_lab: Callable[..., Lab],
-) -> None:
+def test_node_added_by_reload_joins_mixed_ring(make_lab: MakeLab) -> None:
     lab = make_lab("ucu")
     third = lab.network.host(3).path(CONF_PATH).read_text()
     node = third[third.index("  node {\n    name: host3") : third.index("logging {")]
@@ -91,7 +84,7 @@ def test_node_added_by_reload_joins_mixed_ring(
 
 
 @pytest.mark.parametrize("node", [1, 2])
-def test_key_awaits_a_restart_beside_corosync(make_lab: Callable[..., Lab], node: int) -> None:
+def test_key_awaits_a_restart_beside_corosync(make_lab: MakeLab, node: int) -> None:
     def pending() -> list[str]:
         status = json.loads(lab.run(1, UNISONO, "status", "--seconds", "0", "--json").stdout)
         return [item["key"] for item in status["awaiting_restart"]]

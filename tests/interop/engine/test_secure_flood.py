@@ -5,7 +5,7 @@ import subprocess
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
@@ -14,7 +14,7 @@ import pytest
 from tests.interop.engine.attacker import Recorder
 from tests.interop.engine.flooder import write_recording
 from tests.interop.engine.rings import assert_load_ordered
-from tests.rigs.namespaces.ring import LONG_TIMEOUTS, Lab
+from tests.rigs.namespaces.ring import LONG_TIMEOUTS, MakeLab, RingLab
 from tests.rigs.namespaces.secure import drop_counts, read_events_for, ring_counts, secure
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -36,7 +36,7 @@ LINES_MAX = 64
 
 
 @contextmanager
-def streams(lab: Lab) -> Iterator[dict[int, Path]]:
+def streams(lab: RingLab) -> Iterator[dict[int, Path]]:
     """Run a stream client on each host, with host 1 sending, and yield their output files."""
     files = {n: lab.network.host(n).path("/run/stream") for n in lab.nodes}
     with ExitStack() as stack:
@@ -63,7 +63,7 @@ def rate(file: Path, start: int, end: int) -> float:
 
 @contextmanager
 def flooder(
-    lab: Lab, genuine: list[bytes], rate: int, seconds: int, kinds: str = ""
+    lab: RingLab, genuine: list[bytes], rate: int, seconds: int, kinds: str = ""
 ) -> Iterator["subprocess.Popen[str]"]:
     """Start the flooder and yield its process once it is ready."""
     file = lab.network.host(ATTACKER).path("/run/recording")
@@ -103,22 +103,20 @@ def result(attacker: "subprocess.Popen[str]") -> tuple[float, float]:
     return float(sent), float(elapsed)
 
 
-def packets_to_victim(lab: Lab, recorder: Recorder) -> list[bytes]:
+def packets_to_victim(lab: RingLab, recorder: Recorder) -> list[bytes]:
     """Return the recorded packets that were addressed to the victim."""
     victim = lab.network.addresses(VICTIM)[0]
     return [datagram.data for datagram in recorder.take() if datagram.target[0] == victim]
 
 
-def log_lines(lab: Lab, n: int) -> list[str]:
+def log_lines(lab: RingLab, n: int) -> list[str]:
     return lab.log(n).read_text().splitlines()
 
 
 @pytest.mark.parametrize(
     "quiet_seconds", [0, pytest.param(QUIET_SECONDS, marks=[pytest.mark.slow, pytest.mark.alone])]
 )
-def test_flood_preserves_view_and_half_of_throughput(
-    make_lab: Callable[..., Lab], quiet_seconds: int
-) -> None:
+def test_flood_preserves_view_and_half_of_throughput(make_lab: MakeLab, quiet_seconds: int) -> None:
     """Throughput is checked only in the slow variant, which needs an idle machine."""
     seconds = FLOOD_SECONDS if quiet_seconds else SHORT_SECONDS
     with (
@@ -172,9 +170,7 @@ def test_flood_preserves_view_and_half_of_throughput(
         assert all(flooded[n] > quiet[n] / 2 for n in lab.nodes), report
 
 
-def test_node_joins_during_flood_of_replayed_hellos(
-    make_lab: Callable[..., Lab],
-) -> None:
+def test_node_joins_during_flood_of_replayed_hellos(make_lab: MakeLab) -> None:
     with (
         secure("uuu", extra_hosts=1, totem=LONG_TIMEOUTS) as lab,
         Recorder(lab.network) as recorder,

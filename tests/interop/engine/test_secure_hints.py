@@ -2,7 +2,7 @@
 
 import socket
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from struct import Struct
 from typing import Any
@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.interop.engine.attacker import inside
-from tests.rigs.namespaces.ring import LONG_TIMEOUTS, Lab
+from tests.rigs.namespaces.ring import LONG_TIMEOUTS, MakeLab, RingLab
 from tests.rigs.namespaces.secure import ring_counts, secure, status
 
 ATTACKER, PORT = 4, 5405
@@ -51,14 +51,14 @@ def icmp_error(sender: str, victim: str, code: int, source: int) -> bytes:
     return ip_header(sender, victim, socket.IPPROTO_ICMP, len(packet)) + packet
 
 
-def errors_received(lab: Lab, n: int) -> int:
+def errors_received(lab: RingLab, n: int) -> int:
     """Return how many "destination unreachable" errors the kernel of host `n` has received."""
     rows = Path(f"/proc/{lab.network.host(n).pid}/net/snmp").read_text().splitlines()
     names, values = (row.split() for row in rows if row.startswith("Icmp:"))
     return int(values[names.index("InDestUnreachs")])
 
 
-def forged_errors(lab: Lab, codes: Sequence[int]) -> list[tuple[bytes, str]]:
+def forged_errors(lab: RingLab, codes: Sequence[int]) -> list[tuple[bytes, str]]:
     """Return (packet, destination) pairs of forged ICMP errors between all pairs of members."""
     addresses = {n: lab.network.addresses(n)[0] for n in lab.nodes}
     return [
@@ -70,12 +70,12 @@ def forged_errors(lab: Lab, codes: Sequence[int]) -> list[tuple[bytes, str]]:
     ]
 
 
-def transport(lab: Lab, n: int) -> dict[str, Any]:
+def transport(lab: RingLab, n: int) -> dict[str, Any]:
     found: dict[str, Any] = status(lab, n)["daemon"]["transport"]
     return found
 
 
-def assert_links_unaffected(lab: Lab) -> None:
+def assert_links_unaffected(lab: RingLab) -> None:
     """Assert that no link has ever gone down and that the MTU is unchanged."""
     for n in lab.nodes:
         report = transport(lab, n)
@@ -85,14 +85,14 @@ def assert_links_unaffected(lab: Lab) -> None:
 
 
 @pytest.fixture
-def lab(make_lab: Callable[..., Lab]) -> Iterator[Lab]:
+def lab(make_lab: MakeLab) -> Iterator[RingLab]:
     with secure("uuu", extra_hosts=1, totem={**LONG_TIMEOUTS, "interface": HEARTBEATS}) as lab:
         lab.form()
         yield lab
 
 
 @pytest.fixture
-def raw(lab: Lab) -> Iterator[socket.socket]:
+def raw(lab: RingLab) -> Iterator[socket.socket]:
     """Provide a raw IP socket on the attacker's host."""
     with inside(lab.network.host(ATTACKER)):
         sock = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW)
@@ -100,7 +100,9 @@ def raw(lab: Lab) -> Iterator[socket.socket]:
         yield sock
 
 
-def test_forged_icmp_errors_change_neither_membership_nor_mtu(lab: Lab, raw: socket.socket) -> None:
+def test_forged_icmp_errors_change_neither_membership_nor_mtu(
+    lab: RingLab, raw: socket.socket
+) -> None:
     rings = ring_counts(lab)
     before = {n: errors_received(lab, n) for n in lab.nodes}
     lab.send(500, 1_000, gap_us=2_000)
@@ -120,7 +122,9 @@ def test_forged_icmp_errors_change_neither_membership_nor_mtu(lab: Lab, raw: soc
     assert_links_unaffected(lab)
 
 
-def test_icmp_flood_keeps_ring_stable_and_batching_enabled(lab: Lab, raw: socket.socket) -> None:
+def test_icmp_flood_keeps_ring_stable_and_batching_enabled(
+    lab: RingLab, raw: socket.socket
+) -> None:
     rings = ring_counts(lab)
     forged = forged_errors(lab, (NO_PROTOCOL, PORT_CLOSED, TOO_LARGE, NO_ROUTE))
     lab.send(500, 30_000, gap_us=5_000)

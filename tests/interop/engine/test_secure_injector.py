@@ -3,14 +3,14 @@
 import json
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 from tests.interop.engine.rings import assert_load_ordered, assert_same
 from tests.rigs.namespaces.network import run
-from tests.rigs.namespaces.ring import LONG_TIMEOUTS, Lab
+from tests.rigs.namespaces.ring import LONG_TIMEOUTS, MakeLab, RingLab
 from tests.rigs.namespaces.secure import drop_counts, ring_counts, secure, status
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -19,7 +19,7 @@ RATE_MBIT = 50
 SECONDS = 300.0
 
 
-def limit_port_rates(lab: Lab) -> None:
+def limit_port_rates(lab: RingLab) -> None:
     """Limit every switch port to `RATE_MBIT`."""
     enter = ["nsenter", "-t", str(lab.network.switch.pid), "--net", "--"]
     for n in lab.nodes:
@@ -28,7 +28,7 @@ def limit_port_rates(lab: Lab) -> None:
 
 
 @contextmanager
-def injector(lab: Lab, counters: dict[str, Any]) -> Iterator[None]:
+def injector(lab: RingLab, counters: dict[str, Any]) -> Iterator[None]:
     """Run the injector during the block, then store its counters in `counters`."""
     argv = [sys.executable, "-m", "tests.interop.engine.injector", str(lab.network.switch.pid)]
     process = subprocess.Popen(
@@ -52,9 +52,7 @@ def injector(lab: Lab, counters: dict[str, Any]) -> Iterator[None]:
         process.stdout.close()
 
 
-def test_forged_fragments_trigger_per_fragment_encryption(
-    make_lab: Callable[..., Lab],
-) -> None:
+def test_forged_fragments_trigger_per_fragment_encryption(make_lab: MakeLab) -> None:
     counters: dict[str, Any] = {}
     with secure("uuu", totem=LONG_TIMEOUTS) as lab:
         limit_port_rates(lab)

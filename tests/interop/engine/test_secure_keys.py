@@ -2,12 +2,12 @@
 
 import re
 import resource
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 
 from tests.interop.engine.attacker import Recorder
 from tests.interop.engine.rings import assert_load_ordered
-from tests.rigs.namespaces.ring import Lab
+from tests.rigs.namespaces.ring import MakeLab, RingLab
 from tests.rigs.namespaces.secure import (
     AUTHKEY,
     OTHER_AUTHKEY,
@@ -24,7 +24,7 @@ SLICE_BYTES = 8
 """Length of a key substring that counts as a leak."""
 
 
-def digest_errors(lab: Lab, n: int) -> list[str]:
+def digest_errors(lab: RingLab, n: int) -> list[str]:
     return [line for line in lab.log(n).read_text().splitlines() if "Invalid digest" in line]
 
 
@@ -46,9 +46,7 @@ def cores_allowed() -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_CORE, before)
 
 
-def test_authkey_mismatch_is_reported_without_leaking_keys(
-    make_lab: Callable[..., Lab],
-) -> None:
+def test_authkey_mismatch_is_reported_without_leaking_keys(make_lab: MakeLab) -> None:
     ours, theirs = derive(AUTHKEY, CLUSTER), derive(OTHER_AUTHKEY, CLUSTER)
     with secure("uuu") as lab, Recorder(lab.network) as recorder, cores_allowed():
         install_key(lab, 3, OTHER_AUTHKEY)

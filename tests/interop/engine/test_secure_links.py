@@ -3,20 +3,20 @@
 import pytest
 
 from tests.interop.engine.two_links import CUT, add_second_link, filter_packets
-from tests.rigs.namespaces.ring import LONG_TIMEOUTS, Lab
+from tests.rigs.namespaces.ring import LONG_TIMEOUTS, RingLab
 from tests.rigs.namespaces.secure import ring_counts, secure, status
 from tests.support.cases import one_in
 
 pytestmark = pytest.mark.root
 
 
-def links_up(lab: Lab, n: int) -> dict[tuple[int, int], bool]:
+def links_up(lab: RingLab, n: int) -> dict[tuple[int, int], bool]:
     """Return whether host `n` considers each (peer, link) to be up."""
     peers = status(lab, n)["daemon"]["transport"]["peers"]
     return {(p["node"], link["link"]): link["up"] for p in peers for link in p["links"]}
 
 
-def wait_for_links(lab: Lab, n: int, link: int, *, up: bool) -> None:
+def wait_for_links(lab: RingLab, n: int, link: int, *, up: bool) -> None:
     """Wait until host `n` reports `link` as up (or down) to all peers."""
 
     def condition() -> bool:

@@ -1,13 +1,13 @@
 """Tests replay attacks by a host without the key: immediately, later and after restarts."""
 
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 import pytest
 
 from tests.interop.engine.attacker import Datagram, Recorder, Spoofer
 from tests.interop.engine.rings import assert_load_ordered
-from tests.rigs.namespaces.ring import LONG_TIMEOUTS, Lab
+from tests.rigs.namespaces.ring import LONG_TIMEOUTS, MakeLab, RingLab
 from tests.rigs.namespaces.secure import drop_counts, ring_counts, secure
 
 ATTACKER = 4
@@ -17,16 +17,16 @@ BURST_PACKETS = 1_000
 
 
 @pytest.fixture
-def lab(make_lab: Callable[..., Lab]) -> Iterator[Lab]:
+def lab(make_lab: MakeLab) -> Iterator[RingLab]:
     with secure("uuu", extra_hosts=1, totem=LONG_TIMEOUTS) as lab:
         yield lab
 
 
-def total_drops(lab: Lab) -> Counter[str]:
+def total_drops(lab: RingLab) -> Counter[str]:
     return sum((drop_counts(lab, n) for n in lab.nodes), Counter())
 
 
-def assert_replay_changes_nothing(lab: Lab, recorded: list[Datagram], spoofer: Spoofer) -> None:
+def assert_replay_changes_nothing(lab: RingLab, recorded: list[Datagram], spoofer: Spoofer) -> None:
     """Replay the packets and assert that each is counted as dropped and the ring is stable."""
     rings, before = ring_counts(lab), total_drops(lab).total()
     for sent in range(BURST_PACKETS, len(recorded) + BURST_PACKETS, BURST_PACKETS):
@@ -40,7 +40,7 @@ def assert_replay_changes_nothing(lab: Lab, recorded: list[Datagram], spoofer: S
     assert ring_counts(lab) == rings, lab.describe()
 
 
-def record_traffic(lab: Lab, recorder: Recorder) -> list[Datagram]:
+def record_traffic(lab: RingLab, recorder: Recorder) -> list[Datagram]:
     """Record handshakes, joins, small and large messages, a leave and a rejoin."""
     lab.form()
     assert_load_ordered(lab, messages=100)
@@ -56,7 +56,7 @@ def record_traffic(lab: Lab, recorder: Recorder) -> list[Datagram]:
 
 
 def test_replayed_packets_are_dropped_and_counted(
-    lab: Lab,
+    lab: RingLab,
 ) -> None:
     attacker = lab.network.host(ATTACKER)
     with Recorder(lab.network) as recorder, Spoofer(attacker) as spoofer:

@@ -1,13 +1,12 @@
 """Tests forward secrecy with traffic recorded from real daemons."""
 
 import sys
-from collections.abc import Callable
 from pathlib import Path
 
 from tests.engine.net.ust.attacker import Attacker
 from tests.interop.engine.attacker import Recorder
 from tests.interop.engine.rings import assert_load_ordered
-from tests.rigs.namespaces.ring import DAEMONS, Lab
+from tests.rigs.namespaces.ring import DAEMONS, MakeLab, RingLab
 from tests.rigs.namespaces.secure import AUTHKEY, secure
 from unisono.engine.net.ust.wire import PacketType
 
@@ -20,15 +19,13 @@ DAEMONS["l"] = (sys.executable, LEAKY, LEAK_PATH, *DAEMONS["u"][1:])
 """Daemon kind `l`: unisonod with its random secrets leaked to a file."""
 
 
-def leaked(lab: Lab) -> list[bytes]:
+def leaked(lab: RingLab) -> list[bytes]:
     """Return all 32-byte secrets that the leaky daemons have generated."""
     data = b"".join(lab.network.host(n).path(LEAK_PATH).read_bytes() for n in lab.nodes)
     return [data[offset : offset + 32] for offset in range(0, len(data), 32)]
 
 
-def test_stolen_authkey_cannot_decrypt_recorded_traffic(
-    make_lab: Callable[..., Lab],
-) -> None:
+def test_stolen_authkey_cannot_decrypt_recorded_traffic(make_lab: MakeLab) -> None:
     with secure("lll", group=GROUP) as lab, Recorder(lab.network) as recorder:
         lab.form()
         assert_load_ordered(lab, messages=50)

@@ -2,12 +2,11 @@
 
 import re
 import signal
-from collections.abc import Callable
 
 import pytest
 
 from tests.interop.engine.monitors import monitoring, read_until
-from tests.rigs.namespaces.ring import Lab
+from tests.rigs.namespaces.ring import MakeLab, RingLab
 
 BOTH_DAEMONS = pytest.mark.parametrize("kind", ["c", "u"])
 LINE = re.compile(r"(stats\.\S+) \((\w+)\) = (.*)")
@@ -19,15 +18,13 @@ NOT_MEASURED = {
 SECONDS_MAX = 60
 
 
-def statistics(lab: Lab, n: int = 1) -> dict[str, tuple[str, str]]:
+def statistics(lab: RingLab, n: int = 1) -> dict[str, tuple[str, str]]:
     """Return the type and value of each key in the statistics map."""
     output = lab.run(n, "corosync-cmapctl", "-m", "stats").stdout
     return {name: (kind, text) for name, kind, text in LINE.findall(output)}
 
 
-def test_statistics_keys_and_types_match_corosync(
-    make_lab: Callable[..., Lab],
-) -> None:
+def test_statistics_keys_and_types_match_corosync(make_lab: MakeLab) -> None:
     lab = make_lab("cu")
     lab.form()
     lab.send(50, 100, [2])
@@ -45,7 +42,7 @@ def test_statistics_keys_and_types_match_corosync(
 
 
 @BOTH_DAEMONS
-def test_cmapctl_clears_totem_statistics(make_lab: Callable[..., Lab], kind: str) -> None:
+def test_cmapctl_clears_totem_statistics(make_lab: MakeLab, kind: str) -> None:
     lab = make_lab(kind)
     lab.form()
     assert int(statistics(lab)["stats.srp.operational_entered"][1]) >= 1
@@ -55,7 +52,7 @@ def test_cmapctl_clears_totem_statistics(make_lab: Callable[..., Lab], kind: str
 
 
 @BOTH_DAEMONS
-def test_force_gather_reforms_ring(make_lab: Callable[..., Lab], kind: str) -> None:
+def test_force_gather_reforms_ring(make_lab: MakeLab, kind: str) -> None:
     lab = make_lab(kind * 2)
     lab.form()
     entered = "stats.srp.operational_entered"
@@ -70,9 +67,7 @@ def test_force_gather_reforms_ring(make_lab: Callable[..., Lab], kind: str) -> N
 
 @BOTH_DAEMONS
 @pytest.mark.slow
-def test_corosync_notifyd_reports_clients_nodes_and_quorum(
-    make_lab: Callable[..., Lab], kind: str
-) -> None:
+def test_corosync_notifyd_reports_clients_nodes_and_quorum(make_lab: MakeLab, kind: str) -> None:
     lab = make_lab(kind * 2)
     lab.form()
     with monitoring(lab, "corosync-notifyd", "-f", "-o", "-l", "-n") as notifier:

@@ -2,12 +2,11 @@
 
 import re
 import signal
-from collections.abc import Callable
 
 import pytest
 
 from tests.interop.engine.rings import CONTROL, assert_load_ordered, assert_same, ring
-from tests.rigs.namespaces.ring import Lab
+from tests.rigs.namespaces.ring import MakeLab
 
 REASON_LEAVE = 2
 REASON_PROCESS_DOWN = 5
@@ -17,9 +16,7 @@ ALONE_AND_MIXED = [pytest.param("c", marks=CONTROL), "u", "cu", "ucu"]
 
 @pytest.mark.parametrize("ipc", IPC_KINDS)
 @pytest.mark.parametrize("kinds", ALONE_AND_MIXED)
-def test_libcpg_sends_messages_and_lists_members(
-    make_lab: Callable[..., Lab], kinds: str, ipc: str
-) -> None:
+def test_libcpg_sends_messages_and_lists_members(make_lab: MakeLab, kinds: str, ipc: str) -> None:
     lab = make_lab(kinds, system={"qb_ipc_type": ipc})
     lab.form()
     lab.mark("start")
@@ -41,7 +38,7 @@ def test_libcpg_sends_messages_and_lists_members(
 @pytest.mark.parametrize("ipc", IPC_KINDS)
 @pytest.mark.parametrize("kinds", [pytest.param("c", marks=CONTROL), "u", "cu"])
 def test_libcpg_delivers_messages_that_it_must_fragment(
-    make_lab: Callable[..., Lab], kinds: str, ipc: str
+    make_lab: MakeLab, kinds: str, ipc: str
 ) -> None:
     lab = make_lab(kinds, system={"qb_ipc_type": ipc})
     lab.form()
@@ -53,9 +50,7 @@ def test_libcpg_delivers_messages_that_it_must_fragment(
 
 @pytest.mark.parametrize("ipc", IPC_KINDS)
 @pytest.mark.parametrize("kinds", [pytest.param("cc", marks=CONTROL), "cu", "uc", "uu"])
-def test_views_distinguish_leave_from_client_crash(
-    make_lab: Callable[..., Lab], kinds: str, ipc: str
-) -> None:
+def test_views_distinguish_leave_from_client_crash(make_lab: MakeLab, kinds: str, ipc: str) -> None:
     lab = make_lab(kinds, system={"qb_ipc_type": ipc})
     lab.form()
     watcher, leaver = lab.clients[1], lab.clients[2]
@@ -74,9 +69,7 @@ def test_views_distinguish_leave_from_client_crash(
 
 @pytest.mark.parametrize("ipc", IPC_KINDS)
 @pytest.mark.parametrize("kinds", [pytest.param("cc", marks=CONTROL), "cu", "uu"])
-def test_cpgtool_lists_same_members_on_every_node(
-    make_lab: Callable[..., Lab], kinds: str, ipc: str
-) -> None:
+def test_cpgtool_lists_same_members_on_every_node(make_lab: MakeLab, kinds: str, ipc: str) -> None:
     lab = make_lab(kinds, system={"qb_ipc_type": ipc}, group="orders")
     lab.form()
     pids = {n: client.pid for n, client in lab.clients.items()}
@@ -102,7 +95,7 @@ def test_cpgtool_lists_same_members_on_every_node(
     ],
 )
 def test_corosync_counts_all_votes_in_mixed_ring(
-    make_lab: Callable[..., Lab], kinds: str, transport: str, family: int
+    make_lab: MakeLab, kinds: str, transport: str, family: int
 ) -> None:
     lab = make_lab(kinds, transport, family)
     lab.form()
@@ -116,9 +109,7 @@ def test_corosync_counts_all_votes_in_mixed_ring(
 
 
 @pytest.mark.parametrize("kinds", [pytest.param("cc", marks=CONTROL), "cu", "uu"])
-def test_daemon_survives_clients_killed_while_sending(
-    make_lab: Callable[..., Lab], kinds: str
-) -> None:
+def test_daemon_survives_clients_killed_while_sending(make_lab: MakeLab, kinds: str) -> None:
     lab = make_lab(kinds)
     lab.form()
     for _ in range(5):
@@ -134,7 +125,7 @@ def test_daemon_survives_clients_killed_while_sending(
 @pytest.mark.parametrize("kinds", [pytest.param("c", marks=CONTROL), "u"])
 @pytest.mark.parametrize("signum", [signal.SIGTERM, signal.SIGINT], ids=["term", "int"])
 def test_signal_stops_daemon_and_ring_sequence_persists(
-    make_lab: Callable[..., Lab], kinds: str, signum: signal.Signals
+    make_lab: MakeLab, kinds: str, signum: signal.Signals
 ) -> None:
     lab = make_lab(kinds)
     lab.form()

@@ -10,7 +10,7 @@ from random import Random
 import pytest
 
 from tests.interop.engine.evs_checker import EvsChecker
-from tests.rigs.namespaces.ring import SECONDS_MAX, Lab
+from tests.rigs.namespaces.ring import SECONDS_MAX, RingLab
 from tests.rigs.namespaces.secure import secure
 
 CLIENT = str(Path(__file__).with_name("evs_client.py"))
@@ -18,7 +18,7 @@ ROUNDS = 50
 APIS = {1: "asyncio", 2: "blocking", 3: "asyncio"}
 
 
-def wait_for_full_group(lab: Lab, directory: Path, since: float) -> None:
+def wait_for_full_group(lab: RingLab, directory: Path, since: float) -> None:
     """Wait until every client has seen a view of all clients after the time `since`."""
 
     def is_complete() -> bool:
@@ -33,7 +33,7 @@ def wait_for_full_group(lab: Lab, directory: Path, since: float) -> None:
     lab.wait("a view of all clients", is_complete)
 
 
-def crash_daemons(lab: Lab, directory: Path) -> None:
+def crash_daemons(lab: RingLab, directory: Path) -> None:
     """Kill and restart one or two daemons per round, sometimes while the ring is still forming."""
     random = Random(1)
     killed_at = 0.0

@@ -12,7 +12,7 @@ import pytest
 
 from tests.interop.engine.rings import CONTROL, SLOW
 from tests.interop.engine.votequorum_client import Program
-from tests.rigs.namespaces.ring import Lab
+from tests.rigs.namespaces.ring import MakeLab, RingLab
 
 KINDS = [pytest.param("ccc", marks=CONTROL), "uuu", "cuc"]
 TIMEOUT_SECONDS = 60.0
@@ -20,7 +20,7 @@ INVALID_PARAM, NOT_EXIST, EXIST, NAME_NOT_FOUND = 7, 12, 14, 17
 
 
 @contextmanager
-def programs(lab: Lab, *nodes: int) -> Iterator[list[Program]]:
+def programs(lab: RingLab, *nodes: int) -> Iterator[list[Program]]:
     started = [Program(lab, n) for n in nodes]
     try:
         yield started
@@ -49,9 +49,7 @@ TOOL_CALLS = [
 ]  # fmt: skip
 
 
-def test_quorumtool_output_is_identical_with_both_daemons(
-    make_lab: Callable[..., Lab],
-) -> None:
+def test_quorumtool_output_is_identical_with_both_daemons(make_lab: MakeLab) -> None:
     """Compare the output and exit status for every option."""
     answers = {}
     for kinds in ("ccc", "uuu"):
@@ -68,7 +66,7 @@ def test_quorumtool_output_is_identical_with_both_daemons(
 
 
 @pytest.mark.parametrize("kinds", [pytest.param("cc", marks=CONTROL), "uu"])
-def test_quorumtool_monitor_reports_quorum_loss(make_lab: Callable[..., Lab], kinds: str) -> None:
+def test_quorumtool_monitor_reports_quorum_loss(make_lab: MakeLab, kinds: str) -> None:
     lab = make_lab(kinds)
     lab.form()
     tool = ("stdbuf", "-oL", "timeout", str(TIMEOUT_SECONDS), "corosync-quorumtool", "-m")
@@ -83,7 +81,7 @@ def test_quorumtool_monitor_reports_quorum_loss(make_lab: Callable[..., Lab], ki
 
 
 @pytest.mark.parametrize("kinds", KINDS)
-def test_vote_changes_propagate_to_all_nodes(make_lab: Callable[..., Lab], kinds: str) -> None:
+def test_vote_changes_propagate_to_all_nodes(make_lab: MakeLab, kinds: str) -> None:
     lab = make_lab(kinds)
     lab.form()
     with programs(lab, 1, 2, 3) as (first, second, third):
@@ -131,7 +129,7 @@ OPTIONS = {
 )
 @pytest.mark.parametrize("options", OPTIONS)
 def test_quorum_survives_successive_failures_as_with_corosync(
-    make_lab: Callable[..., Lab], options: str, kinds: str
+    make_lab: MakeLab, options: str, kinds: str
 ) -> None:
     """Kill three of four nodes in turn, and check the quorum that each option implies."""
     lab = make_lab(kinds, quorum=OPTIONS[options])
@@ -152,9 +150,7 @@ def test_quorum_survives_successive_failures_as_with_corosync(
 
 
 @pytest.mark.parametrize("options", ["tie breaker", "last man"])
-def test_node_changing_partition_does_not_carry_quorum(
-    make_lab: Callable[..., Lab], options: str
-) -> None:
+def test_node_changing_partition_does_not_carry_quorum(make_lab: MakeLab, options: str) -> None:
     """Node 3 moves out of the quorate partition. With Corosync, both would then be quorate."""
     lab = make_lab("uuuuu", quorum=OPTIONS[options])
     lab.form()
@@ -177,7 +173,7 @@ def test_node_changing_partition_does_not_carry_quorum(
 @pytest.mark.parametrize(
     "kinds", ["cu", "uc", pytest.param("cc", marks=CONTROL), pytest.param("uu", marks=SLOW)]
 )
-def test_device_vote_keeps_survivor_quorate(make_lab: Callable[..., Lab], kinds: str) -> None:
+def test_device_vote_keeps_survivor_quorate(make_lab: MakeLab, kinds: str) -> None:
     device = (
         "  device {\n    model: net\n    votes: 1\n    timeout: 2000\n    sync_timeout: 5000\n  }\n"
     )
@@ -219,9 +215,7 @@ with Service("quorum") as service:
 
 
 @pytest.mark.parametrize("kinds", ["ccc", "uuu"])
-def test_fast_restart_is_reported_as_both_left_and_joined(
-    make_lab: Callable[..., Lab], kinds: str
-) -> None:
+def test_fast_restart_is_reported_as_both_left_and_joined(make_lab: MakeLab, kinds: str) -> None:
     lab = make_lab(kinds, totem={"token": 10_000})
     lab.form()
     command = lab.network.host(1).command(sys.executable, "-c", MEMBERS_PROGRAM)

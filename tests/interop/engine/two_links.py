@@ -4,11 +4,10 @@ Call `add_second_link` before starting the daemons. Pass `CUT` to `filter_packet
 and an empty string to restore it.
 """
 
-from collections.abc import Callable
 from typing import Final
 
 from tests.rigs.namespaces.network import Network, run
-from tests.rigs.namespaces.ring import CONF_PATH, Lab
+from tests.rigs.namespaces.ring import CONF_PATH, MakeLab, RingLab
 from tests.rigs.namespaces.secure import OURS, install_key
 
 CUT: Final = """table inet cut {
@@ -18,7 +17,7 @@ CUT: Final = """table inet cut {
 """
 
 
-def with_second_link(lab: Lab, text: str) -> str:
+def with_second_link(lab: RingLab, text: str) -> str:
     """Return the configuration with each node's IPv6 address added as link 1."""
     for other in lab.nodes:
         ipv4, ipv6 = Network.addresses(other)
@@ -28,7 +27,7 @@ def with_second_link(lab: Lab, text: str) -> str:
     return text
 
 
-def add_second_link(lab: Lab, mode: str) -> None:
+def add_second_link(lab: RingLab, mode: str) -> None:
     """Add an IPv6 link 1 to every host's configuration."""
     for n in lab.nodes:
         file = lab.network.host(n).path(CONF_PATH)
@@ -36,7 +35,7 @@ def add_second_link(lab: Lab, mode: str) -> None:
         file.write_text(with_second_link(lab, text))
 
 
-def form_with_all_links(make_lab: Callable[..., Lab], kinds: str, transport: str) -> Lab:
+def form_with_all_links(make_lab: MakeLab, kinds: str, transport: str) -> RingLab:
     """Form a ring over two links, or over one if the transport supports no more."""
     has_heartbeats = transport in ("ust", "knet")
     # A busy machine must not take a link down.
@@ -55,7 +54,7 @@ def form_with_all_links(make_lab: Callable[..., Lab], kinds: str, transport: str
     return lab
 
 
-def filter_packets(lab: Lab, n: int, rules: str) -> None:
+def filter_packets(lab: RingLab, n: int, rules: str) -> None:
     """Replace the packet filter of host `n`."""
     nft = ["nsenter", "-t", str(lab.network.host(n).pid), "--net", "--", "nft"]
     run([*nft, "flush", "ruleset"])

@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 from typing import Any, Final
 
-from tests.rigs.namespaces.ring import Lab
+from tests.rigs.namespaces.ring import RingLab
 
 _PROGRAM: Final = Path(__file__).with_name("votequorum_program.py")
 
@@ -14,7 +14,7 @@ _PROGRAM: Final = Path(__file__).with_name("votequorum_program.py")
 class Program:
     """A libvotequorum client process on host `n`."""
 
-    def __init__(self, lab: Lab, n: int) -> None:
+    def __init__(self, lab: RingLab, n: int) -> None:
         self.process = subprocess.Popen(
             lab.network.host(n).command(sys.executable, str(_PROGRAM)),
             stdin=subprocess.PIPE,

@@ -10,12 +10,11 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final, Self
 from uuid import NAMESPACE_DNS, uuid5
 
-from tests.rigs.namespaces.ring import Lab
+from tests.rigs.namespaces.ring import MakeLab
 
 FENCED: Final = str(Path(sys.executable).with_name("unisono-fenced"))
 UNISONO: Final = str(Path(sys.executable).with_name("unisono"))
@@ -43,9 +42,9 @@ START_SECONDS_MAX: Final = 4
 
 
 class FencingCluster:
-    """A cluster with one ring daemon per letter of `kinds`, as in `Lab`, and an agent host."""
+    """A cluster with one ring daemon per letter of `kinds`, as in `RingLab`, and an agent host."""
 
-    def __init__(self, make_lab: Callable[..., Lab], kinds: str, virtd: int | None = None) -> None:
+    def __init__(self, make_lab: MakeLab, kinds: str, virtd: int | None = None) -> None:
         """Prepare the hosts. Host `virtd`, if given, runs fence_virtd instead of our daemon."""
         self.lab = make_lab(kinds, extra_hosts=1)
         self.network = self.lab.network

@@ -85,7 +85,7 @@ esac
 """
 
 
-class Guests:
+class PacemakerGuests:
     """The guests and their host. Host 1 runs the daemon; guest `n` uses host `n + 1`'s network."""
 
     def __init__(self, directory: Path, count: int) -> None:

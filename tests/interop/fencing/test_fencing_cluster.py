@@ -3,13 +3,12 @@
 import shutil
 import signal
 import time
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from tests.interop.fencing.fencing_cluster import OFF, ON, TRIES_MAX, FencingCluster
-from tests.rigs.namespaces.ring import Lab
+from tests.rigs.namespaces.ring import MakeLab
 from unisono.fencing.daemon.virtd_peer import POLL_INTERVAL_SECONDS
 
 TOOLS = ("fence_xvm", "qemu-system-x86_64")
@@ -23,9 +22,7 @@ def tools() -> None:
 
 
 @pytest.mark.parametrize("kinds", ["uuu", pytest.param("ccc", marks=pytest.mark.slow)])
-def test_vm_on_dead_host_is_off_only_after_fencing(
-    make_lab: Callable[..., Lab], kinds: str
-) -> None:
+def test_vm_on_dead_host_is_off_only_after_fencing(make_lab: MakeLab, kinds: str) -> None:
     with FencingCluster(make_lab, kinds) as cluster:
         cluster.start_machine("web1", 3)
         cluster.start_machine("web2", 2)
@@ -58,9 +55,7 @@ def test_vm_on_dead_host_is_off_only_after_fencing(
         cluster.expect_no_response("off", "web1", "for web1: the VM may be running on host3")
 
 
-def test_fence_cli_works_whichever_host_responds(
-    make_lab: Callable[..., Lab],
-) -> None:
+def test_fence_cli_works_whichever_host_responds(make_lab: MakeLab) -> None:
     with FencingCluster(make_lab, "uuu") as cluster:
         cluster.start_machine("web1", 3)
         assert cluster.ask("status", "web1") == ON  # now all hosts list it
@@ -73,9 +68,7 @@ def test_fence_cli_works_whichever_host_responds(
         assert not cluster.runs("web1")
 
 
-def test_host_failure_during_request_delays_response_until_fencing(
-    make_lab: Callable[..., Lab],
-) -> None:
+def test_host_failure_during_request_delays_response_until_fencing(make_lab: MakeLab) -> None:
     with FencingCluster(make_lab, "uuu") as cluster, ThreadPoolExecutor(1) as agent:
         cluster.start_machine("web1", 3)
         cluster.start_machine("web2", 3)
@@ -96,9 +89,7 @@ def test_host_failure_during_request_delays_response_until_fencing(
 
 
 @pytest.mark.parametrize("kinds", ["uuu", pytest.param("ccc", marks=pytest.mark.slow)])
-def test_neither_partition_responds_for_isolated_vm(
-    make_lab: Callable[..., Lab], kinds: str
-) -> None:
+def test_neither_partition_responds_for_isolated_vm(make_lab: MakeLab, kinds: str) -> None:
     with FencingCluster(make_lab, kinds) as cluster:
         cluster.start_machine("web1", 3)
         assert cluster.ask("status", "web1") == ON
@@ -116,9 +107,7 @@ def test_neither_partition_responds_for_isolated_vm(
         assert not cluster.runs("web1")
 
 
-def test_off_stops_migrating_vm_on_both_hosts(
-    make_lab: Callable[..., Lab],
-) -> None:
+def test_off_stops_migrating_vm_on_both_hosts(make_lab: MakeLab) -> None:
     with FencingCluster(make_lab, "uuu") as cluster:
         for number, delay in enumerate((0, 0.003, 0.01, 0.05, 0.3)):
             name = f"web{number}"
@@ -130,9 +119,7 @@ def test_off_stops_migrating_vm_on_both_hosts(
             assert not cluster.runs(name)
 
 
-def test_mixed_cluster_with_fence_virtd_fences_both_ways(
-    make_lab: Callable[..., Lab],
-) -> None:
+def test_mixed_cluster_with_fence_virtd_fences_both_ways(make_lab: MakeLab) -> None:
     if not shutil.which("fence_virtd"):
         pytest.skip("make setup, as root; not installed: fence_virtd")
     with FencingCluster(make_lab, "ccc", virtd=3) as cluster:
@@ -149,9 +136,7 @@ def test_mixed_cluster_with_fence_virtd_fences_both_ways(
 
 
 @pytest.mark.slow
-def test_mixed_cluster_with_fence_virtd_recovers_from_restarts(
-    make_lab: Callable[..., Lab],
-) -> None:
+def test_mixed_cluster_with_fence_virtd_recovers_from_restarts(make_lab: MakeLab) -> None:
     if not shutil.which("fence_virtd"):
         pytest.skip("make setup, as root; not installed: fence_virtd")
     with FencingCluster(make_lab, "ccc", virtd=3) as cluster:
@@ -169,9 +154,7 @@ def test_mixed_cluster_with_fence_virtd_recovers_from_restarts(
         assert cluster.ask("status", "test") == OFF
 
 
-def test_definition_on_fence_virtd_does_not_prove_vm_off(
-    make_lab: Callable[..., Lab],
-) -> None:
+def test_definition_on_fence_virtd_does_not_prove_vm_off(make_lab: MakeLab) -> None:
     if not shutil.which("fence_virtd"):
         pytest.skip("make setup, as root; not installed: fence_virtd")
     with FencingCluster(make_lab, "ccc", virtd=3) as cluster:

@@ -17,7 +17,7 @@ from tests.interop.fencing.two_hypervisors import (
     shell,
     write,
 )
-from tests.rigs.namespaces.machine import Host
+from tests.rigs.namespaces.machine import Machine
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 CONFIG, KEY = "/etc/fence_virt.d/db.conf", "/etc/cluster/db.key"
@@ -35,7 +35,7 @@ def site(tmp_path: Path) -> Iterator[TwoHypervisors]:
         yield TwoHypervisors(tmp_path, stack)
 
 
-def start_db(host: Host) -> int:
+def start_db(host: Machine) -> int:
     return host.spawn("db", (str(BIN / FENCED), "-F", "-f", CONFIG, "-p", "/run/db.pid"))
 
 
@@ -52,7 +52,7 @@ def start_both(site: TwoHypervisors, section: str) -> list[int]:
     return daemons
 
 
-def reboot(site: TwoHypervisors, host: Host, options: str) -> None:
+def reboot(site: TwoHypervisors, host: Machine, options: str) -> None:
     query = f"virsh domid web{host.number}"
     before = shell(host, query)
     shell(site.observer, f"fence_xvm {options} -o reboot -n web{host.number}")

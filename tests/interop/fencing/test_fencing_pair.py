@@ -22,7 +22,7 @@ backends {{ libvirt {{ uri = "{}"; }} }}
 ON, FAILED, OFF = 0, 1, 2
 
 
-class Host:
+class StandaloneHypervisor:
     """A libvirtd and a host daemon."""
 
     def __init__(self, stack: ExitStack, network: Network, number: int, directory: Path) -> None:
@@ -46,14 +46,17 @@ class Host:
 
 
 @pytest.fixture(scope="module")
-def hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Host]]:
+def hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[StandaloneHypervisor]]:
     directory = tmp_path_factory.mktemp("pair")
     with closing(Network(3)) as network, ExitStack() as stack:
-        yield [Host(stack, network, number, directory / str(number)) for number in (1, 3)]
+        yield [
+            StandaloneHypervisor(stack, network, number, directory / str(number))
+            for number in (1, 3)
+        ]
 
 
 @pytest.fixture
-def name(hosts: list[Host]) -> str:
+def name(hosts: list[StandaloneHypervisor]) -> str:
     """Start a VM on the first host."""
     name = f"vm-{uuid4().hex[:8]}"
     hosts[0].libvirtd.start_guest(name)
@@ -62,7 +65,9 @@ def name(hosts: list[Host]) -> str:
 
 
 @pytest.mark.parametrize("is_seen", [True, False])
-def test_source_does_not_vouch_after_restart(hosts: list[Host], name: str, is_seen: bool) -> None:
+def test_source_does_not_vouch_after_restart(
+    hosts: list[StandaloneHypervisor], name: str, is_seen: bool
+) -> None:
     source, target = hosts
     target.daemon.stop()
     if not is_seen:
@@ -75,7 +80,9 @@ def test_source_does_not_vouch_after_restart(hosts: list[Host], name: str, is_se
     assert target.fence(name, "off", "off", "status") == [0, 0, OFF]
 
 
-def test_dead_vm_is_off_until_it_starts_elsewhere(hosts: list[Host], name: str) -> None:
+def test_dead_vm_is_off_until_it_starts_elsewhere(
+    hosts: list[StandaloneHypervisor], name: str
+) -> None:
     first, second = hosts
     definition = first.daemon.directory / "definition.xml"
     definition.write_text(first.virsh("dumpxml", "--inactive", name))
@@ -101,7 +108,9 @@ def test_dead_vm_is_off_until_it_starts_elsewhere(hosts: list[Host], name: str) 
 
 
 @pytest.mark.parametrize("is_transient", [False, True])
-def test_unseen_save_is_not_off(hosts: list[Host], name: str, is_transient: bool) -> None:
+def test_unseen_save_is_not_off(
+    hosts: list[StandaloneHypervisor], name: str, is_transient: bool
+) -> None:
     host, image = hosts[0], str(hosts[0].daemon.directory / "image")
     host.daemon.stop()
     if is_transient:
@@ -113,7 +122,7 @@ def test_unseen_save_is_not_off(hosts: list[Host], name: str, is_transient: bool
     assert host.fence(name, "off", "status") == [0, OFF]
 
 
-def test_image_is_gone_with_its_definition(hosts: list[Host], name: str) -> None:
+def test_image_is_gone_with_its_definition(hosts: list[StandaloneHypervisor], name: str) -> None:
     host = hosts[0]
     host.libvirtd.save_guest(name)
     assert host.fence(name, "status", "status") == [ON, ON]

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.fencing.pacemaker_guests import Guests
+from tests.interop.fencing.pacemaker_guests import PacemakerGuests
 
 TOOLS = ("pacemakerd", "stonith_admin", "pcs", "unshare", "nsenter")
 QUIT_SECONDS_MAX = 5
@@ -16,17 +16,17 @@ QUIT_SECONDS_MAX = 5
 
 
 @pytest.fixture
-def guests(tmp_path: Path) -> Iterator[Guests]:
+def guests(tmp_path: Path) -> Iterator[PacemakerGuests]:
     if missing := [tool for tool in TOOLS if not shutil.which(tool)]:
         pytest.skip(f"make daemons, as root; not installed: {missing}")
-    with Guests(tmp_path, 3) as created:
+    with PacemakerGuests(tmp_path, 3) as created:
         created.wait_for(lambda: created.is_complete(1), "all nodes are online")
         yield created
 
 
 @pytest.mark.slow
 def test_resource_fails_over_only_after_guest_is_dead(
-    guests: Guests,
+    guests: PacemakerGuests,
 ) -> None:
     hosts = ";".join(f"node{n}:web{n}" for n in guests.numbers)
     arguments = (f"pcmk_host_map={hosts}", f"key_file={guests.host.key}")

@@ -15,7 +15,7 @@ from uuid import uuid4
 
 from tests.interop.fencing.libvirt_host import CONFIGURATION, URI, USERS
 from tests.rigs.namespaces.conf import corosync_conf
-from tests.rigs.namespaces.machine import CommandFailed, Host, wait_until
+from tests.rigs.namespaces.machine import CommandFailed, Machine, wait_until
 from tests.rigs.namespaces.network import Network
 from unisono.engine.client.daemon_status import read_status
 from unisono.engine.client.discovery import Endpoint
@@ -79,20 +79,20 @@ def read_blocks(page: str, heading: str) -> list[str]:
     return [re.sub(r"(?m)^ *(\[\w+\])?# ", "", block) for block in blocks]
 
 
-def shell(host: Host, script: str) -> str:
+def shell(host: Machine, script: str) -> str:
     """Run a script and return both of its outputs, or raise CommandFailed."""
     setup = f"export PATH={BIN}:$PATH LIBVIRT_DEFAULT_URI={URI}; exec 2>&1"
     return host.run("sh", "-ec", f"{setup}\n{script}").strip()
 
 
-def succeeds(host: Host, script: str) -> bool:
+def succeeds(host: Machine, script: str) -> bool:
     with suppress(CommandFailed):
         shell(host, script)
         return True
     return False
 
 
-def write(host: Host, path: str, text: str, mode: int = 0o600) -> None:
+def write(host: Machine, path: str, text: str, mode: int = 0o600) -> None:
     host.path(path).touch(mode)
     host.path(path).write_text(text)
 
@@ -103,7 +103,7 @@ class TwoHypervisors:
     def __init__(self, directory: Path, stack: ExitStack) -> None:
         self._network = stack.enter_context(closing(Network(5)))
         self.machines = {
-            n: Host(n, self._network.host(n), directory, _DAEMONS) for n in self._network.numbers
+            n: Machine(n, self._network.host(n), directory, _DAEMONS) for n in self._network.numbers
         }
         self.one, self.two, self.observer = (self.machines[n] for n in (1, 2, 3))
         self.hosts = (self.one, self.two)
@@ -116,7 +116,7 @@ class TwoHypervisors:
             write(host, "/etc/corosync/authkey", key[:256])
             self._start_hypervisor(host)
 
-    def _start_hypervisor(self, host: Host) -> None:
+    def _start_hypervisor(self, host: Machine) -> None:
         for name, text in CONFIGURATION.items():
             identity = f'host_uuid = "{uuid4()}"\n' if name == "libvirtd.conf" else ""
             write(host, f"/etc/libvirt/{name}", text + identity)
@@ -171,7 +171,7 @@ class TwoHypervisors:
         socket = self.one.path(str(fenced_endpoint(None).path))
         return read_status(Endpoint(FENCED, socket))["fencing"]["cluster"]
 
-    def wait_for(self, host: Host, script: str) -> None:
+    def wait_for(self, host: Machine, script: str) -> None:
         """Repeat a script until it succeeds."""
         self.wait_until(lambda: succeeds(host, f"{script} || {{ sleep 1; false; }}"), script)
 

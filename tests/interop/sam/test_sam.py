@@ -9,14 +9,13 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
 
 from tests.rigs.namespaces.cpg_client import build
-from tests.rigs.namespaces.ring import CONF_PATH, Lab
+from tests.rigs.namespaces.ring import CONF_PATH, MakeLab, RingLab
 from tests.sam.trees import Tree, wait_until
 
 pytestmark = pytest.mark.skipif(
@@ -48,13 +47,13 @@ def keys(state: str, *, recovery: str = "restart", updated: bool = True) -> list
     ]
 
 
-def supervisor_keys(lab: Lab) -> list[str]:
+def supervisor_keys(lab: RingLab) -> list[str]:
     """Return the supervisor keys that are currently in CMAP."""
     return normalize(lab.run(1, "corosync-cmapctl", "resources.process.").stdout)
 
 
 @BOTH_DAEMONS
-def test_restarted_instance_receives_stored_data(make_lab: Callable[..., Lab], kind: str) -> None:
+def test_restarted_instance_receives_stored_data(make_lab: MakeLab, kind: str) -> None:
     """Instance 1 stops sending heartbeats, 2 fails its callback, and 3 marks itself failed."""
     lab = make_lab(kind)
     lab.form()
@@ -71,9 +70,7 @@ def test_restarted_instance_receives_stored_data(make_lab: Callable[..., Lab], k
 
 
 @BOTH_DAEMONS
-def test_supervisor_forwards_exit_status_and_removes_keys(
-    make_lab: Callable[..., Lab], kind: str
-) -> None:
+def test_supervisor_forwards_exit_status_and_removes_keys(make_lab: MakeLab, kind: str) -> None:
     lab = make_lab(kind)
     lab.form()
     done = lab.run(1, program(), "quit", timeout=SECONDS_MAX)
@@ -86,9 +83,7 @@ def test_supervisor_forwards_exit_status_and_removes_keys(
 
 
 @pytest.mark.parametrize("kinds", ["cc", "uu"])
-def test_quorum_loss_stops_program_and_delays_restart(
-    make_lab: Callable[..., Lab], kinds: str
-) -> None:
+def test_quorum_loss_stops_program_and_delays_restart(make_lab: MakeLab, kinds: str) -> None:
     lab = make_lab(kinds)
     lab.form()
     command = lab.network.host(1).command(*LIMIT, program(), "quorum")
@@ -107,7 +102,7 @@ def test_quorum_loss_stops_program_and_delays_restart(
     assert supervisor_keys(lab) == []
 
 
-def wait_until_blocked_on_quorum(lab: Lab) -> None:
+def wait_until_blocked_on_quorum(lab: RingLab) -> None:
     end = time.monotonic() + SECONDS_MAX
     while "state (str) = waiting for quorum" not in supervisor_keys(lab):
         assert time.monotonic() < end, supervisor_keys(lab)
@@ -126,9 +121,7 @@ subprocess.run(keys)
 
 
 @BOTH_DAEMONS
-def test_python_supervisor_publishes_same_keys_as_libsam(
-    make_lab: Callable[..., Lab], kind: str
-) -> None:
+def test_python_supervisor_publishes_same_keys_as_libsam(make_lab: MakeLab, kind: str) -> None:
     lab = make_lab(kind)
     lab.form()
     done = lab.run(1, sys.executable, "-c", PROGRAM)
@@ -145,7 +138,7 @@ def test_python_supervisor_publishes_same_keys_as_libsam(
 
 @pytest.mark.parametrize("kinds", [pytest.param("ccc", marks=pytest.mark.slow), "uuu"])
 def test_quorum_lease_survives_membership_change_but_not_frozen_daemon(
-    make_lab: Callable[..., Lab], kinds: str, tmp_path: Path
+    make_lab: MakeLab, kinds: str, tmp_path: Path
 ) -> None:
     """When the daemon thaws it is alone, but still believes that it has quorum."""
     lab = make_lab(kinds)
@@ -173,7 +166,7 @@ def test_quorum_lease_survives_membership_change_but_not_frozen_daemon(
             supervisor.kill()
 
 
-def test_quorum_needs_a_provider(make_lab: Callable[..., Lab]) -> None:
+def test_quorum_needs_a_provider(make_lab: MakeLab) -> None:
     lab = make_lab("uu")
     text = re.sub(r"\nquorum \{.*?\n\}", "", lab.configuration, flags=re.DOTALL)
     lab.network.host(1).path(CONF_PATH).write_text(text)
@@ -187,7 +180,7 @@ def test_quorum_needs_a_provider(make_lab: Callable[..., Lab]) -> None:
 
 @pytest.mark.parametrize("kinds", ["ucu", "members"])
 def test_partitioned_holder_stops_before_the_lock_moves(
-    make_lab: Callable[..., Lab], kinds: str, tmp_path: Path
+    make_lab: MakeLab, kinds: str, tmp_path: Path
 ) -> None:
     """After the partition has healed, the old holder takes its turn again."""
     has_daemons = kinds != "members"

@@ -16,7 +16,7 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from tests.rigs.namespaces.ring import Lab
+from tests.rigs.namespaces.ring import RingLab
 from tests.rigs.namespaces.secure import status
 
 PROGRAM: Final = Path(__file__).parents[3] / "examples/kv_store.py"
@@ -118,7 +118,7 @@ class Store:
 class Stores:
     """One replica on each host of a running lab."""
 
-    def __init__(self, lab: Lab, program: Path = PROGRAM) -> None:
+    def __init__(self, lab: RingLab, program: Path = PROGRAM) -> None:
         self.lab = lab
         self.program = program
         self.stores: dict[int, Store] = {}

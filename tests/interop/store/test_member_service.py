@@ -9,13 +9,13 @@ import re
 import signal
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import pytest
 
-from tests.rigs.namespaces.ring import Lab
+from tests.rigs.namespaces.ring import MakeLab, RingLab
 from tests.sam.trees import wait_until
 
 pytestmark = pytest.mark.long
@@ -40,7 +40,7 @@ def as_user(uid: int) -> str:
 
 
 @contextmanager
-def run_service(lab: Lab, n: int) -> Iterator[None]:
+def run_service(lab: RingLab, n: int) -> Iterator[None]:
     (prepare,), (user,) = read_setting("ExecStartPre"), read_setting("User")
     assert prepare.startswith("-+"), "it must run as root, and its failure must not count"
     script = f"""
@@ -61,7 +61,7 @@ def run_service(lab: Lab, n: int) -> Iterator[None]:
 
 
 @contextmanager
-def spawn(lab: Lab, n: int, *argv: str) -> Iterator[None]:
+def spawn(lab: RingLab, n: int, *argv: str) -> Iterator[None]:
     with subprocess.Popen(lab.network.host(n).command(*argv), process_group=0) as process:
         try:
             yield
@@ -71,9 +71,7 @@ def spawn(lab: Lab, n: int, *argv: str) -> Iterator[None]:
 
 
 @pytest.mark.parametrize("kinds", ["ccc", pytest.param("uuu", marks=pytest.mark.slow)])
-def test_enabling_the_service_gives_the_cluster_one_store(
-    make_lab: Callable[..., Lab], kinds: str
-) -> None:
+def test_enabling_the_service_gives_the_cluster_one_store(make_lab: MakeLab, kinds: str) -> None:
     lab = make_lab(kinds, totem={"token": 5_000})
     lab.form()
     with ExitStack() as stack:

@@ -2,12 +2,11 @@
 
 import subprocess
 import sys
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from tests.rigs.namespaces.ring import QUICK, Lab
+from tests.rigs.namespaces.ring import QUICK, MakeLab
 
 MEMBER = str(Path(__file__).with_name("object_member.py"))
 ADDITIONS = 200
@@ -20,7 +19,7 @@ would assume Corosync's defaults, and choose a longer one."""
     ("kinds", "protocols"), [("ccc", ["qb"] * 3), ("uuc", ["stream", "stream", "qb"])]
 )
 def test_counter_converges_on_corosync_and_mixed_rings(
-    make_lab: Callable[..., Lab], kinds: str, protocols: list[str]
+    make_lab: MakeLab, kinds: str, protocols: list[str]
 ) -> None:
     lab = make_lab(kinds, totem=QUICK)
     lab.form()

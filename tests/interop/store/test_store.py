@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from tests.interop.store.store_lab import FAULTS, PROGRAM, LostWrite, Stores
-from tests.rigs.namespaces.ring import Lab
+from tests.rigs.namespaces.ring import RingLab
 from tests.rigs.namespaces.secure import secure
 
 KILLS, CUTS = 18, 6
@@ -18,7 +18,7 @@ MUTATED_LINE = ORIGINAL_LINE.replace("await ", "_ = asyncio.ensure_future(", 1) 
 
 
 @pytest.fixture
-def lab() -> Iterator[Lab]:
+def lab() -> Iterator[RingLab]:
     with secure("uuu") as lab:
         lab.start(client=False)
         yield lab
@@ -32,7 +32,7 @@ def lab() -> Iterator[Lab]:
     ],
 )
 def test_acknowledged_writes_survive_crashes_and_partitions(
-    lab: Lab, kills: int, cuts: int, record_property: Callable[[str, object], None]
+    lab: RingLab, kills: int, cuts: int, record_property: Callable[[str, object], None]
 ) -> None:
     random = Random(f"{kills} and {cuts}")
     rounds = [FAULTS[number % len(FAULTS)] for number in range(kills)] + ["cut"] * cuts
@@ -55,7 +55,9 @@ def test_acknowledged_writes_survive_crashes_and_partitions(
 
 @pytest.mark.mutant
 @pytest.mark.slow
-def test_checker_detects_store_that_acknowledges_before_commit(lab: Lab, tmp_path: Path) -> None:
+def test_checker_detects_store_that_acknowledges_before_commit(
+    lab: RingLab, tmp_path: Path
+) -> None:
     text = PROGRAM.read_text()
     assert text.count(ORIGINAL_LINE) == 1
     broken = tmp_path / "broken_store.py"

@@ -77,7 +77,7 @@ with blocking.connect("tls://one:7001", credentials="web.pem", timeout=100) as c
 """
 
 
-class Host:
+class RootShell:
     """A shell whose processes all end with it."""
 
     def __init__(self, home: Path) -> None:
@@ -117,7 +117,7 @@ class Host:
             time.sleep(1)
 
 
-def boot(hosts: list[Host]) -> None:
+def boot(hosts: list[RootShell]) -> None:
     for host in hosts:
         host.run(BOOT)
     switch = hosts[0]
@@ -130,7 +130,7 @@ def boot(hosts: list[Host]) -> None:
         host.run(f"ip address add 10.0.0.{n}/24 dev eth0 && ip link set eth0 up")
 
 
-def follow(section: str, hosts: dict[str, Host]) -> None:
+def follow(section: str, hosts: dict[str, RootShell]) -> None:
     for block in re.findall(r"(?s)```console\n(.*?)```", section):
         _, *parts = re.split(r"(?m)^(\w+)# (.*<<END\n(?s:.*?)\nEND|.*)\n", block)
         for where, command, output in zip(parts[::3], parts[1::3], parts[2::3], strict=True):
@@ -138,7 +138,7 @@ def follow(section: str, hosts: dict[str, Host]) -> None:
                 hosts[name].run(command, output)
 
 
-def fill_volumes(hosts: dict[str, Host], section: str) -> None:
+def fill_volumes(hosts: dict[str, RootShell], section: str) -> None:
     """Cause the error that the section quotes, and restart a member on its full volume."""
     hosts["one"].run(f"python -c '{REPORTS}'")
     for host in hosts.values():
@@ -156,7 +156,7 @@ def test_tutorial_works_while_an_application_runs(tmp_path: Path) -> None:
         "Restore": ("touch restored", "green"),
     }
     with ExitStack() as stack:
-        hosts = {name: stack.enter_context(closing(Host(tmp_path / name))) for name in NAMES}
+        hosts = {name: stack.enter_context(closing(RootShell(tmp_path / name))) for name in NAMES}
         boot([*hosts.values()])
         for section in PAGE.read_text().split("\n## "):
             if section.startswith("Recover from a full disk"):

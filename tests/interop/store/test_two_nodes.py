@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.interop.engine.device_lab import PROGRAMS, DeviceLab
-from tests.rigs.namespaces.ring import Lab
+from tests.rigs.namespaces.ring import RingLab
 from unisono.replication.protocol.pair import BOTH_WROTE
 
 pytestmark = [
@@ -52,10 +52,10 @@ for write in (in_ais, in_store):
 """
 
 
-class Site:
+class TwoNodeServices:
     """An AIS daemon and a member on each of two nodes. `is_durable` concerns only AIS."""
 
-    def __init__(self, lab: Lab, *, is_durable: bool) -> None:
+    def __init__(self, lab: RingLab, *, is_durable: bool) -> None:
         self.lab = lab
         self.processes: dict[tuple[int, str], subprocess.Popen[bytes]] = {}
         self._writes = 0
@@ -159,17 +159,19 @@ class Site:
         self.wait("the pair", is_ready)
 
 
-MakeSite = Callable[..., Site]
+MakeSite = Callable[..., TwoNodeServices]
 
 
 @pytest.fixture
 def make_site() -> Iterator[MakeSite]:
     with ExitStack() as stack:
 
-        def build(kinds: str, algorithm: str = "", *, is_durable: bool = True) -> Site:
-            lab = DeviceLab(kinds, algorithm) if algorithm else Lab(kinds, quorum="two_node: 1\n")
+        def build(kinds: str, algorithm: str = "", *, is_durable: bool = True) -> TwoNodeServices:
+            lab = (
+                DeviceLab(kinds, algorithm) if algorithm else RingLab(kinds, quorum="two_node: 1\n")
+            )
             stack.enter_context(lab)
-            site = stack.enter_context(closing(Site(lab, is_durable=is_durable)))
+            site = stack.enter_context(closing(TwoNodeServices(lab, is_durable=is_durable)))
             if isinstance(lab, DeviceLab):
                 lab.start_program(lab.arbiter_host)
             for n in lab.nodes:

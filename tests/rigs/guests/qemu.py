@@ -57,13 +57,13 @@ class _Channel:
 class Guest:
     """One virtual machine. Its console and journal are written to the lab's log directory."""
 
-    def __init__(self, lab: "Lab", name: str) -> None:
+    def __init__(self, lab: "GuestPair", name: str) -> None:
         self.name = name
         self.disk = lab.directory / f"{name}.qcow2"
         self.console = lab.logs / f"{name}.console"
         self.journal = lab.logs / f"{name}.journal"
         self.may_go_off = True
-        """If False, `Lab.wait_until` fails as soon as the guest is off."""
+        """If False, `GuestPair.wait_until` fails as soon as the guest is off."""
         self._process: subprocess.Popen[bytes] | None = None
         self._lab = lab
         self._resources = ExitStack()
@@ -164,7 +164,7 @@ class Guest:
         self._resources.close()
 
 
-class Lab:
+class GuestPair:
     """The guests `one` and `two`, with their disks in `directory`."""
 
     def __init__(self, image: Path, directory: Path, logs: Path) -> None:

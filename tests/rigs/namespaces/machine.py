@@ -64,7 +64,7 @@ def wait_until(
     return True
 
 
-class Host:
+class Machine:
     def __init__(
         self,
         number: int,

@@ -1,6 +1,6 @@
 """A test cluster in network namespaces, with one daemon and one client per host.
 
-In `Lab("cuc")`, hosts 1 and 3 run corosync and host 2 runs unisonod. Waits are driven by client
+In `RingLab("cuc")`, hosts 1 and 3 run corosync and host 2 runs unisonod. Waits are driven by client
 events and always have a timeout. Closing the lab removes all of its processes and namespaces.
 """
 
@@ -46,7 +46,7 @@ class LabError(AssertionError):
     """A wait failed. The message includes recent client events and daemon logs."""
 
 
-class Lab:
+class RingLab:
     """A cluster of hosts. `kinds` has one letter per node, which selects its daemon."""
 
     def __init__(
@@ -276,3 +276,7 @@ class Lab:
                 lines = self.log(n).read_text(errors="replace").splitlines()[-LOG_LINES_SHOWN:]
                 parts.append(f"log of host {n} ({kind}):\n    " + "\n    ".join(lines))
         return "\n".join(parts)
+
+
+MakeLab = Callable[..., RingLab]
+"""The type of the fixture `make_lab`, which takes the arguments of `RingLab`."""

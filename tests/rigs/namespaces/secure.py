@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from tests.interop.engine.attacker import inside
 from tests.rigs.namespaces.conf import Section
-from tests.rigs.namespaces.ring import Lab
+from tests.rigs.namespaces.ring import RingLab
 from unisono import blocking
 
 KEY_PATH: Final = "/etc/corosync/authkey"
@@ -24,7 +24,7 @@ OURS: Final = {"crypto_cipher": None, "crypto_hash": None}
 THEIRS: Final = {"crypto_cipher": "aes256", "crypto_hash": "sha256"}
 
 
-def install_key(lab: Lab, n: int, authkey: bytes = AUTHKEY) -> None:
+def install_key(lab: RingLab, n: int, authkey: bytes = AUTHKEY) -> None:
     """Install an authkey on host `n`."""
     file = lab.network.host(n).path(KEY_PATH)
     file.unlink(missing_ok=True)
@@ -32,23 +32,25 @@ def install_key(lab: Lab, n: int, authkey: bytes = AUTHKEY) -> None:
     file.write_bytes(authkey)
 
 
-def secure(kinds: str = "uuu", *, totem: Section | None = None, **keywords: Any) -> Lab:
+def secure(kinds: str = "uuu", *, totem: Section | None = None, **keywords: Any) -> RingLab:
     """Create a lab of Unisono daemons on the secure transport."""
-    lab = Lab(kinds, "ust", totem={**OURS, **(totem or {})}, **keywords)
+    lab = RingLab(kinds, "ust", totem={**OURS, **(totem or {})}, **keywords)
     for n in lab.nodes:
         install_key(lab, n)
     return lab
 
 
-def encrypted_corosync(kinds: str = "ccc", *, totem: Section | None = None, **keywords: Any) -> Lab:
+def encrypted_corosync(
+    kinds: str = "ccc", *, totem: Section | None = None, **keywords: Any
+) -> RingLab:
     """Create a lab of Corosync daemons on knet with aes256 and sha256."""
-    lab = Lab(kinds, "knet", totem={**THEIRS, **(totem or {})}, **keywords)
+    lab = RingLab(kinds, "knet", totem={**THEIRS, **(totem or {})}, **keywords)
     for n in lab.nodes:
         install_key(lab, n)
     return lab
 
 
-def ring_counts(lab: Lab) -> dict[int, int]:
+def ring_counts(lab: RingLab) -> dict[int, int]:
     """Return the number of distinct rings that each host's client has seen."""
     return {
         n: len({(ring["rep"], ring["seq"]) for ring in client.all("ring")})
@@ -56,13 +58,13 @@ def ring_counts(lab: Lab) -> dict[int, int]:
     }
 
 
-def status(lab: Lab, n: int) -> dict[str, Any]:
+def status(lab: RingLab, n: int) -> dict[str, Any]:
     """Return the status report of the daemon on host `n`."""
     with inside(lab.network.host(n)), blocking.connect(protocol="stream") as node:
         return node.admin.status()
 
 
-def drop_counts(lab: Lab, n: int) -> Counter[str]:
+def drop_counts(lab: RingLab, n: int) -> Counter[str]:
     """Return the number of packets that the daemon on host `n` has dropped, by reason."""
     found = status(lab, n)["daemon"]["transport"]
     total = Counter[str](found["dropped"])
@@ -71,7 +73,7 @@ def drop_counts(lab: Lab, n: int) -> Counter[str]:
     return total
 
 
-def read_events_for(lab: Lab, seconds: float) -> None:
+def read_events_for(lab: RingLab, seconds: float) -> None:
     """Read client events for a fixed time, for tests that expect nothing to happen."""
     end = time.monotonic() + seconds
     while (left := end - time.monotonic()) > 0:

@@ -10,7 +10,7 @@ import secrets
 from collections.abc import Callable, Sequence
 from typing import Final, Literal, TypeAlias
 
-from tests.rigs.guests.qemu import ADDRESSES, Guest, Lab
+from tests.rigs.guests.qemu import ADDRESSES, Guest, GuestPair
 from tests.servers.guests import observer
 
 Fencing: TypeAlias = Literal["disk", "watchdog"]
@@ -103,7 +103,7 @@ def _cib(fencing: Fencing, resources: str, constraints: str) -> str:
 </configuration><status/></cib>"""
 
 
-def start(lab: Lab, fencing: Fencing) -> None:
+def start(lab: GuestPair, fencing: Fencing) -> None:
     """Boot and configure both guests, and wait until all resources are running."""
     lab.power_on(*lab.guests)
     lab.one.run(
@@ -120,7 +120,7 @@ def start(lab: Lab, fencing: Fencing) -> None:
 
 
 def start_services(
-    lab: Lab, script: str, fencing: Fencing, resources: str, constraints: str = ""
+    lab: GuestPair, script: str, fencing: Fencing, resources: str, constraints: str = ""
 ) -> None:
     """Run `script` on both guests, and start the cluster's services without waiting for them."""
     script += write("/var/lib/pacemaker/cib/cib.xml", _cib(fencing, resources, constraints))
@@ -134,11 +134,11 @@ def start_services(
         guest.run(script)
 
 
-def reports(lab: Lab) -> list[observer.Report]:
+def reports(lab: GuestPair) -> list[observer.Report]:
     return observer.parse(lab.reports.read_text())
 
 
-def wait_for_progress(lab: Lab, job: Guest, writers: Sequence[Guest]) -> None:
+def wait_for_progress(lab: GuestPair, job: Guest, writers: Sequence[Guest]) -> None:
     """Wait for new reports from `job` on the given guest, and from the given writers."""
     expected = [("job", job.name), *(("writer", guest.name) for guest in writers)]
     seen = len(reports(lab))
@@ -150,14 +150,14 @@ def wait_for_progress(lab: Lab, job: Guest, writers: Sequence[Guest]) -> None:
     lab.wait_until(f"these report: {expected}", has_progressed)
 
 
-def wait_for_takeover(lab: Lab) -> None:
+def wait_for_takeover(lab: GuestPair) -> None:
     """Wait until `two` runs `job` and writes again, whether or not `one` has been reset."""
     lab.one.may_go_off = True
     wait_for_progress(lab, job=lab.two, writers=[])
     wait_for_progress(lab, job=lab.two, writers=[lab.two])
 
 
-def address_holders(lab: Lab) -> list[Guest]:
+def address_holders(lab: GuestPair) -> list[Guest]:
     """Return the guests whose kernel has the floating address, whatever Pacemaker reports."""
     return [guest for guest in lab.guests if guest.run(f"ip address show to {_FLOATING_ADDRESS}")]
 
@@ -188,7 +188,7 @@ def assert_never_fenced(guest: Guest) -> None:
     assert "<fence_event" not in history, history
 
 
-def assert_safe(lab: Lab, reader: Guest) -> None:
+def assert_safe(lab: GuestPair, reader: Guest) -> None:
     """Assert that `job` never ran twice, and that `reader` finds every acknowledged line."""
     observed = reports(lab)
     overlaps = observer.overlaps(observed)

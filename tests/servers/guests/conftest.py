@@ -13,7 +13,7 @@ import pytest
 
 from tests.rigs import debian
 from tests.rigs.guests import image
-from tests.rigs.guests.qemu import Lab
+from tests.rigs.guests.qemu import GuestPair
 from tests.servers.guests import cluster
 
 CACHE: Final = debian.ROOT / "build" / "guests"
@@ -60,20 +60,22 @@ def daemon(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture
-def lab(request: pytest.FixtureRequest, tree: Path, daemon: str, tmp_path: Path) -> Iterator[Lab]:
+def lab(
+    request: pytest.FixtureRequest, tree: Path, daemon: str, tmp_path: Path
+) -> Iterator[GuestPair]:
     """Provide two guests that are powered off."""
     packages = request.getfixturevalue("debs") if daemon == "unisono" else []
     logs = CACHE / "logs" / request.node.name
     shutil.rmtree(logs, ignore_errors=True)
     logs.mkdir(parents=True)
     print(f"steps, consoles and journals: {logs}")
-    lab = Lab(image.build(CACHE, daemon, tree, packages), tmp_path, logs)
+    lab = GuestPair(image.build(CACHE, daemon, tree, packages), tmp_path, logs)
     yield lab
     lab.close()
 
 
 @pytest.fixture
-def resume(lab: Lab, daemon: str, snapshots: Path) -> cluster.Resume:
+def resume(lab: GuestPair, daemon: str, snapshots: Path) -> cluster.Resume:
     """Provide a function that turns `lab` into a healthy cluster, which is booted only once."""
 
     def resume(fencing: cluster.Fencing) -> None:

@@ -6,7 +6,7 @@ from typing import Final
 import pytest
 
 from tests.rigs.guests.marks import MARKS
-from tests.rigs.guests.qemu import Guest, Lab
+from tests.rigs.guests.qemu import Guest, GuestPair
 from tests.servers.guests import cluster
 
 pytestmark = MARKS
@@ -18,14 +18,14 @@ NO_WRITEBACK: Final = """
 """After this, only what is synced reaches the disk."""
 
 
-def wait_for_log(lab: Lab, guest: Guest, text: str, offset: int = 0) -> None:
+def wait_for_log(lab: GuestPair, guest: Guest, text: str, offset: int = 0) -> None:
     lab.wait_until(
         f"{guest.name} logs {text}", lambda: text.encode() in guest.journal.read_bytes()[offset:]
     )
 
 
 @pytest.mark.parametrize("daemon", ["unisono"])
-def test_doctor_shows_last_minute_after_power_cut(lab: Lab) -> None:
+def test_doctor_shows_last_minute_after_power_cut(lab: GuestPair) -> None:
     one, two = lab.guests
     lab.power_on(one, two)
     script = cluster.corosync_conf({"one": 1, "two": 2}, token_ms=5_000)

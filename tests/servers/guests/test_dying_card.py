@@ -13,7 +13,7 @@ from typing import Final
 import pytest
 
 from tests.rigs.guests.marks import MARKS
-from tests.rigs.guests.qemu import ADDRESSES, Lab
+from tests.rigs.guests.qemu import ADDRESSES, GuestPair
 from tests.servers.guests import cluster, observer
 from tests.servers.guests.cluster import WITNESS_ADDRESS
 
@@ -62,7 +62,7 @@ wait $!
 """
 
 
-def start(lab: Lab) -> None:
+def start(lab: GuestPair) -> None:
     lab.power_on(*lab.guests)
     votes = {"one": 1, "two": 1, "witness": 1}
     script = cluster.corosync_conf(votes, "wait_for_all: 1", token_ms=TOKEN_MS)
@@ -74,7 +74,7 @@ def start(lab: Lab) -> None:
 
 
 @pytest.mark.parametrize("daemon", ["unisono"])
-def test_resource_moves_and_never_runs_twice(lab: Lab) -> None:
+def test_resource_moves_and_never_runs_twice(lab: GuestPair) -> None:
     start(lab)
     for guest in lab.guests:
         guest.run(LOSE_PACKETS)

@@ -5,7 +5,7 @@ from typing import Final
 import pytest
 
 from tests.rigs.guests.marks import MARKS
-from tests.rigs.guests.qemu import Lab
+from tests.rigs.guests.qemu import GuestPair
 from tests.servers.guests import cluster, observer
 from tests.servers.guests.cluster import MAIN_PID, Fencing, Resume
 
@@ -21,7 +21,7 @@ FAULTS: Final = {
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("fencing", ["watchdog", "disk"])
 def test_node_is_reset_before_takeover(
-    lab: Lab, resume: Resume, fencing: Fencing, fault: str
+    lab: GuestPair, resume: Resume, fencing: Fencing, fault: str
 ) -> None:
     resume(fencing)
     lab.one.run(FAULTS[fault])
@@ -31,7 +31,7 @@ def test_node_is_reset_before_takeover(
     assert lab.one.wait_off() in ("reset", "watchdog")
 
 
-def test_fenced_node_rejoins(lab: Lab, resume: Resume) -> None:
+def test_fenced_node_rejoins(lab: GuestPair, resume: Resume) -> None:
     resume("disk")
     lab.one.run(FAULTS["killed"])
     cluster.wait_for_takeover(lab)
@@ -43,7 +43,7 @@ def test_fenced_node_rejoins(lab: Lab, resume: Resume) -> None:
 
 
 @pytest.mark.parametrize("daemon", ["unisono"])
-def test_observer_catches_automatic_restart(lab: Lab, resume: Resume) -> None:
+def test_observer_catches_automatic_restart(lab: GuestPair, resume: Resume) -> None:
     """With `Restart=on-failure`, systemd stops sbd cleanly, which disarms the watchdog."""
     resume("watchdog")
     directory = "/etc/systemd/system/corosync.service.d"

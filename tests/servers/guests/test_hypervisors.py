@@ -6,7 +6,7 @@ from typing import Final
 import pytest
 
 from tests.rigs.guests.marks import MARKS
-from tests.rigs.guests.qemu import Guest, Lab
+from tests.rigs.guests.qemu import Guest, GuestPair
 from tests.servers.guests.cluster import corosync_conf, write
 
 pytestmark = MARKS
@@ -37,15 +37,15 @@ SETTLE: Final = "sleep 20"
 """An emulated host that is still busy cannot resign within the five seconds of the ring's vote."""
 
 
-def wait_for(lab: Lab, guest: Guest, command: str, text: str) -> None:
+def wait_for(lab: GuestPair, guest: Guest, command: str, text: str) -> None:
     lab.wait_until(f"{text!r}", lambda: text in guest.run(f"sleep 3; {command} || true"))
 
 
-def wait_for_log(lab: Lab, guest: Guest, text: str) -> None:
+def wait_for_log(lab: GuestPair, guest: Guest, text: str) -> None:
     lab.wait_until(f"{text!r}", lambda: text in guest.journal.read_text(errors="replace"))
 
 
-def set_up(lab: Lab) -> None:
+def set_up(lab: GuestPair) -> None:
     """Start both hosts. Only `two` runs Pacemaker, which is expensive under emulation."""
     lab.power_on(*lab.guests)
     script = corosync_conf({"one": 1, "two": 1}, "two_node: 1")
@@ -71,7 +71,7 @@ def assert_order(journal: str, first: str, then: str) -> None:
 
 
 @pytest.mark.parametrize("daemon", ["unisono"])
-def test_hook_follows_boot_cluster_stop_and_shutdown(lab: Lab) -> None:
+def test_hook_follows_boot_cluster_stop_and_shutdown(lab: GuestPair) -> None:
     one, two = lab.guests
     set_up(lab)
     two.run("systemctl --no-block reboot")

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.rigs.guests.marks import MARKS
-from tests.rigs.guests.qemu import Guest, Lab
+from tests.rigs.guests.qemu import Guest, GuestPair
 from tests.servers.guests import cluster
 
 pytestmark = MARKS
@@ -13,12 +13,12 @@ pytestmark = MARKS
 INSTALL = "apt-get install -y --no-install-recommends"
 
 
-def _runs(lab: Lab, resource: str, guest: Guest) -> set[str]:
+def _runs(lab: GuestPair, resource: str, guest: Guest) -> set[str]:
     source = (resource, guest.name)
     return {r.run for r in cluster.reports(lab) if (r.resource, r.node) == source}
 
 
-def _cycle(lab: Lab, guest: Guest, stop: str) -> None:
+def _cycle(lab: GuestPair, guest: Guest, stop: str) -> None:
     """Take a node out of the cluster with the script `stop`, and start it again.
 
     The peer has to take over, and its writer must not be restarted.
@@ -38,7 +38,9 @@ def _cycle(lab: Lab, guest: Guest, stop: str) -> None:
 
 
 @pytest.mark.parametrize("daemon", ["corosync"])
-def test_rolling_move_there_and_back(lab: Lab, resume: cluster.Resume, debs: list[Path]) -> None:
+def test_rolling_move_there_and_back(
+    lab: GuestPair, resume: cluster.Resume, debs: list[Path]
+) -> None:
     """apt is run on a node that is running resources, so the packages have to stop them."""
     resume("disk")
     lab.deliver({deb.name: deb for deb in debs})
@@ -50,7 +52,7 @@ def test_rolling_move_there_and_back(lab: Lab, resume: cluster.Resume, debs: lis
 
 
 @pytest.mark.parametrize("daemon", ["unisono"])
-def test_rolling_upgrade(lab: Lab, resume: cluster.Resume, next_debs: list[Path]) -> None:
+def test_rolling_upgrade(lab: GuestPair, resume: cluster.Resume, next_debs: list[Path]) -> None:
     """apt must restart nothing. The new release runs once the administrator restarts the node."""
     resume("disk")
     lab.deliver({deb.name: deb for deb in next_debs})
@@ -66,7 +68,7 @@ def test_rolling_upgrade(lab: Lab, resume: cluster.Resume, next_debs: list[Path]
 
 
 @pytest.mark.parametrize("daemon", ["unisono"])
-def test_switch_to_the_secure_transport(lab: Lab, resume: cluster.Resume) -> None:
+def test_switch_to_the_secure_transport(lab: GuestPair, resume: cluster.Resume) -> None:
     """Step 2 of the migration guide. sbd must not reset a node whose resource keeps running."""
     resume("disk")
     runs = _runs(lab, "job", lab.one)

@@ -1,13 +1,13 @@
 """The life cycle of a cluster that pcs manages through pcsd."""
 
 from tests.rigs.guests.marks import MARKS
-from tests.rigs.guests.qemu import WAIT_SECONDS_MAX, Lab
+from tests.rigs.guests.qemu import WAIT_SECONDS_MAX, GuestPair
 from tests.servers.guests import cluster, observer
 
 pytestmark = MARKS
 
 
-def _states(lab: Lab) -> set[str]:
+def _states(lab: GuestPair) -> set[str]:
     """Return the distinct states of Corosync's and Pacemaker's units on both guests."""
     query = """for unit in corosync pacemaker; do
         echo $(systemctl show -P ActiveState,UnitFileState $unit)
@@ -15,7 +15,7 @@ def _states(lab: Lab) -> set[str]:
     return {line for guest in lab.guests for line in guest.run(query).splitlines()}
 
 
-def test_setup_start_stop_and_destroy(lab: Lab, daemon: str) -> None:
+def test_setup_start_stop_and_destroy(lab: GuestPair, daemon: str) -> None:
     lab.power_on(*lab.guests)
     for guest in lab.guests:
         guest.run("rm -f /etc/corosync/corosync.conf; systemctl start --no-block pcsd")

@@ -1,13 +1,15 @@
 """Orderly reboots and shutdowns of whole machines."""
 
 from tests.rigs.guests.marks import MARKS
-from tests.rigs.guests.qemu import Lab
+from tests.rigs.guests.qemu import GuestPair
 from tests.servers.guests import cluster
 
 pytestmark = MARKS
 
 
-def test_reboot_and_shutdown_need_no_fencing(lab: Lab, resume: cluster.Resume, daemon: str) -> None:
+def test_reboot_and_shutdown_need_no_fencing(
+    lab: GuestPair, resume: cluster.Resume, daemon: str
+) -> None:
     resume("disk")
     lab.one.run("systemctl --no-block reboot")
     assert lab.one.wait_off() == "reboot"

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.rigs.guests.marks import MARKS
-from tests.rigs.guests.qemu import Lab
+from tests.rigs.guests.qemu import GuestPair
 from tests.servers.guests import cluster
 
 pytestmark = MARKS
@@ -16,7 +16,7 @@ OUTLAST_TIMEOUT = f"sleep {2 * TIMEOUT_SECONDS}"
 
 
 @pytest.fixture
-def armed(lab: Lab, daemon: str, snapshots: Path) -> Lab:
+def armed(lab: GuestPair, daemon: str, snapshots: Path) -> GuestPair:
     """Provide a guest whose daemon has been feeding the watchdog for longer than its timeout."""
 
     def prepare() -> None:
@@ -34,10 +34,10 @@ def armed(lab: Lab, daemon: str, snapshots: Path) -> Lab:
 
 
 @pytest.mark.parametrize("signal", ["KILL", "STOP"])
-def test_watchdog_resets_node_of_failed_daemon(armed: Lab, signal: str) -> None:
+def test_watchdog_resets_node_of_failed_daemon(armed: GuestPair, signal: str) -> None:
     armed.one.run(f"kill -{signal} {cluster.MAIN_PID}")
     assert armed.one.wait_off() == "watchdog"
 
 
-def test_clean_stop_disarms_watchdog(armed: Lab) -> None:
+def test_clean_stop_disarms_watchdog(armed: GuestPair) -> None:
     assert armed.one.run(f"systemctl stop corosync; {OUTLAST_TIMEOUT}; {STATE}") == "inactive"

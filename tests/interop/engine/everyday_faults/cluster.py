@@ -82,7 +82,7 @@ def build_probe() -> Path:
     return build(Path(__file__).with_name("probe.c"), "-l:libquorum.so.5")
 
 
-class Cluster:
+class ScheduledRing:
     """The hosts of one schedule. Use it in one thread: its processes die with that thread."""
 
     def __init__(self, schedule: Schedule, daemon: str, transport: str, directory: Path) -> None:

@@ -12,7 +12,7 @@ from threading import Barrier, BrokenBarrierError, Semaphore
 from typing import Final, NamedTuple
 
 from tests.interop.engine.everyday_faults import scoring
-from tests.interop.engine.everyday_faults.cluster import Cluster, LateError
+from tests.interop.engine.everyday_faults.cluster import LateError, ScheduledRing
 from tests.interop.engine.everyday_faults.schedule import Schedule
 from tests.interop.engine.everyday_faults.scoring import Figures, Trace, View
 
@@ -68,7 +68,7 @@ def _play(schedule: Schedule, unisonod: Path, directory: Path) -> tuple[Trace, T
 
     def play_side(name: str, daemon: str, transport: str) -> Trace | None:
         try:
-            with Cluster(schedule, daemon, transport, directory / name) as cluster:
+            with ScheduledRing(schedule, daemon, transport, directory / name) as cluster:
                 cluster.boot()
                 booted.wait()
                 # Relates the timeline to the timestamps in the daemons' logs.

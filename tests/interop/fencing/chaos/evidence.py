@@ -12,7 +12,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from tests.rigs.namespaces.machine import Host
+from tests.rigs.namespaces.machine import Machine
 
 MEMORY_MIB: Final = 5
 """A size that tells the guest's memory from QEMU's other mappings."""
@@ -88,7 +88,7 @@ class Evidence(NamedTuple):
         return Evidence(self.processes).denoted_by(target)
 
 
-def collect(hosts: Iterable[Host]) -> Evidence:
+def collect(hosts: Iterable[Machine]) -> Evidence:
     processes: list[Process] = []
     images: list[File] = []
     definitions: list[File] = []
@@ -99,7 +99,7 @@ def collect(hosts: Iterable[Host]) -> Evidence:
     return Evidence(tuple(processes), tuple(images), tuple(definitions))
 
 
-def due_autostarts(host: Host) -> set[str]:
+def due_autostarts(host: Machine) -> set[str]:
     """Return the guests that libvirtd will try to start, which it does once in each boot."""
     if not host.is_powered or host.path("/run/libvirt/qemu/autostarted").exists():
         return set()
@@ -107,7 +107,7 @@ def due_autostarts(host: Host) -> set[str]:
     return {each.uuid for each in _files(host, "/etc/libvirt/qemu", "*.xml") if each.name in links}
 
 
-def processes_on(host: Host) -> Iterator[Process]:
+def processes_on(host: Machine) -> Iterator[Process]:
     if not host.is_powered:
         return
     for directory in sorted(host.path("/proc").glob("[0-9]*")):
@@ -133,7 +133,7 @@ def _boot_id(process: Path) -> str:
     return ""
 
 
-def _libvirt_state(host: Host, name: str) -> str:
+def _libvirt_state(host: Machine, name: str) -> str:
     with suppress(FileNotFoundError):
         status = host.path(f"/run/libvirt/qemu/{name}.xml").read_text()
         if match := re.search(r"<domstatus state='(\w+)'", status):
@@ -141,7 +141,7 @@ def _libvirt_state(host: Host, name: str) -> str:
     return ""
 
 
-def _files(host: Host, directory: str, pattern: str) -> Iterator[File]:
+def _files(host: Machine, directory: str, pattern: str) -> Iterator[File]:
     for path in sorted(host.disk(directory).glob(pattern)):
         with suppress(FileNotFoundError), path.open("rb") as file:
             if match := _IDENTITY.search(file.read(_HEADER_BYTES)):

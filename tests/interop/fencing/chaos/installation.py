@@ -9,7 +9,7 @@ from tests.interop.fencing.chaos.fencing_history import FencingHistory
 from tests.interop.fencing.chaos.layouts import Layout, Mode
 from tests.interop.fencing.libvirt_host import CONFIGURATION, URI, USERS
 from tests.rigs.namespaces.conf import corosync_conf
-from tests.rigs.namespaces.machine import Host
+from tests.rigs.namespaces.machine import Machine
 from tests.rigs.namespaces.network import Network
 
 FENCED: Final = "unisono-fenced"
@@ -64,7 +64,7 @@ def commands(layout: Layout, programs: Path, history: FencingHistory) -> dict[st
     return {daemon: argv for daemon, argv in daemons.items() if daemon != unused}
 
 
-def install_system(host: Host) -> None:
+def install_system(host: Machine) -> None:
     """Write the files of a host that has libvirt, but not Unisono."""
     files = {f"/etc/libvirt/{name}": text for name, text in CONFIGURATION.items()}
     files["/etc/libvirt/libvirtd.conf"] += f'host_uuid = "{uuid4()}"\n'
@@ -77,7 +77,7 @@ def install_system(host: Host) -> None:
     host.disk("/etc/fence_virt.conf").unlink(missing_ok=True)
 
 
-def configure(host: Host, layout: Layout, key: bytes, history: FencingHistory) -> None:
+def configure(host: Machine, layout: Layout, key: bytes, history: FencingHistory) -> None:
     """Write the configuration and the keys of the ring and of fencing."""
     files = {"/etc/fence_virt.conf": _fence_virt_conf(host, layout, history.settings(host.number))}
     quorum = _DEVICE if layout.has_device else f"  two_node: {int(layout.size == 2)}\n"
@@ -92,7 +92,7 @@ def configure(host: Host, layout: Layout, key: bytes, history: FencingHistory) -
         host.disk(path).write_bytes(secret)
 
 
-def _fence_virt_conf(host: Host, layout: Layout, sources: str) -> str:
+def _fence_virt_conf(host: Machine, layout: Layout, sources: str) -> str:
     is_qmp = layout.mode is Mode.QMP
     rule = f'confirmation_seconds = "{CONFIRMATION_SECONDS}";'
     if layout.is_strict:

@@ -15,7 +15,7 @@ from typing import Any, Final
 from tests.interop.fencing.chaos.evidence import FIRMWARE, MEMORY_MIB, Process, processes_on
 from tests.interop.fencing.chaos.steps import GuestAction
 from tests.interop.fencing.libvirt_host import URI
-from tests.rigs.namespaces.machine import SECONDS_MAX, CommandFailed, Host, wait_until
+from tests.rigs.namespaces.machine import SECONDS_MAX, CommandFailed, Machine, wait_until
 from tests.rigs.namespaces.network import Network
 
 QEMU: Final = "/usr/bin/qemu-system-x86_64"
@@ -32,7 +32,7 @@ DOMAIN: Final = """
 
 
 class Manager:
-    def __init__(self, hosts: Mapping[int, Host], directory: Path) -> None:
+    def __init__(self, hosts: Mapping[int, Machine], directory: Path) -> None:
         """Manage guests on `hosts`, with `directory` as their shared storage."""
         self._hosts = hosts
         self._directory = directory

@@ -20,7 +20,7 @@ from tests.interop.fencing.chaos.layouts import Layout, Mode
 from tests.interop.fencing.chaos.managers import LibvirtManager, QmpManager
 from tests.interop.fencing.chaos.steps import GuestAction, HostAction
 from tests.interop.fencing.libvirt_host import URI
-from tests.rigs.namespaces.machine import SECONDS_MAX, CommandFailed, Host, wait_until
+from tests.rigs.namespaces.machine import SECONDS_MAX, CommandFailed, Machine, wait_until
 from tests.rigs.namespaces.network import Network
 
 AGENT_MACHINES: Final = (4, 5)
@@ -66,14 +66,14 @@ class Site:
         self._network = Network(max(AGENT_MACHINES))
         stack.callback(self._network.close)
         commands = installation.commands(layout, programs, self.history)
-        self.hosts: dict[int, Host] = {}
+        self.hosts: dict[int, Machine] = {}
         for n in sorted(layout.hosts):
-            self.hosts[n] = Host(n, self._network.host(n), directory, commands)
+            self.hosts[n] = Machine(n, self._network.host(n), directory, commands)
             stack.callback(self.hosts[n].power_off)
             installation.install_system(self.hosts[n])
             self.set_up(HostAction("set_up", n))
         if layout.has_device:
-            arbiter = Host(ARBITER, self._network.host(ARBITER), directory, {})
+            arbiter = Machine(ARBITER, self._network.host(ARBITER), directory, {})
             stack.callback(arbiter.power_off)
             arbiter.power_on()
             arbiter.spawn("corosync-qnetd", installation.QNETD)
@@ -360,14 +360,14 @@ class Site:
         self.is_healthy = True
 
 
-def _succeeds(host: Host, *argv: str) -> bool:
+def _succeeds(host: Machine, *argv: str) -> bool:
     with suppress(CommandFailed):
         host.run(*argv)
         return True
     return False
 
 
-def _ring_state(host: Host) -> tuple[Hosts, bool]:
+def _ring_state(host: Machine) -> tuple[Hosts, bool]:
     """Return the members of a host's ring, and whether it has quorum."""
     output = host.run("sh", "-c", "timeout 10 corosync-quorumtool -s || true")
     members = frozenset(map(int, re.findall(r" host(\d)", output)))

@@ -18,7 +18,7 @@ from tests.interop.fencing.guide.page import PLACES, REWRITES, Block, Command
 from tests.interop.fencing.libvirt_host import CONFIGURATION, USERS
 from tests.interop.fencing.test_fencing_how_to import matches_documented
 from tests.interop.fencing.two_hypervisors import BIN, BMC, BMC_COMMANDS, shell, write
-from tests.rigs.namespaces.machine import Host
+from tests.rigs.namespaces.machine import Machine
 from tests.rigs.namespaces.network import Network, run
 
 ROOT: Final = Path(__file__).parents[4]
@@ -98,7 +98,7 @@ class Site:
         self._stack = stack
         self._network = stack.enter_context(closing(Network(MACHINES_MAX)))
         self._unused = iter(self._network.numbers)
-        self.machines: dict[str, Host] = {}
+        self.machines: dict[str, Machine] = {}
         (directory / "firmware").write_bytes(FIRMWARE)
         for name in ADDRESSES:
             self.install_system(name)
@@ -119,7 +119,7 @@ class Site:
         number = next(self._unused)
         namespace, logs = self._network.host(number), self._directory / f"{name}-{number}"
         logs.mkdir()
-        machine = self.machines[name] = Host(number, namespace, self._directory, {})
+        machine = self.machines[name] = Machine(number, namespace, self._directory, {})
         self._stack.callback(machine.power_off)
         script = _INSTALL_SYSTEM.format(
             name=name, byte=ADDRESSES[name], logs=logs, identity=uuid4().hex,
@@ -131,7 +131,7 @@ class Site:
         if name in PLACES["hosts"]:
             self._install_libvirt(machine)
 
-    def _install_libvirt(self, host: Host) -> None:
+    def _install_libvirt(self, host: Machine) -> None:
         for file, text in CONFIGURATION.items():
             identity = f'host_uuid = "{uuid4()}"\n' if file == "libvirtd.conf" else ""
             write(host, f"/etc/libvirt/{file}", text + identity)
