@@ -15,8 +15,9 @@ from typing import Any, Final
 from bench.engine.pairs import measure_alternately, ratio
 from bench.engine.ring import BENCH_DIR, Client, Row, form, median
 from bench.results import ROOT, Metrics, first_output_line
+from tests.rigs.namespaces.conf import CONF_PATH
 from tests.rigs.namespaces.cpg_client import build
-from tests.rigs.namespaces.ring import CONF_PATH, DAEMONS
+from tests.rigs.namespaces.ring import DAEMONS
 
 REGRESSION_THRESHOLD: Final = 0.05
 """Relative slowdown of the median above which a row is flagged as WORSE."""

@@ -16,9 +16,9 @@ from typing import Any, Final, Self
 from bench.engine.observations import Observations
 from bench.engine.ring import BENCH_DIR, DEFAULT_TIMERS
 from bench.jobs import sleep
+from tests.rigs.namespaces.conf import CONF_PATH
 from tests.rigs.namespaces.cpg_client import build
 from tests.rigs.namespaces.network import Network, run
-from tests.rigs.namespaces.ring import CONF_PATH
 from tests.rigs.namespaces.secure import encrypted_corosync, secure
 from unisono._base.ids import MS
 from unisono.engine.config.timers import recommended_timeout_ns

@@ -20,7 +20,7 @@ from bench.engine.observations import Observations
 from bench.engine.scenarios import FAULTS, NODES, OBSERVERS, PARTNER, VICTIM, Fault, Mode, slow_disk
 from bench.jobs import Job, load, markdown_table, prepare_process, run_jobs, sleep, sleep_until
 from bench.results import ROOT, Metrics
-from tests.rigs.namespaces.secure import UNISONO
+from tests.rigs.namespaces.ring import UNISONO
 
 PROBE_INTERVAL_MS: Final = 250
 STALL_SECONDS: Final = 1.0

@@ -18,9 +18,8 @@ from bench.engine.cluster import (
 )
 from bench.jobs import sleep
 from bench.results import ROOT
-from tests.interop.engine.attacker import inside
-from tests.rigs.namespaces.network import Network
-from tests.rigs.namespaces.secure import AUTHKEY
+from tests.rigs.namespaces.conf import AUTHKEY
+from tests.rigs.namespaces.network import Network, inside
 from unisono.store.embedded.peer_table import Peer, node_id_of
 
 LOAD: Final = (sys.executable, Path(__file__).with_name("failover_load.py"))
@@ -113,7 +112,7 @@ class Etcd(_Store):
         """Return the IDs of the member on host `n` and of its leader."""
         connection = http.client.HTTPConnection("127.0.0.1", ETCD_CLIENT_PORT, timeout=2)
         try:
-            with inside(self.network.host(n)):
+            with inside(self.network.host(n).pid):
                 connection.connect()
             connection.request("POST", "/v3/maintenance/status", b"{}")
             status = json.load(connection.getresponse())

@@ -3,8 +3,7 @@
 from abc import ABC, abstractmethod
 from typing import ClassVar, Final
 
-from tests.rigs.namespaces.conf import Section
-from tests.rigs.namespaces.ring import CONF_PATH
+from tests.rigs.namespaces.conf import CONF_PATH, Section
 from tests.rigs.namespaces.secure import OURS
 from tests.upgrade.hosts import NODES, Hosts
 from tests.upgrade.releases import Release

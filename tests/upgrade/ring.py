@@ -4,7 +4,7 @@ import itertools
 from typing import Any, Final
 
 from tests.interop.engine.rings import assert_same
-from tests.rigs.namespaces.ring import CONF_PATH
+from tests.rigs.namespaces.conf import CONF_PATH
 from tests.rigs.namespaces.secure import THEIRS
 from tests.upgrade.deployment import TOKEN_MS, Deployment, start_ring_daemon
 from tests.upgrade.hosts import NODES, Hosts

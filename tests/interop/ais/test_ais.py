@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.rigs.namespaces.ring import CONF_PATH, MakeLab
+from tests.rigs.namespaces.conf import CONF_PATH
+from tests.rigs.namespaces.ring import MakeLab
 
 PROGRAM = str(Path(sys.executable).with_name("unisono-aisd"))
 CONFIGURATION = "ais {{\n    key_file: /run/ais.key\n    allow_insecure_ring: {}\n}}\n"

@@ -16,8 +16,8 @@ from tests.interop.blackbox.crashes import (
     start_client,
     suspended,
 )
-from tests.interop.engine.attacker import inside
 from tests.interop.engine.rings import assert_load_ordered
+from tests.rigs.namespaces.network import inside
 from tests.rigs.namespaces.ring import LONG_TIMEOUTS, RingLab
 from tests.rigs.namespaces.secure import secure
 from unisono._base.limits import MIB
@@ -49,7 +49,7 @@ def longest_gap_ms(times: list[int], period: Period) -> float:
 def timed_dump(lab: RingLab) -> tuple[Period, Path]:
     """Request a dump, and return the period that it took and the dump's path."""
     host = lab.network.host(NODE)
-    with inside(host):
+    with inside(host.pid):
         start = time.monotonic_ns()
         path = request_dump(None)
         period = (start, time.monotonic_ns())

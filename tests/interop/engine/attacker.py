@@ -5,17 +5,15 @@ process stays outside. A GSO packet that the kernel has not yet segmented is rec
 individual datagrams. See packet(7), IP_TRANSPARENT in ip(7) and UDP_SEGMENT in udp(7).
 """
 
-import ctypes
-import os
 import socket
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable
 from struct import Struct
-from typing import Final, NamedTuple, Protocol, Self
+from typing import Final, NamedTuple, Self
+
+from tests.rigs.namespaces.network import inside
 
 Address = tuple[str, int]
 
-_CLONE_NEWNET: Final = 0x4000_0000
 _ETH_P_IP: Final = 0x0800
 _SOL_PACKET, _PACKET_ADD_MEMBERSHIP, _PACKET_VNET_HDR = 263, 1, 15
 _PACKET_MR_PROMISC: Final = 1
@@ -36,20 +34,6 @@ RECORD_BYTES_MAX: Final = 64 << 20
 """Capture buffer size. Datagrams that do not fit are dropped."""
 
 
-class Host(Protocol):
-    """A host, identified by the pid of a process in its namespaces."""
-
-    @property
-    def pid(self) -> int: ...
-
-
-class SwitchedNetwork(Protocol):
-    """A network that exposes the host containing its bridge."""
-
-    @property
-    def switch(self) -> Host: ...
-
-
 class Datagram(NamedTuple):
     """A captured UDP datagram."""
 
@@ -58,35 +42,11 @@ class Datagram(NamedTuple):
     data: bytes
 
 
-@contextmanager
-def inside(host: Host) -> Iterator[None]:
-    """Move the current thread into the host's network namespace for the duration of the block."""
-    libc = ctypes.CDLL(None, use_errno=True)
-
-    def enter(descriptor: int) -> None:
-        if libc.setns(descriptor, _CLONE_NEWNET):
-            raise OSError(ctypes.get_errno(), "setns")
-
-    original = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
-    try:
-        target = os.open(f"/proc/{host.pid}/ns/net", os.O_RDONLY)
-        try:
-            enter(target)
-        finally:
-            os.close(target)
-        try:
-            yield
-        finally:
-            enter(original)
-    finally:
-        os.close(original)
-
-
 class Recorder:
     """Captures all IPv4 UDP datagrams that cross the bridge."""
 
-    def __init__(self, network: SwitchedNetwork, device: str = "side0") -> None:
-        with inside(network.switch):
+    def __init__(self, switch_pid: int, device: str = "side0") -> None:
+        with inside(switch_pid):
             socket_type = socket.SOCK_RAW | socket.SOCK_NONBLOCK
             self._socket = socket.socket(socket.AF_PACKET, socket_type, 0)
             index = socket.if_nametoindex(device)
@@ -141,14 +101,14 @@ def parse(packet: bytes) -> list[Datagram]:
 class Spoofer:
     """Sends datagrams from a host with arbitrary source addresses."""
 
-    def __init__(self, host: Host) -> None:
-        self._host = host
+    def __init__(self, host_pid: int) -> None:
+        self._host_pid = host_pid
         self._sockets: dict[Address, socket.socket] = {}
 
     def socket_for(self, source: Address) -> socket.socket:
         """Return a UDP socket bound to the spoofed address `source`."""
         if source not in self._sockets:
-            with inside(self._host):
+            with inside(self._host_pid):
                 sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
             self._sockets[source] = sock
             sock.setsockopt(socket.SOL_IP, _IP_TRANSPARENT, 1)

@@ -12,9 +12,10 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from tests.rigs.namespaces.conf import AUTHKEY, SECURE
+from tests.rigs.namespaces.conf import AUTHKEY, CONF_PATH, SECURE
 from tests.rigs.namespaces.network import run
-from tests.rigs.namespaces.ring import CONF_PATH, SECONDS_MAX, RingLab
+from tests.rigs.namespaces.ring import RingLab
+from tests.rigs.namespaces.waiting import SECONDS_MAX
 
 PROGRAMS: Final = ("corosync-qdevice", "corosync-qnetd", "corosync-qdevice-net-certutil")
 TIMEOUT_MS: Final = 2000

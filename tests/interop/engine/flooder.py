@@ -30,12 +30,6 @@ SLICES_PER_SECOND = 200
 PacketSource = Iterator[tuple[list[bytes], int]]
 
 
-class Host(NamedTuple):
-    """A minimal host for `Spoofer`."""
-
-    pid: int
-
-
 class Batch(NamedTuple):
     """Equal-sized packets with the same source address."""
 
@@ -154,7 +148,7 @@ def flood(
 def main(pid: str, target: str, rate: str, seconds: str, recording: str, kinds: str = "") -> None:
     genuine = read_recording(Path(recording))
     members = [f"10.77.0.{n}" for n in (1, 2, 3) if f"10.77.0.{n}" != target]
-    with Spoofer(Host(int(pid))) as spoofer:
+    with Spoofer(int(pid)) as spoofer:
         batches = prepare(genuine, members, kinds, 4)
         print("ready", flush=True)
         sys.stdin.readline()

@@ -14,9 +14,10 @@ import socket
 import sys
 import time
 from struct import Struct
-from typing import Final, NamedTuple
+from typing import Final
 
-from tests.interop.engine.attacker import Recorder, inside
+from tests.interop.engine.attacker import Recorder
+from tests.rigs.namespaces.network import inside
 from unisono._base.errors import WireError
 from unisono.engine.net.ust.wire import (
     FRAGMENT_HEADER_BYTES,
@@ -34,16 +35,6 @@ _UDP: Final = Struct(">HHHH")
 _ETHERNET: Final = Struct(">6s6sH")
 _PREFIX_BYTES: Final = HEADER_BYTES + FRAGMENT_HEADER_BYTES
 _NUMBER_OFFSET: Final = HEADER_BYTES + 8
-
-
-class Switch(NamedTuple):
-    """A minimal host and network for `inside` and `Recorder`."""
-
-    pid: int
-
-    @property
-    def switch(self) -> "Switch":
-        return self
 
 
 def _checksum(header: bytes) -> int:
@@ -89,9 +80,9 @@ def forge(packet: bytes) -> list[bytes]:
 class Injector:
     """Captures packets on the bridge and injects forgeries into its ports."""
 
-    def __init__(self, switch: Switch) -> None:
-        self._switch = switch
-        self._recorder = Recorder(switch)
+    def __init__(self, switch_pid: int) -> None:
+        self._switch_pid = switch_pid
+        self._recorder = Recorder(switch_pid)
         self._ports: dict[str, tuple[socket.socket, bytes]] = {}
         self._attacked: dict[tuple[str, bytes], None] = {}
         """The (receiver, frame) pairs that have already been attacked."""
@@ -125,7 +116,7 @@ class Injector:
         """Return a raw socket that bypasses the queue to a host, and its Ethernet header."""
         if address not in self._ports:
             name = f"port{address.rpartition('.')[2]}"
-            with inside(self._switch):
+            with inside(self._switch_pid):
                 port = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)
                 port.bind((name, 0))
             port.setsockopt(_SOL_PACKET, _PACKET_QDISC_BYPASS, 1)
@@ -136,7 +127,7 @@ class Injector:
 
 if __name__ == "__main__":
     os.nice(-10)  # the forgeries must overtake the genuine fragments
-    injector = Injector(Switch(int(sys.argv[1])))
+    injector = Injector(int(sys.argv[1]))
     print("ready", flush=True)
     injector.run(float(sys.argv[2]))
     counters = {"seen": injector.seen, "frames": injector.frames, "forged": injector.forged}

@@ -7,8 +7,8 @@ from contextlib import closing, suppress
 import pytest
 
 from bench.engine.ring import add_loss
-from tests.interop.engine.attacker import UDP_SEGMENT, inside
-from tests.rigs.namespaces.network import Network
+from tests.interop.engine.attacker import UDP_SEGMENT
+from tests.rigs.namespaces.network import Network, inside
 
 pytestmark = pytest.mark.root
 
@@ -17,9 +17,9 @@ pytestmark = pytest.mark.root
 def test_datagrams_of_one_batch_are_lost_independently() -> None:
     with closing(Network(2)) as network:
         add_loss(network, 0.5)
-        with inside(network.host(1)):
+        with inside(network.host(1).pid):
             sender = socket.socket(type=socket.SOCK_DGRAM)
-        with inside(network.host(2)):
+        with inside(network.host(2).pid):
             receiver = socket.socket(type=socket.SOCK_DGRAM)
         received = 0
         with sender, receiver, suppress(TimeoutError):

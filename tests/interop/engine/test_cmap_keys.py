@@ -10,7 +10,8 @@ from typing import Final
 
 import pytest
 
-from tests.rigs.namespaces.ring import CONF_PATH, MakeLab, RingLab
+from tests.rigs.namespaces.conf import CONF_PATH
+from tests.rigs.namespaces.ring import MakeLab, RingLab
 from tests.rigs.namespaces.secure import install_key
 
 DATA: Final = Path(__file__).parents[2] / "engine" / "config" / "data"

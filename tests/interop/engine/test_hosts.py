@@ -4,8 +4,9 @@ from collections.abc import Callable
 
 import pytest
 
+from tests.rigs.namespaces.conf import CONF_PATH
 from tests.rigs.namespaces.network import Network
-from tests.rigs.namespaces.ring import CONF_PATH, MakeLab, RingLab
+from tests.rigs.namespaces.ring import MakeLab, RingLab
 
 CFGTOOL = "/usr/sbin/corosync-cfgtool"
 PACKETS = 100

@@ -11,13 +11,9 @@ import pytest
 
 from tests.interop.engine.rings import CONTROL, assert_load_ordered, assert_same
 from tests.interop.engine.two_links import CUT, add_second_link, filter_packets, with_second_link
-from tests.rigs.namespaces.ring import CONF_PATH, MakeLab, RingLab
-from tests.rigs.namespaces.secure import (
-    OTHER_AUTHKEY,
-    UNISONO,
-    install_key,
-    ring_counts,
-)
+from tests.rigs.namespaces.conf import CONF_PATH
+from tests.rigs.namespaces.ring import UNISONO, MakeLab, RingLab
+from tests.rigs.namespaces.secure import OTHER_AUTHKEY, install_key, ring_counts
 
 CFGTOOL: Final = "/usr/sbin/corosync-cfgtool"
 NO_CRYPTO: Final = ("none", "none")

@@ -8,8 +8,9 @@ import pytest
 
 from tests.interop.engine.monitors import monitoring, read_until
 from tests.interop.engine.two_links import CUT, filter_packets, form_with_all_links
-from tests.rigs.namespaces.ring import CONF_PATH, MakeLab, RingLab
-from tests.rigs.namespaces.secure import UNISONO, status
+from tests.rigs.namespaces.conf import CONF_PATH
+from tests.rigs.namespaces.ring import UNISONO, MakeLab, RingLab
+from tests.rigs.namespaces.secure import status
 from unisono.store.metrics import measure_status
 
 SLOW = pytest.mark.slow

@@ -7,7 +7,8 @@ import re
 
 import pytest
 
-from tests.rigs.namespaces.ring import CONF_PATH, MakeLab, RingLab
+from tests.rigs.namespaces.conf import CONF_PATH
+from tests.rigs.namespaces.ring import MakeLab, RingLab
 
 EXTRA_KEYS = {
     "totem.interface.0.bindnetaddr": "Corosync has it too, but loses it at the first reload",

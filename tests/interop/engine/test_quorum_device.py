@@ -11,8 +11,8 @@ import pytest
 
 from tests.interop.engine.device_lab import PROGRAMS, DeviceLab
 from tests.interop.engine.rings import CONTROL
-from tests.rigs.namespaces.ring import SECONDS_MAX
-from tests.rigs.namespaces.secure import UNISONO
+from tests.rigs.namespaces.ring import UNISONO
+from tests.rigs.namespaces.waiting import SECONDS_MAX
 
 pytestmark = pytest.mark.skipif(
     not all(map(shutil.which, PROGRAMS)),

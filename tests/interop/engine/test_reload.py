@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from tests.rigs.namespaces.ring import CONF_PATH, MakeLab, RingLab
-from tests.rigs.namespaces.secure import UNISONO
+from tests.rigs.namespaces.conf import CONF_PATH
+from tests.rigs.namespaces.ring import UNISONO, MakeLab, RingLab
 
 CFGTOOL = "/usr/sbin/corosync-cfgtool"
 CS_ERR_INVALID_PARAM = 7

@@ -15,7 +15,7 @@ from tests.interop.engine.attacker import Recorder
 from tests.interop.engine.flooder import write_recording
 from tests.interop.engine.rings import assert_load_ordered
 from tests.rigs.namespaces.ring import LONG_TIMEOUTS, MakeLab, RingLab
-from tests.rigs.namespaces.secure import drop_counts, read_events_for, ring_counts, secure
+from tests.rigs.namespaces.secure import drop_counts, ring_counts, secure
 
 ROOT = Path(__file__).resolve().parents[3]
 STREAM = str(Path(__file__).with_name("stream_client.py"))
@@ -121,7 +121,7 @@ def test_flood_preserves_view_and_half_of_throughput(make_lab: MakeLab, quiet_se
     seconds = FLOOD_SECONDS if quiet_seconds else SHORT_SECONDS
     with (
         secure("uuu", extra_hosts=1, totem=LONG_TIMEOUTS) as lab,
-        Recorder(lab.network) as recorder,
+        Recorder(lab.network.switch.pid) as recorder,
     ):
         lab.form()
         assert_load_ordered(lab, messages=100)
@@ -134,17 +134,17 @@ def test_flood_preserves_view_and_half_of_throughput(make_lab: MakeLab, quiet_se
                 lambda: all(f.read_text().count("\n") > 5 for f in files.values()),
             )
             start = time.monotonic_ns()
-            read_events_for(lab, quiet_seconds)
+            lab.read_events_for(quiet_seconds)
             before, lines = drop_counts(lab, VICTIM), {n: len(log_lines(lab, n)) for n in lab.nodes}
             rings = ring_counts(lab)
             flood_start = time.monotonic_ns()
             start_flood(attacker)
-            read_events_for(lab, seconds)
+            lab.read_events_for(seconds)
             flood_end = time.monotonic_ns()
             sent, elapsed = result(attacker)
             lab.mark("afterwards")  # wait for a round trip through the current ring
             quiet_start = time.monotonic_ns()
-            read_events_for(lab, quiet_seconds)
+            lab.read_events_for(quiet_seconds)
             end = time.monotonic_ns()
             # Background load varies, so use the lower of the rates before and after the flood.
             quiet = {
@@ -173,7 +173,7 @@ def test_flood_preserves_view_and_half_of_throughput(make_lab: MakeLab, quiet_se
 def test_node_joins_during_flood_of_replayed_hellos(make_lab: MakeLab) -> None:
     with (
         secure("uuu", extra_hosts=1, totem=LONG_TIMEOUTS) as lab,
-        Recorder(lab.network) as recorder,
+        Recorder(lab.network.switch.pid) as recorder,
     ):
         lab.form()
         genuine = packets_to_victim(lab, recorder)
@@ -182,7 +182,7 @@ def test_node_joins_during_flood_of_replayed_hellos(make_lab: MakeLab) -> None:
         rings = len(lab.clients[VICTIM].all("ring"))
         with flooder(lab, genuine, HELLO_RATE, JOIN_SECONDS, "hellos") as attacker:
             start_flood(attacker)
-            read_events_for(lab, 1)
+            lab.read_events_for(1)
             assert len(lab.clients[VICTIM].all("ring")) == rings
             lab.start(3)
             lab.wait_views()

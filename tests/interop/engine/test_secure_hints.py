@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.interop.engine.attacker import inside
+from tests.rigs.namespaces.network import inside
 from tests.rigs.namespaces.ring import LONG_TIMEOUTS, MakeLab, RingLab
 from tests.rigs.namespaces.secure import ring_counts, secure, status
 
@@ -94,7 +94,7 @@ def lab(make_lab: MakeLab) -> Iterator[RingLab]:
 @pytest.fixture
 def raw(lab: RingLab) -> Iterator[socket.socket]:
     """Provide a raw IP socket on the attacker's host."""
-    with inside(lab.network.host(ATTACKER)):
+    with inside(lab.network.host(ATTACKER).pid):
         sock = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW)
     with sock:
         yield sock

@@ -7,15 +7,9 @@ from contextlib import contextmanager
 
 from tests.interop.engine.attacker import Recorder
 from tests.interop.engine.rings import assert_load_ordered
-from tests.rigs.namespaces.ring import MakeLab, RingLab
-from tests.rigs.namespaces.secure import (
-    AUTHKEY,
-    OTHER_AUTHKEY,
-    UNISONO,
-    install_key,
-    read_events_for,
-    secure,
-)
+from tests.rigs.namespaces.conf import AUTHKEY
+from tests.rigs.namespaces.ring import UNISONO, MakeLab, RingLab
+from tests.rigs.namespaces.secure import OTHER_AUTHKEY, install_key, secure
 from unisono._base.crypto import derive
 
 CLUSTER = "unison"
@@ -48,7 +42,7 @@ def cores_allowed() -> Iterator[None]:
 
 def test_authkey_mismatch_is_reported_without_leaking_keys(make_lab: MakeLab) -> None:
     ours, theirs = derive(AUTHKEY, CLUSTER), derive(OTHER_AUTHKEY, CLUSTER)
-    with secure("uuu") as lab, Recorder(lab.network) as recorder, cores_allowed():
+    with secure("uuu") as lab, Recorder(lab.network.switch.pid) as recorder, cores_allowed():
         install_key(lab, 3, OTHER_AUTHKEY)
         lab.start(1, 2, 3)
         lab.wait(
@@ -57,7 +51,7 @@ def test_authkey_mismatch_is_reported_without_leaking_keys(make_lab: MakeLab) ->
         lab.wait_views([1, 2])
         lab.wait_views([3])
         assert_load_ordered(lab, [1, 2], messages=100)
-        read_events_for(lab, 2)
+        lab.read_events_for(2)
         fingerprints = dict.fromkeys((1, 2), (ours.fingerprint, theirs.fingerprint))
         fingerprints[3] = theirs.fingerprint, ours.fingerprint
         output = b""

@@ -59,7 +59,7 @@ def test_replayed_packets_are_dropped_and_counted(
     lab: RingLab,
 ) -> None:
     attacker = lab.network.host(ATTACKER)
-    with Recorder(lab.network) as recorder, Spoofer(attacker) as spoofer:
+    with Recorder(lab.network.switch.pid) as recorder, Spoofer(attacker.pid) as spoofer:
         recorded = record_traffic(lab, recorder)
         assert_replay_changes_nothing(lab, recorded, spoofer)
         assert_load_ordered(lab, messages=2_000)

@@ -6,8 +6,9 @@ from pathlib import Path
 from tests.engine.net.ust.attacker import Attacker
 from tests.interop.engine.attacker import Recorder
 from tests.interop.engine.rings import assert_load_ordered
+from tests.rigs.namespaces.conf import AUTHKEY
 from tests.rigs.namespaces.ring import DAEMONS, MakeLab, RingLab
-from tests.rigs.namespaces.secure import AUTHKEY, secure
+from tests.rigs.namespaces.secure import secure
 from unisono.engine.net.ust.wire import PacketType
 
 CLUSTER = "unison"
@@ -26,7 +27,7 @@ def leaked(lab: RingLab) -> list[bytes]:
 
 
 def test_stolen_authkey_cannot_decrypt_recorded_traffic(make_lab: MakeLab) -> None:
-    with secure("lll", group=GROUP) as lab, Recorder(lab.network) as recorder:
+    with secure("lll", group=GROUP) as lab, Recorder(lab.network.switch.pid) as recorder:
         lab.form()
         assert_load_ordered(lab, messages=50)
         lab.send(2, 30_000)

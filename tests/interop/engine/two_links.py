@@ -6,8 +6,9 @@ and an empty string to restore it.
 
 from typing import Final
 
+from tests.rigs.namespaces.conf import CONF_PATH
 from tests.rigs.namespaces.network import Network, run
-from tests.rigs.namespaces.ring import CONF_PATH, MakeLab, RingLab
+from tests.rigs.namespaces.ring import MakeLab, RingLab
 from tests.rigs.namespaces.secure import OURS, install_key
 
 CUT: Final = """table inet cut {

@@ -32,7 +32,7 @@ from tests.interop.fencing.chaos.steps import (
     encode_step,
 )
 from tests.interop.fencing.libvirt_host import TOOLS
-from tests.rigs.namespaces.machine import wait_until
+from tests.rigs.namespaces.machine import eventually
 
 VM = GUESTS[0]
 OLD = Process(2, VM, "vm1", pid=10, boot_id="old")
@@ -185,7 +185,7 @@ def test_vm_that_migrates_just_after_its_reset_survives(
 
     def send_late(self: QmpManager, action: GuestAction, uri: str) -> None:
         destination = self._hosts[action.destination]
-        assert wait_until(lambda: "held" in destination.log(FENCED).read_text())
+        assert eventually(lambda: "held" in destination.log(FENCED).read_text())
         send_memory(self, action, uri)
         self._await_memory(action.destination, VM)
         self.destroy(action)

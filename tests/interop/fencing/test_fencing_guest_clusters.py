@@ -9,15 +9,9 @@ from shutil import which
 import pytest
 
 from tests.interop.fencing import libvirt_host
-from tests.interop.fencing.two_hypervisors import (
-    BIN,
-    FENCED,
-    TwoHypervisors,
-    read_blocks,
-    shell,
-    write,
-)
+from tests.interop.fencing.two_hypervisors import FENCED, TwoHypervisors, read_blocks, shell
 from tests.rigs.namespaces.machine import Machine
+from tests.rigs.namespaces.ring import BIN
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 CONFIG, KEY = "/etc/fence_virt.d/db.conf", "/etc/cluster/db.key"
@@ -42,7 +36,7 @@ def start_db(host: Machine) -> int:
 def start_both(site: TwoHypervisors, section: str) -> list[int]:
     site.start_fencing(section)
     for machine in (*site.hosts, site.observer):
-        write(machine, KEY, "d" * 4096)
+        machine.write(KEY, "d" * 4096)
     for host in site.hosts:
         shell(host, read_blocks("fence-virtual-machines.md", "Several guest clusters")[0])
         shell(host, f"echo '{section}' >>{CONFIG}")
@@ -74,14 +68,14 @@ def test_each_guest_cluster_fences_through_its_own_daemons(site: TwoHypervisors)
     reboot(site, one, "")
     reboot(site, two, DB)
 
-    write(two, KEY, "e" * 4096)
+    two.write(KEY, "e" * 4096)
     two.send_signal(second, signal.SIGHUP)
     site.wait_for(one, "unisono doctor --since 0 | grep 'fenced-db: .*differ.*host1 .*host2 '")
     assert "guest keys or listeners differ" in shell(observer, f"unisono fence check {DB}")
     assert "host2 (" in shell(observer, f"unisono-fence-virt {DB} -o monitor")
     assert shell(observer, "unisono-fence-virt -o monitor") == ""
     reboot(site, two, DB)
-    write(two, KEY, "d" * 4096)
+    two.write(KEY, "d" * 4096)
     two.send_signal(second, signal.SIGHUP)
     site.wait_for(one, "! unisono doctor --since 0 | grep differ")
 

@@ -11,14 +11,13 @@ import pytest
 
 from tests.interop.fencing import libvirt_host
 from tests.interop.fencing.two_hypervisors import (
-    BIN,
     FENCED,
     TwoHypervisors,
     read_blocks,
     shell,
     succeeds,
-    write,
 )
+from tests.rigs.namespaces.ring import BIN
 from unisono.fencing.core.hook_script import HOOK_PATH
 
 pytestmark = pytest.mark.slow
@@ -52,7 +51,7 @@ def follow_pacemaker_recipe(site: TwoHypervisors) -> None:
 def follow_agent_recipe(site: TwoHypervisors, password: str = "secret") -> None:
     (agents,) = read_blocks(GUIDE, "If the hosts have a fence agent")
     for host in site.hosts:
-        write(host, "/etc/cluster/fence-agents", agents.replace("secret", password))
+        host.write("/etc/cluster/fence-agents", agents.replace("secret", password))
     site.start_fencing("cluster { }")
 
 

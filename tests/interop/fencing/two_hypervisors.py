@@ -15,7 +15,7 @@ from uuid import uuid4
 
 from tests.interop.fencing.libvirt_host import CONFIGURATION, URI, USERS
 from tests.rigs.namespaces.conf import corosync_conf
-from tests.rigs.namespaces.machine import CommandFailed, Machine, wait_until
+from tests.rigs.namespaces.machine import CommandFailed, Machine, eventually
 from tests.rigs.namespaces.network import Network
 from unisono.engine.client.daemon_status import read_status
 from unisono.engine.client.discovery import Endpoint
@@ -82,7 +82,7 @@ def read_blocks(page: str, heading: str) -> list[str]:
 def shell(host: Machine, script: str) -> str:
     """Run a script and return both of its outputs, or raise CommandFailed."""
     setup = f"export PATH={BIN}:$PATH LIBVIRT_DEFAULT_URI={URI}; exec 2>&1"
-    return host.run("sh", "-ec", f"{setup}\n{script}").strip()
+    return host.check("sh", "-ec", f"{setup}\n{script}").strip()
 
 
 def succeeds(host: Machine, script: str) -> bool:
@@ -90,11 +90,6 @@ def succeeds(host: Machine, script: str) -> bool:
         shell(host, script)
         return True
     return False
-
-
-def write(host: Machine, path: str, text: str, mode: int = 0o600) -> None:
-    host.path(path).touch(mode)
-    host.path(path).write_text(text)
 
 
 class TwoHypervisors:
@@ -111,20 +106,20 @@ class TwoHypervisors:
         for machine in self.machines.values():
             stack.callback(machine.power_off)
             machine.power_on()
-            write(machine, "/etc/cluster/fence_xvm.key", key)
+            machine.write("/etc/cluster/fence_xvm.key", key)
         for host in self.hosts:
-            write(host, "/etc/corosync/authkey", key[:256])
+            host.write("/etc/corosync/authkey", key[:256])
             self._start_hypervisor(host)
 
     def _start_hypervisor(self, host: Machine) -> None:
         for name, text in CONFIGURATION.items():
             identity = f'host_uuid = "{uuid4()}"\n' if name == "libvirtd.conf" else ""
-            write(host, f"/etc/libvirt/{name}", text + identity)
+            host.write(f"/etc/libvirt/{name}", text + identity)
         for name, line in USERS.items():
-            write(host, f"/etc/{name}", Path("/etc", name).read_text() + line)
+            host.write(f"/etc/{name}", Path("/etc", name).read_text() + line)
         ring = corosync_conf((1, 2), "udpu", 4, system={"sched_rr": "no"}, quorum="two_node: 1\n")
-        write(host, "/etc/corosync/corosync.conf", ring)
-        write(host, "/run/guest.xml", _GUEST.format(host.number))
+        host.write("/etc/corosync/corosync.conf", ring)
+        host.write("/run/guest.xml", _GUEST.format(host.number))
         host.start("libvirtd")
         host.start("unisonod")
         self.wait_for(host, "virsh define /run/guest.xml")
@@ -132,17 +127,17 @@ class TwoHypervisors:
 
     def start_fencing(self, section: str = 'cluster { pacemaker = "no"; }') -> None:
         for host in self.hosts:
-            write(host, "/etc/fence_virt.conf", _FENCE_VIRT_CONF + section)
+            host.write("/etc/fence_virt.conf", _FENCE_VIRT_CONF + section)
             host.start(FENCED)
         for host in self.hosts:
             self.wait_for(self.observer, f"fence_xvm -o status -n web{host.number} -t 4")
 
     def start_bmcs(self) -> None:
         """Serve each host's power state over IPMI, with OpenIPMI's simulator."""
-        write(self.observer, "/run/chassis", _CHASSIS)
-        write(self.observer, "/run/commands", BMC_COMMANDS)
+        self.observer.write("/run/chassis", _CHASSIS)
+        self.observer.write("/run/commands", BMC_COMMANDS)
         for n in (1, 2):
-            write(self.observer, f"/run/bmc{n}", BMC.format(n))
+            self.observer.write(f"/run/bmc{n}", BMC.format(n))
             shell(self.observer, f"echo 1 >/run/power{n}; ip addr add 10.77.0.10{n}/24 dev eth0")
             argv = ("ipmi_sim", "-n", "-c", f"/run/bmc{n}", "-f", "/run/commands", "-s", "/run")
             self.observer.spawn("bmc", argv)
@@ -151,7 +146,7 @@ class TwoHypervisors:
         ring = corosync_conf((3, 4, 5), "udpu", 4, system={"sched_rr": "no"})
         ring = ring.replace("nodeid: 3\n", "nodeid: 3\n    quorum_votes: 3\n")
         for n in (3, 4, 5):
-            write(self.machines[n], "/etc/corosync/corosync.conf", ring)
+            self.machines[n].write("/etc/corosync/corosync.conf", ring)
             self.machines[n].start("corosync")
             self.machines[n].start("pacemaker")
 
@@ -163,7 +158,7 @@ class TwoHypervisors:
 
     def kill(self, *numbers: int) -> None:
         for n in numbers:
-            self._network.switch.ip(f"link set port{n} down")
+            self._network.unplug(n)
             self.machines[n].power_off()
 
     def cluster_status(self) -> Any:
@@ -176,7 +171,7 @@ class TwoHypervisors:
         self.wait_until(lambda: succeeds(host, f"{script} || {{ sleep 1; false; }}"), script)
 
     def wait_until(self, condition: Callable[[], object], description: str) -> None:
-        if not wait_until(condition, SECONDS_MAX):
+        if not eventually(condition, SECONDS_MAX):
             log = self.one.log(FENCED)
             raise AssertionError(
                 f"{description}\n{log.read_text()[-3000:] if log.exists() else ''}"

@@ -14,8 +14,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.rigs.namespaces.conf import CONF_PATH
 from tests.rigs.namespaces.cpg_client import build
-from tests.rigs.namespaces.ring import CONF_PATH, MakeLab, RingLab
+from tests.rigs.namespaces.ring import MakeLab, RingLab
 from tests.sam.trees import Tree, wait_until
 
 pytestmark = pytest.mark.skipif(

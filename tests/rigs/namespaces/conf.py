@@ -1,6 +1,7 @@
 """Generates corosync.conf(5) files that both Corosync and Unisono accept."""
 
 from collections.abc import Mapping, Sequence
+from random import Random
 from typing import Final
 
 from tests.rigs.namespaces.network import Network
@@ -8,7 +9,9 @@ from tests.rigs.namespaces.network import Network
 Section = Mapping[str, object]
 SECURE: Final = {"transport": "ust", "crypto_cipher": None, "crypto_hash": None}
 """Totem settings that select the secure transport, which requires an authkey."""
-AUTHKEY: Final = b"k3y!" * 64
+CONF_PATH: Final = "/etc/corosync/corosync.conf"
+KEY_PATH: Final = "/etc/corosync/authkey"
+AUTHKEY: Final = Random("authkey of the laboratory").randbytes(256)
 
 
 def _section(name: str, keys: Section) -> str:

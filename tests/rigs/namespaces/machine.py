@@ -1,19 +1,19 @@
 """A virtual host that can lose power: a persistent disk, and a PID namespace for each boot.
 
 /etc and /var are private, so all programs use their default paths. Every process dies with the
-boot's init process, which exits when the test process closes a pipe or dies.
+boot's init process, and so at the latest with the thread that switched the power on.
 """
 
 import os
 import signal
 import subprocess
-import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from tests.rigs.namespaces.network import SPACES, Namespace, run
+from tests.rigs.namespaces.network import Namespace, PidNamespace
+from tests.rigs.namespaces.waiting import poll
 from unisono._os.linux.syscalls import pidfd_send_signal
 
 SECONDS_MAX: Final = 120
@@ -34,37 +34,29 @@ mkdir -p /var/lib/corosync /var/log/corosync /var/lib/unisono-fenced
 mkdir -p /var/cache/libvirt/qemu/capabilities
 mount --bind "$0" /var/cache/libvirt/qemu/capabilities
 """
-_INIT: Final = """
-set -e
-read -r pid _ </proc/self/stat  # still the outer /proc, so this is the outer pid
-mount -t proc proc /proc
+_BOOT: Final = """
 for place in /run /dev/shm; do mount -t tmpfs -o mode=755 lab $place; done
 mkdir /run/unisono-fenced /run/machines
 cat /proc/sys/kernel/random/uuid >/run/boot_id
 mount --bind /run/boot_id /proc/sys/kernel/random/boot_id
-echo $pid
-cat  # the shell waits, and reaps orphans meanwhile
 """
+_INIT: Final = "cat  # the shell waits, and reaps orphans meanwhile"
 
 
 class CommandFailed(Exception):
-    """A command was refused or failed, which is an ordinary event in this test."""
+    """A command was refused or failed, which is an ordinary event on a host that has faults."""
 
 
-def wait_until(
+def eventually(
     condition: Callable[[], object], seconds: float = SECONDS_MAX, interval: float = 0.01
 ) -> bool:
-    """Poll until `condition` holds; return False on timeout."""
-    deadline, longest = time.monotonic() + seconds, max(interval, 0.3)
-    while not condition():
-        if time.monotonic() > deadline:
-            return False
-        time.sleep(interval)
-        interval = min(1.5 * interval, longest)
-    return True
+    """Poll with back-off until `condition` holds; return False on timeout."""
+    return poll(condition, seconds, interval, longest=0.3)
 
 
 class Machine:
+    """A host with named daemons. It is off until `power_on`."""
+
     def __init__(
         self,
         number: int,
@@ -79,10 +71,10 @@ class Machine:
         self._namespace = namespace
         self._directory = directory
         self._commands = commands
-        self._init: subprocess.Popen[str] | None = None
+        self._boot: PidNamespace | None = None
         self._init_pid = 0
         self._pids: dict[str, int] = {}
-        run(namespace.command("sh", "-c", _PRIVATE_DISK))
+        namespace.check("sh", "-c", _PRIVATE_DISK)
         self.replace_disk()
 
     def replace_disk(self) -> None:
@@ -91,7 +83,7 @@ class Machine:
         # Probing QEMU takes libvirtd seconds, so the hosts share the result.
         capabilities = self._directory / "capabilities"
         capabilities.mkdir(exist_ok=True)
-        run(self._namespace.command("sh", "-c", _EMPTY_DISK, str(capabilities)))
+        self._namespace.check("sh", "-c", _EMPTY_DISK, str(capabilities))
 
     def disk(self, inside: str) -> Path:
         """Translate a path in /etc or /var, which is accessible even without power."""
@@ -101,6 +93,11 @@ class Machine:
         """Translate any path of the running host."""
         return Path(f"/proc/{self._init_pid}/root{inside}")
 
+    def write(self, inside: str, content: str | bytes, mode: int = 0o600) -> None:
+        """Write a file on the running host."""
+        assert self._boot is not None
+        self._boot.write(inside, content, mode)
+
     def log(self, program: str) -> Path:
         return self._directory / f"{self.name}-{program}.log"
 
@@ -108,38 +105,33 @@ class Machine:
 
     @property
     def is_powered(self) -> bool:
-        return self._init is not None
+        return self._boot is not None
 
     def power_on(self) -> None:
         """Boot the host without starting any daemon."""
-        argv = self._namespace.command("unshare", "--mount", "--pid", "--fork", "sh", "-c", _INIT)
-        self._init = subprocess.Popen(
-            argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
-        )
-        assert self._init.stdout is not None
-        self._init_pid = int(self._init.stdout.readline())
+        self._boot = PidNamespace(self._namespace, _BOOT, _INIT)
+        self._init_pid = self._boot.pid
 
     def power_off(self) -> None:
         """Kill all processes at once and wait until they are gone. Idempotent."""
-        if self._init is not None:
-            self._init.communicate(timeout=SECONDS_MAX)
-        self._init = None
+        if self._boot is not None:
+            self._boot.close()
+        self._boot = None
         self._pids.clear()
         self.frozen.clear()
 
     # -- Processes ---------------------------------------------------------------------------------
 
-    def run(self, *argv: str) -> str:
-        """Run a command and return its output, or raise CommandFailed."""
-        if not self.is_powered:
+    def run(self, *argv: str) -> "subprocess.CompletedProcess[str]":
+        """Run a command and capture its output. Raise CommandFailed if the host has no power."""
+        if self._boot is None:
             raise CommandFailed(f"{self.name} has no power")
-        enter = ("nsenter", "-t", str(self._init_pid), "--pid", *SPACES, "--")
-        done = subprocess.run(
-            [*enter, "timeout", "-s", "KILL", str(SECONDS_MAX), *argv],
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-        )
+        command = self._boot.command("timeout", "-s", "KILL", str(SECONDS_MAX), *argv)
+        return subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True)
+
+    def check(self, *argv: str) -> str:
+        """Run a command and return its stdout, or raise CommandFailed."""
+        done = self.run(*argv)
         if done.returncode:
             raise CommandFailed(" ".join((done.stderr or done.stdout).split()) or "timed out")
         return done.stdout
@@ -147,7 +139,7 @@ class Machine:
     def spawn(self, program: str, argv: Sequence[str]) -> int:
         """Start a background process that logs as `program`, and return its pid on the host."""
         script = 'setsid "$@" >>"$0" 2>&1 & echo $!'
-        return int(self.run("sh", "-c", script, str(self.log(program)), *argv))
+        return int(self.check("sh", "-c", script, str(self.log(program)), *argv))
 
     def is_alive(self, pid: int) -> bool:
         return self.is_powered and self.path(f"/proc/{pid}").exists()
@@ -163,7 +155,7 @@ class Machine:
     def terminate(self, pid: int, number: int = signal.SIGKILL) -> None:
         """Send a signal and wait until the process has exited."""
         self.send_signal(pid, number)
-        assert wait_until(lambda: not self.is_alive(pid)), f"{self.name}: {pid} does not exit"
+        assert eventually(lambda: not self.is_alive(pid)), f"{self.name}: {pid} does not exit"
 
     # -- Daemons -----------------------------------------------------------------------------------
 

@@ -5,10 +5,16 @@ parallel workers cannot collide and nothing is left behind, even after SIGKILL. 
 nsenter(1), setpriv(1) and nft(8).
 """
 
+import ctypes
+import os
+import signal
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Final
+
+from tests.rigs.namespaces.waiting import SECONDS_MAX
 
 PRIVATE_DIRECTORIES: Final = (
     "/run",
@@ -27,13 +33,32 @@ hostname %s
 echo ready
 exec cat
 """
-SPACES: Final = ("--net", "--mount", "--uts", "--root", "--wd")
+_PID_NAMESPACE_SETUP: Final = """
+set -e
+exec 3>&1 >&2
+read -r outer_pid _ </proc/self/stat  # /proc still belongs to the outer namespace
+mount -t proc proc /proc
+%s
+echo $outer_pid >&3
+exec 3>&-
+%s
+"""
+_SPACES: Final = ("--net", "--mount", "--uts", "--root", "--wd")
 """Options for nsenter. Without `--root`, entering the mount namespace would escape a chroot."""
-_DROP_RULES: Final = """
+_CLONE_NEWNET: Final = 0x4000_0000
+_INPUT_FILTER: Final = """
 table inet lab {
   chain input {
-    type filter hook input priority 0;
-    iifname "eth0" %s drop
+    type filter hook input priority 0
+    %s
+  }
+}
+"""
+_SWITCH_FILTER: Final = """
+table bridge faults {
+  chain forward {
+    type filter hook forward priority 0
+    %s
   }
 }
 """
@@ -51,12 +76,80 @@ def run(argv: Sequence[str], text: str = "") -> str:
     return done.stdout
 
 
-class Namespace:
-    """A set of namespaces, kept alive by a process until its stdin is closed."""
+@contextmanager
+def inside(pid: int) -> Iterator[None]:
+    """Move the calling thread into a process's network namespace for the duration of the block."""
+    with open("/proc/thread-self/ns/net") as original:
+        enter(pid)
+        try:
+            yield
+        finally:
+            _set_namespace(original.fileno())
+
+
+def enter(pid: int) -> None:
+    """Move the calling thread into a process's network namespace."""
+    with open(f"/proc/{pid}/ns/net") as target:
+        _set_namespace(target.fileno())
+
+
+def _set_namespace(descriptor: int) -> None:
+    # os.setns needs Python 3.12.
+    if ctypes.CDLL(None, use_errno=True).setns(descriptor, _CLONE_NEWNET):
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+
+
+class _Enterable:
+    """The files and commands in the namespaces of the process `pid`."""
+
+    pid: int
+    _spaces: tuple[str, ...] = _SPACES
+
+    def path(self, inside: str) -> Path:
+        """Translate a path inside the host to a path that the test process can open."""
+        return Path(f"/proc/{self.pid}/root{inside}")
+
+    def write(self, inside: str, content: str | bytes, mode: int = 0o600) -> Path:
+        """Write a file, set its mode, and return its `path`."""
+        file = self.path(inside)
+        file.touch(mode)
+        file.chmod(mode)
+        file.write_bytes(content.encode() if isinstance(content, str) else content)
+        return file
+
+    def command(self, *argv: str) -> list[str]:
+        """Wrap `argv` to run inside the host and be killed when the spawning thread exits."""
+        nsenter = ["nsenter", "-t", str(self.pid), *self._spaces, "--"]
+        return [*nsenter, "setpriv", "--pdeathsig", "KILL", *argv]
+
+    def run(
+        self, *argv: str, text: str = "", timeout: float = SECONDS_MAX
+    ) -> "subprocess.CompletedProcess[str]":
+        """Run a command in the C locale with `text` as its input, and capture its output."""
+        return subprocess.run(
+            self.command(*argv),
+            input=text,
+            capture_output=True,
+            text=True,
+            timeout=timeout,
+            env=os.environ | {"LC_ALL": "C"},
+        )
+
+    def check(self, *argv: str, text: str = "", timeout: float = SECONDS_MAX) -> str:
+        """Run a command and return its stdout, raising NetworkError if it fails."""
+        done = self.run(*argv, text=text, timeout=timeout)
+        if done.returncode:
+            raise NetworkError(f"{' '.join(argv)}\n{text}\n{done.stdout}{done.stderr}")
+        return done.stdout
+
+
+class Namespace(_Enterable):
+    """A host's namespaces, kept alive by a process until its stdin is closed."""
 
     def __init__(self, name: str, directories: Sequence[str] = (), hosts_file: str = "") -> None:
         script = _HOST_SETUP % (" ".join(directories) or "/run", name, hosts_file, hosts_file)
         kinds = ["--net", "--mount", "--uts", "--propagation", "private"]
+        self._processes: list[subprocess.Popen[bytes]] = []
         self._holder = subprocess.Popen(
             ["unshare", *kinds, "--", "sh", "-c", script],
             stdin=subprocess.PIPE,
@@ -70,26 +163,87 @@ class Namespace:
             raise NetworkError(f"failed to create namespaces for {name}")
         self.pid = self._holder.pid
 
-    def path(self, inside: str) -> Path:
-        """Translate a path inside the host to a path that the test process can open."""
-        return Path(f"/proc/{self.pid}/root{inside}")
+    def start(
+        self, *argv: str, log: Path | None = None, environment: Mapping[str, str] | None = None
+    ) -> "subprocess.Popen[bytes]":
+        """Start a background process, which `close` kills if it is still running.
 
-    def command(self, *argv: str) -> list[str]:
-        """Wrap `argv` to run inside the host and be killed when the spawning thread exits."""
-        enter = ["nsenter", "-t", str(self.pid), *SPACES, "--"]
-        return [*enter, "setpriv", "--pdeathsig", "KILL", *argv]
+        Args:
+            argv: The command.
+            log: A file to append its output to. By default it shares that of the test.
+            environment: Additional environment variables.
+        """
+        with log.open("ab") if log else nullcontext() as output:
+            process = subprocess.Popen(
+                self.command(*argv),
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                env={**os.environ, **(environment or {})},
+            )
+        self._processes.append(process)
+        return process
 
     def ip(self, commands: str) -> None:
         """Run ip(8) commands, one per line."""
-        run(["nsenter", "-t", str(self.pid), "--net", "--", "ip", "-batch", "-"], commands)
+        self.configure("ip -batch -", commands)
+
+    def filter(self, ruleset: str = "") -> None:
+        """Replace the nft(8) ruleset atomically."""
+        self.configure("nft -f -", f"flush ruleset\n{ruleset}")
+
+    def filter_input(self, rule: str = "") -> None:
+        """Replace the ruleset by one rule for incoming packets."""
+        self.filter(_INPUT_FILTER % rule if rule else "")
+
+    def configure(self, command: str, text: str = "") -> str:
+        """Run a network tool such as tc(8), whatever the host has mounted over it."""
+        return run(["nsenter", "-t", str(self.pid), "--net", "--", *command.split()], text)
 
     def close(self) -> None:
-        """Stop the holder process. The namespaces disappear with their last process."""
+        """Kill the processes from `start`, and release the namespaces. Idempotent."""
+        for process in self._processes:
+            process.kill()
+        for process in self._processes:
+            process.wait(SECONDS_MAX)
         assert self._holder.stdin is not None
         assert self._holder.stdout is not None
         self._holder.stdin.close()
         self._holder.stdout.close()
-        self._holder.wait(60)
+        self._holder.wait(SECONDS_MAX)
+
+
+class PidNamespace(_Enterable):
+    """A process tree on a host, with its own pids and mounts.
+
+    The kernel kills the whole tree when its init process, `pid`, exits. That happens at the latest
+    when the creating thread does.
+    """
+
+    _spaces = (*_SPACES, "--pid")
+
+    def __init__(self, host: Namespace, setup: str, main: str, log: Path | None = None) -> None:
+        """Run the shell script `setup` to its end, and leave `main` running as the init process.
+
+        Both append their output to `log`. The input of `main` is `process.stdin`.
+        """
+        unshare = ("unshare", "--mount", "--pid", "--fork", "--kill-child")
+        argv = host.command(*unshare, "sh", "-c", _PID_NAMESPACE_SETUP % (setup, main))
+        with log.open("ab") if log else nullcontext() as output:
+            self.process = subprocess.Popen(
+                argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=output, bufsize=0
+            )
+        assert self.process.stdout is not None
+        if not (line := self.process.stdout.readline()):
+            self.process.communicate()
+            raise NetworkError(f"set-up failed:\n{setup}\n{log.read_text() if log else ''}")
+        self.pid = int(line)
+
+    def close(self) -> None:
+        """Kill all processes at once and wait until they are gone. Idempotent."""
+        with self.process, suppress(ProcessLookupError):
+            if self.process.poll() is None:
+                os.kill(self.pid, signal.SIGKILL)
 
 
 class Network:
@@ -142,13 +296,13 @@ class Network:
 
     def partition(self, *others: int) -> None:
         """Move these hosts to the second bridge, partitioning them from the rest."""
-        self._plug(1, others)
+        self._move(1, others)
 
     def heal(self) -> None:
         """Move all hosts back to the first bridge."""
-        self._plug(0, self.numbers)
+        self._move(0, self.numbers)
 
-    def _plug(self, side: int, hosts: Sequence[int]) -> None:
+    def _move(self, side: int, hosts: Sequence[int]) -> None:
         self._switch.ip("\n".join(f"link set port{n} master side{side}" for n in hosts))
 
     def lose(self, n: int, fraction: float) -> None:
@@ -158,30 +312,27 @@ class Network:
 
     def drop(self, n: int, rule: str = "") -> None:
         """Drop incoming packets on host `n` that match an nft rule, replacing any earlier rule."""
-        nft = ["nsenter", "-t", str(self.host(n).pid), "--net", "--", "nft"]
-        run([*nft, "flush", "ruleset"])
-        if rule:
-            run([*nft, "-f", "-"], _DROP_RULES % rule)
+        self.host(n).filter_input(f'iifname "eth0" {rule} drop' if rule else "")
+
+    def drop_on_switch(self, *matches: str) -> None:
+        """Make the switch drop the frames that match any of these nft expressions, and no other."""
+        self._switch.filter(_SWITCH_FILTER % "\n".join(f"{match} drop" for match in matches))
+
+    def plug(self, n: int) -> None:
+        """Bring up the switch port of host `n`."""
+        self._switch.ip(f"link set port{n} up")
+
+    def unplug(self, n: int) -> None:
+        """Take down the switch port of host `n`."""
+        self._switch.ip(f"link set port{n} down")
 
     def capture(self, file: Path) -> "subprocess.Popen[bytes]":
-        """Start tcpdump on the bridge. The caller must terminate it."""
-        argv = [
-            "tcpdump",
-            "-Z",
-            "root",
-            "-U",
-            "--immediate-mode",
-            "-i",
-            "side0",
-            "-w",
-            str(file),
-            "udp",
-        ]
-        quiet = subprocess.DEVNULL
-        return subprocess.Popen(self._switch.command(*argv), stdout=quiet, stderr=quiet)
+        """Start tcpdump on the bridge. The caller should terminate it, so that it flushes."""
+        tcpdump = ("tcpdump", "-Z", "root", "-U", "--immediate-mode", "-i", "side0")
+        return self._switch.start(*tcpdump, "-w", str(file), "udp", log=Path(os.devnull))
 
     def close(self) -> None:
-        """Remove all hosts, whose processes must have exited. Idempotent."""
+        """Remove all hosts, and kill the processes from their `start`. Idempotent."""
         for namespace in [*self._namespaces.values(), *filter(None, [vars(self).get("_switch")])]:
             namespace.close()
         self._namespaces.clear()

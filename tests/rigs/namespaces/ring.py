@@ -14,14 +14,17 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final, Self
 
-from tests.rigs.namespaces.conf import Section, corosync_conf
+from tests.rigs.namespaces.conf import CONF_PATH, Section, corosync_conf
 from tests.rigs.namespaces.cpg_client import CpgClient, Event, build
 from tests.rigs.namespaces.network import Network
+from tests.rigs.namespaces.waiting import SECONDS_MAX
 
-CONF_PATH: Final = "/etc/corosync/corosync.conf"
+BIN: Final = Path(sys.executable).parent
+"""The directory of Unisono's programs."""
+UNISONO: Final = str(BIN / "unisono")
 DAEMONS: Final[dict[str, tuple[str, ...]]] = {
     "c": ("corosync", "-f"),
-    "u": (str(Path(sys.executable).with_name("unisonod")), "-f", "-c", CONF_PATH),
+    "u": (str(BIN / "unisonod"), "-f", "-c", CONF_PATH),
 }
 DAEMONS["r"] = (*DAEMONS["u"], "--corosync")
 """Daemon kind `r`: unisonod as the replacement for Corosync, with its defaults."""
@@ -33,8 +36,6 @@ LONG_TIMEOUTS: Final = {"token": 30_000, "token_retransmits_before_loss_const": 
 Lost tokens are retransmitted as quickly as with `QUICK`, but removal takes 66 s, which exceeds
 `SECONDS_MAX`.
 """
-SECONDS_MAX: Final = 60.0
-"""Default timeout for events that take a few seconds on an idle machine."""
 LOG_LINES_SHOWN: Final = 25
 FORCED_KIND: Final = os.environ.get("UNISONO_LAB_ALL", "")
 """Set to `c` to run Corosync on every host, which validates the tests themselves."""
@@ -98,10 +99,6 @@ class RingLab:
         """Kill all processes that the lab started and remove the namespaces."""
         for client in self.clients.values():
             client.kill()
-        for daemon in self.daemons.values():
-            daemon.send_signal(signal.SIGKILL)
-        for daemon in self.daemons.values():
-            daemon.wait(SECONDS_MAX)
         if self._capture:
             self._capture.terminate()
             self._capture.wait(SECONDS_MAX)
@@ -116,12 +113,10 @@ class RingLab:
     def start(self, *nodes: int, client: bool = True) -> None:
         """Start the daemons on these hosts (default: all), and optionally a client on each."""
         for n in nodes or self.nodes:
-            argv = self.network.host(n).command(*self.wrapper, *DAEMONS[self.kinds[n]])
-            environment = os.environ | self.environment
-            with self.log(n).open("ab") as log:
-                self.daemons[n] = subprocess.Popen(
-                    argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/", env=environment
-                )
+            argv = (*self.wrapper, *DAEMONS[self.kinds[n]])
+            self.daemons[n] = self.network.host(n).start(
+                *argv, log=self.log(n), environment=self.environment
+            )
         if client:
             for n in nodes or self.nodes:
                 self.join(n)
@@ -152,15 +147,7 @@ class RingLab:
         self, n: int, *argv: str, timeout: float = SECONDS_MAX
     ) -> "subprocess.CompletedProcess[str]":
         """Run a command on host `n` and capture its output."""
-        return subprocess.run(
-            self.network.host(n).command(*argv),
-            check=False,
-            capture_output=True,
-            text=True,
-            timeout=timeout,
-            cwd="/",
-            env={**os.environ, "LC_ALL": "C"},
-        )
+        return self.network.host(n).run(*argv, timeout=timeout)
 
     def kill(self, n: int) -> None:
         """Kill the daemon on host `n` with SIGKILL and close its client."""
@@ -203,11 +190,20 @@ class RingLab:
                 raise LabError(
                     f"timed out after {timeout} s waiting for: {what}\n{self.describe()}"
                 )
-            ready, _, _ = select.select(list(self.clients.values()), [], [], min(left, 0.5))
-            for client in ready:
-                if not client.feed():
-                    raise LabError(f"client {client.node} exited: {what}\n{self.describe()}")
+            self.read_events(min(left, 0.5), what)
         return time.monotonic() - start
+
+    def read_events(self, timeout: float, what: str = "") -> None:
+        """Wait up to `timeout` seconds for client events and read them. No client may exit."""
+        for client in select.select(list(self.clients.values()), [], [], timeout)[0]:
+            if not client.feed():
+                raise LabError(f"client {client.node} exited: {what}\n{self.describe()}")
+
+    def read_events_for(self, seconds: float) -> None:
+        """Read client events for a fixed time, for tests that expect nothing to happen."""
+        end = time.monotonic() + seconds
+        while (left := end - time.monotonic()) > 0:
+            self.read_events(left)
 
     def _check_daemons(self, what: str) -> None:
         for n, daemon in self.daemons.items():

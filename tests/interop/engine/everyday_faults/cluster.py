@@ -18,13 +18,11 @@ from pathlib import Path
 from threading import Event, Thread
 from typing import Final, Self
 
-from tests.interop.engine.attacker import inside
 from tests.interop.engine.everyday_faults.schedule import Fault, Kind, Schedule
 from tests.interop.engine.everyday_faults.scoring import STALL_SECONDS, Change, Trace, View
-from tests.rigs.namespaces.conf import AUTHKEY, SECURE, corosync_conf
+from tests.rigs.namespaces.conf import AUTHKEY, CONF_PATH, SECURE, corosync_conf
 from tests.rigs.namespaces.cpg_client import BUILD, build
-from tests.rigs.namespaces.network import Network, run
-from tests.rigs.namespaces.ring import CONF_PATH
+from tests.rigs.namespaces.network import Network, inside, run
 
 BOOT_SECONDS_MAX: Final = 90
 POLL_SECONDS: Final = 0.1
@@ -349,10 +347,10 @@ class _BulkTraffic:
     def __init__(self, network: Network, source: int, fault: Fault) -> None:
         self._selector = selectors.DefaultSelector()
         self._is_closed = Event()
-        with inside(network.host(fault.nodes[0])):
+        with inside(network.host(fault.nodes[0]).pid):
             self._server = socket.create_server((network.addresses(fault.nodes[0])[0], 0))
         self._selector.register(self._server, selectors.EVENT_READ)
-        with inside(network.host(source)):
+        with inside(network.host(source).pid):
             senders = [socket.socket() for _ in range(BULK_STREAMS)]
         for sender in senders:
             algorithm = fault.congestion_control.encode()

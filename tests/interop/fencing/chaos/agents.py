@@ -1,7 +1,5 @@
 """Sends requests with our agent's code, in threads, or with Debian's fence_xvm."""
 
-import ctypes
-import os
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from enum import StrEnum
@@ -10,13 +8,12 @@ from typing import Final
 
 from tests.interop.fencing.chaos.steps import GUESTS, Request
 from tests.rigs.namespaces.machine import SECONDS_MAX
-from tests.rigs.namespaces.network import Namespace, Network
+from tests.rigs.namespaces.network import Namespace, Network, enter
 from unisono.fencing.agent.options import Options
 from unisono.fencing.agent.transports import send_request
 
 FENCE_XVM: Final = "/usr/sbin/fence_xvm"
 KEY_FILE: Final = "/run/fence_xvm.key"
-_CLONE_NEWNET: Final = 0x40000000
 
 
 class Answer(StrEnum):
@@ -39,7 +36,9 @@ class Agents:
         self._key = key
         self._xvm_machine = xvm_machine
         self._addresses = cycle(range(100, 250))
-        self._threads = ThreadPoolExecutor(len(GUESTS), initializer=_enter, initargs=(our_machine,))
+        self._threads = ThreadPoolExecutor(
+            len(GUESTS), initializer=enter, initargs=(our_machine.pid,)
+        )
         xvm_machine.path(KEY_FILE).write_bytes(key)
 
     def close(self) -> None:
@@ -76,12 +75,7 @@ class Agents:
         argv = [FENCE_XVM, "-k", KEY_FILE, "-t", str(seconds), "-o", request.operation]
         argv += ["-u"] * (request.target == request.uuid) + ["-n", request.target]
         try:
-            done = subprocess.run(
-                self._xvm_machine.command(*argv),
-                capture_output=True,
-                text=True,
-                timeout=min(2 * seconds, SECONDS_MAX),
-            )
+            done = self._xvm_machine.run(*argv, timeout=min(2 * seconds, SECONDS_MAX))
         except subprocess.TimeoutExpired:
             return Answer.ABANDONED
         return Answer.SILENT if "Timed out" in done.stdout else _answer(done.returncode)
@@ -89,10 +83,3 @@ class Agents:
 
 def _answer(result: int) -> Answer:
     return {0: Answer.DONE, 2: Answer.IS_OFF}.get(result, Answer.FAILED)
-
-
-def _enter(namespace: Namespace) -> None:
-    """Move the calling thread to a network namespace; os.setns needs Python 3.12."""
-    with open(f"/proc/{namespace.pid}/ns/net") as file:
-        if ctypes.CDLL(None, use_errno=True).setns(file.fileno(), _CLONE_NEWNET):
-            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))

@@ -15,7 +15,7 @@ from typing import Any, Final
 from tests.interop.fencing.chaos.evidence import FIRMWARE, MEMORY_MIB, Process, processes_on
 from tests.interop.fencing.chaos.steps import GuestAction
 from tests.interop.fencing.libvirt_host import URI
-from tests.rigs.namespaces.machine import SECONDS_MAX, CommandFailed, Machine, wait_until
+from tests.rigs.namespaces.machine import SECONDS_MAX, CommandFailed, Machine, eventually
 from tests.rigs.namespaces.network import Network
 
 QEMU: Final = "/usr/bin/qemu-system-x86_64"
@@ -55,7 +55,7 @@ class Manager:
             process = self._process(action.host, action.uuid)
             return process is None or bool(process.boot_id)
 
-        assert wait_until(has_booted), f"no boot ID in the guest's memory after {action}"
+        assert eventually(has_booted), f"no boot ID in the guest's memory after {action}"
 
 
 class LibvirtManager(Manager):
@@ -119,7 +119,7 @@ class LibvirtManager(Manager):
         host = self._hosts[action.host]
         if not host.is_responsive("libvirtd"):
             raise CommandFailed(f"libvirtd on {host.name} is not responsive")
-        host.run("virsh", "-c", URI, *arguments)
+        host.check("virsh", "-c", URI, *arguments)
 
 
 class QmpManager(Manager):
@@ -181,7 +181,7 @@ class QmpManager(Manager):
         with suppress(CommandFailed):
             self._await_memory(action.destination, action.uuid)
         time.sleep(TAKEOVER_SECONDS)
-        wait_until(lambda: self._status(action.host, action.uuid) != "finish-migrate")
+        eventually(lambda: self._status(action.host, action.uuid) != "finish-migrate")
         if self._status(action.host, action.uuid) == "postmigrate":
             has_arrived = self._process(action.destination, action.uuid) is not None
             (self.destroy if has_arrived else self.resume)(action)
@@ -202,19 +202,19 @@ class QmpManager(Manager):
                 return bool(self._status(number, action.uuid))
             return not host.is_alive(pid)
 
-        wait_until(is_ready)
+        eventually(is_ready)
 
     def _send_memory(self, action: GuestAction, uri: str) -> None:
         def status() -> str:
             return str(self._execute(action.host, action.uuid, "query-migrate").get("status"))
 
         self._execute(action.host, action.uuid, "migrate", {"uri": uri})
-        wait_until(lambda: status() in ("completed", "failed", "cancelled"))
+        eventually(lambda: status() in ("completed", "failed", "cancelled"))
         if status() != "completed":
             raise CommandFailed(f"migration {status()}")
 
     def _await_memory(self, host: int, uuid: str, seconds: float = SECONDS_MAX) -> bool:
-        return wait_until(lambda: self._status(host, uuid) != "inmigrate", seconds)
+        return eventually(lambda: self._status(host, uuid) != "inmigrate", seconds)
 
     def _status(self, host: int, uuid: str) -> str:
         return str(self._execute(host, uuid, "query-status")["status"])

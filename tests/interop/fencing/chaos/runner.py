@@ -43,7 +43,7 @@ from tests.interop.fencing.chaos.steps import (
     decode_step,
     encode_step,
 )
-from tests.rigs.namespaces.machine import CommandFailed, wait_until
+from tests.rigs.namespaces.machine import CommandFailed, eventually
 
 PATIENT_SECONDS: Final = 30
 """The agent's timeout for a request that must succeed, which is also its default."""
@@ -321,9 +321,9 @@ class Runner:
             if not any(self._is_safe_to_start(uuid, n) for n in autostart.owed):
                 continue
             self._count(Case.AUTOSTART_OWED)
-            if not wait_until(lambda u=uuid: site.evidence().of(u).processes, GRACE_SECONDS, 0.2):
+            if not eventually(lambda u=uuid: site.evidence().of(u).processes, GRACE_SECONDS, 0.2):
                 self._violate(Violation(LEFT_OFF, "autostart"), self._describe_guest(uuid))
-            wait_until(lambda u=uuid: all(p.boot_id for p in site.evidence().of(u).processes))
+            eventually(lambda u=uuid: all(p.boot_id for p in site.evidence().of(u).processes))
             autostart.waive()
             self._update_histories(set())
 
@@ -480,7 +480,7 @@ class Runner:
         assert request.migration is not None
         destination = self._site.hosts[request.migration.destination]
         if request.delay_seconds >= 0:
-            wait_until(
+            eventually(
                 lambda: (
                     has_ended() or any(p.uuid == request.uuid for p in processes_on(destination))
                 )
@@ -490,7 +490,7 @@ class Runner:
     def _await_new_boot_id(self, before: Evidence, uuid: str) -> None:
         """Give the firmware time to run after a reset."""
         old = {process.boot_id for process in before.processes}
-        wait_until(
+        eventually(
             lambda: all(p.boot_id not in old for p in self._site.evidence().of(uuid).processes),
             RESET_SECONDS_MAX,
         )

@@ -20,7 +20,7 @@ from tests.interop.fencing.chaos.layouts import Layout, Mode
 from tests.interop.fencing.chaos.managers import LibvirtManager, QmpManager
 from tests.interop.fencing.chaos.steps import GuestAction, HostAction
 from tests.interop.fencing.libvirt_host import URI
-from tests.rigs.namespaces.machine import SECONDS_MAX, CommandFailed, Machine, wait_until
+from tests.rigs.namespaces.machine import SECONDS_MAX, CommandFailed, Machine, eventually
 from tests.rigs.namespaces.network import Network
 
 AGENT_MACHINES: Final = (4, 5)
@@ -215,7 +215,7 @@ class Site:
             self._fenced = {n: x for n, x in self._fenced.items() if self._verbs[n] not in ended}
         host.start(action.argument)
         if action.argument == "libvirtd":  # it serves clients once autostart has finished
-            assert wait_until(lambda: _succeeds(host, "virsh", "-c", URI, "list"))
+            assert eventually(lambda: _succeeds(host, "virsh", "-c", URI, "list"))
 
     def stop(self, action: HostAction) -> None:
         self.hosts[action.host].stop(action.argument, signal.SIGTERM)
@@ -224,7 +224,7 @@ class Site:
         """Stop the ring as `pcs cluster stop` does, which leaves the fencing daemon running."""
         host = self.hosts[action.host]
         if host.is_responsive(RING) and _succeeds(host, "corosync-cfgtool", "-H", "--force"):
-            assert wait_until(lambda: not host.is_running(RING))
+            assert eventually(lambda: not host.is_running(RING))
         host.stop(RING, signal.SIGTERM)
 
     def kill(self, action: HostAction) -> None:
@@ -248,7 +248,7 @@ class Site:
             self._resigned.pop(action.host, None)
             self._network.switch.ip(f"link set port{action.host} up")
             host.power_on()
-            host.run("hostname", host.name + action.argument)
+            host.check("hostname", host.name + action.argument)
             (self.qualified.add if action.argument else self.qualified.discard)(action.host)
             if self.layout.has_device:
                 host.spawn("corosync-qdevice", installation.QDEVICE)
@@ -266,7 +266,7 @@ class Site:
         self.bare.discard(action.host)
 
     def install_hook(self, action: HostAction) -> None:
-        self.hosts[action.host].run(self._unisono, "fence", "hook", "install")
+        self.hosts[action.host].check(self._unisono, "fence", "hook", "install")
         self._unhooked.discard(action.host)
 
     def fence(self, action: HostAction) -> None:
@@ -302,7 +302,7 @@ class Site:
         while not _succeeds(survivor, *argv):
             time.sleep(1)
             if not self.is_recovering:
-                survivor.run(*argv)
+                survivor.check(*argv)
                 break
         self._fenced[action.host] = self.conditions().contacts(survivor.number) | {survivor.number}
         self._verbs[action.host] = action.verb
@@ -340,7 +340,7 @@ class Site:
             self._groups = tuple(side & healthy for side in sides or () if side & healthy)
             return sides is not None
 
-        if not wait_until(has_converged, interval=0.5):
+        if not eventually(has_converged, interval=0.5):
             raise CommandFailed("the rings do not converge, or a fencing daemon does not listen")
         self.history.note_members(n for group in self._groups if len(group) > 1 for n in group)
         self._changed_at = time.monotonic()
@@ -351,7 +351,7 @@ class Site:
         """Wait until every host serves requests again."""
         self.detect(action)
         for n in self.hosts:
-            if self.missing_daemons(n) or not wait_until(
+            if self.missing_daemons(n) or not eventually(
                 lambda n=n: self._is_serving(n), interval=0.3
             ):
                 raise CommandFailed(f"host{n} does not serve requests after all faults have ended")
@@ -362,13 +362,13 @@ class Site:
 
 def _succeeds(host: Machine, *argv: str) -> bool:
     with suppress(CommandFailed):
-        host.run(*argv)
+        host.check(*argv)
         return True
     return False
 
 
 def _ring_state(host: Machine) -> tuple[Hosts, bool]:
     """Return the members of a host's ring, and whether it has quorum."""
-    output = host.run("sh", "-c", "timeout 10 corosync-quorumtool -s || true")
+    output = host.check("sh", "-c", "timeout 10 corosync-quorumtool -s || true")
     members = frozenset(map(int, re.findall(r" host(\d)", output)))
     return members, bool(re.search(r"Quorate: +Yes", output))

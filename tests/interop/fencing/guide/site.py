@@ -17,9 +17,10 @@ from tests.interop.fencing.chaos.managers import DOMAIN, QEMU
 from tests.interop.fencing.guide.page import PLACES, REWRITES, Block, Command
 from tests.interop.fencing.libvirt_host import CONFIGURATION, USERS
 from tests.interop.fencing.test_fencing_how_to import matches_documented
-from tests.interop.fencing.two_hypervisors import BIN, BMC, BMC_COMMANDS, shell, write
+from tests.interop.fencing.two_hypervisors import BMC, BMC_COMMANDS, shell
 from tests.rigs.namespaces.machine import Machine
 from tests.rigs.namespaces.network import Network, run
+from tests.rigs.namespaces.ring import BIN
 
 ROOT: Final = Path(__file__).parents[4]
 ADDRESSES: Final = {"kvm1": 1, "kvm2": 2, "web1": 11, "web2": 12, "bmcs": 100}
@@ -125,7 +126,7 @@ class Site:
             name=name, byte=ADDRESSES[name], logs=logs, identity=uuid4().hex,
             python=sys.executable, systemctl=Path(__file__).with_name("systemctl.py"),
         )  # fmt: skip
-        run(namespace.command("sh", "-c", script))
+        namespace.check("sh", "-c", script)
         machine.disk("/etc/hosts").write_text(_NAMES)
         self.boot(name)
         if name in PLACES["hosts"]:
@@ -134,31 +135,31 @@ class Site:
     def _install_libvirt(self, host: Machine) -> None:
         for file, text in CONFIGURATION.items():
             identity = f'host_uuid = "{uuid4()}"\n' if file == "libvirtd.conf" else ""
-            write(host, f"/etc/libvirt/{file}", text + identity)
+            host.write(f"/etc/libvirt/{file}", text + identity)
         for file, line in USERS.items():
-            write(host, f"/etc/{file}", Path("/etc", file).read_text() + line)
+            host.write(f"/etc/{file}", Path("/etc", file).read_text() + line)
         for unit, text in _LIBVIRT_UNITS.items():
-            write(host, f"/usr/lib/systemd/system/{unit}.service", text)
+            host.write(f"/usr/lib/systemd/system/{unit}.service", text)
         shell(host, "systemctl enable --now libvirtd libvirt-guests")
 
     def boot(self, name: str) -> None:
         machine = self.machines[name]
-        self._network.switch.ip(f"link set port{machine.number} up")
+        self._network.plug(machine.number)
         machine.power_on()
         self.shell(name, "chmod 1777 /dev/shm; mkdir /run/lock; systemctl boot")
 
     def cut_power(self, *names: str) -> None:
         for name in names:
             # The network namespace outlives the processes, and would go on answering.
-            self._network.switch.ip(f"link set port{self.machines[name].number} down")
+            self._network.unplug(self.machines[name].number)
         for name in names:
             self.machines[name].power_off()
 
     def start_bmc(self, name: str) -> None:
         n, bmcs = ADDRESSES[name], self.machines["bmcs"]
-        write(bmcs, "/run/chassis", _CHASSIS)
-        write(bmcs, "/run/commands", BMC_COMMANDS)
-        write(bmcs, f"/run/bmc{n}", BMC.format(n).replace("10.77.0.", "192.0.2."))
+        bmcs.write("/run/chassis", _CHASSIS)
+        bmcs.write("/run/commands", BMC_COMMANDS)
+        bmcs.write(f"/run/bmc{n}", BMC.format(n).replace("10.77.0.", "192.0.2."))
         shell(bmcs, f"echo 1 >/run/power{n}; touch /run/switched")
         self.connect_bmc(name)
         argv = ("ipmi_sim", "-n", "-c", f"/run/bmc{n}", "-f", "/run/commands", "-s", "/run")

@@ -17,7 +17,7 @@ from tests.interop.fencing import libvirt_host
 from tests.interop.fencing.guide.page import PAGE, PLACES, Block, read_sections
 from tests.interop.fencing.guide.site import Site
 from tests.interop.fencing.two_hypervisors import succeeds
-from tests.rigs.namespaces.machine import wait_until
+from tests.rigs.namespaces.machine import eventually
 
 TOOLS: Final = (*libvirt_host.TOOLS, "pacemakerd", "pcsd", "fence_xvm", "ipmitool", "ipmi_sim")
 HOSTS: Final = PLACES["hosts"]
@@ -33,7 +33,7 @@ SUCCESS, OFF = 0, 2
 
 
 def wait_for(condition: Callable[[], object], description: str) -> None:
-    assert wait_until(condition, SECONDS_MAX, interval=0.5), description
+    assert eventually(condition, SECONDS_MAX, interval=0.5), description
 
 
 def request(site: Site, action: str, vm: str, seconds: int = 60) -> int:
