@@ -1,6 +1,5 @@
 """Fixtures for tests that run real daemons in network namespaces."""
 
-import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -8,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from tests.interop.requirements import skip_without
 from tests.rigs.namespaces.conf import Section
 from tests.rigs.namespaces.ring import MakeLab, RingLab
 
@@ -23,9 +23,9 @@ def make_lab(request: pytest.FixtureRequest) -> Iterator[MakeLab]:
 
     CI may share its machine, so only `slow` tests keep the lab's short token timeout.
     """
-    missing = [tool for tool in TOOLS if not shutil.which(tool)]
-    if missing or not CPG_HEADER.exists():
-        pytest.skip(f"not installed: {missing or 'libcpg-dev'} (run `make daemons` as root)")
+    skip_without(*TOOLS)
+    if not CPG_HEADER.exists():
+        pytest.skip("not installed: libcpg-dev (run `make setup` as root)")
     defaults = {} if request.node.get_closest_marker("slow") else BUSY_MACHINE
 
     def make(*args: Any, totem: Section | None = None, **keywords: Any) -> RingLab:

@@ -60,11 +60,8 @@ class Hosts:
 
     def start(self, name: str, n: int, *argv: str) -> None:
         assert name not in self._processes, f"{name} is running"
-        command = self.lab.network.host(n).command(*argv)
-        with (self._directory / f"{name}.log").open("ab") as log:
-            self._processes[name] = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/"
-            )
+        log = self._directory / f"{name}.log"
+        self._processes[name] = self.lab.network.host(n).start(*argv, log=log)
 
     def start_client(
         self, n: int, release: Release, *arguments: str, progress: tuple[str, ...]

@@ -9,6 +9,8 @@ from typing import Any
 
 import pytest
 
+from tests.rigs.namespaces.cpg_client import build
+
 pytestmark = [pytest.mark.interop, pytest.mark.root]
 ROOT = Path(__file__).parents[3]
 SECONDS_MAX = 200.0
@@ -23,10 +25,8 @@ def probe(tmp_path_factory: pytest.TempPathFactory) -> str:
     for path in (directory, *directory.parents):
         if path.name.startswith(("probe", "pytest-")):
             path.chmod(0o755)
-    source = Path(__file__).with_name("cpg_probe.c")
-    target = str(directory / "cpg_probe")
-    subprocess.run(["gcc", "-O2", "-Wall", "-o", target, str(source), "-lcpg"], check=True)
-    return target
+    # Other users run the program too, and the checkout may be in a private directory.
+    return shutil.copy(build(Path(__file__).with_name("cpg_probe.c")), f"{directory}/cpg_probe")
 
 
 def in_namespace(*arguments: str) -> dict[str, Any]:

@@ -1,20 +1,19 @@
 """Tests for the AIS services on Corosync, Unisono and mixed rings."""
 
 import os
+import re
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.rigs.namespaces.conf import CONF_PATH
-from tests.rigs.namespaces.ring import MakeLab
+from tests.rigs.namespaces.ring import BIN, MakeLab
+from tests.rigs.namespaces.waiting import SECONDS_MAX, wait_for_log
 
-PROGRAM = str(Path(sys.executable).with_name("unisono-aisd"))
+PROGRAM = str(BIN / "unisono-aisd")
 CONFIGURATION = "ais {{\n    key_file: /run/ais.key\n    allow_insecure_ring: {}\n}}\n"
-SECONDS_MAX = 60
 AISD_UID = 990
 """An unprivileged UID that the ring daemon is configured to accept."""
 PREAMBLE = """
@@ -46,9 +45,7 @@ class AisLab:
         self.daemons: dict[int, subprocess.Popen[bytes]] = {}
         key = os.urandom(256)
         for n in self.lab.nodes:
-            file = self.lab.network.host(n).path("/run/ais.key")
-            file.write_bytes(key)
-            file.chmod(0o400)
+            file = self.lab.network.host(n).write("/run/ais.key", key, 0o400)
             os.chown(file, AISD_UID, AISD_UID)
             configuration = self.lab.network.host(n).path(CONF_PATH)
             grant = f"uidgid {{\n  uid: {AISD_UID}\n}}\n"
@@ -63,46 +60,22 @@ class AisLab:
             os.chown(host.path("/run/ais"), AISD_UID, AISD_UID)
             argv = ["setpriv", f"--reuid={AISD_UID}", f"--regid={AISD_UID}", "--clear-groups"]
             argv += [PROGRAM, "-f", "-c", "/run/aisd.conf", "--instance", "/run/ais"]
-            with self.log(n).open("ab") as log:
-                self.daemons[n] = subprocess.Popen(host.command(*argv), stdout=log, stderr=log)
+            self.daemons[n] = host.start(*argv, log=self.log(n))
 
     def log(self, n: int) -> Path:
         return self.lab.network.host(n).path("/run/aisd.log")
 
     def wait_for(self, n: int, expected: str) -> None:
-        end = time.monotonic() + SECONDS_MAX
-        while expected not in (text := self.log(n).read_text()):
-            assert time.monotonic() < end, text
-            time.sleep(0.05)
+        wait_for_log(self.daemons[n], self.log(n), re.escape(expected))
 
     def program(self, n: int, text: str) -> "subprocess.Popen[str]":
         argv = self.lab.network.host(n).command(sys.executable, "-c", PREAMBLE + text)
         return subprocess.Popen(argv, stdout=subprocess.PIPE, text=True)
 
-    def close(self) -> None:
-        for daemon in self.daemons.values():
-            daemon.kill()
-            daemon.wait()
-
-
-@pytest.fixture
-def make_ais_lab(make_lab: MakeLab) -> Iterator[Callable[[str], AisLab]]:
-    labs: list[AisLab] = []
-
-    def build(kinds: str) -> AisLab:
-        labs.append(AisLab(make_lab, kinds))
-        return labs[-1]
-
-    yield build
-    for lab in labs:
-        lab.close()
-
 
 @pytest.mark.parametrize("kinds", [pytest.param("ccc", marks=pytest.mark.slow), "ucu"])
-def test_partitioned_lock_holder_loses_lock_to_majority(
-    make_ais_lab: Callable[[str], AisLab], kinds: str
-) -> None:
-    lab = make_ais_lab(kinds)
+def test_partitioned_lock_holder_loses_lock_to_majority(make_lab: MakeLab, kinds: str) -> None:
+    lab = AisLab(make_lab, kinds)
     lab.start()
     for n in lab.daemons:
         lab.wait_for(n, "Serving client requests")
@@ -125,10 +98,8 @@ def test_partitioned_lock_holder_loses_lock_to_majority(
 
 
 @pytest.mark.parametrize("kinds", ["cc", "uu"])
-def test_aisd_refuses_unauthenticated_ring(
-    make_ais_lab: Callable[[str], AisLab], kinds: str
-) -> None:
-    lab = make_ais_lab(kinds)
+def test_aisd_refuses_unauthenticated_ring(make_lab: MakeLab, kinds: str) -> None:
+    lab = AisLab(make_lab, kinds)
     lab.start(insecure="no")
     assert {daemon.wait(SECONDS_MAX) for daemon in lab.daemons.values()} == {1}
     assert "the ring has no authentication" in lab.log(1).read_text()

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.blackbox.test_crash_dumper import DyingDaemon, wait_for_exit
+from tests.rigs.namespaces.cpg_client import build
 from unisono.cli.blackbox import run
 
 SOURCE = Path(__file__).parents[2] / "vectors" / "blackbox" / "entries.c"
@@ -41,8 +42,7 @@ def unisono_blackbox(arguments: list[str | Path], capsys: pytest.CaptureFixture[
 def test_bb15_libqb_dump_prints_same_as_qb_blackbox(
     tmp_path: Path, rounds: int, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    program, dump = tmp_path / "entries", tmp_path / "dump"
-    subprocess.run(["gcc", SOURCE, "-o", program, "-lqb"], check=True)
+    program, dump = build(SOURCE, "-lqb"), tmp_path / "dump"
     process = subprocess.Popen([program, dump, "4000", str(rounds)], stdout=subprocess.DEVNULL)
     assert process.wait(30) == 0
     for leftover in Path("/dev/shm").glob(f"qb-entries-{process.pid}-blackbox-*"):

@@ -7,15 +7,14 @@ reachable when the nodes are partitioned from each other.
 import re
 import signal
 import subprocess
-import time
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from tests.rigs.namespaces.conf import AUTHKEY, CONF_PATH, SECURE
-from tests.rigs.namespaces.network import run
+from tests.rigs.namespaces.conf import CONF_PATH, SECURE
 from tests.rigs.namespaces.ring import RingLab
-from tests.rigs.namespaces.waiting import SECONDS_MAX
+from tests.rigs.namespaces.secure import install_key
+from tests.rigs.namespaces.waiting import SECONDS_MAX, wait_until
 
 PROGRAMS: Final = ("corosync-qdevice", "corosync-qnetd", "corosync-qdevice-net-certutil")
 TIMEOUT_MS: Final = 2000
@@ -73,19 +72,10 @@ class DeviceLab(RingLab):
         self._has_tls = tls
         super().__init__(kinds, quorum=device, extra_hosts=1, totem=SECURE if secure else None)
         for n in self.nodes:
-            host = self.network.host(n)
-            host.path(HEALTHY).touch()
-            key = host.path("/etc/corosync/authkey")
-            key.touch(0o400)
-            key.write_bytes(AUTHKEY)
+            self.network.host(n).path(HEALTHY).touch()
+            install_key(self, n)
         if tls:
             self._set_up_tls()
-
-    def close(self) -> None:
-        """Kill the quorum device processes and tear down the lab."""
-        for n in list(self.programs):
-            self.stop_program(n)
-        super().close()
 
     def start_daemons(self) -> None:
         """Start the daemons one at a time, waiting for each one's vote to be counted."""
@@ -104,10 +94,7 @@ class DeviceLab(RingLab):
                 argv = ["corosync-qnetd", "-f", "-s", tls]
             host = self.network.host(n)
             host.path(f"/run/{argv[0]}").mkdir(exist_ok=True)
-            with host.path("/run/device.log").open("ab") as log:
-                self.programs[n] = subprocess.Popen(
-                    host.command(*argv), stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/"
-                )
+            self.programs[n] = host.start(*argv, log=host.path("/run/device.log"))
 
     def stop_program(self, n: int, signum: signal.Signals = signal.SIGKILL) -> int:
         """Signal the quorum device process on host `n` and return its exit status."""
@@ -126,25 +113,25 @@ class DeviceLab(RingLab):
         net, name = "corosync-qdevice-net-certutil", "unison"
         arbiter = self.network.host(self.arbiter_host)
         arbiter.path("/etc/corosync/qnetd").mkdir()
-        run(arbiter.command("corosync-qnetd-certutil", "-i"))
+        arbiter.check("corosync-qnetd-certutil", "-i")
         authority = arbiter.path("/etc/corosync/qnetd/nssdb/qnetd-cacert.crt").read_bytes()
         hosts = [self.network.host(n) for n in self.nodes]
         for host in hosts:
             host.path("/run/ca.crt").write_bytes(authority)
-            run(host.command(net, "-i", "-c", "/run/ca.crt"))
+            host.check(net, "-i", "-c", "/run/ca.crt")
         first, *others = hosts
         nssdb = "/etc/corosync/qdevice/net/nssdb"
-        run(first.command(net, "-r", "-n", name))
+        first.check(net, "-r", "-n", name)
         request = first.path(f"{nssdb}/qdevice-net-node.crq").read_bytes()
         arbiter.path("/run/node.crq").write_bytes(request)
-        run(arbiter.command("corosync-qnetd-certutil", "-s", "-c", "/run/node.crq", "-n", name))
+        arbiter.check("corosync-qnetd-certutil", "-s", "-c", "/run/node.crq", "-n", name)
         signed = arbiter.path(f"/etc/corosync/qnetd/nssdb/cluster-{name}.crt").read_bytes()
         first.path("/run/cluster.crt").write_bytes(signed)
-        run(first.command(net, "-M", "-c", "/run/cluster.crt"))
+        first.check(net, "-M", "-c", "/run/cluster.crt")
         pair = first.path(f"{nssdb}/qdevice-net-node.p12").read_bytes()
         for host in others:
             host.path("/run/node.p12").write_bytes(pair)
-            run(host.command(net, "-m", "-c", "/run/node.p12"))
+            host.check(net, "-m", "-c", "/run/node.p12")
 
     # -- Fault injection ---------------------------------------------------------------------------
 
@@ -184,23 +171,27 @@ class DeviceLab(RingLab):
 
     def wait_votes(self, count: int, nodes: Iterable[int]) -> None:
         """Wait until quorumtool reports `count` total votes on each of the nodes."""
-        end = time.monotonic() + SECONDS_MAX
-        while any(self.summary(n).split()[-1] != str(count) for n in nodes):
-            assert time.monotonic() < end, f"timed out waiting for {count} votes\n{self.describe()}"
-            time.sleep(0.1)
+        wait_until(
+            f"{count} votes",
+            lambda: all(self.summary(n).split()[-1] == str(count) for n in nodes),
+            self.describe,
+        )
 
     def wait_summary(
         self, what: str, expected: dict[int, str], timeout: float = SECONDS_MAX
     ) -> None:
         """Wait until each host's `summary` has the expected value."""
-        end = time.monotonic() + timeout
-        while (seen := {n: self.summary(n) for n in expected}) != expected:
-            if time.monotonic() > end:
-                texts = "\n".join(self.quorumtool(n)[1] + self.device_log(n) for n in expected)
-                raise AssertionError(
-                    f"{what}: got {seen}, expected {expected}\n{texts}\n{self.describe()}"
-                )
-            time.sleep(0.1)
+
+        def describe() -> str:
+            texts = (self.quorumtool(n)[1] + self.device_log(n) for n in expected)
+            return "\n".join([*texts, self.describe()])
+
+        wait_until(
+            f"{what}: {expected}",
+            lambda: {n: self.summary(n) for n in expected} == expected,
+            describe,
+            timeout,
+        )
 
     def summary(self, n: int) -> str:
         """Return the quorum state of host `n`. For example, `yes 3` is quorate with 3 votes."""

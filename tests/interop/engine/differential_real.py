@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any, Final
 
 from tests.interop.engine.differential_driver import Burst, Event, Mark, Message, Ring, View
-from tests.rigs.namespaces import network
 from tests.rigs.namespaces.cpg_client import CpgClient
 from tests.rigs.namespaces.ring import LabError, RingLab
 
@@ -17,14 +16,6 @@ CLIENT: Final = str(Path(__file__).with_name("differential_client.py"))
 WAIT_SECONDS_MAX: Final = 60
 SMALL_BYTES_MAX: Final = 700
 """UDP length above which `drop_multicasts` drops packets. Tokens are smaller."""
-_DROP_MULTICASTS: Final = f"""
-table inet lab {{
-  chain input {{
-    type filter hook input priority 0;
-    iifname "eth0" meta l4proto udp udp length > {SMALL_BYTES_MAX} drop
-  }}
-}}
-"""
 
 
 class RealDriver:
@@ -121,15 +112,12 @@ class RealDriver:
 
     def drop_multicasts(self, node: int) -> None:
         self._filtered_nodes.append(node)
-        network.run([*self._nft(node), "-f", "-"], _DROP_MULTICASTS)
+        self.lab.network.drop(node, f"meta l4proto udp udp length > {SMALL_BYTES_MAX}")
 
     def restore_multicasts(self) -> None:
         for node in self._filtered_nodes:
-            network.run([*self._nft(node), "flush", "ruleset"])
+            self.lab.network.drop(node)
         self._filtered_nodes.clear()
-
-    def _nft(self, node: int) -> list[str]:
-        return ["nsenter", "-t", str(self.lab.network.host(node).pid), "--net", "--", "nft"]
 
     # -- Waiting -----------------------------------------------------------------------------------
 

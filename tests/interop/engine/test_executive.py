@@ -3,7 +3,6 @@
 import json
 import subprocess
 import time
-from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -11,6 +10,7 @@ import pytest
 from tests.interop.engine.monitors import monitoring, read_until
 from tests.rigs.namespaces.cpg_client import build
 from tests.rigs.namespaces.ring import MakeLab, RingLab
+from tests.rigs.namespaces.waiting import wait_until
 
 BOTH_DAEMONS = pytest.mark.parametrize("kind", ["c", "u"])
 PROBE = Path(__file__).parents[2] / "engine" / "ipc" / "cpg_probe.c"
@@ -130,10 +130,8 @@ def test_zero_copy_messages_are_delivered_without_leaking_files(
     for size in (64, 100_000):
         done = lab.run(1, str(build(PROBE)), "50", str(size), "buffer")
         assert (done.returncode, done.stderr) == (0, ""), done.stdout
-    deadline = time.monotonic() + SECONDS_MAX
-    while found := list(Path(lab.network.host(1).path("/dev/shm")).glob("corosync_zerocopy*")):
-        assert time.monotonic() < deadline, found
-        time.sleep(0.01)
+    memory = lab.network.host(1).path("/dev/shm")
+    wait_until("the buffers are removed", lambda: not any(memory.glob("corosync_zerocopy*")))
 
 
 @BOTH_DAEMONS
@@ -142,20 +140,11 @@ def test_blocked_tools_fail_when_daemon_dies(make_lab: MakeLab, kind: str) -> No
     lab.form()
     lab.clients.pop(1).close()
     lab.freeze(1)
-    silent = subprocess.DEVNULL
-    with ExitStack() as stack:
-        tools = [
-            stack.enter_context(
-                subprocess.Popen(
-                    lab.network.host(1).command(*command), stdout=silent, stderr=silent, cwd="/"
-                )
-            )
-            for command in COMMANDS
-        ]
-        time.sleep(0.5)  # usually enough for the tools to block; the test passes either way
-        assert [tool.poll() for tool in tools] == [None] * len(tools)
-        lab.kill(1)
-        assert all(tool.wait(SECONDS_MAX) for tool in tools)
+    tools = [lab.network.host(1).start(*command) for command in COMMANDS]
+    time.sleep(0.5)  # usually enough for the tools to block; the test passes either way
+    assert [tool.poll() for tool in tools] == [None] * len(tools)
+    lab.kill(1)
+    assert all(tool.wait(SECONDS_MAX) for tool in tools)
 
 
 @BOTH_DAEMONS

@@ -7,6 +7,7 @@ import pytest
 from tests.rigs.namespaces.conf import CONF_PATH
 from tests.rigs.namespaces.network import Network
 from tests.rigs.namespaces.ring import MakeLab, RingLab
+from tests.rigs.namespaces.secure import install_key
 
 CFGTOOL = "/usr/sbin/corosync-cfgtool"
 PACKETS = 100
@@ -56,9 +57,7 @@ def test_ring_forms_on_link_local_addresses_without_zone(make_lab: MakeLab, tran
 
     edit_configurations(lab, change)
     for n in lab.nodes:
-        key = lab.network.host(n).path("/etc/corosync/authkey")
-        key.write_bytes(bytes(range(200)))
-        key.chmod(0o400)
+        install_key(lab, n, bytes(range(200)))
     lab.start()
     lab.wait_views()
 

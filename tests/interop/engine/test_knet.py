@@ -10,7 +10,7 @@ from typing import Any, Final
 import pytest
 
 from tests.interop.engine.rings import CONTROL, assert_load_ordered, assert_same
-from tests.interop.engine.two_links import CUT, add_second_link, filter_packets, with_second_link
+from tests.interop.engine.two_links import CUT, add_second_link, with_second_link
 from tests.rigs.namespaces.conf import CONF_PATH
 from tests.rigs.namespaces.ring import UNISONO, MakeLab, RingLab
 from tests.rigs.namespaces.secure import OTHER_AUTHKEY, install_key, ring_counts
@@ -188,10 +188,10 @@ def test_link_and_key_changes_under_load_keep_ring_stable(make_lab: MakeLab, kin
 
     edit_and_reload(lab, lambda text: with_second_link(lab, text), 1)
     wait_connected(lab, 1)
-    filter_packets(lab, 2, CUT)
+    lab.network.host(2).filter(CUT)
     lab.wait("link 0 is down", lambda: (1, 0) not in connected(lab, 2))
     delivered = count_delivered(lab, "over link 1")
-    filter_packets(lab, 2, "")
+    lab.network.host(2).filter()
     wait_connected(lab, 0)
 
     for n in lab.nodes:

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 import pytest
 
 from tests.interop.engine.monitors import monitoring, read_until
-from tests.interop.engine.two_links import CUT, filter_packets, form_with_all_links
+from tests.interop.engine.two_links import CUT, form_with_all_links
 from tests.rigs.namespaces.conf import CONF_PATH
 from tests.rigs.namespaces.ring import UNISONO, MakeLab, RingLab
 from tests.rigs.namespaces.secure import status
@@ -69,10 +69,10 @@ def test_readers_agree_about_cuts_and_a_stopped_peer(make_lab: MakeLab, transpor
     lab = form_with_all_links(make_lab, "uu", transport)
     wait_links(lab, [True, True])
     with notifications(lab) as expect:
-        filter_packets(lab, 2, CUT)
+        lab.network.host(2).filter(CUT)
         wait_links(lab, [False, True])
         expect("link 0 to node 2 is now disconnected")
-        filter_packets(lab, 2, "")
+        lab.network.host(2).filter()
         wait_links(lab, [True, True])
         expect("link 0 to node 2 is now operational")
         lab.network.drop(2, "meta nfproto ipv6 meta l4proto udp")  # node 1 still receives

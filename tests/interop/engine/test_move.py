@@ -3,9 +3,7 @@
 import json
 import os
 import re
-import shutil
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
@@ -15,12 +13,13 @@ from typing import Final
 import pytest
 
 from tests.interop.fencing.pacemaker_guests import WRITER
+from tests.interop.requirements import skip_without
 from tests.rigs.namespaces.network import Network
+from tests.rigs.namespaces.ring import BIN
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 PAGE: Final = Path(__file__).parents[3] / "docs" / "how-to" / "move-from-corosync.md"
-BIN: Final = Path(sys.executable).parent
 TOOLS: Final = ("corosync", "pacemakerd", "crm_mon", "crm_attribute", "cibadmin", "unshare")
 NODES: Final = (1, 2, 3)
 BLOCK: Final = re.compile(r"((?:[^\n]+\n)+)\n```console\n(.*?)```", re.DOTALL)
@@ -209,8 +208,7 @@ class PacemakerHosts:
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[PacemakerHosts]:
-    if missing := [tool for tool in TOOLS if not shutil.which(tool)]:
-        pytest.skip(f"not installed: {missing} (run `make daemons` as root)")
+    skip_without(*TOOLS)
     with closing(PacemakerHosts(tmp_path)) as cluster:
         cluster.start()
         cluster.wait_online()

@@ -2,18 +2,15 @@
 
 import re
 import signal
-import sys
-from pathlib import Path
 
 import pytest
 
 from tests.interop.engine.monitors import monitoring, read_until
 from tests.interop.engine.two_links import form_with_all_links
-from tests.rigs.namespaces.ring import MakeLab, RingLab
+from tests.rigs.namespaces.ring import UNISONO, MakeLab, RingLab
 
 BOTH_DAEMONS = pytest.mark.parametrize("kind", ["c", "u"])
 EVERY_TRANSPORT = [("uu", transport) for transport in ("ust", "knet", "udp", "udpu")]
-UNISONO = str(Path(sys.executable).with_name("unisono"))
 SECONDS_MAX = 60
 DATE_LINE = re.compile(r"^Date: .*", re.MULTILINE)
 COMMANDS = """

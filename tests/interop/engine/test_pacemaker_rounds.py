@@ -1,12 +1,13 @@
 """Tests repeated Pacemaker failover over knet."""
 
-import shutil
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
 import pytest
+
+from tests.interop.requirements import skip_without
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_800)]
 
@@ -21,8 +22,7 @@ def test_resource_fails_over_ten_times(
     kinds: str, tmp_path: Path, record_property: Callable[[str, object], None]
 ) -> None:
     """Use the corosync.conf that pcs generates. In `kinds`, u is unisonod and c is corosync."""
-    if not shutil.which("pcs"):
-        pytest.skip("not installed: pacemaker pacemaker-cli-utils pcs")
+    skip_without("pcs")
     file = tmp_path / "corosync.conf"
     setup = ["pcs", "cluster", "setup", "--corosync_conf", str(file), "--force", "trio", *NODES]
     subprocess.run(setup, check=True, capture_output=True, timeout=60)

@@ -2,12 +2,13 @@
 
 import re
 import shutil
-import sys
 from pathlib import Path
 
 import pytest
 
 from tests.interop.engine.device_lab import PROGRAMS, DeviceLab
+from tests.interop.requirements import skip_without
+from tests.rigs.namespaces.ring import UNISONO
 
 TOOLS = ("corosync", "corosync-cfgtool", "corosync-cmapctl", "corosync-quorumtool")
 CALLS = {
@@ -47,9 +48,8 @@ def prepare(lab: DeviceLab) -> None:
     host.path("/var/log/crmsh").mkdir()
     mounts = {"systemctl": "/run/systemctl"}
     if lab.kinds[1] == "u":
-        unisono = str(Path(sys.executable).with_name("unisono"))
         host.path("/run/tools").mkdir()
-        assert lab.run(1, unisono, "corosync", "link-tools", "/run/tools").returncode == 0
+        assert lab.run(1, UNISONO, "corosync", "link-tools", "/run/tools").returncode == 0
         mounts |= {tool: f"/run/tools/{tool}" for tool in TOOLS}
     for tool, ours in mounts.items():
         done = lab.run(1, "mount", "--bind", ours, str(Path(str(shutil.which(tool))).resolve()))
@@ -73,9 +73,7 @@ def collect_output(kinds: str, program: str) -> dict[str, tuple[int, str, str]]:
 @pytest.mark.parametrize("program", CALLS)
 @pytest.mark.slow
 def test_output_is_identical_with_both_daemons(program: str) -> None:
-    missing = [name for name in (program, *PROGRAMS) if not shutil.which(name)]
-    if missing:
-        pytest.skip(f"not installed: {' '.join(missing)}")
+    skip_without(program, *PROGRAMS)
     expected = collect_output("cc", program)
     assert {call: status for call, (status, *_) in expected.items()} == dict.fromkeys(expected, 0)
     assert collect_output("uu", program) == expected

@@ -5,14 +5,13 @@ test_quorum_device_scenarios.py covers more nodes, algorithms, heuristics and TL
 
 import shutil
 import signal
-import time
 
 import pytest
 
 from tests.interop.engine.device_lab import PROGRAMS, DeviceLab
 from tests.interop.engine.rings import CONTROL
 from tests.rigs.namespaces.ring import UNISONO
-from tests.rigs.namespaces.waiting import SECONDS_MAX
+from tests.rigs.namespaces.waiting import wait_until
 
 pytestmark = pytest.mark.skipif(
     not all(map(shutil.which, PROGRAMS)),
@@ -64,7 +63,8 @@ def test_tools_are_served_while_sync_waits_for_stalled_device(kinds: str) -> Non
         assert lab.stop(2) == 0
         lab.wait_summary("the other node leaves", {1: "yes 2"})
         lab.restart_device(1)
-        end = time.monotonic() + SECONDS_MAX
-        while "Connected" not in lab.run(1, "corosync-qdevice-tool", "-s").stdout:
-            assert time.monotonic() < end, lab.device_log(1)
-            time.sleep(0.1)
+        wait_until(
+            "the device is connected",
+            lambda: "Connected" in lab.run(1, "corosync-qdevice-tool", "-s").stdout,
+            lambda: lab.device_log(1),
+        )

@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 from tests.interop.engine.rings import assert_load_ordered, assert_same
-from tests.rigs.namespaces.network import run
 from tests.rigs.namespaces.ring import LONG_TIMEOUTS, MakeLab, RingLab
 from tests.rigs.namespaces.secure import drop_counts, ring_counts, secure, status
 
@@ -21,10 +20,9 @@ SECONDS = 300.0
 
 def limit_port_rates(lab: RingLab) -> None:
     """Limit every switch port to `RATE_MBIT`."""
-    enter = ["nsenter", "-t", str(lab.network.switch.pid), "--net", "--"]
     for n in lab.nodes:
         shape = f"rate {RATE_MBIT}mbit burst 20k limit 4mb"
-        run([*enter, *f"tc qdisc add dev port{n} root tbf {shape}".split()])
+        lab.network.switch.configure(f"tc qdisc add dev port{n} root tbf {shape}")
 
 
 @contextmanager

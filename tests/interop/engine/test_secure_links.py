@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.interop.engine.two_links import CUT, add_second_link, filter_packets
+from tests.interop.engine.two_links import CUT, add_second_link
 from tests.rigs.namespaces.ring import LONG_TIMEOUTS, RingLab
 from tests.rigs.namespaces.secure import ring_counts, secure, status
 from tests.support.cases import one_in
@@ -34,10 +34,10 @@ def test_link_failure_and_recovery_keep_ring_stable(mode: str) -> None:
             wait_for_links(lab, 2, link, up=True)
         before = ring_counts(lab)
         lab.send(3_000, 200, gap_us=1_000)
-        filter_packets(lab, 2, CUT)
+        lab.network.host(2).filter(CUT)
         wait_for_links(lab, 2, 0, up=False)
         assert all(is_up for (_, link), is_up in links_up(lab, 2).items() if link == 1)
-        filter_packets(lab, 2, "")
+        lab.network.host(2).filter()
         wait_for_links(lab, 2, 0, up=True)
         lab.finish()
         assert ring_counts(lab) == before

@@ -1,13 +1,13 @@
 """Adds a second, IPv6 link to a lab, and provides a packet filter that cuts the first.
 
-Call `add_second_link` before starting the daemons. Pass `CUT` to `filter_packets` to cut link 0,
-and an empty string to restore it.
+Call `add_second_link` before starting the daemons. `host.filter(CUT)` cuts link 0, and
+`host.filter()` restores it.
 """
 
 from typing import Final
 
 from tests.rigs.namespaces.conf import CONF_PATH
-from tests.rigs.namespaces.network import Network, run
+from tests.rigs.namespaces.network import Network
 from tests.rigs.namespaces.ring import MakeLab, RingLab
 from tests.rigs.namespaces.secure import OURS, install_key
 
@@ -53,11 +53,3 @@ def form_with_all_links(make_lab: MakeLab, kinds: str, transport: str) -> RingLa
 
     lab.wait("all links to be up", is_connected)
     return lab
-
-
-def filter_packets(lab: RingLab, n: int, rules: str) -> None:
-    """Replace the packet filter of host `n`."""
-    nft = ["nsenter", "-t", str(lab.network.host(n).pid), "--net", "--", "nft"]
-    run([*nft, "flush", "ruleset"])
-    if rules:
-        run([*nft, "-f", "-"], rules)

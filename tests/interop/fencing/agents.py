@@ -4,21 +4,23 @@ Ours is called through the links that `unisono corosync link-tools` creates.
 """
 
 import os
-import shutil
 import subprocess
-import sys
 from pathlib import Path
 from typing import Final
 
 from tests.interop.fencing.fencing_host import FencingHost
+from tests.rigs.namespaces.ring import BIN
+from tests.rigs.namespaces.waiting import SECONDS_MAX
 
-TOOLS: Final = ("fence_virtd", "fence_xvm", "fence_virt", "ip", "nsenter", "setpriv", "unshare")
-SECONDS_MAX: Final = 60
-
-
-def missing_tools() -> list[str]:
-    """Return the required tools that are not installed."""
-    return [tool for tool in TOOLS if not shutil.which(tool)]
+AGENT_TOOLS: Final = (
+    "fence_virtd",
+    "fence_xvm",
+    "fence_virt",
+    "ip",
+    "nsenter",
+    "setpriv",
+    "unshare",
+)
 
 
 class Agents:
@@ -30,7 +32,7 @@ class Agents:
         self.links.mkdir()
         self.is_outside = False
         """Whether agents run in the test's own network namespace, where a VM channel ends."""
-        program = Path(sys.executable).with_name("unisono")
+        program = BIN / "unisono"
         subprocess.run(
             [program, "corosync", "link-tools", self.links], check=True, capture_output=True
         )

@@ -8,17 +8,15 @@ import os
 import re
 import socket
 import subprocess
-import sys
 import time
 from pathlib import Path
 from typing import Any, Final, Self
 from uuid import NAMESPACE_DNS, uuid5
 
-from tests.rigs.namespaces.ring import MakeLab
+from tests.rigs.namespaces.ring import BIN, UNISONO, MakeLab
 
-FENCED: Final = str(Path(sys.executable).with_name("unisono-fenced"))
-UNISONO: Final = str(Path(sys.executable).with_name("unisono"))
-AGENT: Final = str(Path(sys.executable).with_name("unisono-fence-virt"))
+FENCED: Final = str(BIN / "unisono-fenced")
+AGENT: Final = str(BIN / "unisono-fence-virt")
 CONFIGURATION: Final = """
 fence_virtd {{ listener = "multicast"; backend = "qmp"; insecure = "{1}"; }}
 listeners {{ multicast {{ key_file = "/run/key"; interface = "eth0"; }} }}

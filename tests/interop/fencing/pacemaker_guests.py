@@ -17,8 +17,8 @@ from typing import Final, Self
 
 from tests.interop.fencing.fencing_host import OURS, FencingHost
 from tests.rigs.namespaces.network import Network
+from tests.rigs.namespaces.ring import BIN
 
-BIN: Final = Path(sys.executable).parent
 MACHINE: Final = Path(__file__).with_name("guest_machine.py")
 CONFIGURATION: Final = """fence_virtd {{ listener = "multicast"; backend = "qmp"; }}
 listeners {{ multicast {{ key_file = "{{key}}"; interface = "eth0"; }} }}

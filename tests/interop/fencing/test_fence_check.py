@@ -1,29 +1,27 @@
 """Tests that `unisono fence check` finds the broken stage, against Debian's fence_virtd."""
 
 import json
-import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.interop.fencing.agents import missing_tools
+from tests.interop.fencing.agents import AGENT_TOOLS
 from tests.interop.fencing.fencing_host import THEIRS, FencingHost
+from tests.interop.requirements import skip_without
+from tests.rigs.namespaces.ring import UNISONO
 
 CONFIGURATION = """fence_virtd { listener = "multicast"; backend = "libvirt"; }
 listeners { multicast { key_file = "{key}"; interface = "eth0"; } }
 backends { libvirt { uri = "test:///default"; } }
 """
 NOT_FROM_HERE = 'groups { group { name = "a"; ip = "10.77.0.9"; uuid = "test"; } }'
-UNISONO = str(Path(sys.executable).with_name("unisono"))
 
 
 @pytest.fixture
 def host(tmp_path: Path) -> Iterator[FencingHost]:
-    if missing_tools():
-        pytest.skip(f"make daemons, as root; not installed: {missing_tools()}")
+    skip_without(*AGENT_TOOLS)
     with FencingHost(tmp_path, CONFIGURATION, THEIRS) as host:
         yield host
 
@@ -35,13 +33,6 @@ def check(host: FencingHost, *arguments: str) -> list[dict[str, Any]]:
     assert done.returncode == (0 if stages[-1]["is_ok"] else 1)
     assert all(stage["is_ok"] for stage in stages[:-1])
     return stages
-
-
-def filter_input(host: FencingHost, number: int, rule: str) -> None:
-    """Add an nftables input rule on host `number`."""
-    text = f"table inet lab {{\nchain input {{\ntype filter hook input priority 0\n{rule}\n}}\n}}\n"
-    nft = host.network.host(number).command("nft", "-f", "-")
-    subprocess.run(nft, input=text, text=True, check=True)
 
 
 def test_check_passes_against_fence_virtd(host: FencingHost) -> None:
@@ -57,7 +48,7 @@ def test_check_passes_against_fence_virtd(host: FencingHost) -> None:
 
 
 def test_check_detects_local_firewall(host: FencingHost) -> None:
-    filter_input(host, 2, "tcp dport { 1229, 49152-65535 } drop")
+    host.network.host(2).filter_input("tcp dport { 1229, 49152-65535 } drop")
     stage = check(host)[-1]
     assert host.process is not None
     host.process.kill()  # it would keep trying to connect
@@ -69,14 +60,14 @@ def test_check_detects_local_firewall(host: FencingHost) -> None:
 
 @pytest.mark.slow
 def test_check_warns_if_only_fallback_port_is_open(host: FencingHost) -> None:
-    filter_input(host, 2, "tcp dport 49152-65535 reject with tcp reset")
+    host.network.host(2).filter_input("tcp dport 49152-65535 reject with tcp reset")
     stages = check(host, "test", "-t", "8")
     assert [stage["name"] for stage in stages if stage["is_warning"]] == ["firewall"]
     assert stages[-1]["text"] == "test can be fenced and is on"
 
 
 def test_check_suggests_tcpdump_if_request_is_lost(host: FencingHost) -> None:
-    filter_input(host, 1, "udp dport 1229 drop")
+    host.network.host(1).filter_input("udp dport 1229 drop")
     stage = check(host)[-1]
     assert (stage["name"], stage["text"]) == ("call-back", "no host has called back")
     assert "tcpdump" in stage["remedies"][0]

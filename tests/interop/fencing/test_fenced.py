@@ -2,7 +2,6 @@
 
 import os
 import re
-import shutil
 import signal
 import subprocess
 import time
@@ -15,6 +14,7 @@ import pytest
 
 from tests.interop.fencing.fencing_host import OURS, SECONDS_MAX, THEIRS, FencingHost, wait_for_exit
 from tests.interop.fencing.libvirt_host import URI, Libvirtd, processes_of
+from tests.interop.requirements import skip_without
 from tests.rigs.namespaces.network import Network
 from unisono._base.config.grammar import ConfigErrors
 from unisono._os.linux.syscalls import pidfd_open
@@ -32,8 +32,7 @@ ASK = ("fence_xvm", "-k", "{key}", "-t", "30", "-o")
 
 @pytest.fixture
 def network() -> Iterator[Network]:
-    if missing := [tool for tool in TOOLS if not shutil.which(tool)]:
-        pytest.skip(f"make daemons, as root; not installed: {missing}")
+    skip_without(*TOOLS)
     with closing(Network(3)) as created:
         yield created
 
@@ -177,8 +176,7 @@ def test_listener_picks_up_new_interface(network: Network, tmp_path: Path) -> No
     ],
 )  # fmt: skip
 def test_parser_agrees_with_fence_virtd(text: str, tmp_path: Path) -> None:
-    if not shutil.which("fence_virtd"):
-        pytest.skip("make daemons, as root; not installed: fence_virtd")
+    skip_without("fence_virtd")
     file = tmp_path / "conf"
     file.write_text(text, newline="")
     file.chmod(0o600)

@@ -9,17 +9,18 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.fencing.agents import missing_tools
+from tests.interop.fencing.agents import AGENT_TOOLS
 from tests.interop.fencing.fencing_host import OURS, FencingHost
-from tests.interop.fencing.test_fence_check import UNISONO, filter_input
+from tests.interop.requirements import skip_without
 from tests.rigs.namespaces.network import Network, run
+from tests.rigs.namespaces.ring import BIN, UNISONO
 
 CONFIGURATION = """fence_virtd {{ listener = "multicast"; backend = "null"; {main} }}
 listeners {{ multicast {{ key_file = "{{key}}"; {listener} }} }}
 backends {{ null {{ machines = "web1"; }} }}
 """
 ARGUMENTS = ("-k", "{key}", "-n", "web1", "-o")
-OUR_AGENT = str(Path(sys.executable).with_name("unisono-fence-virt"))
+OUR_AGENT = str(BIN / "unisono-fence-virt")
 PROBE = """import asyncio, sys
 from unisono.fencing.daemon.reachability import is_reachable
 print(asyncio.run(is_reachable(sys.argv[1:])))"""
@@ -27,8 +28,7 @@ print(asyncio.run(is_reachable(sys.argv[1:])))"""
 
 @pytest.fixture
 def network() -> Iterator[Network]:
-    if missing_tools():
-        pytest.skip(f"make daemons, as root; not installed: {missing_tools()}")
+    skip_without(*AGENT_TOOLS)
     with closing(Network(3)) as created:
         yield created
 
@@ -56,7 +56,7 @@ def test_link_scoped_ipv6_group_is_served(network: Network, tmp_path: Path) -> N
 
 def test_agent_works_if_firewall_admits_only_port_1229(network: Network, tmp_path: Path) -> None:
     with make_host(network, tmp_path, 'interface = "eth0";') as host:
-        filter_input(host, 2, "tcp dport != 1229 drop")
+        host.network.host(2).filter_input("tcp dport != 1229 drop")
         assert host.agent(OUR_AGENT, "-r", "5", *ARGUMENTS, "off").returncode == 0
         assert host.agent(OUR_AGENT, "-r", "5", *ARGUMENTS, "status").returncode == 2
 

@@ -1,6 +1,5 @@
 """Tests that no libvirt state from which a VM can continue is reported as off."""
 
-import shutil
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -10,6 +9,7 @@ import pytest
 
 from tests.interop.fencing.fencing_host import OURS, FencingHost
 from tests.interop.fencing.libvirt_host import TOOLS, URI, Libvirtd, processes_of
+from tests.interop.requirements import skip_without
 from tests.rigs.namespaces.network import Network
 from unisono.fencing.daemon.hypervisors.libvirt_hypervisor import _set_directory
 
@@ -75,8 +75,7 @@ def inaccessible(directory: Path) -> Iterator[None]:
 @pytest.fixture(scope="module")
 def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Libvirtd, FencingHost]]:
     pytest.importorskip("libvirt", reason="make setup, as root; not installed: libvirt-python")
-    if missing := [tool for tool in (*TOOLS, "fence_xvm") if not shutil.which(tool)]:
-        pytest.skip(f"make daemons, as root; not installed: {missing}")
+    skip_without(*TOOLS, "fence_xvm")
     directory: Path = tmp_path_factory.mktemp("states")
     with (
         closing(Network(2)) as network,

@@ -11,9 +11,10 @@ from typing import TypeAlias
 import pytest
 
 from tests.interop.fencing import libvirt_host
-from tests.interop.fencing.agents import Agents, missing_tools
+from tests.interop.fencing.agents import AGENT_TOOLS, Agents
 from tests.interop.fencing.fencing_host import OURS, THEIRS, FencingHost
 from tests.interop.fencing.hypervisor import Hypervisor, node
+from tests.interop.requirements import skip_without
 from tests.rigs.namespaces.network import Network
 
 Start: TypeAlias = Callable[..., Agents]
@@ -64,8 +65,7 @@ def configuration(kind: str, listener: str, uri: str = "test:///default", groups
 
 def starting(directory: Path, program: Sequence[str]) -> Iterator[Start]:
     """Yield a function that starts a host daemon, stopping the previous one first."""
-    if missing_tools():
-        pytest.skip(f"make daemons, as root; not installed: {missing_tools()}")
+    skip_without(*AGENT_TOOLS)
     with ExitStack() as stack:
 
         def start(*arguments: str) -> Agents:
@@ -133,11 +133,7 @@ def test_agents_agree_over_serial_port_and_channel(start: Start, mode: str, tmp_
 
 
 def test_off_terminates_qemu_process(tmp_path: Path, program: Sequence[str]) -> None:
-    if missing := [
-        *missing_tools(),
-        *(tool for tool in libvirt_host.TOOLS if not shutil.which(tool)),
-    ]:
-        pytest.skip(f"make daemons, as root; not installed: {missing}")
+    skip_without(*AGENT_TOOLS, *libvirt_host.TOOLS)
     text = configuration("multicast", 'interface = "eth0";', libvirt_host.URI)
     with (
         closing(Network(2)) as network,

@@ -2,7 +2,6 @@
 
 import json
 import secrets
-import shutil
 import sys
 from collections.abc import Callable
 from itertools import count
@@ -32,7 +31,9 @@ from tests.interop.fencing.chaos.steps import (
     encode_step,
 )
 from tests.interop.fencing.libvirt_host import TOOLS
+from tests.interop.requirements import skip_without
 from tests.rigs.namespaces.machine import eventually
+from tests.rigs.namespaces.ring import BIN
 
 VM = GUESTS[0]
 OLD = Process(2, VM, "vm1", pid=10, boot_id="old")
@@ -61,10 +62,7 @@ sys.exit(run())
 
 @pytest.fixture
 def tools() -> None:
-    if missing := [
-        tool for tool in (*TOOLS, FENCE_XVM, "corosync-quorumtool") if not shutil.which(tool)
-    ]:
-        pytest.skip(f"make setup, as root; not installed: {missing}")
+    skip_without(*TOOLS, FENCE_XVM, "corosync-quorumtool")
 
 
 @pytest.mark.usefixtures("tools")
@@ -101,7 +99,7 @@ def test_vm_restored_on_another_host_can_be_fenced(verbs: tuple[str, ...], tmp_p
     steps = [GuestAction(verb, VM, 1, "vm1") for verb in ("define", "start", *verbs)]
     steps += [GuestAction("restore", VM, 2)]
     steps += [Batch((Request(operation, VM, VM),)) for operation in ("off", "status")]
-    settings = Settings(Path(sys.executable).parent, tmp_path)
+    settings = Settings(BIN, tmp_path)
     summary = run(LAYOUTS["three"], 2, settings, print, steps)
     assert summary.answers == {"healthy off: done": 1, "healthy status: is off": 1}
     assert not summary.violations
@@ -114,9 +112,7 @@ def test_name_of_an_exited_qemu_can_be_reused_on_another_host(tmp_path: Path) ->
     steps += [Batch((Request("status", VM, "web"),)), GuestAction("create", other, 1, "web")]
     steps += [Batch((Request(operation, other, "web"),)) for operation in ("off", "status")]
     steps += [Batch((Request("status", VM, VM),))]
-    summary = run(
-        LAYOUTS["three-qmp"], 5, Settings(Path(sys.executable).parent, tmp_path), print, steps
-    )
+    summary = run(LAYOUTS["three-qmp"], 5, Settings(BIN, tmp_path), print, steps)
     assert summary.answers == {"healthy off: done": 2, "healthy status: is off": 3}
     assert not summary.violations
 
@@ -131,7 +127,7 @@ def test_qemu_that_migrated_to_a_silent_host_is_not_off(tmp_path: Path) -> None:
     steps += [HostAction("freeze", 1, FENCED), GuestAction("migrate", VM, 1, "web", 3)]
     steps += [HostAction("start", 1, FENCED), HostAction("detect"), off]
     steps += [HostAction("start", 3, FENCED), HostAction("settle"), off]
-    settings = Settings(Path(sys.executable).parent, tmp_path)
+    settings = Settings(BIN, tmp_path)
     summary = run(LAYOUTS["three-qmp"], 3, settings, print, steps)
     assert not summary.violations
     assert summary.answers["healthy off: done"] == 1
@@ -144,7 +140,7 @@ def test_image_that_is_removed_soon_after_its_save_is_gone(tmp_path: Path) -> No
     steps += [GuestAction(verb, VM, 1, "vm1") for verb in ("start", "managed_save")]
     steps += [HostAction("wait", 0, "0.3"), GuestAction("undefine", VM, 1)]
     steps += [GuestAction("define", VM, 1, "vm1"), Batch((Request("off", VM, VM),))]
-    summary = run(LAYOUTS["two"], 1, Settings(Path(sys.executable).parent, tmp_path), print, steps)
+    summary = run(LAYOUTS["two"], 1, Settings(BIN, tmp_path), print, steps)
     assert summary.answers == {"healthy off: done": 1}
 
 
@@ -155,9 +151,7 @@ def test_guarded_host_starts_its_vm_after_libvirtd_has_restarted(tmp_path: Path)
     steps += [Batch((Request("off", VM, VM),)), HostAction("stop", 1, "libvirtd")]
     steps += [HostAction("start", 1, "libvirtd"), HostAction("settle")]
     steps += [Batch((Request("on", VM, VM),))]
-    summary = run(
-        LAYOUTS["three-hook"], 2, Settings(Path(sys.executable).parent, tmp_path), print, steps
-    )
+    summary = run(LAYOUTS["three-hook"], 2, Settings(BIN, tmp_path), print, steps)
     assert summary.answers == {"healthy off: done": 1, "healthy on: done": 1}
     assert not summary.violations
 
@@ -170,7 +164,7 @@ def test_image_saved_without_a_daemon_keeps_another_host_from_vouching(tmp_path:
     steps += [GuestAction("start", VM, 1, "vm1"), off, HostAction("stop", 2, FENCED)]
     steps += [GuestAction(verb, VM, 2, "vm1") for verb in ("start", "managed_save")]
     steps += [HostAction("start", 2, FENCED), HostAction("settle"), off]
-    settings = Settings(Path(sys.executable).parent, tmp_path)
+    settings = Settings(BIN, tmp_path)
     summary = run(LAYOUTS["two-independent"], 2, settings, print, steps)
     assert (summary.requests, summary.violations) == (2, {})
 
@@ -193,7 +187,7 @@ def test_vm_that_migrates_just_after_its_reset_survives(
 
     programs = tmp_path / "bin"
     programs.mkdir()
-    (programs / "unisonod").symlink_to(Path(sys.executable).with_name("unisonod"))
+    (programs / "unisonod").symlink_to(BIN / "unisonod")
     (programs / FENCED).write_text(f"#!{sys.executable}{HOLDING_DAEMON}")
     (programs / FENCED).chmod(0o755)
     monkeypatch.setattr(QmpManager, "_send_memory", send_late)
@@ -221,9 +215,7 @@ def test_paused_vm_survives_a_reboot_that_aborts_its_handover(
     migration = GuestAction("migrate", VM, 1, "vm1", 3)
     steps: list[Step] = [GuestAction(verb, VM, 1, "vm1") for verb in ("create", "pause")]
     steps += [Batch((Request("reboot", VM, VM, migration=migration, delay_seconds=2),))]
-    summary = run(
-        LAYOUTS["three-qmp"], 1, Settings(Path(sys.executable).parent, tmp_path), print, steps
-    )
+    summary = run(LAYOUTS["three-qmp"], 1, Settings(BIN, tmp_path), print, steps)
     assert (summary.answers, summary.violations) == ({"healthy reboot: done": 1}, {})
 
 

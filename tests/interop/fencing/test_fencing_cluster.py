@@ -1,6 +1,5 @@
 """Cluster mode on unisonod and Corosync: a VM with a live process is never reported off."""
 
-import shutil
 import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -8,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.interop.fencing.fencing_cluster import OFF, ON, TRIES_MAX, FencingCluster
+from tests.interop.requirements import skip_without
 from tests.rigs.namespaces.ring import MakeLab
 from unisono.fencing.daemon.virtd_peer import POLL_INTERVAL_SECONDS
 
@@ -17,8 +17,7 @@ TEST_DRIVER_UUID = "6695eb01-f6a4-8304-79aa-97f2502e193f"
 
 @pytest.fixture(autouse=True)
 def tools() -> None:
-    if missing := [tool for tool in TOOLS if not shutil.which(tool)]:
-        pytest.skip(f"make setup, as root; not installed: {missing}")
+    skip_without(*TOOLS)
 
 
 @pytest.mark.parametrize("kinds", ["uuu", pytest.param("ccc", marks=pytest.mark.slow)])
@@ -120,8 +119,7 @@ def test_off_stops_migrating_vm_on_both_hosts(make_lab: MakeLab) -> None:
 
 
 def test_mixed_cluster_with_fence_virtd_fences_both_ways(make_lab: MakeLab) -> None:
-    if not shutil.which("fence_virtd"):
-        pytest.skip("make setup, as root; not installed: fence_virtd")
+    skip_without("fence_virtd")
     with FencingCluster(make_lab, "ccc", virtd=3) as cluster:
         cluster.start_machine("web1", 1)
         cluster.start_machine("web2", 2)
@@ -137,8 +135,7 @@ def test_mixed_cluster_with_fence_virtd_fences_both_ways(make_lab: MakeLab) -> N
 
 @pytest.mark.slow
 def test_mixed_cluster_with_fence_virtd_recovers_from_restarts(make_lab: MakeLab) -> None:
-    if not shutil.which("fence_virtd"):
-        pytest.skip("make setup, as root; not installed: fence_virtd")
+    skip_without("fence_virtd")
     with FencingCluster(make_lab, "ccc", virtd=3) as cluster:
         cluster.start_machine("web1", 1)
         cluster.start_virtd()
@@ -155,8 +152,7 @@ def test_mixed_cluster_with_fence_virtd_recovers_from_restarts(make_lab: MakeLab
 
 
 def test_definition_on_fence_virtd_does_not_prove_vm_off(make_lab: MakeLab) -> None:
-    if not shutil.which("fence_virtd"):
-        pytest.skip("make setup, as root; not installed: fence_virtd")
+    skip_without("fence_virtd")
     with FencingCluster(make_lab, "ccc", virtd=3) as cluster:
         cluster.start_virtd()
         assert cluster.ask("off", "test") == 0

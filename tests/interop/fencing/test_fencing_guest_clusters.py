@@ -4,12 +4,12 @@ import signal
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
-from shutil import which
 
 import pytest
 
 from tests.interop.fencing import libvirt_host
 from tests.interop.fencing.two_hypervisors import FENCED, TwoHypervisors, read_blocks, shell
+from tests.interop.requirements import skip_without
 from tests.rigs.namespaces.machine import Machine
 from tests.rigs.namespaces.ring import BIN
 
@@ -22,8 +22,7 @@ CLUSTER = 'cluster { pacemaker = "no"; }'
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[TwoHypervisors]:
-    if missing := [tool for tool in libvirt_host.TOOLS if not which(tool)]:
-        pytest.skip(f"make daemons, as root; not installed: {missing}")
+    skip_without(*libvirt_host.TOOLS)
     pytest.importorskip("libvirt", reason="make setup, as root; not installed: libvirt-python")
     with ExitStack() as stack:
         yield TwoHypervisors(tmp_path, stack)

@@ -1,9 +1,7 @@
 """Runs the commands of the fencing how-to guides on a QEMU host and a node in its network."""
 
 import re
-import shutil
 import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
@@ -11,11 +9,12 @@ from pathlib import Path
 import pytest
 
 from tests.interop.fencing.libvirt_host import TOOLS, Libvirtd
+from tests.interop.requirements import skip_without
 from tests.rigs.namespaces.network import Namespace, Network
+from tests.rigs.namespaces.ring import BIN
 
 PAGE = Path(__file__).parents[3] / "docs" / "how-to" / "fence-virtual-machines.md"
 REPLACEMENT = PAGE.with_name("replace-fence-virtd.md")
-BIN = Path(sys.executable).parent
 HOST, MACHINE = 1, 2
 PLACES = {"1. On the host": HOST, "2. On each machine": MACHINE, "By hand": MACHINE}
 """The sections whose commands are run, and the host on which each runs."""
@@ -73,8 +72,7 @@ def daemon(host: Namespace) -> Iterator[None]:
 
 @pytest.mark.slow
 def test_setup_guide_commands_produce_documented_output(tmp_path: Path) -> None:
-    if missing := [tool for tool in TOOLS if not shutil.which(tool)]:
-        pytest.skip(f"make daemons, as root; not installed: {missing}")
+    skip_without(*TOOLS)
     pytest.importorskip("libvirt", reason="pip install '.[libvirt]'")
     with closing(Network(2)) as network:
         host, machine = network.host(HOST), network.host(MACHINE)
@@ -111,8 +109,7 @@ def follow(host: Namespace, machine: Namespace) -> None:
 def test_replacing_fence_virtd_is_transparent_to_agents(
     tmp_path: Path,
 ) -> None:
-    if missing := [tool for tool in (*TOOLS, "fence_virtd") if not shutil.which(tool)]:
-        pytest.skip(f"make daemons, as root; not installed: {missing}")
+    skip_without(*TOOLS, "fence_virtd")
     pytest.importorskip("libvirt", reason="make setup, as root; not installed: libvirt-python")
     with closing(Network(2)) as network:
         host, machine = network.host(HOST), network.host(MACHINE)

@@ -1,6 +1,5 @@
 """One of two hypervisors fails or leaves, with Debian's Pacemaker, fence agents and libvirt."""
 
-import shutil
 import signal
 import time
 from collections.abc import Iterator
@@ -17,6 +16,7 @@ from tests.interop.fencing.two_hypervisors import (
     shell,
     succeeds,
 )
+from tests.interop.requirements import skip_without
 from tests.rigs.namespaces.ring import BIN
 from unisono.fencing.core.hook_script import HOOK_PATH
 
@@ -31,8 +31,7 @@ STRICT_CONFIRMATION_SECONDS = 60
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[TwoHypervisors]:
-    if missing := [tool for tool in TOOLS if not shutil.which(tool)]:
-        pytest.skip(f"make daemons, as root; not installed: {missing}")
+    skip_without(*TOOLS)
     pytest.importorskip("libvirt", reason="make setup, as root; not installed: libvirt-python")
     with ExitStack() as stack:
         yield TwoHypervisors(tmp_path, stack)

@@ -2,7 +2,6 @@
 
 import shutil
 import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import closing
@@ -12,10 +11,10 @@ import pytest
 
 from tests.interop.fencing.fencing_host import OURS, FencingHost
 from tests.rigs.namespaces.network import Namespace, Network
+from tests.rigs.namespaces.ring import UNISONO
 
 FENCER = Path("/usr/lib/pacemaker/pacemaker-fenced")
 TOOLS = ("stonith_admin", "pcs")
-UNISONO = Path(sys.executable).with_name("unisono")
 CONFIGURATION = """fence_virtd { listener = "multicast"; backend = "null"; }
 listeners { multicast { key_file = "{key}"; interface = "eth0"; } }
 backends { null { machines = "web1, web2"; } }

@@ -1,7 +1,5 @@
 """Debian's Pacemaker in guests: a resource fails over only after its guest is dead."""
 
-import shutil
-import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -9,6 +7,8 @@ from pathlib import Path
 import pytest
 
 from tests.interop.fencing.pacemaker_guests import PacemakerGuests
+from tests.interop.requirements import skip_without
+from tests.rigs.namespaces.ring import UNISONO
 
 TOOLS = ("pacemakerd", "stonith_admin", "pcs", "unshare", "nsenter")
 QUIT_SECONDS_MAX = 5
@@ -17,8 +17,7 @@ QUIT_SECONDS_MAX = 5
 
 @pytest.fixture
 def guests(tmp_path: Path) -> Iterator[PacemakerGuests]:
-    if missing := [tool for tool in TOOLS if not shutil.which(tool)]:
-        pytest.skip(f"make daemons, as root; not installed: {missing}")
+    skip_without(*TOOLS)
     with PacemakerGuests(tmp_path, 3) as created:
         created.wait_for(lambda: created.is_complete(1), "all nodes are online")
         yield created
@@ -34,7 +33,7 @@ def test_resource_fails_over_only_after_guest_is_dead(
     guests.do(1, "pcs", "property", "set", "stonith-enabled=true", "stonith-action=off")
     guests.do(1, "pcs", "resource", "create", "writer", "ocf:test:Writer")
     guests.wait_for(lambda: len(guests.writers()) == 1, "the resource runs")
-    status = guests.do(1, str(Path(sys.executable).with_name("unisono")), "status")
+    status = guests.do(1, UNISONO, "status")
     assert "totem.failover_timeout is not set" in status
 
     first = int(guests.writers()[0][-1])

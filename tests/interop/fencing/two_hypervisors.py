@@ -6,7 +6,6 @@ third node, which has a majority of the votes, stands for the rest of that clust
 
 import os
 import re
-import sys
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
@@ -17,11 +16,11 @@ from tests.interop.fencing.libvirt_host import CONFIGURATION, URI, USERS
 from tests.rigs.namespaces.conf import corosync_conf
 from tests.rigs.namespaces.machine import CommandFailed, Machine, eventually
 from tests.rigs.namespaces.network import Network
+from tests.rigs.namespaces.ring import BIN
 from unisono.engine.client.daemon_status import read_status
 from unisono.engine.client.discovery import Endpoint
 from unisono.fencing.paths import fenced_endpoint
 
-BIN: Final = Path(sys.executable).parent
 GUIDES: Final = Path(__file__).parents[3] / "docs" / "how-to"
 FENCED: Final = "unisono-fenced"
 SECONDS_MAX: Final = 150

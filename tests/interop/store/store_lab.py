@@ -18,11 +18,11 @@ from typing import Final
 
 from tests.rigs.namespaces.ring import RingLab
 from tests.rigs.namespaces.secure import status
+from tests.rigs.namespaces.waiting import wait_until
 
 PROGRAM: Final = Path(__file__).parents[3] / "examples/kv_store.py"
 WRITES_MAX: Final = 1_500
 """Writes per replica and round. Rounds reuse the same keys to keep the state small."""
-SECONDS_MAX: Final = 60.0
 FAULTS: Final = ("daemon", "program", "node")
 
 
@@ -207,15 +207,12 @@ class Stores:
         self.verified_writes += len(written)
 
     def _wait_until(self, what: str, condition: Callable[[], bool]) -> None:
-        end = time.monotonic() + SECONDS_MAX
-        while not condition():
-            if time.monotonic() > end:
-                seen = {n: (store.members, store.ready) for n, store in self.stores.items()}
-                daemons = [status(self.lab, n) for n in self.lab.daemons]
-                for store in self.stores.values():
-                    store.abort()
-                raise AssertionError(
-                    f"timed out waiting for {what}; members, ready: {seen}\n"
-                    f"{daemons}\n{self.lab.describe()}"
-                )
-            time.sleep(0.01)
+        wait_until(what, condition, self._diagnose, interval=0.01)
+
+    def _diagnose(self) -> str:
+        """Describe the replicas and daemons, and make the replicas print their tracebacks."""
+        seen = {n: (store.members, store.ready) for n, store in self.stores.items()}
+        daemons = [status(self.lab, n) for n in self.lab.daemons]
+        for store in self.stores.values():
+            store.abort()
+        return f"members, ready: {seen}\n{daemons}\n{self.lab.describe()}"

@@ -6,7 +6,7 @@ import sys
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-from tests.rigs.namespaces.network import Namespace, Network, run
+from tests.rigs.namespaces.network import Namespace, Network
 from unisono import blocking
 
 PUBLISHED = [(1, 7001), (1, 7002), (2, 7001)]
@@ -40,7 +40,7 @@ def start_container(network: Network, index: int, stack: ExitStack) -> Namespace
         "route add default via 172.17.0.1\n"
     )
     fields = {"host": Network.addresses(number)[0], "port": port, "container": address}
-    run(host.command("nft", "-f", "-"), RULES % fields)
+    host.configure("nft -f -", RULES % fields)
     return container
 
 
@@ -71,7 +71,7 @@ def test_members_behind_nat_replicate_and_survive_a_restart(tmp_path: Path) -> N
         network = stack.enter_context(closing(Network(2)))
         for host in map(network.host, network.numbers):
             host.ip(BRIDGE)
-            run(host.command("sh", "-c", "echo 1 >/proc/sys/net/ipv4/ip_forward"))
+            host.check("sh", "-c", "echo 1 >/proc/sys/net/ipv4/ip_forward")
         containers = [start_container(network, index, stack) for index in range(3)]
         members = [start_member(containers[index], index, tmp_path, stack) for index in range(3)]
         addresses = [*map(wait_until_serving, members)]

@@ -8,19 +8,17 @@ import os
 import re
 import signal
 import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import pytest
 
-from tests.rigs.namespaces.ring import MakeLab, RingLab
+from tests.rigs.namespaces.ring import BIN, MakeLab, RingLab
 from tests.sam.trees import wait_until
 
 pytestmark = pytest.mark.long
 
-BIN = Path(sys.executable).parent
 UNIT = (Path(__file__).parents[3] / "packaging/systemd/unisono-member.service").read_text()
 SOCKET = "/run/unisono-member/member.sock"
 NOBODY, OTHER_USER = 65_534, 4_242

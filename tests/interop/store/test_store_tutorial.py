@@ -8,12 +8,13 @@ import doctest
 import os
 import re
 import subprocess
-import sys
 import time
 from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
+
+from tests.rigs.namespaces.ring import BIN
 
 pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(900)]
 
@@ -82,7 +83,7 @@ class RootShell:
 
     def __init__(self, home: Path) -> None:
         home.mkdir()
-        path = f"{Path(sys.executable).parent}:{os.environ['PATH']}:/usr/sbin"
+        path = f"{BIN}:{os.environ['PATH']}:/usr/sbin"
         unit = str(ROOT / "packaging/systemd/unisono-member.service")
         inherited = {name: value for name, value in os.environ.items() if name.startswith("PYTHON")}
         self.shell = subprocess.Popen(

@@ -5,7 +5,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -13,7 +12,8 @@ from pathlib import Path
 import pytest
 
 from tests.interop.engine.device_lab import PROGRAMS, DeviceLab
-from tests.rigs.namespaces.ring import RingLab
+from tests.rigs.namespaces.ring import UNISONO, RingLab
+from tests.rigs.namespaces.waiting import wait_until
 from unisono.replication.protocol.pair import BOTH_WROTE
 
 pytestmark = [
@@ -25,7 +25,6 @@ pytestmark = [
     ),
 ]
 
-UNISONO = str(Path(sys.executable).with_name("unisono"))
 SECONDS_MAX = 120
 AIS = "ais {{\n key_file: /run/key\n allow_insecure_ring: yes\n {}\n}}\n"
 CLIENT = """
@@ -61,8 +60,7 @@ class TwoNodeServices:
         self._writes = 0
         key = os.urandom(256)
         for n in lab.nodes:
-            self.path(n, "key").touch(0o400)
-            self.path(n, "key").write_bytes(key)
+            lab.network.host(n).write("/run/key", key, 0o400)
             storage = "state_dir: /run/state" if is_durable else "storage: memory"
             self.path(n, "aisd.conf").write_text(AIS.format(storage))
             self.path(n, "unisono-aisd").mkdir()
@@ -75,9 +73,9 @@ class TwoNodeServices:
         return self.lab.network.host(n).path(f"/run/{name}")
 
     def spawn(self, n: int, name: str, *argv: str) -> None:
-        with self.path(n, f"{name}.log").open("wb") as log:
-            command = self.lab.network.host(n).command(*argv)
-            self.processes[n, name] = subprocess.Popen(command, stdout=log, stderr=log)
+        log = self.path(n, f"{name}.log")
+        log.write_bytes(b"")
+        self.processes[n, name] = self.lab.network.host(n).start(*argv, log=log)
 
     def boot(self, n: int) -> None:
         self.lab.network.drop(n, "")
@@ -117,12 +115,10 @@ class TwoNodeServices:
         return [self.path(n, f"{name}.log").read_text() for name in ("aisd", "member")]
 
     def wait(self, what: str, is_met: Callable[[], bool]) -> None:
-        end = time.monotonic() + SECONDS_MAX
-        while not is_met():
-            if time.monotonic() > end:
-                logs = (log[-2_000:] for n in self.lab.nodes for log in self.read_logs(n))
-                pytest.fail("\n".join((f"timed out waiting for {what}", *logs)))
-            time.sleep(1)
+        def describe() -> str:
+            return "\n".join(log[-2_000:] for n in self.lab.nodes for log in self.read_logs(n))
+
+        wait_until(what, is_met, describe, SECONDS_MAX, interval=1)
 
     def await_log(self, n: int, text: str) -> None:
         self.wait(text, lambda: all(text in log for log in self.read_logs(n)))

@@ -10,9 +10,9 @@ import os
 import signal
 import subprocess
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from tests.rigs.namespaces.waiting import SECONDS_MAX
 
@@ -99,6 +99,10 @@ def _set_namespace(descriptor: int) -> None:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
+def _appending(file: Path | None) -> AbstractContextManager[BinaryIO | None]:
+    return file.open("ab") if file else nullcontext()
+
+
 class _Enterable:
     """The files and commands in the namespaces of the process `pid`."""
 
@@ -164,21 +168,26 @@ class Namespace(_Enterable):
         self.pid = self._holder.pid
 
     def start(
-        self, *argv: str, log: Path | None = None, environment: Mapping[str, str] | None = None
+        self,
+        *argv: str,
+        log: Path | None = None,
+        errors: Path | None = None,
+        environment: Mapping[str, str] | None = None,
     ) -> "subprocess.Popen[bytes]":
         """Start a background process, which `close` kills if it is still running.
 
         Args:
             argv: The command.
             log: A file to append its output to. By default it shares that of the test.
+            errors: Another file for its stderr.
             environment: Additional environment variables.
         """
-        with log.open("ab") if log else nullcontext() as output:
+        with _appending(log) as output, _appending(errors) as error_output:
             process = subprocess.Popen(
                 self.command(*argv),
                 stdin=subprocess.DEVNULL,
                 stdout=output,
-                stderr=output,
+                stderr=error_output or output,
                 env={**os.environ, **(environment or {})},
             )
         self._processes.append(process)
@@ -229,7 +238,7 @@ class PidNamespace(_Enterable):
         """
         unshare = ("unshare", "--mount", "--pid", "--fork", "--kill-child")
         argv = host.command(*unshare, "sh", "-c", _PID_NAMESPACE_SETUP % (setup, main))
-        with log.open("ab") if log else nullcontext() as output:
+        with _appending(log) as output:
             self.process = subprocess.Popen(
                 argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=output, bufsize=0
             )

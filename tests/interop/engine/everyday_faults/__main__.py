@@ -29,9 +29,10 @@ from tests.interop.engine.everyday_faults.scoring import (
     total,
 )
 from tests.rigs.namespaces.network import NetworkError
+from tests.rigs.namespaces.ring import BIN
 
 COMMAND: Final = "python -m tests.interop.engine.everyday_faults"
-UNISONOD: Final = Path(sys.executable).with_name("unisonod")
+UNISONOD: Final = BIN / "unisonod"
 
 
 def parse(arguments: Sequence[str] | None) -> argparse.Namespace:

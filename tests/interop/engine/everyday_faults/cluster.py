@@ -20,9 +20,9 @@ from typing import Final, Self
 
 from tests.interop.engine.everyday_faults.schedule import Fault, Kind, Schedule
 from tests.interop.engine.everyday_faults.scoring import STALL_SECONDS, Change, Trace, View
-from tests.rigs.namespaces.conf import AUTHKEY, CONF_PATH, SECURE, corosync_conf
+from tests.rigs.namespaces.conf import AUTHKEY, CONF_PATH, KEY_PATH, SECURE, corosync_conf
 from tests.rigs.namespaces.cpg_client import BUILD, build
-from tests.rigs.namespaces.network import Network, inside, run
+from tests.rigs.namespaces.network import Network, inside
 
 BOOT_SECONDS_MAX: Final = 90
 POLL_SECONDS: Final = 0.1
@@ -53,15 +53,6 @@ _DEVICE: Final = """\
       tls: off
     }
   }
-"""
-_SWITCH_RULES: Final = """
-flush ruleset
-table bridge faults {
-  chain forward {
-    type filter hook forward priority 0
-    %s
-  }
-}
 """
 
 Action = tuple[float, Callable[[], None]]
@@ -116,9 +107,7 @@ class ScheduledRing:
         if self._layout.has_device:
             self._spawn(self._outsider, "qnetd", "corosync-qnetd", "-f", "-s", "off")
         for n in nodes:
-            key = self._network.host(n).path("/etc/corosync/authkey")
-            key.touch(0o400)
-            key.write_bytes(AUTHKEY)
+            self._network.host(n).write(KEY_PATH, AUTHKEY, 0o400)
             self._start(n)
         self._wait("the first ring", lambda: self._is_serving(nodes))
         if self._layout.has_device:
@@ -162,16 +151,10 @@ class ScheduledRing:
         host = self._network.host(n)
         if role in ("qdevice", "qnetd"):
             host.path(f"/run/corosync-{role}").mkdir(exist_ok=True)
-        with self._log(n, role).open("ab") as output, self._log(n, "daemon").open("ab") as daemon:
-            process = subprocess.Popen(
-                host.command(*argv),
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=daemon if role == "probe" else output,
-                cwd="/",
-                env=os.environ | _BYTECODE_CACHE,
-            )
-        self._cleanup.callback(_kill, process)
+        errors = self._log(n, "daemon") if role == "probe" else None
+        process = host.start(
+            *argv, log=self._log(n, role), errors=errors, environment=_BYTECODE_CACHE
+        )
         self._processes[n, role] = process
         return process
 
@@ -243,8 +226,7 @@ class ScheduledRing:
         return True
 
     def _has_device_vote(self, n: int) -> bool:
-        argv = self._network.host(n).command("corosync-quorumtool", "-s")
-        output = subprocess.run(argv, capture_output=True, text=True, timeout=60).stdout
+        output = self._network.host(n).run("corosync-quorumtool", "-s").stdout
         return ["Total", "votes:", "3"] in map(str.split, output.splitlines())
 
     def _trace(self, origin: float) -> Trace:
@@ -288,21 +270,17 @@ class ScheduledRing:
         for active in self._port_faults:
             chance = f"ether type ip numgen random mod 100 < {round(active.level * 100)}"
             rules += [
-                f'{direction} "port{n}" {chance if active.kind is Kind.LOSS else ""} drop'
+                f'{direction} "port{n}" {chance if active.kind is Kind.LOSS else ""}'
                 for n in active.nodes
                 for direction in ("iifname", "oifname")
             ]
-        self._on_switch("nft -f -", _SWITCH_RULES % "\n".join(rules))
-
-    def _on_switch(self, command: str, text: str = "") -> str:
-        enter = ["nsenter", "-t", str(self._network.switch.pid), "--net", "--"]
-        return run([*enter, *command.split()], text)
+        self._network.drop_on_switch(*rules)
 
     def _start_bulk(self, fault: Fault) -> None:
         port = f"port{fault.nodes[0]}"
         # Otherwise the queue would count a whole burst of TCP segments as one packet.
         self._network.host(self._outsider).ip("link set eth0 gso_max_segs 1")
-        self._on_switch(
+        self._network.switch.configure(
             "tc -batch -",
             f"qdisc add dev {port} root handle 1: tbf rate {PORT_RATE} burst 8kb limit 1mb\n"
             f"qdisc add dev {port} parent 1:1 pfifo limit {fault.level:.0f}\n",
@@ -313,8 +291,10 @@ class ScheduledRing:
     def _stop_bulk(self, fault: Fault) -> None:
         port = f"port{fault.nodes[0]}"
         self._bulk.pop(fault).close()
-        queue = json.loads(self._on_switch(f"tc -json -statistics qdisc show dev {port}"))[0]
-        self._on_switch(f"tc qdisc delete dev {port} root")
+        queue = json.loads(
+            self._network.switch.configure(f"tc -json -statistics qdisc show dev {port}")
+        )[0]
+        self._network.switch.configure(f"tc qdisc delete dev {port} root")
         with self._log(fault.nodes[0], "port").open("a") as log:
             print(f"{fault}: sent {queue['packets']}, dropped {queue['drops']}", file=log)
         if not queue["drops"]:

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from tests.interop.fencing.chaos.layouts import LAYOUTS
 from tests.interop.fencing.chaos.runner import Settings, Summary, read_log, run
+from tests.rigs.namespaces.ring import BIN
 
 
 def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
@@ -23,7 +24,7 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     add("--seed", type=int, default=1, help="seed of the random choices (default: %(default)s)")
     add("--layouts", nargs="+", choices=LAYOUTS, default=list(LAYOUTS), help="default: all")
     add("--jobs", type=int, default=len(LAYOUTS), help="layouts to run at a time (default: all)")
-    add("--programs", type=Path, default=Path(sys.executable).parent, metavar="DIR",
+    add("--programs", type=Path, default=BIN, metavar="DIR",
         help="directory of the programs under test (default: %(default)s)")  # fmt: skip
     add("--directory", type=Path, metavar="DIR", help="new directory for the logs")
     add("--replay", type=Path, metavar="DIR", help="repeat the steps logged in this directory")

@@ -5,7 +5,6 @@ lists what is not real. Every answer to a fencing request is compared with the Q
 """
 
 import re
-import shutil
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
@@ -17,6 +16,7 @@ from tests.interop.fencing import libvirt_host
 from tests.interop.fencing.guide.page import PAGE, PLACES, Block, read_sections
 from tests.interop.fencing.guide.site import Site
 from tests.interop.fencing.two_hypervisors import succeeds
+from tests.interop.requirements import skip_without
 from tests.rigs.namespaces.machine import eventually
 
 TOOLS: Final = (*libvirt_host.TOOLS, "pacemakerd", "pcsd", "fence_xvm", "ipmitool", "ipmi_sim")
@@ -255,8 +255,7 @@ SECTIONS: Final[dict[str, Callable[..., None]]] = {
 @pytest.mark.slow
 @pytest.mark.timeout(1800)
 def test_two_hosts_keep_fencing_through_every_task(tmp_path: Path) -> None:
-    if missing := [tool for tool in TOOLS if not shutil.which(tool)]:
-        pytest.skip(f"make daemons, as root; not installed: {missing}")
+    skip_without(*TOOLS)
     pytest.importorskip("libvirt", reason="make setup, as root; not installed: libvirt-python")
     with ExitStack() as stack:
         site = Site(tmp_path, stack)
