@@ -4,18 +4,20 @@ import json
 import os
 import re
 import subprocess
-import time
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Final
 
 import pytest
 
-from tests.interop.fencing.pacemaker_guests import WRITER
+from tests.interop.pacemaker import PRIVATE_STATE, provide_writer
 from tests.interop.requirements import skip_without
+from tests.rigs.namespaces.conf import CONF_PATH, KEY_PATH
+from tests.rigs.namespaces.machine import Machine
 from tests.rigs.namespaces.network import Network
 from tests.rigs.namespaces.ring import BIN
+from tests.rigs.namespaces.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
@@ -50,22 +52,10 @@ logging {{
 NODE: Final = (
     "    node {{\n        ring0_addr: {1}\n        name: node{0}\n        nodeid: {0}\n    }}\n"
 )
-BOOT: Final = """set -e
-for each in /run /dev/shm /var/log; do mount -t tmpfs -o mode=755 node $each; done
+SET_UP: Final = """
 chmod 1777 /dev/shm
-cp -a /etc /run/etc; mount --bind /run/etc /etc
-mkdir -p /run/bin /run/crm /run/lock /run/resource-agents /run/pacemaker
-mkdir -p /var/log/pacemaker /var/log/corosync
-mount --bind /run/pacemaker /var/lib/pacemaker
-for each in blackbox cib cores pengine; do mkdir /var/lib/pacemaker/$each; done
-chown -R hacluster:haclient /var/lib/pacemaker /var/log/pacemaker /run/crm
-mount -t overlay overlay -o lowerdir={directory}/agents:/usr/lib/ocf/resource.d \
-  /usr/lib/ocf/resource.d
-install {directory}/systemctl {directory}/apt /run/bin
 hostname node{n}
-systemctl start corosync pacemaker
-touch {directory}/up{n}
-exec sleep 3000
+install -D -t /run/bin {directory}/systemctl {directory}/apt
 """
 RESOURCE: Final = """<primitive id="writer" class="ocf" provider="test" type="Writer">
 <operations><op id="writer-m" name="monitor" interval="2s"/></operations></primitive>"""
@@ -106,58 +96,27 @@ touch /run/replaced
 class PacemakerHosts:
     """Three hosts with Corosync, Pacemaker, and a resource that writes to a shared disk."""
 
-    def __init__(self, directory: Path) -> None:
-        self._directory = directory
+    def __init__(self, directory: Path, stack: ExitStack) -> None:
         self.disk = directory / "disk"
-        agents = directory / "agents" / "test"
-        agents.mkdir(parents=True)
-        for path, text in (
-            (agents / "Writer", WRITER.replace("{disk}", str(self.disk))),
-            (directory / "systemctl", SYSTEMCTL),
-            (directory / "apt", APT),
-        ):
-            path.write_text(text)
-            path.chmod(0o755)
-        self._network = Network(len(NODES))
-        self._hosts: dict[int, subprocess.Popen[bytes]] = {}
-        nodes = "".join(NODE.format(n, self._network.addresses(n)[0]) for n in NODES)
+        (directory / "systemctl").write_text(SYSTEMCTL)
+        (directory / "apt").write_text(APT)
+        install = PRIVATE_STATE + provide_writer(directory, self.disk)
+        network = stack.enter_context(closing(Network(len(NODES))))
+        self._machines = {n: Machine(n, network.host(n), directory, {}) for n in NODES}
+        nodes = "".join(NODE.format(n, network.addresses(n)[0]) for n in NODES)
         key = os.urandom(256)
-        for n in NODES:
-            conf_dir = self._network.host(n).path("/etc/corosync")
-            (conf_dir / "corosync.conf").write_text(RING.format(nodes))
-            (conf_dir / "authkey").write_bytes(key)
-            (conf_dir / "authkey").chmod(0o400)
-
-    def close(self) -> None:
-        for host in self._hosts.values():
-            host.kill()
-            host.wait(20)
-        self._network.close()
-
-    def start(self) -> None:
-        """Boot all hosts."""
-        for n in NODES:
-            script = BOOT.format(n=n, directory=self._directory)
-            kinds = ("--pid", "--fork", "--kill-child", "--mount-proc", "--mount", "--uts")
-            argv = self._network.host(n).command(
-                "env", f"PATH={self._path}", "unshare", *kinds, "sh", "-c", script
-            )
-            with (self._directory / f"host{n}").open("ab") as log:
-                self._hosts[n] = subprocess.Popen(argv, stdout=log, stderr=log, cwd="/")
-            self.wait_for((self._directory / f"up{n}").exists, f"host {n} has started")
-
-    @property
-    def _path(self) -> str:
-        return f"/run/bin:{BIN}:/usr/sbin:/usr/bin:/sbin:/bin"
+        for n, machine in self._machines.items():
+            stack.callback(machine.power_off)
+            machine.power_on()
+            machine.write(CONF_PATH, RING.format(nodes), 0o644)
+            machine.write(KEY_PATH, key, 0o400)
+            machine.check("sh", "-ec", SET_UP.format(n=n, directory=directory) + install)
+            self.do(n, "systemctl start corosync pacemaker")
 
     def run(self, n: int, command: str) -> "subprocess.CompletedProcess[str]":
         """Run a shell command on host `n`."""
-        pid = self._hosts[n].pid  # has exec'd nsenter, setpriv, env and unshare in turn
-        first = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()[0]
-        enter = ("nsenter", "-t", first, "-n", "-m", "-u", "-p", "--", "env", f"PATH={self._path}")
-        return subprocess.run(
-            [*enter, "sh", "-c", command], capture_output=True, text=True, timeout=120
-        )
+        path = f"PATH=/run/bin:{BIN}:/usr/sbin:/usr/bin:/sbin:/bin"
+        return self._machines[n].run("env", path, "sh", "-c", command)
 
     def do(self, n: int, command: str) -> str:
         """Run a shell command on host `n`, assert that it succeeds and return its output."""
@@ -165,17 +124,9 @@ class PacemakerHosts:
         assert done.returncode == 0, f"node{n}: {command}\n{done.stdout}{done.stderr}"
         return done.stdout
 
-    def wait_for(self, condition: Callable[[], bool], what: str, seconds: float = 90) -> None:
+    def wait_for(self, condition: Callable[[], bool], what: str) -> None:
         """Poll until the condition holds, failing with diagnostics on timeout."""
-        end = time.monotonic() + seconds
-        while not condition():
-            assert time.monotonic() < end and self._is_running(), (
-                f"timed out after {seconds} s waiting for: {what}\n{self._diagnostics()}"
-            )
-            time.sleep(0.2)
-
-    def _is_running(self) -> bool:
-        return all(host.poll() is None for host in self._hosts.values())
+        wait_until(what, condition, self._diagnostics, seconds=90, interval=0.2)
 
     def wait_online(self) -> None:
         """Wait until every node reports all nodes as online."""
@@ -197,20 +148,15 @@ class PacemakerHosts:
         return "".join(found).strip()
 
     def _diagnostics(self) -> str:
-        sections = []
-        for n, host in self._hosts.items():
-            sections.append((self._directory / f"host{n}").read_text())
-            if host.poll() is None:
-                logs = "/var/log/*.out /var/log/*/*.log"
-                sections.append(self.run(n, f"crm_mon -1; tail -n 5 {logs}").stdout)
-        return "\n".join(sections)
+        script = "crm_mon -1; tail -n 5 /var/log/*.out /var/log/*/*.log"
+        return "\n".join(self.run(n, script).stdout for n in NODES)
 
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[PacemakerHosts]:
     skip_without(*TOOLS)
-    with closing(PacemakerHosts(tmp_path)) as cluster:
-        cluster.start()
+    with ExitStack() as stack:
+        cluster = PacemakerHosts(tmp_path, stack)
         cluster.wait_online()
         cluster.do(1, "crm_attribute -t crm_config -n stonith-enabled -v false")
         cluster.do(

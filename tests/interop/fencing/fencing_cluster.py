@@ -3,17 +3,15 @@
 Whether a VM is running is determined from its process, never from a daemon.
 """
 
-import json
 import os
-import re
-import socket
 import subprocess
-import time
 from pathlib import Path
 from typing import Any, Final, Self
 from uuid import NAMESPACE_DNS, uuid5
 
+from tests.interop.fencing.diskless_vms import execute, start_vm
 from tests.rigs.namespaces.ring import BIN, UNISONO, MakeLab
+from tests.rigs.namespaces.waiting import SECONDS_MAX, poll, wait_for_log, wait_until
 
 FENCED: Final = str(BIN / "unisono-fenced")
 AGENT: Final = str(BIN / "unisono-fence-virt")
@@ -32,7 +30,6 @@ listeners { multicast { key_file = "/run/virtd_key"; interface = "eth0"; } }
 backends { cpg { uri = "test:///default"; } }
 """
 """Configuration of Debian's daemon, with the VM `test` of libvirt's test driver."""
-SECONDS_MAX: Final = 60
 ON, NO_ANSWER, OFF = 0, 1, 2
 TRIES_MAX: Final = 10
 STARTS_MAX: Final = 6
@@ -56,9 +53,7 @@ class FencingCluster:
         for name in ("key", "virtd_key", "hosts_key"):
             key = os.urandom(4096)
             for n in (*self.lab.nodes, self.agent):
-                file = self.network.host(n).path(f"/run/{name}")
-                file.write_bytes(key)
-                file.chmod(0o600)
+                self.network.host(n).write(f"/run/{name}", key)
         for n in self.lab.nodes:
             host = self.network.host(n)
             text = CONFIGURATION.format(more, "yes" if virtd else "no")
@@ -84,10 +79,7 @@ class FencingCluster:
     def start_daemon(self, n: int) -> None:
         """Start unisono-fenced on host `n`."""
         argv = [FENCED, "-F", "-f", "/run/fence_virt.conf", "--instance", "/run/fenced"]
-        with self.log(n).open("ab") as log:
-            self.daemons[n] = subprocess.Popen(
-                self.network.host(n).command(*argv), stdout=log, stderr=log, cwd="/"
-            )
+        self.daemons[n] = self.network.host(n).start(*argv, log=self.log(n))
 
     def start_virtd(self) -> None:
         """Start fence_virtd, restarting it if it hangs at start-up, as it sometimes does."""
@@ -96,14 +88,9 @@ class FencingCluster:
         host.path("/run/virtd.conf").write_text(VIRTD)
         argv = ("fence_virtd", "-F", "-f", "/run/virtd.conf", "-p", "/run/virtd.pid")
         for _ in range(STARTS_MAX):
-            with self.log(self.virtd).open("ab") as log:
-                process = subprocess.Popen(host.command(*argv), stdout=log, stderr=log, cwd="/")
-            self.daemons[self.virtd] = process
-            end = time.monotonic() + START_SECONDS_MAX
-            while time.monotonic() < end:
-                if self.ask("status", "test", 4) == 0:
-                    return
-                time.sleep(0.1)
+            process = self.daemons[self.virtd] = host.start(*argv, log=self.log(self.virtd))
+            if poll(lambda: self.ask("status", "test", 4) == 0, START_SECONDS_MAX, 0.1):
+                return
             process.kill()
             process.wait()
         raise AssertionError(f"no answer from fence_virtd:\n{self.log(1).read_text()}")
@@ -114,18 +101,15 @@ class FencingCluster:
 
     def wait_for(self, n: int, line: str) -> None:
         """Wait until the host daemon's log matches `line`."""
-        end = time.monotonic() + SECONDS_MAX
-        while not re.search(line, text := self.log(n).read_text()):
-            assert time.monotonic() < end, f"host {n} has not logged {line!r}:\n{text}"
-            assert self.daemons[n].poll() is None, text
-            time.sleep(0.05)
+        wait_for_log(self.daemons[n], self.log(n), line)
 
     def wait_for_any(self, text: str) -> None:
         """Wait until the log of any host daemon contains `text`."""
-        end = time.monotonic() + SECONDS_MAX
-        while text not in (logs := "".join(self.log(n).read_text() for n in self.hosts)):
-            assert time.monotonic() < end, f"no host has logged {text!r}:\n{logs}"
-            time.sleep(0.05)
+
+        def read() -> str:
+            return "".join(self.log(n).read_text() for n in self.hosts)
+
+        wait_until(f"{text!r} in any log", lambda: text in read(), read, interval=0.05)
 
     def kill(self, n: int) -> None:
         """Simulate a power failure by killing the host's daemons and VMs."""
@@ -150,19 +134,8 @@ class FencingCluster:
 
     def start_machine(self, name: str, n: int, *arguments: str, uuid: str = "") -> None:
         """Start a paused, diskless VM on host `n`."""
-        monitor = f"unix:/run/machines/{name}.sock,server=on,wait=off"
-        argv = [
-            "qemu-system-x86_64",
-            "-name",
-            name,
-            "-uuid",
-            uuid or str(uuid5(NAMESPACE_DNS, name)),
-        ]
-        argv += ["-m", "16", "-S", "-nodefaults", "-no-user-config", "-display", "none"]
-        argv += ["-qmp", monitor, *arguments]
-        self.machines[name, n] = subprocess.Popen(self.network.host(n).command(*argv))
-        while not self.network.host(n).path(f"/run/machines/{name}.sock").exists():
-            time.sleep(0.01)
+        uuid, monitor = uuid or str(uuid5(NAMESPACE_DNS, name)), f"/run/machines/{name}.sock"
+        self.machines[name, n] = start_vm(self.network.host(n), name, uuid, monitor, *arguments)
 
     def move_machine(self, name: str, source: int, target: int) -> None:
         """Start a live migration."""
@@ -172,21 +145,7 @@ class FencingCluster:
 
     def execute(self, name: str, n: int, command: str, **arguments: Any) -> Any:
         """Execute a QMP command on a VM's monitor and return the result."""
-        path = self.network.host(n).path(f"/run/machines/{name}.sock")
-        with socket.socket(socket.AF_UNIX) as stream:
-            stream.settimeout(SECONDS_MAX)
-            stream.connect(str(path))
-            lines = stream.makefile("rwb")
-            lines.readline()
-            for order in (
-                {"execute": "qmp_capabilities"},
-                {"execute": command, "arguments": arguments},
-            ):
-                lines.write(json.dumps(order).encode())
-                lines.flush()
-                while "return" not in (answer := json.loads(lines.readline())):
-                    assert "error" not in answer, answer
-        return answer["return"]
+        return execute(self.network.host(n).path(f"/run/machines/{name}.sock"), command, arguments)
 
     def runs(self, name: str) -> bool:
         """Return True if the VM has a live process on any host."""

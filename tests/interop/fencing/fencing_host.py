@@ -4,24 +4,22 @@ The daemon runs on host 1 by default, and the agents on host 2. All exit with th
 """
 
 import os
-import re
 import select
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, Self
 
 from tests.rigs.namespaces.network import Network
+from tests.rigs.namespaces.waiting import SECONDS_MAX, wait_for_log
 
-SECONDS_MAX: Final = 60
 KEY: Final = b"unisono-throwaway-test-key-0032!"
 OURS: Final = (sys.executable, "-m", "unisono.fencing.daemon")
 THEIRS: Final = ("stdbuf", "-oL", "fence_virtd")
 """fence_virtd with line-buffered output, so that its log can be followed."""
-_READY: Final = re.compile(r"Serving \d+ VMs|recv_sk: success|Success; fd =|Registered \S+ on \d")
+_READY: Final = r"Serving \d+ VMs|recv_sk: success|Success; fd =|Registered \S+ on \d"
 
 
 class FencingHost:
@@ -76,14 +74,8 @@ class FencingHost:
             argv += ["--instance", str(self.directory / "instance")]
         else:
             argv.append("-d9")
-        with self.log.open("ab") as log:
-            before = log.tell()
-            self.process = subprocess.Popen(
-                self.network.host(self._number).command(*argv),
-                stdout=log,
-                stderr=log,
-                cwd=self.directory,
-            )
+        before = self.log.stat().st_size if self.log.exists() else 0
+        self.process = self.network.host(self._number).start(*argv, log=self.log)
         self.wait_for(_READY, before)
 
     def stop(self) -> int:
@@ -98,27 +90,17 @@ class FencingHost:
             process.kill()
             return process.wait(SECONDS_MAX)
 
-    def wait_for(self, pattern: "re.Pattern[str] | str", start: int = 0) -> str:
-        """Wait until the log matches `pattern` after byte offset `start`, and return the match."""
-        end = time.monotonic() + SECONDS_MAX
-        while True:
-            text = self.log.read_bytes()[start:].decode(errors="replace")
-            if found := re.search(pattern, text):
-                return found[0]
-            assert self.process is not None
-            if self.process.poll() is not None or time.monotonic() > end:
-                raise AssertionError(f"no {pattern} in the log:\n{text}")
-            time.sleep(0.01)
+    def wait_for(self, pattern: str, start: int = 0) -> None:
+        """Wait until the log matches a regular expression after byte offset `start`."""
+        assert self.process is not None
+        wait_for_log(self.process, self.log, pattern, start)
 
     def agent(
         self, *argv: str, text: str = "", seconds_max: float = SECONDS_MAX
     ) -> subprocess.CompletedProcess[str]:
         """Run a command on the agents' host, replacing `{key}` in its arguments."""
         arguments = [word.replace("{key}", str(self.key)) for word in argv]
-        return subprocess.run(
-            self.network.host(2).command(*arguments),
-            input=text, capture_output=True, text=True, timeout=seconds_max, check=False,
-        )  # fmt: skip
+        return self.network.host(2).run(*arguments, text=text, timeout=seconds_max)
 
 
 def wait_for_exit(descriptor: int) -> bool:

@@ -6,9 +6,7 @@ the test process.
 """
 
 import os
-import subprocess
 import sys
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import groupby
@@ -16,9 +14,13 @@ from pathlib import Path
 from typing import Final, Self
 
 from tests.interop.fencing.fencing_host import OURS, FencingHost
-from tests.rigs.namespaces.network import Network
+from tests.interop.pacemaker import PRIVATE_STATE, provide_writer
+from tests.rigs.namespaces.conf import CONF_PATH, KEY_PATH
+from tests.rigs.namespaces.network import Network, PidNamespace
 from tests.rigs.namespaces.ring import BIN
+from tests.rigs.namespaces.waiting import SECONDS_MAX, wait_until
 
+WAIT_SECONDS_MAX: Final = 90
 MACHINE: Final = Path(__file__).with_name("guest_machine.py")
 CONFIGURATION: Final = """fence_virtd {{ listener = "multicast"; backend = "qmp"; }}
 listeners {{ multicast {{ key_file = "{{key}}"; interface = "eth0"; }} }}
@@ -41,19 +43,15 @@ logging {{
 }}
 """
 NODE: Final = "  node {{\n    name: node{0}\n    nodeid: {0}\n    ring0_addr: {1}\n  }}\n"
-BOOT: Final = """set -e
+SET_UP: Final = """
 for each in /run /dev/shm /var/log; do mount -t tmpfs -o mode=755 guest $each; done
 chmod 1777 /dev/shm
-mkdir -p /run/sbin /run/crm /run/lock /run/resource-agents /run/pacemaker /var/log/pacemaker
-mount --bind /run/pacemaker /var/lib/pacemaker
-for each in blackbox cib cores pengine; do mkdir /var/lib/pacemaker/$each; done
-chown -R hacluster:haclient /var/lib/pacemaker /var/log/pacemaker /run/crm
 hostname node{n}
+mkdir /run/sbin
 {bin}/unisono corosync link-tools /run/sbin fence_xvm
 mount -t overlay overlay -o lowerdir=/run/sbin:/usr/sbin /usr/sbin
-mount -t overlay overlay -o lowerdir={directory}/agents:/usr/lib/ocf/resource.d \
-  /usr/lib/ocf/resource.d
-cd /
+"""
+BOOT: Final = """
 setsid {bin}/unisonod -f >/var/log/ring.log 2>&1 </dev/null &
 echo $! >/run/ring.pid
 setsid sh -c 'until corosync-cmapctl -g totem.version; do sleep 0.2; done; exec pacemakerd -f' \
@@ -68,21 +66,6 @@ exit and leave the node "pending".
 DIAGNOSE: Final = """crm_mon -1; cat /proc/[0-9]*/comm; tail -n 20 /var/log/*.log
 grep -E '(notice|warning|error|crit):' /var/log/pacemaker/pacemaker.log | tail -n 40
 """
-WRITER: Final = """#!/bin/sh
-case $1 in
-meta-data) echo '<?xml version="1.0"?><resource-agent name="Writer"><version>1.0</version>
-<longdesc>Writes to a shared disk</longdesc><shortdesc>Writes</shortdesc><parameters/><actions>
-<action name="start" timeout="20"/><action name="stop" timeout="20"/>
-<action name="monitor" timeout="20" interval="5"/><action name="meta-data" timeout="5"/></actions>
-</resource-agent>' ;;
-start)
-  [ -e /run/writer ] && exit 0
-  setsid sh -c 'while echo $(hostname) >>{disk}; do sleep 0.1; done' >/dev/null 2>&1 </dev/null &
-  echo $! >/run/writer ;;
-stop) [ ! -e /run/writer ] || kill $(cat /run/writer); rm -f /run/writer ;;
-monitor) [ -e /run/writer ] || exit 7 ;;
-esac
-"""
 
 
 class PacemakerGuests:
@@ -94,23 +77,18 @@ class PacemakerGuests:
         self.disk = directory / "disk"
         self.sockets = directory / "machines"
         self.sockets.mkdir()
-        agents = directory / "agents" / "test"
-        agents.mkdir(parents=True)
-        (agents / "Writer").write_text(WRITER.replace("{disk}", str(self.disk)))
-        (agents / "Writer").chmod(0o755)
+        self._install = PRIVATE_STATE + provide_writer(directory, self.disk)
         self.network = Network(count + 1)
         configuration = CONFIGURATION.format(self.sockets)
         self.host = FencingHost(directory, configuration, OURS, self.network)
-        self._guests: dict[int, subprocess.Popen[bytes]] = {}
+        self._guests: dict[int, PidNamespace] = {}
         self._spaces: dict[int, int] = {}
         """Inode of the PID namespace from each guest's last boot."""
         nodes = "".join(NODE.format(n, self.network.addresses(n + 1)[0]) for n in self.numbers)
         key = os.urandom(256)
         for n in self.numbers:
-            place = self.network.host(n + 1).path("/etc/corosync")
-            (place / "corosync.conf").write_text(RING.format(nodes))
-            (place / "authkey").write_bytes(key)
-            (place / "authkey").chmod(0o400)
+            self.network.host(n + 1).write(CONF_PATH, RING.format(nodes), 0o644)
+            self.network.host(n + 1).write(KEY_PATH, key, 0o400)
 
     def __enter__(self) -> Self:
         try:
@@ -125,8 +103,7 @@ class PacemakerGuests:
     def __exit__(self, *_: object) -> None:
         self.host.stop()
         for guest in self._guests.values():
-            guest.kill()
-            guest.wait(60)
+            guest.close()
         self.network.close()
 
     # -- Guests ------------------------------------------------------------------------------------
@@ -134,23 +111,17 @@ class PacemakerGuests:
     def start(self, n: int, mode: str = "") -> None:
         """Boot a guest that is currently off."""
         if n in self._guests:
-            self._guests[n].wait(60)
-        script = BOOT.format(
-            n=n, mode=mode, bin=BIN, directory=self.directory, python=sys.executable,
-            machine=MACHINE, sockets=self.sockets,
-        )  # fmt: skip
-        kinds = ("--pid", "--fork", "--kill-child", "--mount-proc", "--mount", "--uts")
-        argv = self.network.host(n + 1).command("unshare", *kinds, "sh", "-c", script)
+            self._guests[n].process.wait(SECONDS_MAX)
+            self._guests[n].close()
+        setup = SET_UP.format(n=n, bin=BIN) + self._install
+        boot = BOOT.format(
+            n=n, mode=mode, bin=BIN, python=sys.executable, machine=MACHINE, sockets=self.sockets
+        )
         (self.sockets / f"web{n}").unlink(missing_ok=True)
-        with (self.directory / f"guest{n}").open("ab") as log:
-            self._guests[n] = subprocess.Popen(argv, stdout=log, stderr=log, cwd="/")
+        log = self.directory / f"guest{n}"
+        self._guests[n] = PidNamespace(self.network.host(n + 1), setup, boot, log)
         self.wait_for((self.sockets / f"web{n}").exists, f"guest {n} has started")
-        self._spaces[n] = os.stat(f"/proc/{self._first_process(n)}/ns/pid").st_ino
-
-    def _first_process(self, n: int) -> int:
-        """Return the pid of the guest's init process, as seen from the host."""
-        pid = self._guests[n].pid  # has exec'd nsenter, setpriv and unshare in turn
-        return int(Path(f"/proc/{pid}/task/{pid}/children").read_text().split()[0])
+        self._spaces[n] = os.stat(f"/proc/{self._guests[n].pid}/ns/pid").st_ino
 
     def processes(self, n: int) -> list[str]:
         """Return the command lines of all processes that remain from the guest's last boot."""
@@ -161,32 +132,20 @@ class PacemakerGuests:
                     found.append((place / "cmdline").read_text().replace("\0", " "))
         return found
 
-    def run(
-        self, n: int, *arguments: str, seconds: float = 90
-    ) -> "subprocess.CompletedProcess[str]":
-        """Run a command in a guest."""
-        enter = ("nsenter", "-t", str(self._first_process(n)), "-n", "-m", "-u", "-p", "--")
-        return subprocess.run([*enter, *arguments], capture_output=True, text=True, timeout=seconds)
-
     def do(self, n: int, *arguments: str) -> str:
-        """Run a command in a guest, assert that it succeeds and return its output."""
-        done = self.run(n, *arguments)
-        assert done.returncode == 0, f"{' '.join(arguments)}\n{done.stdout}{done.stderr}"
-        return done.stdout
+        """Run a command in a guest, which must succeed, and return its output."""
+        return self._guests[n].check(*arguments, timeout=WAIT_SECONDS_MAX)
 
     # -- Cluster -----------------------------------------------------------------------------------
 
-    def wait_for(self, condition: Callable[[], bool], what: str, seconds: float = 90) -> None:
+    def wait_for(self, condition: Callable[[], bool], what: str) -> None:
         """Poll until the condition holds, failing with diagnostics on timeout."""
-        end = time.monotonic() + seconds
-        while not condition():
-            assert time.monotonic() < end, f"not within {seconds} s: {what}\n{self._diagnostics()}"
-            time.sleep(0.2)
+        wait_until(what, condition, self._diagnostics, WAIT_SECONDS_MAX, interval=0.2)
 
     def is_complete(self, n: int) -> bool:
         """Return True if node `n` sees all nodes online."""
         nodes = " ".join(f"node{host_id}" for host_id in self.numbers)
-        return f"Online: [ {nodes} ]" in self.run(n, "crm_mon", "-1").stdout
+        return f"Online: [ {nodes} ]" in self._guests[n].run("crm_mon", "-1").stdout
 
     def wait_until_idle(self, n: int) -> None:
         """Wait until Pacemaker has no action left to execute, as seen from node `n`.
@@ -206,6 +165,6 @@ class PacemakerGuests:
         sections = [self.host.log.read_text()] if self.host.log.exists() else []
         for n, guest in self._guests.items():
             sections.append((self.directory / f"guest{n}").read_text())
-            if guest.poll() is None:
-                sections.append(self.run(n, "sh", "-c", DIAGNOSE).stdout)
+            if guest.process.poll() is None:
+                sections.append(guest.run("sh", "-c", DIAGNOSE).stdout)
         return "\n".join(sections)

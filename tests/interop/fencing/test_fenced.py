@@ -12,10 +12,12 @@ from uuid import uuid4
 
 import pytest
 
-from tests.interop.fencing.fencing_host import OURS, SECONDS_MAX, THEIRS, FencingHost, wait_for_exit
+from tests.interop.fencing.diskless_vms import start_vm
+from tests.interop.fencing.fencing_host import OURS, THEIRS, FencingHost, wait_for_exit
 from tests.interop.fencing.libvirt_host import URI, Libvirtd, processes_of
 from tests.interop.requirements import skip_without
 from tests.rigs.namespaces.network import Network
+from tests.rigs.namespaces.waiting import SECONDS_MAX, wait_until
 from unisono._base.config.grammar import ConfigErrors
 from unisono._os.linux.syscalls import pidfd_open
 from unisono.fencing.core.configuration import parse
@@ -44,31 +46,20 @@ def configuration(kind: str, place: str, interface: str = "eth0") -> str:
 def test_qmp_backend_stops_only_the_target_vm(network: Network, tmp_path: Path) -> None:
     sockets = tmp_path / "machines"
     sockets.mkdir()
-    guests = {}
-    try:
-        for name in ("web1", "web2"):
-            monitor = f"unix:{sockets}/{name}.sock,server=on,wait=off"
-            argv = ["qemu-system-x86_64", "-name", name, "-m", "16", "-S", "-nodefaults"]
-            argv += ["-no-user-config", "-display", "none", "-qmp", monitor, "-uuid", str(uuid4())]
-            guests[name] = subprocess.Popen(network.host(1).command(*argv))
-        while len(list(sockets.iterdir())) < len(guests):
-            time.sleep(0.01)
-        with FencingHost(
-            tmp_path, configuration("qmp", f'path = "{sockets}";'), OURS, network
-        ) as host:
-            assert host.agent(*ASK, "list").stdout.split()[::3] == ["web1", "web2"]
-            assert host.agent(*ASK, "reboot", "-n", "web1").returncode == 0
-            assert guests["web1"].poll() is None
-            watch = pidfd_open(guests["web1"].pid)
-            assert host.agent(*ASK, "off", "-n", "web1").returncode == 0
-            assert wait_for_exit(watch)
-            assert host.agent(*ASK, "status", "-n", "web1").returncode == 2
-            assert host.agent(*ASK, "status", "-n", "web2").returncode == 0
-            assert guests["web2"].poll() is None
-    finally:
-        for guest in guests.values():
-            guest.kill()
-            guest.wait()
+    guests = {
+        name: start_vm(network.host(1), name, str(uuid4()), f"{sockets}/{name}.sock")
+        for name in ("web1", "web2")
+    }
+    with FencingHost(tmp_path, configuration("qmp", f'path = "{sockets}";'), OURS, network) as host:
+        assert host.agent(*ASK, "list").stdout.split()[::3] == ["web1", "web2"]
+        assert host.agent(*ASK, "reboot", "-n", "web1").returncode == 0
+        assert guests["web1"].poll() is None
+        watch = pidfd_open(guests["web1"].pid)
+        assert host.agent(*ASK, "off", "-n", "web1").returncode == 0
+        assert wait_for_exit(watch)
+        assert host.agent(*ASK, "status", "-n", "web1").returncode == 2
+        assert host.agent(*ASK, "status", "-n", "web2").returncode == 0
+        assert guests["web2"].poll() is None
 
 
 def test_daemon_fails_fast_and_reconnects_after_libvirtd_restart(
@@ -92,10 +83,10 @@ def test_daemon_fails_fast_and_reconnects_after_libvirtd_restart(
             host.wait_for("connected(.|\n)*connected")
             assert host.agent(*ASK, "monitor").returncode == 0
             assert host.agent(*ASK, "off", "-n", "web1").returncode == 0
-            deadline = time.monotonic() + SECONDS_MAX
-            while len(list(descriptors.iterdir())) > count:
-                assert time.monotonic() < deadline, "the old connection leaked a descriptor"
-                time.sleep(0.05)
+            wait_until(
+                "the old connection's descriptors are closed",
+                lambda: len(list(descriptors.iterdir())) <= count,
+            )
     finally:
         host.stop()
 

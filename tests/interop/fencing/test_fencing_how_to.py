@@ -47,10 +47,7 @@ def matches_documented(shown: str, output: str) -> bool:
 
 def run(place: Namespace, command: str) -> str:
     """Run a shell command in a namespace and return its output."""
-    argv = place.command("env", f"PATH={BIN}:/usr/sbin:/usr/bin:/bin", "sh", "-c", command)
-    done = subprocess.run(argv, capture_output=True, text=True, timeout=60)
-    assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
-    return done.stdout
+    return place.check("env", f"PATH={BIN}:/usr/sbin:/usr/bin:/bin", "sh", "-c", command)
 
 
 @contextmanager
@@ -96,8 +93,7 @@ def follow(host: Namespace, machine: Namespace) -> None:
                 assert command == "systemctl enable --now unisono-fenced"
                 stack.enter_context(daemon(host))
             elif command.startswith("scp"):
-                machine.path(KEY).write_bytes(host.path(KEY).read_bytes())
-                machine.path(KEY).chmod(0o400)
+                machine.write(KEY, host.path(KEY).read_bytes(), 0o400)
             else:
                 output = run(places[place], command)
                 assert matches_documented(shown, output), f"{command}\n{output}"
@@ -117,10 +113,7 @@ def test_replacing_fence_virtd_is_transparent_to_agents(
         with Libvirtd(host, tmp_path) as hypervisor, ExitStack() as stack:
             for name in ("web1", "web2"):
                 hypervisor.start_guest(name)
-            argv = host.command("fence_virtd", "-F", "-p", "/run/pid")
-            before = subprocess.Popen(argv, stdout=subprocess.DEVNULL)
-            stack.callback(before.wait)
-            stack.callback(before.kill)
+            before = host.start("fence_virtd", "-F", "-p", "/run/pid")
             answers = []
             for place, command, shown in commands(REPLACEMENT.read_text(), STEPS):
                 if command == "systemctl disable --now fence_virtd":

@@ -10,9 +10,8 @@ from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Any, Final
-from uuid import uuid4
 
-from tests.interop.fencing.libvirt_host import CONFIGURATION, URI, USERS
+from tests.interop.fencing.libvirt_host import URI, libvirt_files
 from tests.rigs.namespaces.conf import corosync_conf
 from tests.rigs.namespaces.machine import CommandFailed, Machine, eventually
 from tests.rigs.namespaces.network import Network
@@ -111,11 +110,8 @@ class TwoHypervisors:
             self._start_hypervisor(host)
 
     def _start_hypervisor(self, host: Machine) -> None:
-        for name, text in CONFIGURATION.items():
-            identity = f'host_uuid = "{uuid4()}"\n' if name == "libvirtd.conf" else ""
-            host.write(f"/etc/libvirt/{name}", text + identity)
-        for name, line in USERS.items():
-            host.write(f"/etc/{name}", Path("/etc", name).read_text() + line)
+        for path, text in libvirt_files().items():
+            host.write(path, text, 0o644)
         ring = corosync_conf((1, 2), "udpu", 4, system={"sched_rr": "no"}, quorum="two_node: 1\n")
         host.write("/etc/corosync/corosync.conf", ring)
         host.write("/run/guest.xml", _GUEST.format(host.number))

@@ -3,11 +3,10 @@
 import os
 from pathlib import Path
 from typing import Final
-from uuid import uuid4
 
 from tests.interop.fencing.chaos.fencing_history import FencingHistory
 from tests.interop.fencing.chaos.layouts import Layout, Mode
-from tests.interop.fencing.libvirt_host import CONFIGURATION, URI, USERS
+from tests.interop.fencing.libvirt_host import URI, libvirt_files
 from tests.rigs.namespaces.conf import corosync_conf
 from tests.rigs.namespaces.machine import Machine
 from tests.rigs.namespaces.network import Network
@@ -66,12 +65,10 @@ def commands(layout: Layout, programs: Path, history: FencingHistory) -> dict[st
 
 def install_system(host: Machine) -> None:
     """Write the files of a host that has libvirt, but not Unisono."""
-    files = {f"/etc/libvirt/{name}": text for name, text in CONFIGURATION.items()}
-    files["/etc/libvirt/libvirtd.conf"] += f'host_uuid = "{uuid4()}"\n'
+    files = libvirt_files()
     # libvirt would otherwise read each CPU flag separately, which dominates the cost of a start.
     files["/etc/libvirt/qemu.conf"] += 'capability_filters = ["cpu-unavailable-features"]\n'
     files["/etc/libvirt/qemu.conf"] += f'migration_host = "{Network.addresses(host.number)[0]}"\n'
-    files |= {f"/etc/{name}": Path("/etc", name).read_text() + USERS[name] for name in USERS}
     for path, text in files.items():
         host.disk(path).write_text(text)
     host.disk("/etc/fence_virt.conf").unlink(missing_ok=True)

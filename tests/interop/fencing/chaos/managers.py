@@ -3,9 +3,7 @@
 Each public method executes the `GuestAction` of the same name, or raises CommandFailed.
 """
 
-import json
 import signal
-import socket
 import time
 from collections.abc import Mapping
 from contextlib import suppress
@@ -14,6 +12,7 @@ from typing import Any, Final
 
 from tests.interop.fencing.chaos.evidence import FIRMWARE, MEMORY_MIB, Process, processes_on
 from tests.interop.fencing.chaos.steps import GuestAction
+from tests.interop.fencing.diskless_vms import execute
 from tests.interop.fencing.libvirt_host import URI
 from tests.rigs.namespaces.machine import SECONDS_MAX, CommandFailed, Machine, eventually
 from tests.rigs.namespaces.network import Network
@@ -220,19 +219,4 @@ class QmpManager(Manager):
         return str(self._execute(host, uuid, "query-status")["status"])
 
     def _execute(self, host: int, uuid: str, command: str, arguments: Any = None) -> Any:
-        orders = [
-            {"execute": "qmp_capabilities"},
-            {"execute": command, "arguments": arguments or {}},
-        ]
-        try:
-            with socket.socket(socket.AF_UNIX) as stream, stream.makefile("rb") as lines:
-                stream.settimeout(SECONDS_MAX)
-                stream.connect(str(self._hosts[host].path(f"/run/{uuid}.sock")))
-                for order in orders:
-                    stream.sendall(json.dumps(order).encode())
-                    while "return" not in (reply := json.loads(lines.readline())):
-                        if "error" in reply:
-                            raise CommandFailed(reply["error"]["desc"])
-        except (OSError, ValueError) as error:
-            raise CommandFailed(f"no monitor on host{host}: {error}") from error
-        return reply["return"]
+        return execute(self._hosts[host].path(f"/run/{uuid}.sock"), command, arguments)

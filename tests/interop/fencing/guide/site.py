@@ -15,7 +15,7 @@ from uuid import uuid4
 from tests.interop.fencing.chaos.evidence import FIRMWARE, MEMORY_MIB, Process, processes_on
 from tests.interop.fencing.chaos.managers import DOMAIN, QEMU
 from tests.interop.fencing.guide.page import PLACES, REWRITES, Block, Command
-from tests.interop.fencing.libvirt_host import CONFIGURATION, USERS
+from tests.interop.fencing.libvirt_host import libvirt_files
 from tests.interop.fencing.test_fencing_how_to import matches_documented
 from tests.interop.fencing.two_hypervisors import BMC, BMC_COMMANDS, shell
 from tests.rigs.namespaces.machine import Machine
@@ -133,11 +133,8 @@ class Site:
             self._install_libvirt(machine)
 
     def _install_libvirt(self, host: Machine) -> None:
-        for file, text in CONFIGURATION.items():
-            identity = f'host_uuid = "{uuid4()}"\n' if file == "libvirtd.conf" else ""
-            host.write(f"/etc/libvirt/{file}", text + identity)
-        for file, line in USERS.items():
-            host.write(f"/etc/{file}", Path("/etc", file).read_text() + line)
+        for path, text in libvirt_files().items():
+            host.write(path, text, 0o644)
         for unit, text in _LIBVIRT_UNITS.items():
             host.write(f"/usr/lib/systemd/system/{unit}.service", text)
         shell(host, "systemctl enable --now libvirtd libvirt-guests")
