@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.rigs.namespaces.network import Namespace, Network
 from tests.rigs.namespaces.ring import BIN
 
 pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(900)]
@@ -29,8 +30,7 @@ cp -a /etc etc; mkdir run
 mount --bind etc /etc; mount -t tmpfs -o size=256m,mode=755 volume /var/lib
 mount --bind run /run
 id unisono-member || useradd --system --no-log-init unisono-member
-printf '10.0.0.1 one\n10.0.0.2 two\n10.0.0.3 three\n' > /etc/hosts
-ip link set lo up
+printf '10.77.0.1 one\n10.77.0.2 two\n10.77.0.3 three\n' > /etc/hosts
 as_user="setpriv --reuid unisono-member --regid unisono-member --clear-groups"
 # The checkout may be in a private directory.
 $as_user unisono --version ||
@@ -81,14 +81,15 @@ with blocking.connect("tls://one:7001", credentials="web.pem", timeout=100) as c
 class RootShell:
     """A shell whose processes all end with it."""
 
-    def __init__(self, home: Path) -> None:
+    def __init__(self, host: Namespace, home: Path) -> None:
         home.mkdir()
         path = f"{BIN}:{os.environ['PATH']}:/usr/sbin"
         unit = str(ROOT / "packaging/systemd/unisono-member.service")
         inherited = {name: value for name, value in os.environ.items() if name.startswith("PYTHON")}
         self.shell = subprocess.Popen(
-            ["unshare", "--net", "--pid", "--mount-proc", "--kill-child", "bash"],
-            cwd=home,
+            host.command(
+                "unshare", f"--wd={home}", "--pid", "--mount-proc", "--kill-child", "bash"
+            ),
             env={**inherited, "PATH": path, "UNIT": unit, "APPLICATION": APPLICATION},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
@@ -118,19 +119,6 @@ class RootShell:
             time.sleep(1)
 
 
-def boot(hosts: list[RootShell]) -> None:
-    for host in hosts:
-        host.run(BOOT)
-    switch = hosts[0]
-    switch.run("ip link add eth0 type bridge")
-    for n, host in enumerate(hosts, 1):
-        if host is not switch:
-            ends = f"port{n} netns {switch.shell.pid} type veth peer eth0 netns {host.shell.pid}"
-            subprocess.run(["ip", "link", "add", *ends.split()], check=True)
-            switch.run(f"ip link set port{n} master eth0 up")
-        host.run(f"ip address add 10.0.0.{n}/24 dev eth0 && ip link set eth0 up")
-
-
 def follow(section: str, hosts: dict[str, RootShell]) -> None:
     for block in re.findall(r"(?s)```console\n(.*?)```", section):
         _, *parts = re.split(r"(?m)^(\w+)# (.*<<END\n(?s:.*?)\nEND|.*)\n", block)
@@ -157,8 +145,11 @@ def test_tutorial_works_while_an_application_runs(tmp_path: Path) -> None:
         "Restore": ("touch restored", "green"),
     }
     with ExitStack() as stack:
-        hosts = {name: stack.enter_context(closing(RootShell(tmp_path / name))) for name in NAMES}
-        boot([*hosts.values()])
+        network = stack.enter_context(closing(Network(len(NAMES))))
+        hosts = {}
+        for n, name in enumerate(NAMES, 1):
+            hosts[name] = stack.enter_context(closing(RootShell(network.host(n), tmp_path / name)))
+            hosts[name].run(BOOT)
         for section in PAGE.read_text().split("\n## "):
             if section.startswith("Recover from a full disk"):
                 fill_volumes(hosts, section)

@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import socket
-import subprocess
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
@@ -29,10 +28,6 @@ LOOPBACK = tuple(f"{LOOP}.0.{last}" for last in (1, 2, 3))
 NAMESPACE_V4 = tuple(f"10.77.0.{last}" for last in (1, 2, 3))
 NAMESPACE_V6 = tuple(f"fd77::{last}" for last in (1, 2, 3))
 SECONDS_MAX = 30
-
-
-def run(*command: str) -> None:
-    subprocess.run(command, check=True, capture_output=True)
 
 
 class Inbox:
@@ -280,20 +275,17 @@ def plain_peer(address, transport):
 async def test_batch_falls_back_to_single_sends_without_gso(enter, namespace):
     sent = [bytes([number]) * 1400 for number in range(10)]
 
-    run("ip", "-n", namespace, "link", "set", "lo", "mtu", "1300")
-    try:
-        with enter():
-            ring = open_ring(NAMESPACE_V4, UNICAST)
-        with contextlib.closing(ring):
-            ring.transports[0].send_all(sent)  # exceeds the MTU of 1300
-            await ring.inboxes[1].wait_for(10)
-            assert ring.inboxes[1].payloads(1) == ring.inboxes[2].payloads(1) == sent
-            assert ring.transports[0].counters.batches_sent == 0
-            assert [entry.event for entry in ring.inboxes[0].log_events] == [
-                LogEvent.SEGMENTATION_REFUSED
-            ]
-    finally:
-        run("ip", "-n", namespace, "link", "set", "lo", "mtu", "65536")
+    namespace.ip("link set lo mtu 1300")
+    with enter():
+        ring = open_ring(NAMESPACE_V4, UNICAST)
+    with contextlib.closing(ring):
+        ring.transports[0].send_all(sent)  # exceeds the MTU of 1300
+        await ring.inboxes[1].wait_for(10)
+        assert ring.inboxes[1].payloads(1) == ring.inboxes[2].payloads(1) == sent
+        assert ring.transports[0].counters.batches_sent == 0
+        assert [entry.event for entry in ring.inboxes[0].log_events] == [
+            LogEvent.SEGMENTATION_REFUSED
+        ]
 
 
 @pytest.mark.root
@@ -324,18 +316,15 @@ async def test_multicast_resumes_after_interface_is_recreated(
 async def test_full_socket_buffer_counts_and_drops(enter, namespace):
     far = (NAMESPACE_V4[0], "10.77.0.200")
 
-    run(*f"tc -n {namespace} qdisc add dev ring0 root tbf rate 8kbit burst 70000 limit 50m".split())
-    try:
-        with enter():
-            node = open_node(1, far, UNICAST, inbox := Inbox())
-        with contextlib.closing(node):
-            for _ in range(400):
-                node.send_all([bytes(1400)] * 40)
-            assert node.counters.send_dropped > 0
-            assert node.counters.send_errors == 0
-            assert inbox.log_events == []
-    finally:
-        run(*f"tc -n {namespace} qdisc del dev ring0 root".split())
+    namespace.configure("tc qdisc add dev ring0 root tbf rate 8kbit burst 70000 limit 50m")
+    with enter():
+        node = open_node(1, far, UNICAST, inbox := Inbox())
+    with contextlib.closing(node):
+        for _ in range(400):
+            node.send_all([bytes(1400)] * 40)
+        assert node.counters.send_dropped > 0
+        assert node.counters.send_errors == 0
+        assert inbox.log_events == []
 
 
 @pytest.mark.root

@@ -9,7 +9,7 @@ import pytest
 
 from tests.engine.net.sockets.conftest import make_device
 from tests.engine.net.sockets.stub_machine import ENVELOPE, StubMachine, secure_transport
-from tests.engine.net.sockets.test_contract import Inbox, Ring, check_transport, run
+from tests.engine.net.sockets.test_contract import Inbox, Ring, check_transport
 from tests.support.loopback import LOOP
 from unisono._base.errors import ConfigError
 from unisono._base.ids import MS, Nanos, NodeId
@@ -268,12 +268,11 @@ async def test_oversized_datagram_is_counted_but_not_an_error():
 @pytest.mark.root
 async def test_mtu_decrease_is_reported_without_ip_fragmentation(enter, namespace):
     addresses = tuple((f"10.77.0.{last}", f"fd77::{last}") for last in (1, 2))
-    mtu = f"ip -n {namespace} link set %s mtu %d"
     with enter(), contextlib.ExitStack() as stack:
         a, b = stack.enter_context(open_nodes(*addresses))
         assert a.machine.limits() == [(0, 1500 - 28), (1, 1500 - 48)]
         for device in ("ring0", "lo"):
-            run(*(mtu % (device, 1400)).split())
+            namespace.ip(f"link set {device} mtu 1400")
         try:
             a.transport.send_all([bytes(1399)] * 5)
             await a.until(lambda: len(a.machine.limits()) == 4)
@@ -284,7 +283,7 @@ async def test_mtu_decrease_is_reported_without_ip_fragmentation(enter, namespac
             assert a.transport.counters.batches_sent == 2  # batching is still enabled
         finally:
             for device, back in (("ring0", 1500), ("lo", 65_536)):
-                run(*(mtu % (device, back)).split())
+                namespace.ip(f"link set {device} mtu {back}")
         a.transport._poll()
         await a.until(lambda: len(a.machine.limits()) == 6)
         assert a.machine.limits()[4:] == [(0, 1500 - 28), (1, 1500 - 48)]
@@ -294,7 +293,7 @@ async def test_mtu_decrease_is_reported_without_ip_fragmentation(enter, namespac
 async def test_mtu_is_reported_when_interface_comes_up(enter, namespace):
     make_device(namespace, "late0", "10.79.0.1/24", is_up=False)
     with enter(), contextlib.closing(NodeUnderTest(1, (("10.79.0.1",), ("10.79.0.2",)))) as a:
-        run("ip", "-n", namespace, "link", "set", "late0", "up")
+        namespace.ip("link set late0 up")
         a.transport._poll()
         await a.until(lambda: a.machine.limits()[1:] == [(0, 1500 - 28)])
 
@@ -303,9 +302,9 @@ async def test_mtu_is_reported_when_interface_comes_up(enter, namespace):
 async def test_mtu_follows_address_to_another_interface(enter, namespace):
     make_device(namespace, "home0", "10.80.0.1/24")
     with enter(), contextlib.closing(NodeUnderTest(1, (("10.80.0.1",), ("10.80.0.9",)))) as a:
-        run("ip", "-n", namespace, "addr", "flush", "dev", "home0")
+        namespace.ip("addr flush dev home0")
         make_device(namespace, "home1", "10.80.0.1/24")
-        run("ip", "-n", namespace, "link", "set", "home1", "mtu", "1400")
+        namespace.ip("link set home1 mtu 1400")
         a.transport.send_to(NodeId(2), bytes(1450))
         assert a.transport.counters.too_large == 1
         await a.until(lambda: a.machine.limits()[1:] == [(0, 1400 - 28)])
@@ -321,7 +320,7 @@ async def test_link_reopens_after_interface_is_recreated(enter, namespace):
 
     make()
     with enter(), open_nodes(*addresses) as (a, b):
-        run("ip", "-n", namespace, "link", "del", "own0")
+        namespace.ip("link del own0")
         for end in (a, b):
             end.transport._poll()
             end.machine.effects.append(SessionEstablished(NodeId(2), b"", is_new_incarnation=True))
