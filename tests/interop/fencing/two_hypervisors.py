@@ -47,10 +47,10 @@ backends {{ libvirt {{ uri = "{URI}"; }} }}
 _GUEST: Final = """<domain type='qemu'><name>web{}</name><memory unit='MiB'>16</memory>
 <os><type arch='x86_64' machine='pc'>hvm</type></os>
 <devices><controller type='usb' model='none'/><memballoon model='none'/></devices></domain>"""
-BMC: Final = """name "bmc{0}"
+_BMC: Final = """name "bmc{0}"
 set_working_mc 0x20
 startlan 1
-  addr 10.77.0.10{0} 623
+  addr {1} 623
   priv_limit admin
   allowed_auths_admin md5
   guid a123456789abcdefa123456789abcde{0}
@@ -58,11 +58,14 @@ endlan
 chassis_control "sh /run/chassis /run/power{0}"
 user 2 true "fence" "secret" admin 10 md5
 """
-BMC_COMMANDS: Final = """mc_setbmc 0x20
+_BMC_COMMANDS: Final = """mc_setbmc 0x20
 mc_add 0x20 0 no-device-sdrs 0x23 9 8 0x9f 0x1291 0xf02
 mc_enable 0x20
 """
-_CHASSIS: Final = 'case "$2 $3" in "set power") echo $4 >$1 ;; get*) echo $3:$(cat $1) ;; esac'
+_CHASSIS: Final = """case "$2 $3" in
+"set power") echo $4 >$1; echo $1 >>/run/switched ;;
+get*) echo $3:$(cat $1) ;;
+esac"""
 
 
 def read_blocks(page: str, heading: str) -> list[str]:
@@ -88,6 +91,18 @@ def succeeds(host: Machine, script: str) -> bool:
         shell(host, script)
         return True
     return False
+
+
+def start_bmc(machine: Machine, n: int, address: str) -> None:
+    """Serve host `n`'s power state over IPMI at a local address, with OpenIPMI's simulator.
+
+    The state is in /run/power`n`, and each change appends that path to /run/switched.
+    """
+    machine.write("/run/chassis", _CHASSIS)
+    machine.write("/run/commands", _BMC_COMMANDS)
+    machine.write(f"/run/bmc{n}", _BMC.format(n, address))
+    shell(machine, f"echo 1 >/run/power{n}; touch /run/switched")
+    machine.spawn("bmc", f"ipmi_sim -n -c /run/bmc{n} -f /run/commands -s /run".split())
 
 
 class TwoHypervisors:
@@ -128,14 +143,10 @@ class TwoHypervisors:
             self.wait_for(self.observer, f"fence_xvm -o status -n web{host.number} -t 4")
 
     def start_bmcs(self) -> None:
-        """Serve each host's power state over IPMI, with OpenIPMI's simulator."""
-        self.observer.write("/run/chassis", _CHASSIS)
-        self.observer.write("/run/commands", BMC_COMMANDS)
+        """Run the hosts' BMCs on the observer."""
         for n in (1, 2):
-            self.observer.write(f"/run/bmc{n}", BMC.format(n))
-            shell(self.observer, f"echo 1 >/run/power{n}; ip addr add 10.77.0.10{n}/24 dev eth0")
-            argv = ("ipmi_sim", "-n", "-c", f"/run/bmc{n}", "-f", "/run/commands", "-s", "/run")
-            self.observer.spawn("bmc", argv)
+            shell(self.observer, f"ip addr add 10.77.0.10{n}/24 dev eth0")
+            start_bmc(self.observer, n, f"10.77.0.10{n}")
 
     def start_guest_cluster(self) -> None:
         ring = corosync_conf((3, 4, 5), "udpu", 4, system={"sched_rr": "no"})

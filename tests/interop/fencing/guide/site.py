@@ -17,7 +17,7 @@ from tests.interop.fencing.chaos.managers import DOMAIN, QEMU
 from tests.interop.fencing.guide.page import PLACES, REWRITES, Block, Command
 from tests.interop.fencing.libvirt_host import libvirt_files
 from tests.interop.fencing.test_fencing_how_to import matches_documented
-from tests.interop.fencing.two_hypervisors import BMC, BMC_COMMANDS, shell
+from tests.interop.fencing.two_hypervisors import shell, start_bmc
 from tests.rigs.namespaces.machine import Machine
 from tests.rigs.namespaces.network import Network, run
 from tests.rigs.namespaces.ring import BIN
@@ -86,10 +86,6 @@ END
     **dict.fromkeys(("python3-libvirt", "fence-agents-ipmilan", "fence-virt", "rsync"), ""),
 }
 """What installing each package does, apart from providing programs that this machine has."""
-_CHASSIS: Final = """case "$2 $3" in
-"set power") echo $4 >$1; echo $1 >>/run/switched ;;
-get*) echo $3:$(cat $1) ;;
-esac"""
 
 
 class Site:
@@ -153,14 +149,8 @@ class Site:
             self.machines[name].power_off()
 
     def start_bmc(self, name: str) -> None:
-        n, bmcs = ADDRESSES[name], self.machines["bmcs"]
-        bmcs.write("/run/chassis", _CHASSIS)
-        bmcs.write("/run/commands", BMC_COMMANDS)
-        bmcs.write(f"/run/bmc{n}", BMC.format(n).replace("10.77.0.", "192.0.2."))
-        shell(bmcs, f"echo 1 >/run/power{n}; touch /run/switched")
         self.connect_bmc(name)
-        argv = ("ipmi_sim", "-n", "-c", f"/run/bmc{n}", "-f", "/run/commands", "-s", "/run")
-        bmcs.spawn("bmc", argv)
+        start_bmc(self.machines["bmcs"], ADDRESSES[name], f"192.0.2.10{ADDRESSES[name]}")
 
     def connect_bmc(self, name: str) -> None:
         self.shell("bmcs", f"ip address add 192.0.2.10{ADDRESSES[name]}/24 dev br0")
