@@ -1,4 +1,9 @@
-"""A blocking client of CMAP, the daemon's key-value store (compare Corosync's lib/cmap.c)."""
+"""A blocking client of CMAP, the daemon's key-value store, and the settings that it reveals.
+
+`CmapClient` corresponds to Corosync's lib/cmap.c. The functions look up the node list and the
+timeouts of a running daemon, which need only speak libqb. See the nodelist keys in cmap_keys(7),
+and corosync_cfg_get_node_addrs in lib/cfg.c.
+"""
 
 import re
 import socket
@@ -11,9 +16,6 @@ from unisono._base.errors import ClusterError, CsError, UsageError
 from unisono._base.ids import default_host_name
 from unisono.engine.client.service import CALL_SECONDS_MAX, Service, check
 from unisono.engine.wire.ipc import cfg, cmap
-
-# -- Cmap client -----------------------------------------------------------------------------------
-
 
 TYPE_NAMES: Final = {
     "i8": ValueType.INT8,
@@ -31,6 +33,7 @@ TYPE_NAMES: Final = {
 }
 """Value types by the names that corosync-cmapctl uses."""
 _NAMES: Final = {int(kind): name for name, kind in TYPE_NAMES.items()}
+_NODE_KEY: Final = re.compile(r"nodelist\.node\.(\d+)\.")
 
 
 class Value(NamedTuple):
@@ -137,25 +140,7 @@ class CmapClient(Service):
             yield self._decode(cmap.decode_notify, event)[1]
 
 
-# -- Nodelist --------------------------------------------------------------------------------------
-# Look-up of node names and addresses in a running daemon.
-#
-# See corosync_cfg_get_node_addrs in lib/cfg.c, and the nodelist keys in cmap_keys(7).
-
-
-def node_addresses(service: Service, node: int) -> list[str]:
-    """Ask the CFG service for the addresses of a node, in link order.
-
-    Raises:
-        ClusterError: If the request fails, for example because the node is unknown.
-    """
-
-    def decode(reply: memoryview) -> tuple[int, cfg.NodeAddrsReply]:
-        decoded = cfg.decode_get_node_addrs_reply(reply)
-        return decoded.error, decoded
-
-    reply = service.query(cfg.encode_get_node_addrs(node), decode)
-    return [socket.inet_ntop(reply.family, address) for address in reply.addresses]
+# -- Nodes and timeouts of a running daemon --------------------------------------------------------
 
 
 def node_name(keys: CmapClient, node: int) -> str | None:
@@ -171,11 +156,19 @@ def host_name(keys: CmapClient, node: int) -> str:
     return node_name(keys, node) or default_host_name(node)
 
 
-# -- Cmap settings ---------------------------------------------------------------------------------
-# The cluster's settings, as a daemon that speaks only libqb reports them.
+def node_addresses(service: Service, node: int) -> list[str]:
+    """Ask the CFG service for the addresses of a node, in link order.
 
+    Raises:
+        ClusterError: If the request fails, for example because the node is unknown.
+    """
 
-_NODE_KEY: Final = re.compile(r"nodelist\.node\.(\d+)\.")
+    def decode(reply: memoryview) -> tuple[int, cfg.NodeAddrsReply]:
+        decoded = cfg.decode_get_node_addrs_reply(reply)
+        return decoded.error, decoded
+
+    reply = service.query(cfg.encode_get_node_addrs(node), decode)
+    return [socket.inet_ntop(reply.family, address) for address in reply.addresses]
 
 
 def count_configured_nodes(instance: Path | None) -> int:

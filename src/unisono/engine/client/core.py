@@ -6,11 +6,14 @@ a clock or touches a socket.
 
 Events are queued in arrival order. A join or leave completes when the view that reflects it
 arrives. `members` changes only when a view is returned to the application, so that it is consistent
-with the events seen so far.
+with the events seen so far. `CommitTracker` follows the messages for which `Group.commit` is
+waiting.
 
 A signal handler can raise an exception after any call. Related state is therefore updated in one
 atomic step: a sequence of plain assignments with at most one call, which comes last.
 """
+
+from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import deque
@@ -41,79 +44,6 @@ from unisono.engine.wire.stream_protocol import (
     single_payload,
 )
 
-# -- Commits ---------------------------------------------------------------------------------------
-# Tracking of the messages for which `Group.commit` is waiting.
-#
-# A connection receives its own messages in the order in which it sent them, so a counter is enough to
-# identify each one. Every waiter is notified exactly once, even if one thread is sending, another is
-# reading and a third detects a disconnect at the same time.
-
-
-class Commit:
-    """A pending commit, identified by the message's sequence number on its connection."""
-
-    __slots__ = ("is_settled", "number", "on_settled", "uncertainty")
-
-    def __init__(self, number: int) -> None:
-        self.number = number
-        self.is_settled = False
-        self.uncertainty = ""
-        """Once settled, why the outcome is unknown, or "" if the message is committed."""
-        self.on_settled: Callable[[], None] | None = None
-        """The waiter's callback, which is called at most once."""
-
-    def settle(self, uncertainty: str) -> None:
-        """Record the outcome and notify the waiter. Only the first call has an effect."""
-        if self.is_settled:
-            return
-        self.uncertainty = uncertainty
-        self.is_settled = True
-        if self.on_settled is not None:
-            self.on_settled()
-
-
-class CommitTracker:
-    """Counts the messages that a connection has sent and those delivered back to it."""
-
-    __slots__ = ("_failure", "_waiting", "delivered", "sent")
-
-    def __init__(self) -> None:
-        self.sent = 0
-        self.delivered = 0
-        self._waiting: deque[Commit] = deque()
-        """Pending commits in sending order. Only the reading thread removes entries."""
-        self._failure = ""
-        """The reason why no more messages will be delivered, or "" while the connection is alive.
-        """
-
-    def watch(self, number: int) -> Commit:
-        """Start tracking message `number`, which must not be lower than any pending one."""
-        commit = Commit(number)
-        self._waiting.append(commit)
-        # Checked after the append, so that a concurrent fail() cannot miss this commit.
-        if self._failure:
-            commit.settle(self._failure)
-        return commit
-
-    def settle(self, number: int, uncertainty: str) -> None:
-        """Settle all pending commits up to and including `number`. This is idempotent."""
-        waiting = self._waiting
-        while waiting and waiting[0].number <= number:
-            waiting[0].settle(uncertainty)
-            waiting.popleft()
-
-    def fail(self, reason: str) -> None:
-        """Settle all current and future commits with an unknown outcome."""
-        self._failure = self._failure or reason
-        for commit in self._waiting.copy():
-            commit.settle(reason)
-
-
-# -- Limits ----------------------------------------------------------------------------------------
-# Resource limits of the client library.
-
-
-# -- client library --------------------------------------------------------------------------------
 CLIENT_INBOX_BYTES_MAX: Final = 4 * MIB
 """The size of a group's unread events above which the client stops reading its socket."""
 CLIENT_INBOX_BYTES_RESUME: Final = CLIENT_INBOX_BYTES_MAX * 15 // 16
@@ -128,11 +58,6 @@ PARTIAL_MESSAGE_BYTES_MAX: Final = 64 * MIB
 """The largest message reassembled from fragments. libcpg itself imposes no limit on senders."""
 PARTIAL_SENDERS_MAX: Final = 128
 """The maximum number of messages being reassembled at once: one per CPG group member."""
-
-
-# -- Core ------------------------------------------------------------------------------------------
-
-
 _ENTRY_BYTES: Final = 64
 """The overhead that each inbox entry adds to its payload size for flow control."""
 
@@ -390,7 +315,7 @@ class Core(ABC):
             return item
         return None
 
-    def resume_from(self, previous: "Core") -> None:
+    def resume_from(self, previous: Core) -> None:
         """Take over from a lost connection.
 
         Its unread events are delivered first, followed by a Gap and this connection's first view.
@@ -442,7 +367,7 @@ class Core(ABC):
         """Return the total number of messages queued so far, whether or not they have been sent."""
 
     @abstractmethod
-    def _take_unsent(self, previous: "Core") -> None:
+    def _take_unsent(self, previous: Core) -> None:
         """Move the unsent messages of `previous` to this connection, and adjust both counters."""
 
     @abstractmethod
@@ -573,6 +498,71 @@ class Core(ABC):
             raise UsageError(
                 "cannot send to a group that is not joined: use `async with` or call join() first"
             )
+
+
+class CommitTracker:
+    """Counts the messages that a connection has sent and those delivered back to it.
+
+    A connection receives its own messages in the order in which it sent them, so a counter is
+    enough to identify each one. Every waiter is notified exactly once, even if one thread is
+    sending, another is reading and a third detects a disconnect at the same time.
+    """
+
+    __slots__ = ("_failure", "_waiting", "delivered", "sent")
+
+    def __init__(self) -> None:
+        self.sent = 0
+        self.delivered = 0
+        self._waiting: deque[Commit] = deque()
+        """Pending commits in sending order. Only the reading thread removes entries."""
+        self._failure = ""
+        """The reason why no more messages will be delivered, or "" while the connection is alive.
+        """
+
+    def watch(self, number: int) -> Commit:
+        """Start tracking message `number`, which must not be lower than any pending one."""
+        commit = Commit(number)
+        self._waiting.append(commit)
+        # Checked after the append, so that a concurrent fail() cannot miss this commit.
+        if self._failure:
+            commit.settle(self._failure)
+        return commit
+
+    def settle(self, number: int, uncertainty: str) -> None:
+        """Settle all pending commits up to and including `number`. This is idempotent."""
+        waiting = self._waiting
+        while waiting and waiting[0].number <= number:
+            waiting[0].settle(uncertainty)
+            waiting.popleft()
+
+    def fail(self, reason: str) -> None:
+        """Settle all current and future commits with an unknown outcome."""
+        self._failure = self._failure or reason
+        for commit in self._waiting.copy():
+            commit.settle(reason)
+
+
+class Commit:
+    """A pending commit, identified by the message's sequence number on its connection."""
+
+    __slots__ = ("is_settled", "number", "on_settled", "uncertainty")
+
+    def __init__(self, number: int) -> None:
+        self.number = number
+        self.is_settled = False
+        self.uncertainty = ""
+        """Once settled, why the outcome is unknown, or "" if the message is committed."""
+        self.on_settled: Callable[[], None] | None = None
+        """The waiter's callback, which is called at most once."""
+
+    def settle(self, uncertainty: str) -> None:
+        """Record the outcome and notify the waiter. Only the first call has an effect."""
+        if self.is_settled:
+            return
+        self.uncertainty = uncertainty
+        self.is_settled = True
+        if self.on_settled is not None:
+            self.on_settled()
 
 
 def as_bytes(data: Buffer) -> bytes:

@@ -1,12 +1,19 @@
 """The client side of libqb IPC, over shared memory or datagram sockets.
 
-This corresponds to libqb's lib/ipcc.c, ipc_setup.c, ipc_shm.c and ipc_socket.c, and works with both
-Corosync and unisonod. The server must run as root or as the current user, because the client maps
-the files that it names; the kernel supplies its credentials.
+This corresponds to libqb's lib/ipcc.c, ipc_setup.c, ipc_shm.c, ipc_socket.c and ringbuffer.c, and
+works with both Corosync and unisonod. `connect` returns the `QbClient` for the transport that the
+server chooses. The server must run as root or as the current user, because the client maps the
+files that it names; the kernel supplies its credentials.
 
 Only one call may be in flight. Replies carry no request ID, so a call that times out closes the
 connection.
+
+A Python signal handler can raise an exception after any call, so the shared-memory rings change
+their state in atomic steps, as described in `unisono.engine.client.core`. If one of their methods
+is interrupted, calling it again completes the work.
 """
+
+from __future__ import annotations
 
 import os
 import select
@@ -59,114 +66,6 @@ from unisono.engine.wire.ipc.qb import (
     SEMAPHORE_OFFSET,
 )
 
-# -- Client ring -----------------------------------------------------------------------------------
-# The client side of libqb's shared-memory rings, made safe against signal handlers.
-#
-# This corresponds to libqb's lib/ringbuffer.c. A Python signal handler can raise an exception after
-# any call, so state changes are atomic steps as described in `unisono.engine.client.core`. If a method is
-# interrupted, calling it again completes the work.
-
-
-_TRUNCATED: Final = "the ring buffer's header file is truncated"
-
-
-class SharedCount:
-    """A counter in the ring's header to which each increment is applied exactly once."""
-
-    __slots__ = ("_offset", "_results", "_ring", "_step", "pending")
-
-    def __init__(self, ring: Ring, offset: int) -> None:
-        self.pending = 0
-        """The amount that has not been applied yet."""
-        self._ring = ring
-        self._offset = offset
-        self._step = 0
-        self._results: list[int] = []
-
-    def publish(self) -> None:
-        """Apply the pending amount. Raises RingBroken if the header is inaccessible."""
-        results = self._results
-        while self.pending:
-            if not results:
-                self._step = max(-ADD_MAX, min(self.pending, ADD_MAX))
-                self._ring.words.add_once(self._offset, self._step, results)
-            if results[0] < 0:
-                raise RingBroken(_TRUNCATED)
-            self.pending -= self._step
-            results.clear()
-
-
-class RequestRing(Producer):
-    """The ring through which the client sends requests."""
-
-    __slots__ = ("_semaphore", "committed")
-
-    def __init__(self, ring: Ring) -> None:
-        super().__init__(ring)
-        self._semaphore = SharedCount(ring, SEMAPHORE_OFFSET)
-        self.committed = 0
-        """The total number of requests written."""
-
-    def _commit(self, words: int, count: int) -> None:
-        write = (self._write + words) % self._ring.word_size
-        self._write = write
-        self._free -= words
-        self._semaphore.pending += count
-        self.committed += count
-        self.publish()
-
-    def publish(self) -> None:
-        """Publish all written requests to the daemon. Raises RingBroken if the ring is corrupt."""
-        if self._semaphore.pending:
-            self._publish()
-            self._semaphore.publish()
-
-
-class EventRing(Consumer):
-    """The ring through which the client receives events."""
-
-    __slots__ = ("_has_wrapped", "_index", "_semaphore", "announced")
-
-    def __init__(self, ring: Ring) -> None:
-        super().__init__(ring)
-        self._semaphore = SharedCount(ring, SEMAPHORE_OFFSET)
-        self._index = SharedCount(ring, READ_OFFSET)
-        self._has_wrapped = False
-        self.announced = 0
-        """The number of events that the daemon has announced and the client has not fetched."""
-
-    def fetch(self, events: deque[Buffer]) -> None:
-        """Append all announced events to `events`. Raises RingBroken if the ring is corrupt."""
-        self._publish_position()
-        while self.announced:
-            chunks, length = self._find(self.announced)
-            count, steps, size = len(chunks), length // 4, self._ring.word_size
-            read = self._read + steps
-            has_wrapped = read >= size
-            if has_wrapped:
-                read = steps = read - size
-            self._read = read
-            self._has_wrapped = has_wrapped
-            self._index.pending = steps
-            self._semaphore.pending = -count
-            self._chunk_bytes = length // count
-            self.announced -= count
-            events.extend(chunks)
-            self._publish_position()
-
-    def _publish_position(self) -> None:
-        """Publish the read position. The daemon's copy may lag behind, but is never ahead."""
-        if self._has_wrapped:
-            if not self._ring.words.clear(READ_OFFSET):
-                raise RingBroken(_TRUNCATED)
-            self._has_wrapped = False
-        self._index.publish()
-        self._semaphore.publish()
-
-
-# -- Qb client -------------------------------------------------------------------------------------
-
-
 CONNECT_SECONDS: Final = 5.0
 """The default timeout for the handshake."""
 CALL_SECONDS: Final = 30.0
@@ -183,6 +82,7 @@ _REFUSALS: Final = {
     EACCES: CsError.ACCESS,
     ENOSYS: CsError.NOT_SUPPORTED,
 }
+_TRUNCATED: Final = "the ring buffer's header file is truncated"
 
 
 def connect(
@@ -190,7 +90,7 @@ def connect(
     *,
     message_bytes_max: int = IPC_MESSAGE_BYTES_MAX,
     timeout_seconds: float = CONNECT_SECONDS,
-) -> "QbClient":
+) -> QbClient:
     """Connect to a libqb server, blocking for up to `timeout_seconds`.
 
     Raises:
@@ -217,13 +117,6 @@ def connect(
         raise
     forks.watch(client)
     return client
-
-
-def _refusal_error(code: int) -> ClusterError:
-    """Return the exception for a connection that the daemon refused with this errno."""
-    if code in _REFUSALS:
-        return ClusterError(_REFUSALS[code])
-    return ClusterError(CsError.LIBRARY, f"The daemon refused the connection: {os.strerror(code)}")
 
 
 def _handshake(
@@ -255,9 +148,14 @@ def _handshake(
     return qb.decode_connect_reply(memoryview(data)), server
 
 
-def _open_transport(
-    stream: socket.socket, reply: qb.ConnectReply, server: Credentials
-) -> "QbClient":
+def _refusal_error(code: int) -> ClusterError:
+    """Return the exception for a connection that the daemon refused with this errno."""
+    if code in _REFUSALS:
+        return ClusterError(_REFUSALS[code])
+    return ClusterError(CsError.LIBRARY, f"The daemon refused the connection: {os.strerror(code)}")
+
+
+def _open_transport(stream: socket.socket, reply: qb.ConnectReply, server: Credentials) -> QbClient:
     size = reply.message_bytes_max
     if not IPC_MESSAGE_BYTES_MIN <= size <= 64 * IPC_MESSAGE_BYTES_MAX:
         raise WireError(
@@ -422,7 +320,7 @@ class QbClient(ABC):
             warnings.warn(text, ResourceWarning, stacklevel=2, source=self)
             self.close()
 
-    def __enter__(self) -> "QbClient":
+    def __enter__(self) -> QbClient:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -464,6 +362,9 @@ class QbClient(ABC):
         """Raise ConnectionLost if the daemon has closed the setup socket."""
         if self._has_hung_up():
             raise self._disconnect("the daemon closed the connection")
+
+
+# -- Shared memory ---------------------------------------------------------------------------------
 
 
 class ShmClient(QbClient):
@@ -606,6 +507,103 @@ class ShmClient(QbClient):
 
     def _remove_files(self) -> None:
         """Do nothing, because the daemon removes the ring files."""
+
+
+class RequestRing(Producer):
+    """The ring through which the client sends requests."""
+
+    __slots__ = ("_semaphore", "committed")
+
+    def __init__(self, ring: Ring) -> None:
+        super().__init__(ring)
+        self._semaphore = SharedCount(ring, SEMAPHORE_OFFSET)
+        self.committed = 0
+        """The total number of requests written."""
+
+    def _commit(self, words: int, count: int) -> None:
+        write = (self._write + words) % self._ring.word_size
+        self._write = write
+        self._free -= words
+        self._semaphore.pending += count
+        self.committed += count
+        self.publish()
+
+    def publish(self) -> None:
+        """Publish all written requests to the daemon. Raises RingBroken if the ring is corrupt."""
+        if self._semaphore.pending:
+            self._publish()
+            self._semaphore.publish()
+
+
+class EventRing(Consumer):
+    """The ring through which the client receives events."""
+
+    __slots__ = ("_has_wrapped", "_index", "_semaphore", "announced")
+
+    def __init__(self, ring: Ring) -> None:
+        super().__init__(ring)
+        self._semaphore = SharedCount(ring, SEMAPHORE_OFFSET)
+        self._index = SharedCount(ring, READ_OFFSET)
+        self._has_wrapped = False
+        self.announced = 0
+        """The number of events that the daemon has announced and the client has not fetched."""
+
+    def fetch(self, events: deque[Buffer]) -> None:
+        """Append all announced events to `events`. Raises RingBroken if the ring is corrupt."""
+        self._publish_position()
+        while self.announced:
+            chunks, length = self._find(self.announced)
+            count, steps, size = len(chunks), length // 4, self._ring.word_size
+            read = self._read + steps
+            has_wrapped = read >= size
+            if has_wrapped:
+                read = steps = read - size
+            self._read = read
+            self._has_wrapped = has_wrapped
+            self._index.pending = steps
+            self._semaphore.pending = -count
+            self._chunk_bytes = length // count
+            self.announced -= count
+            events.extend(chunks)
+            self._publish_position()
+
+    def _publish_position(self) -> None:
+        """Publish the read position. The daemon's copy may lag behind, but is never ahead."""
+        if self._has_wrapped:
+            if not self._ring.words.clear(READ_OFFSET):
+                raise RingBroken(_TRUNCATED)
+            self._has_wrapped = False
+        self._index.publish()
+        self._semaphore.publish()
+
+
+class SharedCount:
+    """A counter in the ring's header to which each increment is applied exactly once."""
+
+    __slots__ = ("_offset", "_results", "_ring", "_step", "pending")
+
+    def __init__(self, ring: Ring, offset: int) -> None:
+        self.pending = 0
+        """The amount that has not been applied yet."""
+        self._ring = ring
+        self._offset = offset
+        self._step = 0
+        self._results: list[int] = []
+
+    def publish(self) -> None:
+        """Apply the pending amount. Raises RingBroken if the header is inaccessible."""
+        results = self._results
+        while self.pending:
+            if not results:
+                self._step = max(-ADD_MAX, min(self.pending, ADD_MAX))
+                self._ring.words.add_once(self._offset, self._step, results)
+            if results[0] < 0:
+                raise RingBroken(_TRUNCATED)
+            self.pending -= self._step
+            results.clear()
+
+
+# -- Datagram sockets ------------------------------------------------------------------------------
 
 
 class SocketClient(QbClient):

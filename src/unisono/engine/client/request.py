@@ -1,7 +1,8 @@
 """One-shot administrative requests to the local daemon over the stream protocol.
 
-Each request uses its own blocking connection. If the daemon is still forming its ring, the request
-waits for it. Every wait has a timeout, and a callback reports what a long wait is for.
+`call` sends any such request, and `send_keyring_command` the one that manages cluster keys. Each
+request uses its own blocking connection. If the daemon is still forming its ring, the request waits
+for it. Every wait has a timeout, and a callback reports what a long wait is for.
 """
 
 import json
@@ -27,9 +28,6 @@ from unisono.engine.client.discovery import connect_stream, stream_endpoint
 from unisono.engine.client.sync.retry import is_try_again, retry
 from unisono.engine.wire import stream_protocol
 
-# -- Request ---------------------------------------------------------------------------------------
-
-
 REQUEST_ID: Final = 1
 """The request ID. It is constant because each connection carries a single request."""
 _RECEIVE_BYTES: Final = 64 * 1024
@@ -43,6 +41,14 @@ _UNRESPONSIVE: Final = (
     "problem persists; the other nodes will keep running"
 )
 WaitCallback: TypeAlias = Callable[[str], object]
+
+
+class KeyringResponse(NamedTuple):
+    """A progress report or the final response. Progress reports have the error code OK."""
+
+    is_final: bool
+    error: CsError
+    body: dict[str, Any]
 
 
 def call(
@@ -77,6 +83,31 @@ def call(
                     return
                 case _:
                     continue
+
+
+def send_keyring_command(
+    directory: Path | None,
+    verb: stream_protocol.Verb,
+    argument: bytes = b"",
+    *,
+    force: bool = False,
+    seconds: float,
+) -> Iterator[KeyringResponse]:
+    """Send a keyring command, and yield the progress reports followed by the final response.
+
+    The daemon waits up to `seconds` for the other nodes. The exceptions are those of `call`. Key
+    material is only sent to a daemon that runs as root or as the current user, and is never
+    displayed.
+    """
+    request = stream_protocol.encode_keyring(
+        REQUEST_ID, verb, argument, force=force, timeout_ms=round(seconds * 1000)
+    )
+    for message in call(directory, request, seconds=seconds):
+        is_final = isinstance(message, stream_protocol.Answer)
+        error = (
+            cs_error(message.error) if isinstance(message, stream_protocol.Answer) else CsError.OK
+        )
+        yield KeyringResponse(is_final, error, _decode_keyring_body(message.body))
 
 
 def _connect(directory: Path | None, deadline: float, on_wait: WaitCallback) -> socket.socket:
@@ -145,46 +176,7 @@ def _read_frames(
         yield from iter(decoder.next, None)
 
 
-# -- Keyring ---------------------------------------------------------------------------------------
-# The client side of the stream protocol's KEYRING request, which manages cluster keys.
-#
-# Key material is only sent to a daemon that runs as root or as the current user, and is never
-# displayed.
-
-
-class KeyringResponse(NamedTuple):
-    """A progress report or the final response. Progress reports have the error code OK."""
-
-    is_final: bool
-    error: CsError
-    body: dict[str, Any]
-
-
-def send_keyring_command(
-    directory: Path | None,
-    verb: stream_protocol.Verb,
-    argument: bytes = b"",
-    *,
-    force: bool = False,
-    seconds: float,
-) -> Iterator[KeyringResponse]:
-    """Send a keyring command, and yield the progress reports followed by the final response.
-
-    The daemon waits up to `seconds` for the other nodes. The exceptions are those of
-    `unisono.engine.client.request.call`.
-    """
-    request = stream_protocol.encode_keyring(
-        REQUEST_ID, verb, argument, force=force, timeout_ms=round(seconds * 1000)
-    )
-    for message in call(directory, request, seconds=seconds):
-        is_final = isinstance(message, stream_protocol.Answer)
-        error = (
-            cs_error(message.error) if isinstance(message, stream_protocol.Answer) else CsError.OK
-        )
-        yield KeyringResponse(is_final, error, _decode(message.body))
-
-
-def _decode(body: memoryview) -> dict[str, Any]:
+def _decode_keyring_body(body: memoryview) -> dict[str, Any]:
     try:
         return dict(json.loads(bytes(body) or b"{}"))
     except ValueError as error:

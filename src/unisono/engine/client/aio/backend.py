@@ -1,8 +1,8 @@
 """The asyncio primitives and connections on which `session`, `group` and `node` are built.
 
-`unisono.engine.client.sync.backend` provides the same names to the generated blocking client. If the
-application stops reading, the connection stops reading its socket, so memory use is bounded. Only
-libqb's replies and send space are polled, because no descriptor signals them.
+`unisono.engine.client.sync.backend` provides the same names to the generated blocking client. If
+the application stops reading, the connection stops reading its socket, so memory use is bounded.
+Only libqb's replies and send space are polled, because no descriptor signals them.
 """
 
 from __future__ import annotations

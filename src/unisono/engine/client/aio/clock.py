@@ -1,4 +1,4 @@
-"""The clock of the asyncio client. `unisono.engine.client.sync.clock` is its blocking counterpart."""
+"""The clock of the asyncio client. `sync.clock` is its blocking counterpart."""
 
 from asyncio import get_running_loop, sleep
 

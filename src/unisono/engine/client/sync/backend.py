@@ -1,9 +1,9 @@
 """The blocking primitives and connections on which the generated modules are built.
 
-`unisono.engine.client.aio.backend` provides the same names for asyncio. At most one thread reads and one
-thread writes at a time. A writer that is blocked reads in the meantime, so that two full socket
-buffers cannot deadlock. Closing a connection only shuts the socket down, which wakes the other
-threads; the last thread to use the descriptor closes it.
+`unisono.engine.client.aio.backend` provides the same names for asyncio. At most one thread reads
+and one thread writes at a time. A writer that is blocked reads in the meantime, so that two full
+socket buffers cannot deadlock. Closing a connection only shuts the socket down, which wakes the
+other threads; the last thread to use the descriptor closes it.
 """
 
 import os

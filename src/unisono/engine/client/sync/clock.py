@@ -1,4 +1,4 @@
-"""The clock of the blocking client. `unisono.engine.client.aio.clock` is its counterpart."""
+"""The clock of the blocking client. `aio.clock` is its counterpart."""
 
 from time import monotonic as now
 from time import sleep
