@@ -22,17 +22,17 @@ from typing import Any, Final
 
 from unisono._base.errors import CsError
 from unisono.ais.client.values import Name, encoded
-from unisono.ais.sa import locks, messages, tables, timers
+from unisono.ais.sa import calls, locks, messages, timers
+from unisono.ais.sa.calls import FUNCTIONS
 from unisono.ais.sa.constants import CONSTANTS
 from unisono.ais.sa.functions import CALLS, Function, call, call_async, service_of
 from unisono.ais.sa.service import VERSION
-from unisono.ais.sa.tables import FUNCTIONS
 from unisono.ais.wire.msg import Send
 
 __all__ = ["VERSION", "SaAisErrorT", "message", "usage"]
 SaAisErrorT = CsError
 """The standard's error codes, which have the same values as Corosync's."""
-_MODULES: Final = (tables, tables, tables, tables, locks, tables, messages)
+_MODULES: Final = (calls, locks, messages)
 """The modules whose import registers their functions in `CALLS`."""
 _CALLS: Final = {**CALLS, **timers.CALLS}
 

@@ -4,10 +4,10 @@ from typing import Final
 
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
+from unisono.ais.sa.calls import LIMITS
 from unisono.ais.sa.locks import OPT_DEADLOCK_DETECTION, OPT_ORPHAN_LOCKS
 from unisono.ais.sa.messages import DELIVERED_ACK
 from unisono.ais.sa.service import DISPATCH_ALL, DISPATCH_BLOCKING, DISPATCH_ONE
-from unisono.ais.sa.tables import LIMITS
 from unisono.ais.sa.timers import ABSOLUTE, DURATION
 from unisono.ais.wire.ckpt import CheckpointFlag, CreationFlag, SectionFilter
 from unisono.ais.wire.clm import LOCAL_NODE, UNKNOWN_TIME, Change, Track
