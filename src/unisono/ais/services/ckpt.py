@@ -36,12 +36,9 @@ from unisono.ais.wire.objects import (
     add_duration,
 )
 
-# -- Checkpoint ------------------------------------------------------------------------------------
-# Checkpoint and section records.
-
-
+_RETENTION: Final = 0
+_SECTION: Final = 1
 _REPLICAS: Final = int(CreationFlag.COLLOCATED | CreationFlag.ALL_REPLICAS)
-
 _FAST_SCAN_SECTIONS: Final = 1_000
 """The section count up to which searching for a free name is always fast enough."""
 
@@ -89,57 +86,6 @@ class Checkpoint(Object):
     def is_collocated(self) -> bool:
         """Whether the data is accessible only while a replica is active."""
         return self.attributes.update & _REPLICAS == CreationFlag.COLLOCATED
-
-
-def bytes_max(attributes: CheckpointAttributes) -> int:
-    """Return the most memory that a checkpoint with these attributes can use, in bytes."""
-    per_section = AIS_SECTION_OVERHEAD_BYTES + attributes.section_name_bytes_max
-    return attributes.size + attributes.sections_max * per_section
-
-
-def matches_filter(section: Section, selection: SectionFilter, time: int) -> bool:
-    """Return True if `section` matches an iteration's filter."""
-    match selection:
-        case SectionFilter.ANY:
-            return True
-        case SectionFilter.FOREVER:
-            return section.expires == END
-        case SectionFilter.EXPIRING_UNTIL:
-            return section.expires <= time
-        case SectionFilter.EXPIRING_FROM:
-            return time <= section.expires
-        case SectionFilter.CORRUPTED:
-            return False
-        case _:
-            assert_never(selection)
-
-
-def generate_name_number(checkpoint: Checkpoint) -> int:
-    """Return an unused number to serve as a section name.
-
-    The search resumes after the last generated number, so that taken names are not scanned
-    repeatedly. It wraps around at the longest permitted name or at twice the maximum section count.
-    """
-    last: int = min(10**checkpoint.attributes.section_name_bytes_max - 1, 2 * AIS_SECTIONS_MAX)
-    if len(checkpoint.sections) <= max(last // 2, _FAST_SCAN_SECTIONS):  # or the scan may be slow
-        for number in range(
-            checkpoint.last_generated_name,
-            checkpoint.last_generated_name + min(last, len(checkpoint.sections) + 1),
-        ):
-            if b"%d" % (number % last + 1) not in checkpoint.sections:
-                return number % last + 1
-    raise RequestError(
-        CsError.INVALID_PARAM,
-        f"cannot generate a section name of at most {checkpoint.attributes.section_name_bytes_max} "
-        "bytes: supply a name",
-    )
-
-
-# -- Ckpt ------------------------------------------------------------------------------------------
-
-
-_RETENTION: Final = 0
-_SECTION: Final = 1
 
 
 class Checkpoints(Collection[Checkpoint]):
@@ -633,3 +579,47 @@ class Checkpoints(Collection[Checkpoint]):
         for ident, names in expired.items():
             if checkpoint := self.objects.get(ident):
                 self._notify_trackers(checkpoint, *names if len(names) <= AIS_PARTS_MAX else ())
+
+
+def bytes_max(attributes: CheckpointAttributes) -> int:
+    """Return the most memory that a checkpoint with these attributes can use, in bytes."""
+    per_section = AIS_SECTION_OVERHEAD_BYTES + attributes.section_name_bytes_max
+    return attributes.size + attributes.sections_max * per_section
+
+
+def matches_filter(section: Section, selection: SectionFilter, time: int) -> bool:
+    """Return True if `section` matches an iteration's filter."""
+    match selection:
+        case SectionFilter.ANY:
+            return True
+        case SectionFilter.FOREVER:
+            return section.expires == END
+        case SectionFilter.EXPIRING_UNTIL:
+            return section.expires <= time
+        case SectionFilter.EXPIRING_FROM:
+            return time <= section.expires
+        case SectionFilter.CORRUPTED:
+            return False
+        case _:
+            assert_never(selection)
+
+
+def generate_name_number(checkpoint: Checkpoint) -> int:
+    """Return an unused number to serve as a section name.
+
+    The search resumes after the last generated number, so that taken names are not scanned
+    repeatedly. It wraps around at the longest permitted name or at twice the maximum section count.
+    """
+    last: int = min(10**checkpoint.attributes.section_name_bytes_max - 1, 2 * AIS_SECTIONS_MAX)
+    if len(checkpoint.sections) <= max(last // 2, _FAST_SCAN_SECTIONS):  # or the scan may be slow
+        for number in range(
+            checkpoint.last_generated_name,
+            checkpoint.last_generated_name + min(last, len(checkpoint.sections) + 1),
+        ):
+            if b"%d" % (number % last + 1) not in checkpoint.sections:
+                return number % last + 1
+    raise RequestError(
+        CsError.INVALID_PARAM,
+        f"cannot generate a section name of at most {checkpoint.attributes.section_name_bytes_max} "
+        "bytes: supply a name",
+    )

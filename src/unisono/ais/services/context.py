@@ -1,7 +1,18 @@
 """State shared by all collections: time, connections, quotas, responses and notifications.
 
 A handler first validates its request, then calls `Context.begin_mutation`, and only then changes
-anything. A dry run stops at that call. Everything here depends only on the operations applied.
+anything. A dry run stops at that call. The context depends only on the operations applied.
+
+The state has two clocks. Both start at the wall clock of the node that creates the state, and then
+advance with the monotonic clock, so setting a system clock while the cluster is serving never
+expires anything.
+
+* The *cluster time* stamps operations and measures retention and timeouts. It stands still while
+  the cluster cannot serve, so that an outage does not use up the time that clients have to return.
+* The *steady time* also counts outages. Sections expire by it, because a client has chosen the
+  moment at which their data stops being valid.
+
+A daemon that was away on its own catches up from the operations of the others.
 """
 
 from collections import Counter
@@ -35,290 +46,19 @@ from unisono.ais.wire.objects import (
 )
 from unisono.ais.wire.records import decode, encode
 
-# -- Deadlines -------------------------------------------------------------------------------------
-# A priority queue of deadlines in cluster time.
-#
-# Keys contain an object ID, which is never reused, so a stale deadline cannot affect another object.
-# Ties are broken by key. The queue is derived data and is rebuilt from the objects after a state
-# transfer.
-
-
-Key: TypeAlias = tuple[int, int, int, bytes]
-"""The object's kind and ID, followed by two service-specific values."""
+CLOCK_TOLERANCE_NS: Final = SECOND
+"""Shorter outages and smaller differences between wall clocks are ignored."""
+_SKEW_TOLERANCE_NS: Final = SECOND // 100
+GRACE_DEADLINE: Final = 0
+"""The value that takes the place of an object kind in the key of a grace period's deadline."""
 _STALE_MIN: Final = 64
-
-
-class Deadlines:
-    """A priority queue with at most one deadline per key."""
-
-    __slots__ = ("_heap", "_times")
-
-    def __init__(self) -> None:
-        self._times: dict[Key, int] = {}
-        self._heap: list[tuple[int, Key]] = []
-        """The heap, which may contain entries that have been cancelled or replaced."""
-
-    def set(self, key: Key, time: int) -> None:
-        """Set or replace the deadline of `key`. `END` removes it."""
-        self.cancel(key)
-        if time < END:
-            self._times[key] = time
-            heappush(self._heap, (time, key))
-        if len(self._heap) > 2 * len(self._times) + _STALE_MIN:
-            self._heap = [(time, key) for key, time in self._times.items()]
-            heapify(self._heap)
-
-    def cancel(self, key: Key) -> None:
-        self._times.pop(key, None)
-
-    def next(self) -> int:
-        """Return the earliest deadline, or `END` if there is none."""
-        while self._heap:
-            time, key = self._heap[0]
-            if self._times.get(key) == time:
-                return time
-            heappop(self._heap)
-        return END
-
-    def is_due(self, now: int) -> bool:
-        """Return True if a deadline may be due. It is cheap enough to call per operation."""
-        return bool(self._heap) and self._heap[0][0] <= now
-
-    def take_due(self, now: int) -> Key | None:
-        """Remove and return the earliest key that is due, or None."""
-        if self.next() > now:
-            return None
-        _, key = heappop(self._heap)
-        del self._times[key]
-        return key
-
-
-# -- Shares ----------------------------------------------------------------------------------------
-# Fair shares of a capacity that several users draw on.
-#
-# Fixed shares would waste most of the capacity, because the number of users is unknown. The limit of
-# each user is therefore relative to the space that is still free, like the dynamic thresholds with
-# which switches share their packet buffers.
-
-
 _RESERVE_DIVISOR: Final = 16
 """One sixteenth of the capacity is left for the user to whom it belongs."""
 _LONE_USER_FACTOR: Final = 4
 """The factor that lets a lone user take four fifths of the rest: three quarters of the capacity."""
-
-
-class Shares:
-    """The amounts that guests hold of any number of pools, such as the priority areas of queues.
-
-    A guest may hold as much as it leaves free, or four times as much while it is the only one. The
-    owner of a pool is neither counted nor limited.
-    """
-
-    def __init__(self) -> None:
-        self._pools: dict[Hashable, dict[Hashable, int]] = {}
-
-    def allows(
-        self, pool: Hashable, guest: Hashable, amount: int, used: int, capacity: int
-    ) -> bool:
-        """Return True if `guest` may take `amount` more. `used` includes the owner's usage."""
-        if amount <= 0:
-            return True
-        amounts = self._pools.get(pool, {})
-        factor = _LONE_USER_FACTOR if amounts.keys() <= {guest} else 1
-        spare = capacity - capacity // _RESERVE_DIVISOR - used - amount
-        return amounts.get(guest, 0) + amount <= spare * factor
-
-    def add(self, pool: Hashable, guest: Hashable, amount: int) -> None:
-        """Add `amount`, which may be negative, to what `guest` holds."""
-        amounts = self._pools.setdefault(pool, {})
-        amounts[guest] = amounts.get(guest, 0) + amount
-        if not amounts[guest]:
-            del amounts[guest]
-        if not amounts:
-            del self._pools[pool]
-
-    def discard(self, pool: Hashable) -> None:
-        """Forget a pool that no longer exists."""
-        self._pools.pop(pool, None)
-
-
-def largest_share(capacity: int) -> int:
-    """Return the most that a guest can ever hold of `capacity`."""
-    shared = capacity - capacity // _RESERVE_DIVISOR
-    return shared * _LONE_USER_FACTOR // (_LONE_USER_FACTOR + 1)
-
-
-def fits_in_total(own: int, used: int, total: int) -> bool:
-    """Return True if an ordinary user may hold `own` of `total` while all users hold `used`.
-
-    Both amounts include the request. The last eighth of the total is for users that hold little,
-    and the last quarter of that is for root.
-    """
-    free = total - used
-    return free >= total // 8 or own * 4 <= free - total // 32
-
-
-# -- Clock -----------------------------------------------------------------------------------------
-# The two clocks of the replicated state.
-#
-# Both start at the wall clock of the node that creates the state, and then advance with the monotonic
-# clock, so setting a system clock while the cluster is serving never expires anything.
-#
-# * The *cluster time* stamps operations and measures retention and timeouts. It stands still while
-#   the cluster cannot serve, so that an outage does not use up the time that clients have to return.
-# * The *steady time* also counts outages. Sections expire by it, because a client has chosen the
-#   moment at which their data stops being valid.
-#
-# A daemon that was away on its own catches up from the operations of the others.
-
-
-CLOCK_TOLERANCE_NS: Final = SECOND
-"""Shorter outages and smaller differences between wall clocks are ignored."""
-_SKEW_TOLERANCE_NS: Final = SECOND // 100
-
-
-class ClusterClock:
-    """A local estimate of one of the replicated state's clocks."""
-
-    __slots__ = ("_offset", "_paused_at", "_skew")
-
-    def __init__(self, wall: int, monotonic: int) -> None:
-        self._offset = wall - monotonic
-        self._paused_at: int | None = None
-        self._skew = 0
-        """How far the cluster time is ahead of the local wall clock, within the tolerance."""
-
-    def read(self, monotonic: int) -> int:
-        """Return the cluster time that corresponds to a monotonic time."""
-        return self._offset + (monotonic if self._paused_at is None else self._paused_at)
-
-    def pause(self, monotonic: int) -> None:
-        """Stop the clock. This is idempotent."""
-        if self._paused_at is None:
-            self._paused_at = monotonic
-
-    def resume(self, monotonic: int) -> None:
-        """Let the clock continue from where it was stopped. This is idempotent."""
-        self._offset, self._paused_at = self.read(monotonic) - monotonic, None
-
-    def follow(self, cluster_time: int, monotonic: int) -> None:
-        """Advance the clock if the state's time is ahead of it."""
-        self._offset += max(0, cluster_time - self.read(monotonic))
-
-    def adopt(self, cluster_time: int, monotonic: int) -> None:
-        """Set the clock to the time of a state that was loaded or received from another node."""
-        self._offset += cluster_time - self.read(monotonic)
-
-    def convert(self, time: int, wall: int, monotonic: int) -> int:
-        """Convert a local wall-clock time to this clock's time.
-
-        The two clocks are not read at the same instant. That jitter is ignored, so that equal
-        times remain equal, for example a section's expiration and the limit of an iteration.
-        """
-        skew = self.read(monotonic) - wall
-        if abs(skew - self._skew) > _SKEW_TOLERANCE_NS:
-            self._skew = skew
-        return time + self._skew
-
-
-# -- Absent holders --------------------------------------------------------------------------------
-# The processes that had objects open when they lost their daemon.
-#
-# Such a process has not closed its objects, and may reopen them. For a grace period they are
-# therefore kept as if they were still open. Their locks do not wait for it. A daemon
-# renews the period for the processes on its node that are still running, because an idle client
-# reconnects only when it next needs to.
-
-
-GRACE_DEADLINE: Final = 0
-"""The value that takes the place of an object kind in the key of a grace period's deadline."""
-
-
-@event
-class Absence:
-    """One process's claim on the objects that it has not reopened yet."""
-
-    process: ClientProcess
-    until: int
-    """The cluster time at which the grace period ends."""
-    handles: dict[int, int]
-    """The number of lost handles, by object ID."""
-
-
-def process_of(principal: Principal) -> ClientProcess:
-    """Return the process that a principal stands for."""
-    return ClientProcess(principal.node, principal.pid, principal.process)
-
-
-class AbsentHolders:
-    """All absences, with their deadlines."""
-
-    def __init__(self, deadlines: Deadlines) -> None:
-        self._deadlines = deadlines
-        self._absences: dict[ClientProcess, Absence] = {}
-        self._holders: Counter[int] = Counter()
-        """The number of absent processes, by object ID."""
-
-    def __iter__(self) -> Iterator[Absence]:
-        return iter(self._absences.values())
-
-    def hold(self, ident: int) -> bool:
-        """Return True if an absent process had the object open."""
-        return ident in self._holders
-
-    def add(self, process: ClientProcess, ident: int, until: int) -> None:
-        """Record a lost handle, and restart the process's grace period."""
-        handles = self._absences.setdefault(process, Absence(process, until, {})).handles
-        self._holders[ident] += ident not in handles
-        handles[ident] = handles.get(ident, 0) + 1
-        self.renew(process, until)
-
-    def restore(self, absence: Absence) -> None:
-        """Add an absence from a snapshot."""
-        self._absences[absence.process] = absence
-        self._holders.update(absence.handles.keys())
-        self.renew(absence.process, absence.until)
-
-    def renew(self, process: ClientProcess, until: int) -> None:
-        """Move the end of a process's grace period, if it has one."""
-        if absence := self._absences.get(process):
-            absence.until = until
-            self._deadlines.set(_key(process), until)
-
-    def on_open(self, principal: Principal, ident: int) -> None:
-        """Let a new handle take the place of one that the same process has lost."""
-        absence = self._absences.get(process_of(principal)) if self.hold(ident) else None
-        if absence is None or ident not in absence.handles:
-            return
-        absence.handles[ident] -= 1
-        if not absence.handles[ident]:
-            del absence.handles[ident]
-            self._release(ident)
-        if not absence.handles:
-            del self._absences[absence.process]
-            self._deadlines.cancel(_key(absence.process))
-
-    def expire(self, name: bytes) -> list[int]:
-        """End the grace period with this name in its deadline's key, and return its objects."""
-        idents = [*self._absences.pop(decode(ClientProcess, name)).handles]
-        for ident in idents:
-            self._release(ident)
-        return idents
-
-    def _release(self, ident: int) -> None:
-        self._holders[ident] -= 1
-        if not self._holders[ident]:
-            del self._holders[ident]
-
-
-def _key(process: ClientProcess) -> Key:
-    return GRACE_DEADLINE, 0, 0, encode(ClientProcess, process)
-
-
-# -- Context ---------------------------------------------------------------------------------------
-
-
 _ALL_RESPONSES: Final = (None, int(Quota.RESPONSES), 0)
+Key: TypeAlias = tuple[int, int, int, bytes]
+"""A deadline's key: the object's kind and ID, followed by two service-specific values."""
 
 
 class Pending(NamedTuple):
@@ -580,3 +320,248 @@ class Context:
 
 def _is_root(principal: Principal) -> bool:
     return not principal.uid and not principal.realm
+
+
+# -- Time ------------------------------------------------------------------------------------------
+
+
+class ClusterClock:
+    """A local estimate of one of the replicated state's clocks."""
+
+    __slots__ = ("_offset", "_paused_at", "_skew")
+
+    def __init__(self, wall: int, monotonic: int) -> None:
+        self._offset = wall - monotonic
+        self._paused_at: int | None = None
+        self._skew = 0
+        """How far the cluster time is ahead of the local wall clock, within the tolerance."""
+
+    def read(self, monotonic: int) -> int:
+        """Return the cluster time that corresponds to a monotonic time."""
+        return self._offset + (monotonic if self._paused_at is None else self._paused_at)
+
+    def pause(self, monotonic: int) -> None:
+        """Stop the clock. This is idempotent."""
+        if self._paused_at is None:
+            self._paused_at = monotonic
+
+    def resume(self, monotonic: int) -> None:
+        """Let the clock continue from where it was stopped. This is idempotent."""
+        self._offset, self._paused_at = self.read(monotonic) - monotonic, None
+
+    def follow(self, cluster_time: int, monotonic: int) -> None:
+        """Advance the clock if the state's time is ahead of it."""
+        self._offset += max(0, cluster_time - self.read(monotonic))
+
+    def adopt(self, cluster_time: int, monotonic: int) -> None:
+        """Set the clock to the time of a state that was loaded or received from another node."""
+        self._offset += cluster_time - self.read(monotonic)
+
+    def convert(self, time: int, wall: int, monotonic: int) -> int:
+        """Convert a local wall-clock time to this clock's time.
+
+        The two clocks are not read at the same instant. That jitter is ignored, so that equal
+        times remain equal, for example a section's expiration and the limit of an iteration.
+        """
+        skew = self.read(monotonic) - wall
+        if abs(skew - self._skew) > _SKEW_TOLERANCE_NS:
+            self._skew = skew
+        return time + self._skew
+
+
+class Deadlines:
+    """A priority queue of deadlines in cluster time, with at most one per key.
+
+    Keys contain an object ID, which is never reused, so a stale deadline cannot affect another
+    object. Ties are broken by key. The queue is derived data and is rebuilt from the objects after
+    a state transfer.
+    """
+
+    __slots__ = ("_heap", "_times")
+
+    def __init__(self) -> None:
+        self._times: dict[Key, int] = {}
+        self._heap: list[tuple[int, Key]] = []
+        """The heap, which may contain entries that have been cancelled or replaced."""
+
+    def set(self, key: Key, time: int) -> None:
+        """Set or replace the deadline of `key`. `END` removes it."""
+        self.cancel(key)
+        if time < END:
+            self._times[key] = time
+            heappush(self._heap, (time, key))
+        if len(self._heap) > 2 * len(self._times) + _STALE_MIN:
+            self._heap = [(time, key) for key, time in self._times.items()]
+            heapify(self._heap)
+
+    def cancel(self, key: Key) -> None:
+        self._times.pop(key, None)
+
+    def next(self) -> int:
+        """Return the earliest deadline, or `END` if there is none."""
+        while self._heap:
+            time, key = self._heap[0]
+            if self._times.get(key) == time:
+                return time
+            heappop(self._heap)
+        return END
+
+    def is_due(self, now: int) -> bool:
+        """Return True if a deadline may be due. It is cheap enough to call per operation."""
+        return bool(self._heap) and self._heap[0][0] <= now
+
+    def take_due(self, now: int) -> Key | None:
+        """Remove and return the earliest key that is due, or None."""
+        if self.next() > now:
+            return None
+        _, key = heappop(self._heap)
+        del self._times[key]
+        return key
+
+
+# -- Grace periods ---------------------------------------------------------------------------------
+
+
+@event
+class Absence:
+    """One process's claim on the objects that it has not reopened yet."""
+
+    process: ClientProcess
+    until: int
+    """The cluster time at which the grace period ends."""
+    handles: dict[int, int]
+    """The number of lost handles, by object ID."""
+
+
+class AbsentHolders:
+    """The processes that had objects open when they lost their daemon.
+
+    Such a process has not closed its objects, and may reopen them. For a grace period they are
+    therefore kept as if they were still open. Its locks do not wait for it. A daemon renews the
+    period for the processes on its node that are still running, because an idle client reconnects
+    only when it next needs to.
+    """
+
+    def __init__(self, deadlines: Deadlines) -> None:
+        self._deadlines = deadlines
+        self._absences: dict[ClientProcess, Absence] = {}
+        self._holders: Counter[int] = Counter()
+        """The number of absent processes, by object ID."""
+
+    def __iter__(self) -> Iterator[Absence]:
+        return iter(self._absences.values())
+
+    def hold(self, ident: int) -> bool:
+        """Return True if an absent process had the object open."""
+        return ident in self._holders
+
+    def add(self, process: ClientProcess, ident: int, until: int) -> None:
+        """Record a lost handle, and restart the process's grace period."""
+        handles = self._absences.setdefault(process, Absence(process, until, {})).handles
+        self._holders[ident] += ident not in handles
+        handles[ident] = handles.get(ident, 0) + 1
+        self.renew(process, until)
+
+    def restore(self, absence: Absence) -> None:
+        """Add an absence from a snapshot."""
+        self._absences[absence.process] = absence
+        self._holders.update(absence.handles.keys())
+        self.renew(absence.process, absence.until)
+
+    def renew(self, process: ClientProcess, until: int) -> None:
+        """Move the end of a process's grace period, if it has one."""
+        if absence := self._absences.get(process):
+            absence.until = until
+            self._deadlines.set(_grace_key(process), until)
+
+    def on_open(self, principal: Principal, ident: int) -> None:
+        """Let a new handle take the place of one that the same process has lost."""
+        absence = self._absences.get(process_of(principal)) if self.hold(ident) else None
+        if absence is None or ident not in absence.handles:
+            return
+        absence.handles[ident] -= 1
+        if not absence.handles[ident]:
+            del absence.handles[ident]
+            self._release(ident)
+        if not absence.handles:
+            del self._absences[absence.process]
+            self._deadlines.cancel(_grace_key(absence.process))
+
+    def expire(self, name: bytes) -> list[int]:
+        """End the grace period with this name in its deadline's key, and return its objects."""
+        idents = [*self._absences.pop(decode(ClientProcess, name)).handles]
+        for ident in idents:
+            self._release(ident)
+        return idents
+
+    def _release(self, ident: int) -> None:
+        self._holders[ident] -= 1
+        if not self._holders[ident]:
+            del self._holders[ident]
+
+
+def process_of(principal: Principal) -> ClientProcess:
+    """Return the process that a principal stands for."""
+    return ClientProcess(principal.node, principal.pid, principal.process)
+
+
+def _grace_key(process: ClientProcess) -> Key:
+    return GRACE_DEADLINE, 0, 0, encode(ClientProcess, process)
+
+
+# -- Fair shares -----------------------------------------------------------------------------------
+
+
+class Shares:
+    """The amounts that guests hold of any number of pools, such as the priority areas of queues.
+
+    A guest may hold as much as it leaves free, or four times as much while it is the only one. The
+    owner of a pool is neither counted nor limited.
+
+    Fixed shares would waste most of the capacity, because the number of users is unknown. The limit
+    is therefore relative to the space that is still free, like the dynamic thresholds with which
+    switches share their packet buffers.
+    """
+
+    def __init__(self) -> None:
+        self._pools: dict[Hashable, dict[Hashable, int]] = {}
+
+    def allows(
+        self, pool: Hashable, guest: Hashable, amount: int, used: int, capacity: int
+    ) -> bool:
+        """Return True if `guest` may take `amount` more. `used` includes the owner's usage."""
+        if amount <= 0:
+            return True
+        amounts = self._pools.get(pool, {})
+        factor = _LONE_USER_FACTOR if amounts.keys() <= {guest} else 1
+        spare = capacity - capacity // _RESERVE_DIVISOR - used - amount
+        return amounts.get(guest, 0) + amount <= spare * factor
+
+    def add(self, pool: Hashable, guest: Hashable, amount: int) -> None:
+        """Add `amount`, which may be negative, to what `guest` holds."""
+        amounts = self._pools.setdefault(pool, {})
+        amounts[guest] = amounts.get(guest, 0) + amount
+        if not amounts[guest]:
+            del amounts[guest]
+        if not amounts:
+            del self._pools[pool]
+
+    def discard(self, pool: Hashable) -> None:
+        """Forget a pool that no longer exists."""
+        self._pools.pop(pool, None)
+
+
+def largest_share(capacity: int) -> int:
+    """Return the most that a guest can ever hold of `capacity`."""
+    shared = capacity - capacity // _RESERVE_DIVISOR
+    return shared * _LONE_USER_FACTOR // (_LONE_USER_FACTOR + 1)
+
+
+def fits_in_total(own: int, used: int, total: int) -> bool:
+    """Return True if an ordinary user may hold `own` of `total` while all users hold `used`.
+
+    Both amounts include the request. The last eighth of the total is for users that hold little,
+    and the last quarter of that is for root.
+    """
+    free = total - used
+    return free >= total // 8 or own * 4 <= free - total // 32

@@ -1,4 +1,4 @@
-"""Bounded priority queues of events that a client has not yet read.
+"""Bounded buffers for the events and other notifications that a client has not yet read.
 
 Each connection has a `DeliveryQueue` on its own node, and the queues of one user share a `Backlog`
 that bounds their total size. A queue may hold only as much of the backlog as it leaves free, so a
@@ -8,6 +8,8 @@ Events of equal priority stay in order. On overflow, the user with the most queu
 newest event of the lowest priority, so a flood displaces no other publisher's events, and the users
 take turns whatever their priorities. The affected subscription receives one lost-event marker until
 the queue has drained to half its capacity.
+
+Other notifications are not dropped, but merged by `MergedNotifications`.
 """
 
 from collections import Counter, deque
@@ -24,8 +26,6 @@ from unisono.ais.wire.evt import LOST, LOST_PATTERN, LOWEST_PRIORITY, Event, Eve
 from unisono.ais.wire.lck import LockWanted
 from unisono.ais.wire.msg import GroupMembers, MessageArrived
 from unisono.ais.wire.objects import ANY, Principal
-
-# -- Delivery queue --------------------------------------------------------------------------------
 
 
 class Backlog:
@@ -171,15 +171,12 @@ def lost_event(handle: int, subscription: int, node: int, time: int) -> EventDel
     return EventDelivered(handle, subscription, event)
 
 
-# -- Merged notifications --------------------------------------------------------------------------
-# Merging of the notifications for a client that has fallen behind.
-#
-# Other users can trigger any number of these, for example by requesting a lock again and again. If
-# they accumulated, the client would be disconnected, and would lose its locks.
-
-
 class MergedNotifications:
-    """At most one notification of each type for each handle or lock."""
+    """The latest notification of each type for each handle or lock of a lagging client.
+
+    Other users can trigger any number of these, for example by requesting a lock again and again.
+    If they accumulated, the client would be disconnected, and would lose its locks.
+    """
 
     __slots__ = ("_latest",)
 

@@ -45,8 +45,14 @@ from unisono.ais.wire.objects import (
 from unisono.ais.wire.records import decode
 from unisono.ais.wire.series import PATTERNS
 
-# -- Channel ---------------------------------------------------------------------------------------
-# Event channel records and pattern matching.
+_RIGHTS: Final = {
+    ChannelFlag.PUBLISHER: Right.SEND,
+    ChannelFlag.SUBSCRIBER: Right.RECEIVE,
+    ChannelFlag.CREATE: Right.OPEN,
+}
+_RESERVED: Final = 1_000
+_Receivers: TypeAlias = dict[Principal, list[tuple[ConnectionId, int, int]]]
+"""(connection, handle, subscription) triples, grouped by the view of the sender that they get."""
 
 
 @event
@@ -76,50 +82,6 @@ class Channel(Object):
     subscriptions: dict[int, list[Subscription]]
     """The subscriptions of each handle."""
     retained: dict[int, Retained]
-
-
-def passes(filters: tuple[Filter, ...], patterns: tuple[bytes, ...]) -> bool:
-    """Return True if every filter matches its pattern. A missing pattern counts as empty."""
-    for index, (kind, data) in enumerate(filters):
-        pattern = patterns[index] if index < len(patterns) else b""
-        match kind:
-            case FilterKind.PREFIX:
-                is_match = pattern.startswith(data)
-            case FilterKind.SUFFIX:
-                is_match = pattern.endswith(data)
-            case FilterKind.EXACT:
-                is_match = pattern == data
-            case _:
-                is_match = True
-        if not is_match:
-            return False
-    return True
-
-
-def check_patterns(patterns: tuple[bytes, ...]) -> None:
-    """Raise `RequestError` if there are too many patterns or one is too long."""
-    longest = 0
-    for pattern in patterns:
-        longest = max(longest, len(pattern))
-    if len(patterns) > AIS_PATTERNS_MAX or longest > AIS_PATTERN_BYTES_MAX:
-        limits = f"{AIS_PATTERNS_MAX} patterns of {AIS_PATTERN_BYTES_MAX} bytes"
-        raise RequestError(
-            CsError.INVALID_PARAM,
-            f"got {len(patterns)} patterns of up to {longest} bytes (maximum {limits})",
-        )
-
-
-# -- Evt -------------------------------------------------------------------------------------------
-
-
-_RIGHTS: Final = {
-    ChannelFlag.PUBLISHER: Right.SEND,
-    ChannelFlag.SUBSCRIBER: Right.RECEIVE,
-    ChannelFlag.CREATE: Right.OPEN,
-}
-_RESERVED: Final = 1_000
-_Receivers: TypeAlias = dict[Principal, list[tuple[ConnectionId, int, int]]]
-"""(connection, handle, subscription) triples, grouped by the view of the sender that they get."""
 
 
 class Channels(Collection[Channel]):
@@ -452,3 +414,34 @@ class Channels(Collection[Channel]):
                 CsError.ACCESS, f"channel was not opened with the {ChannelFlag(flag).name} flag"
             )
         return channel, open_handle
+
+
+def passes(filters: tuple[Filter, ...], patterns: tuple[bytes, ...]) -> bool:
+    """Return True if every filter matches its pattern. A missing pattern counts as empty."""
+    for index, (kind, data) in enumerate(filters):
+        pattern = patterns[index] if index < len(patterns) else b""
+        match kind:
+            case FilterKind.PREFIX:
+                is_match = pattern.startswith(data)
+            case FilterKind.SUFFIX:
+                is_match = pattern.endswith(data)
+            case FilterKind.EXACT:
+                is_match = pattern == data
+            case _:
+                is_match = True
+        if not is_match:
+            return False
+    return True
+
+
+def check_patterns(patterns: tuple[bytes, ...]) -> None:
+    """Raise `RequestError` if there are too many patterns or one is too long."""
+    longest = 0
+    for pattern in patterns:
+        longest = max(longest, len(pattern))
+    if len(patterns) > AIS_PATTERNS_MAX or longest > AIS_PATTERN_BYTES_MAX:
+        limits = f"{AIS_PATTERNS_MAX} patterns of {AIS_PATTERN_BYTES_MAX} bytes"
+        raise RequestError(
+            CsError.INVALID_PARAM,
+            f"got {len(patterns)} patterns of up to {longest} bytes (maximum {limits})",
+        )

@@ -41,8 +41,13 @@ from unisono.ais.wire.objects import (
     add_duration,
 )
 
-# -- Message queue ---------------------------------------------------------------------------------
-# Message queue records.
+_RETENTION: Final = 0
+_GET: Final = 1
+_CALL: Final = 2
+_RIGHTS: Final = Right.OPEN | Right.RECEIVE
+_NO_REPLY: Final = RequestError(
+    CsError.TIMEOUT, "the queue was closed or emptied before a reply was sent"
+)
 
 
 @event
@@ -135,27 +140,6 @@ class Queue(Object):
         has_more = messages and count < AIS_TURN_LENGTH
         if not (has_more or self.first()) or len(self.taken) > AIS_ROUND_USERS_MAX:
             self.taken.clear()
-
-
-def _user_of(message: Received) -> bytes:
-    return b"%d:%d:%s" % message.sender.account
-
-
-def buffer_too_small_error(first: Received) -> RequestError:
-    """Return the NO_SPACE error, which carries the size of the next message."""
-    size = len(first.data)
-    return RequestError(
-        CsError.NO_SPACE, f"receive buffer too small: the next message has {size} bytes", size
-    )
-
-
-# -- Msg -------------------------------------------------------------------------------------------
-
-
-_RETENTION: Final = 0
-_GET: Final = 1
-_CALL: Final = 2
-_RIGHTS: Final = Right.OPEN | Right.RECEIVE
 
 
 class Queues(Collection[Queue]):
@@ -641,12 +625,19 @@ class Queues(Collection[Queue]):
         self.context.deadlines.set(key, getter.deadline)
 
 
+def _user_of(message: Received) -> bytes:
+    return b"%d:%d:%s" % message.sender.account
+
+
+def buffer_too_small_error(first: Received) -> RequestError:
+    """Return the NO_SPACE error, which carries the size of the next message."""
+    size = len(first.data)
+    return RequestError(
+        CsError.NO_SPACE, f"receive buffer too small: the next message has {size} bytes", size
+    )
+
+
 def _capacity_for(sender: Principal, queue: Queue, priority: int) -> int:
     """Return the size of the largest message that `sender` can ever queue, in bytes."""
     size = queue.areas[priority].size
     return size if sender.account == queue.owner.account else largest_share(size)
-
-
-_NO_REPLY: Final = RequestError(
-    CsError.TIMEOUT, "the queue was closed or emptied before a reply was sent"
-)

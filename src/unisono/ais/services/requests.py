@@ -1,11 +1,15 @@
-"""Scheduling of local client requests until each is answered or becomes an operation.
+"""Scheduling of local clients' requests, until each is answered or sent in a batch of operations.
 
-Read-only queries and requests that would be rejected need no operation of their own. They are
-evaluated when the daemon applies a TICK that it sent after receiving them. They therefore see
-everything that was committed when they were made, and many can share one TICK.
+`Requests` decides which requests become operations. Read-only queries and requests that would be
+rejected need none. They are evaluated when the daemon applies a TICK that it sent after receiving
+them. They therefore see everything that was committed when they were made, and many can share one
+TICK. A client's operations are sent in request order, and its queries see its earlier writes.
 
-A client's operations are sent in request order, and its queries see its earlier writes.
+Operations then wait in an `OperationQueue` until they are packed into a batch. `weigh` estimates
+their processing cost, which bounds the time that a batch takes to execute.
 """
+
+from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator
@@ -43,221 +47,6 @@ from unisono.ais.wire.msg import InsertQueue, RemoveQueue, Send
 from unisono.ais.wire.objects import END, ConnectionId, Kind, Output, Reply, Response, SetPolicy
 from unisono.ais.wire.series import decode_run
 
-# -- Operation queue -------------------------------------------------------------------------------
-# Fair queueing and batching of the operations that a daemon has yet to multicast.
-#
-# Users are served round robin and each user's operations stay in order, so a user with a large
-# backlog delays the others by at most one batch.
-
-
-_LENGTH: Final = Struct("<I")
-REQUESTS: Final = (OperationType.REQUEST, OperationType.REQUESTS)
-"""The operation types that carry client requests."""
-Account: TypeAlias = tuple[int, int, bytes]
-"""The type of `Principal.account`."""
-
-
-class OperationQueue:
-    """A daemon's unsent operations, served round robin by user."""
-
-    def __init__(self) -> None:
-        self._waiting: dict[Account, deque[Operation]] = {}
-        """The operations of each user. The most recently served user is last."""
-        self._sizes: Counter[Account] = Counter()
-
-    def __bool__(self) -> bool:
-        return bool(self._waiting)
-
-    def add(self, account: Account, operation: Operation) -> None:
-        """Enqueue an operation. Its time is set later, when it is sent."""
-        self._waiting.setdefault(account, deque()).append(operation)
-        self._sizes[account] += len(operation.body) + AIS_OPERATION_OVERHEAD_BYTES
-
-    def withdraw(self, account: Account, connection: ConnectionId) -> bool:
-        """Remove a disconnected client's CONNECT if that is its only queued operation.
-
-        Return True if it was removed, in which case the cluster never learns of the client.
-        """
-        waiting = self._waiting.get(account, deque())
-        own = [item for item in waiting if item.connection == connection]
-        if [operation.input for operation in own] != [OperationType.CONNECT]:
-            return False
-        waiting.remove(own[0])
-        self._sizes[account] -= len(own[0].body) + AIS_OPERATION_OVERHEAD_BYTES
-        if not waiting:
-            del self._waiting[account], self._sizes[account]
-        return True
-
-    def size(self, account: Account) -> int:
-        """Return the size of a user's queued operations, in bytes."""
-        return self._sizes[account]
-
-    def take(
-        self, bytes_max: int, weigh: Callable[[Operation], int] = lambda item: len(item.body)
-    ) -> Iterator[Operation]:
-        """Dequeue operations until their total weight reaches `bytes_max`.
-
-        `weigh` returns an operation's weight in bytes, excluding the fixed overhead.
-        """
-        total = 0
-        while self._waiting and total < bytes_max:
-            account, waiting = next(iter(self._waiting.items()))
-            operation = waiting.popleft()
-            total += weigh(operation) + AIS_OPERATION_OVERHEAD_BYTES
-            self._sizes[account] -= len(operation.body) + AIS_OPERATION_OVERHEAD_BYTES
-            del self._waiting[account]
-            if waiting:
-                self._waiting[account] = waiting
-            else:
-                del self._sizes[account]
-            yield operation
-
-    def drop_requests(self) -> list[Operation]:
-        """Remove and return all queued client requests, keeping the other operations."""
-        kept = OperationQueue()
-        dropped = []
-        for account, waiting in self._waiting.items():
-            for operation in waiting:
-                if operation.input in REQUESTS:
-                    dropped.append(operation)
-                else:
-                    kept.add(account, operation)
-        self._waiting, self._sizes = kept._waiting, kept._sizes
-        return dropped
-
-
-def pack(operations: Iterable[bytes]) -> Iterator[bytes]:
-    """Pack encoded operations into batches, to amortise the cost of a replica message."""
-    message = bytearray()
-    for operation in operations:
-        if message and len(message) + len(operation) > AIS_BATCH_BYTES_MAX:
-            yield bytes(message)
-            message.clear()
-        message += _LENGTH.pack(len(operation))
-        message += operation
-    if message:
-        yield bytes(message)
-
-
-def unpack(message: bytes) -> Iterator[bytes]:
-    """Yield the operations in a batch. A truncated one is yielded too and fails to decode."""
-    offset = 0
-    while offset < len(message):
-        begin = offset + _LENGTH.size
-        offset = begin + int.from_bytes(message[offset:begin], "little")
-        yield message[begin:offset]
-
-
-# -- Cost ------------------------------------------------------------------------------------------
-# Estimates of the processing cost of requests, used to bound the duration of a batch.
-
-
-def weigh(state: State, operation: Operation) -> int:
-    """Return an operation's cost, as the equivalent size of ordinary operations in bytes."""
-    size, comparisons = len(operation.body), 0
-    if operation.input == OperationType.REQUEST and (count := _ESTIMATORS.get(operation.body[:2])):
-        with suppress(WireError):  # the request will be rejected
-            comparisons = count(state, operation.body)
-    return size + AIS_COMPARISON_BYTES * comparisons if comparisons > AIS_FANOUT_THRESHOLD else size
-
-
-_WRITE: Final = NUMBERS[Write]
-_NOTIFYING_REQUESTS: Final = {
-    NUMBERS[Publish]: Kind.CHANNEL,
-    **dict.fromkeys(
-        (NUMBERS[kind] for kind in (CreateSection, DeleteSection, Overwrite, Write)),
-        Kind.CHECKPOINT,
-    ),
-}
-"""The object kind for each request prefix that can trigger notifications."""
-
-
-def _count_listeners(state: State, request: bytes) -> int:
-    return state.collections[_NOTIFYING_REQUESTS[request[:2]]].count_listeners(
-        _read_handle(request)
-    )
-
-
-def _count_write(state: State, request: bytes) -> int:
-    return (
-        _count_listeners(state, request)
-        + _count_padding(request) // AIS_PADDING_BYTES_PER_COMPARISON
-    )
-
-
-def _count_padding(request: bytes) -> int:
-    """Return the most zero padding that a write can add, assuming that its sections are empty."""
-    offsets: dict[bytes, int] = {}
-    for name, offset, _ in decode_message(request).parts:
-        offsets[name] = max(offsets.get(name, 0), min(offset, AIS_SECTION_BYTES_MAX))
-    return sum(offsets.values())
-
-
-def _count_queues(state: State, request: bytes) -> int:
-    if not (groups := state.collections[Kind.GROUP].names):
-        return 0
-    group = groups.get(decode_message(request).destination)
-    return len(group.members) if group else 0
-
-
-def _count_handles(state: State, request: bytes) -> int:
-    decoded = decode_message(request)
-    is_group = isinstance(decoded, InsertQueue | RemoveQueue)
-    kind, name = (Kind.GROUP, decoded.group) if is_group else (decoded.kind, decoded.name)
-    obj = state.collections[kind].names.get(name)
-    return len(obj.handles) if obj else 0
-
-
-_ESTIMATORS: Final[dict[bytes, Callable[[State, bytes], int]]] = {
-    **dict.fromkeys(_NOTIFYING_REQUESTS, _count_listeners),
-    _WRITE: _count_write,
-    NUMBERS[Subscribe]: lambda state, body: cast(
-        "Channels", state.collections[Kind.CHANNEL]
-    ).count_retained(_read_handle(body)),
-    NUMBERS[Send]: _count_queues,
-    **dict.fromkeys(
-        (NUMBERS[item] for item in (SetPolicy, InsertQueue, RemoveQueue)), _count_handles
-    ),
-    NUMBERS[Lock]: lambda state, body: cast(
-        "Resources", state.collections[Kind.RESOURCE]
-    ).count_contenders(_read_handle(body)),
-}
-"""For each request prefix, a function that estimates the number of comparisons."""
-
-
-def is_costly(state: State, run: bytes) -> bool:
-    """Return True if a run has so many listeners or so much padding that it should be split."""
-    if _WRITE in run and _has_excess_padding(run):
-        return True
-    high_fanout = {
-        kind
-        for kind in (Kind.CHANNEL, Kind.CHECKPOINT)
-        if max(state.collections[kind].listener_counts.values(), default=0) > AIS_FANOUT_THRESHOLD
-    }
-    return bool(high_fanout) and any(
-        _NOTIFYING_REQUESTS[series.first[:2]] in high_fanout
-        and _count_listeners(state, series.first) > AIS_FANOUT_THRESHOLD
-        for series in decode_run(run)
-    )
-
-
-def _has_excess_padding(run: bytes) -> bool:
-    padding = 0
-    for series in decode_run(run):
-        if series.first[:2] == _WRITE:
-            with suppress(WireError):  # the request will be rejected
-                padding += _count_padding(series.first)
-    return padding > AIS_PADDING_BYTES_MAX
-
-
-def _read_handle(request: bytes) -> int:
-    """Return the handle, which is the first field of any request that uses one."""
-    return int.from_bytes(request[2:10], "little")
-
-
-# -- Requests --------------------------------------------------------------------------------------
-
-
 QUERIES: Final = frozenset(
     NUMBERS[kind]
     for kind in (
@@ -278,44 +67,26 @@ BATCHABLE: Final = frozenset(NUMBERS[kind] for kind in (ckpt.Write, ckpt.Overwri
 Their permissions were checked when the handle was opened, and rejecting one costs no more than
 executing it.
 """
+REQUESTS: Final = (OperationType.REQUEST, OperationType.REQUESTS)
+"""The operation types that carry client requests."""
 _TIMED: Final = {
     NUMBERS[ckpt.CreateSection]: "expires",
     NUMBERS[ckpt.SetExpiration]: "expires",
     NUMBERS[ckpt.Iterate]: "time",
 }
 """The name of the wall-clock time field, for each request prefix that has one."""
-
-
-def with_steady_time(body: bytes, convert: Callable[[int], int]) -> bytes:
-    """Return the encoded request with any wall-clock time converted by `convert`."""
-    name = _TIMED.get(body[:2])
-    if name is None:
-        return body
-    try:
-        request = decode_message(body)
-    except WireError:
-        return body  # the error is reported when the request is executed
-    time = getattr(request, name)
-    if not 0 < time < END:
-        return body
-    return encode_message(request._replace(**{name: min(max(convert(time), 1), END)}))
-
-
-class _ClientQueue:
-    """The queued requests of one client, in order."""
-
-    __slots__ = ("account", "confirmed", "released", "unsent", "waiting", "was_known")
-
-    def __init__(self, account: Account) -> None:
-        self.account = account
-        self.waiting: deque[tuple[int, bytes]] = deque()
-        self.unsent = 0
-        """The number of this client's operations that are waiting for a batch."""
-        self.confirmed = 0
-        self.released = 0
-        """The last acknowledgement for which a dedicated operation was sent."""
-        self.was_known = False
-        """Whether the client's CONNECT operation has been applied."""
+_WRITE: Final = NUMBERS[Write]
+_NOTIFYING_REQUESTS: Final = {
+    NUMBERS[Publish]: Kind.CHANNEL,
+    **dict.fromkeys(
+        (NUMBERS[kind] for kind in (CreateSection, DeleteSection, Overwrite, Write)),
+        Kind.CHECKPOINT,
+    ),
+}
+"""The object kind for each request prefix that can trigger notifications."""
+_LENGTH: Final = Struct("<I")
+Account: TypeAlias = tuple[int, int, bytes]
+"""The type of `Principal.account`."""
 
 
 class Requests:
@@ -519,3 +290,228 @@ class Requests:
                 replies.append(Reply(connection, sequence, Response(code, reason)))
         self._waiting.clear()
         return replies
+
+
+class _ClientQueue:
+    """The queued requests of one client, in order."""
+
+    __slots__ = ("account", "confirmed", "released", "unsent", "waiting", "was_known")
+
+    def __init__(self, account: Account) -> None:
+        self.account = account
+        self.waiting: deque[tuple[int, bytes]] = deque()
+        self.unsent = 0
+        """The number of this client's operations that are waiting for a batch."""
+        self.confirmed = 0
+        self.released = 0
+        """The last acknowledgement for which a dedicated operation was sent."""
+        self.was_known = False
+        """Whether the client's CONNECT operation has been applied."""
+
+
+def with_steady_time(body: bytes, convert: Callable[[int], int]) -> bytes:
+    """Return the encoded request with any wall-clock time converted by `convert`."""
+    name = _TIMED.get(body[:2])
+    if name is None:
+        return body
+    try:
+        request = decode_message(body)
+    except WireError:
+        return body  # the error is reported when the request is executed
+    time = getattr(request, name)
+    if not 0 < time < END:
+        return body
+    return encode_message(request._replace(**{name: min(max(convert(time), 1), END)}))
+
+
+# -- Batches ---------------------------------------------------------------------------------------
+
+
+class OperationQueue:
+    """A daemon's unsent operations.
+
+    Users are served round robin and each user's operations stay in order, so a user with a large
+    backlog delays the others by at most one batch.
+    """
+
+    def __init__(self) -> None:
+        self._waiting: dict[Account, deque[Operation]] = {}
+        """The operations of each user. The most recently served user is last."""
+        self._sizes: Counter[Account] = Counter()
+
+    def __bool__(self) -> bool:
+        return bool(self._waiting)
+
+    def add(self, account: Account, operation: Operation) -> None:
+        """Enqueue an operation. Its time is set later, when it is sent."""
+        self._waiting.setdefault(account, deque()).append(operation)
+        self._sizes[account] += len(operation.body) + AIS_OPERATION_OVERHEAD_BYTES
+
+    def withdraw(self, account: Account, connection: ConnectionId) -> bool:
+        """Remove a disconnected client's CONNECT if that is its only queued operation.
+
+        Return True if it was removed, in which case the cluster never learns of the client.
+        """
+        waiting = self._waiting.get(account, deque())
+        own = [item for item in waiting if item.connection == connection]
+        if [operation.input for operation in own] != [OperationType.CONNECT]:
+            return False
+        waiting.remove(own[0])
+        self._sizes[account] -= len(own[0].body) + AIS_OPERATION_OVERHEAD_BYTES
+        if not waiting:
+            del self._waiting[account], self._sizes[account]
+        return True
+
+    def size(self, account: Account) -> int:
+        """Return the size of a user's queued operations, in bytes."""
+        return self._sizes[account]
+
+    def take(
+        self, bytes_max: int, weigh: Callable[[Operation], int] = lambda item: len(item.body)
+    ) -> Iterator[Operation]:
+        """Dequeue operations until their total weight reaches `bytes_max`.
+
+        `weigh` returns an operation's weight in bytes, excluding the fixed overhead.
+        """
+        total = 0
+        while self._waiting and total < bytes_max:
+            account, waiting = next(iter(self._waiting.items()))
+            operation = waiting.popleft()
+            total += weigh(operation) + AIS_OPERATION_OVERHEAD_BYTES
+            self._sizes[account] -= len(operation.body) + AIS_OPERATION_OVERHEAD_BYTES
+            del self._waiting[account]
+            if waiting:
+                self._waiting[account] = waiting
+            else:
+                del self._sizes[account]
+            yield operation
+
+    def drop_requests(self) -> list[Operation]:
+        """Remove and return all queued client requests, keeping the other operations."""
+        kept = OperationQueue()
+        dropped = []
+        for account, waiting in self._waiting.items():
+            for operation in waiting:
+                if operation.input in REQUESTS:
+                    dropped.append(operation)
+                else:
+                    kept.add(account, operation)
+        self._waiting, self._sizes = kept._waiting, kept._sizes
+        return dropped
+
+
+def pack(operations: Iterable[bytes]) -> Iterator[bytes]:
+    """Pack encoded operations into batches, to amortise the cost of a replica message."""
+    message = bytearray()
+    for operation in operations:
+        if message and len(message) + len(operation) > AIS_BATCH_BYTES_MAX:
+            yield bytes(message)
+            message.clear()
+        message += _LENGTH.pack(len(operation))
+        message += operation
+    if message:
+        yield bytes(message)
+
+
+def unpack(message: bytes) -> Iterator[bytes]:
+    """Yield the operations in a batch. A truncated one is yielded too and fails to decode."""
+    offset = 0
+    while offset < len(message):
+        begin = offset + _LENGTH.size
+        offset = begin + int.from_bytes(message[offset:begin], "little")
+        yield message[begin:offset]
+
+
+# -- Cost estimates --------------------------------------------------------------------------------
+
+
+def weigh(state: State, operation: Operation) -> int:
+    """Return an operation's cost, as the equivalent size of ordinary operations in bytes."""
+    size, comparisons = len(operation.body), 0
+    if operation.input == OperationType.REQUEST and (count := _ESTIMATORS.get(operation.body[:2])):
+        with suppress(WireError):  # the request will be rejected
+            comparisons = count(state, operation.body)
+    return size + AIS_COMPARISON_BYTES * comparisons if comparisons > AIS_FANOUT_THRESHOLD else size
+
+
+def is_costly(state: State, run: bytes) -> bool:
+    """Return True if a run has so many listeners or so much padding that it should be split."""
+    if _WRITE in run and _has_excess_padding(run):
+        return True
+    high_fanout = {
+        kind
+        for kind in (Kind.CHANNEL, Kind.CHECKPOINT)
+        if max(state.collections[kind].listener_counts.values(), default=0) > AIS_FANOUT_THRESHOLD
+    }
+    return bool(high_fanout) and any(
+        _NOTIFYING_REQUESTS[series.first[:2]] in high_fanout
+        and _count_listeners(state, series.first) > AIS_FANOUT_THRESHOLD
+        for series in decode_run(run)
+    )
+
+
+def _has_excess_padding(run: bytes) -> bool:
+    padding = 0
+    for series in decode_run(run):
+        if series.first[:2] == _WRITE:
+            with suppress(WireError):  # the request will be rejected
+                padding += _count_padding(series.first)
+    return padding > AIS_PADDING_BYTES_MAX
+
+
+def _count_listeners(state: State, request: bytes) -> int:
+    return state.collections[_NOTIFYING_REQUESTS[request[:2]]].count_listeners(
+        _read_handle(request)
+    )
+
+
+def _count_write(state: State, request: bytes) -> int:
+    return (
+        _count_listeners(state, request)
+        + _count_padding(request) // AIS_PADDING_BYTES_PER_COMPARISON
+    )
+
+
+def _count_padding(request: bytes) -> int:
+    """Return the most zero padding that a write can add, assuming that its sections are empty."""
+    offsets: dict[bytes, int] = {}
+    for name, offset, _ in decode_message(request).parts:
+        offsets[name] = max(offsets.get(name, 0), min(offset, AIS_SECTION_BYTES_MAX))
+    return sum(offsets.values())
+
+
+def _count_queues(state: State, request: bytes) -> int:
+    if not (groups := state.collections[Kind.GROUP].names):
+        return 0
+    group = groups.get(decode_message(request).destination)
+    return len(group.members) if group else 0
+
+
+def _count_handles(state: State, request: bytes) -> int:
+    decoded = decode_message(request)
+    is_group = isinstance(decoded, InsertQueue | RemoveQueue)
+    kind, name = (Kind.GROUP, decoded.group) if is_group else (decoded.kind, decoded.name)
+    obj = state.collections[kind].names.get(name)
+    return len(obj.handles) if obj else 0
+
+
+def _read_handle(request: bytes) -> int:
+    """Return the handle, which is the first field of any request that uses one."""
+    return int.from_bytes(request[2:10], "little")
+
+
+_ESTIMATORS: Final[dict[bytes, Callable[[State, bytes], int]]] = {
+    **dict.fromkeys(_NOTIFYING_REQUESTS, _count_listeners),
+    _WRITE: _count_write,
+    NUMBERS[Subscribe]: lambda state, body: cast(
+        "Channels", state.collections[Kind.CHANNEL]
+    ).count_retained(_read_handle(body)),
+    NUMBERS[Send]: _count_queues,
+    **dict.fromkeys(
+        (NUMBERS[item] for item in (SetPolicy, InsertQueue, RemoveQueue)), _count_handles
+    ),
+    NUMBERS[Lock]: lambda state, body: cast(
+        "Resources", state.collections[Kind.RESOURCE]
+    ).count_contenders(_read_handle(body)),
+}
+"""For each request prefix, a function that estimates the number of comparisons."""

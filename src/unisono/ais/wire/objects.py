@@ -1,6 +1,10 @@
-"""Types shared by all services: object kinds, cluster settings and generic requests.
+"""Types shared by all services: identities, policies, cluster settings and generic requests.
 
 All times and durations are in nanoseconds, and `END` means never.
+
+A `Principal` is created by the daemon that accepts a connection, never by the client. A policy is a
+tuple of `Entry` values; `SAME_CREDENTIALS` and others are predefined. User and group IDs are
+meaningful only within a realm.
 
 These fields have the same meaning in the requests of all services:
 
@@ -35,16 +39,18 @@ from unisono.ais.limits import (
     AIS_RETAINED_EVENTS_PER_USER_MAX,
 )
 
-# -- Identity --------------------------------------------------------------------------------------
-# Client identities and access control policies.
-#
-# A `Principal` is created by the daemon that accepts a connection, never by the client. A policy is a
-# tuple of `Entry` values; `SAME_CREDENTIALS` and others are predefined. User and group IDs are
-# meaningful only within a realm.
-
-
 ANY: Final = -1
 """The wildcard value in a policy entry. It is never a valid user ID."""
+END: Final = (1 << 63) - 1
+"""A time later than any other (SA_TIME_END)."""
+
+
+def add_duration(time: int, duration: int) -> int:
+    """Return `time + duration`, saturating at `END`."""
+    return min(END, time + duration)
+
+
+# -- Identities and policies -----------------------------------------------------------------------
 
 
 # Not an IntFlag: its `&` operator is slower than a whole policy lookup.
@@ -236,16 +242,7 @@ def for_group(gid: int) -> Policy:
     return Entry(ALL_RIGHTS, is_owner=True), Entry(ALL_RIGHTS & ~Right.MANAGE, gid=gid)
 
 
-# -- Objects ---------------------------------------------------------------------------------------
-
-
-END: Final = (1 << 63) - 1
-"""A time later than any other (SA_TIME_END)."""
-
-
-def add_duration(time: int, duration: int) -> int:
-    """Return `time + duration`, saturating at `END`."""
-    return min(END, time + duration)
+# -- Object kinds and settings ---------------------------------------------------------------------
 
 
 class Kind(IntEnum):
