@@ -1,7 +1,11 @@
-"""The standard functions that map to a single request.
+"""The standard functions, except those that `locks`, `messages` and `timers` implement.
 
-Each entry converts the function's parameters, other than the leading handle, to a request.
-Those with an asynchronous form check their arguments, which it must reject immediately if invalid.
+Most of them map to a single request, and are entries of the table `FUNCTIONS`. An entry converts
+the function's parameters, other than the leading handle, to a request. Those with an asynchronous
+form check their arguments, which that form must reject immediately if they are invalid.
+
+The others keep state in the client or need several requests. Importing this module registers them
+in `functions.CALLS`.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -45,11 +49,100 @@ from unisono.ais.wire.ckpt import CheckpointAttributes, Part
 from unisono.ais.wire.msg import PRIORITIES, GetQueueStatus, QueueAttributes
 from unisono.ais.wire.objects import END, EVERYBODY, Closed, GetLimits, Kind, Quota, Unlink
 
-# -- Checkpoints -----------------------------------------------------------------------------------
-# The standard checkpoint functions (CKPT) that need more than a single request.
-
-
 _SYNCHRONIZED: Final = "saCkptCheckpointSynchronizeCallback"
+_DELIVER: Final = "saEvtEventDeliverCallback"
+_MESSAGE_METADATA_BYTES: Final = 0
+"""Only a message's data counts towards the capacity of its queue."""
+
+
+# -- Initialization, dispatch and closing ----------------------------------------------------------
+
+
+def _initialize(
+    name: str,
+    callbacks: Mapping[str, Callable[..., None]] | None = None,
+    version: Sequence[Any] = VERSION,
+    *,
+    instance: str | None = None,
+) -> Any:
+    """Connect to the daemon and return the error code, service handle and latest version."""
+    if not is_supported(name, version):
+        return CsError.VERSION, None, LATEST[name]
+    try:
+        service = Service(name, callbacks or {}, instance)
+    except ClusterError as error:
+        return error.code, None, LATEST[name]
+    service.on_notification = partial(_on_notification, service)
+    return CsError.OK, service.handle, LATEST[name]
+
+
+def _on_notification(service: Service, target: ObjectHandle | None, notification: Any) -> None:
+    """Schedule the callback for a notification about `target`, or about the cluster."""
+    schedule = partial(service.schedule_callback, owner=target)
+    match notification, target:
+        case clm.ClusterView(members=members), _:
+            schedule("saClmClusterTrackCallback", notification, members, CsError.OK)
+        case msg.GroupMembers(), Tracker() as tracker:
+            tracker.on_change(notification)
+        case Closed(), Tracker() as tracker:
+            tracker.on_deleted()
+        case evt.EventDelivered(), ObjectHandle() as channel:
+            on_event(channel, notification)
+        case msg.MessageArrived(), ObjectHandle(handle=queue):
+            schedule("saMsgMessageReceivedCallback", queue)
+        case lck.LockWanted(_, held, wanted, signal), ObjectHandle(handle=lock):
+            schedule("saLckLockWaiterCallback", signal, lock, held, wanted)
+        case ckpt.SectionsChanged(_, sections), ObjectHandle(handle=checkpoint):
+            schedule("saCkptTrackCallback", checkpoint, sections)
+
+
+def _add_lifecycle(name: str) -> None:
+    CALLS[f"sa{name}Initialize"] = partial(_initialize, name)
+    standard_function(f"sa{name}SelectionObjectGet", "descriptor")(
+        lambda handle: find_service(handle, name).fileno()
+    )
+    standard_function(f"sa{name}Dispatch")(
+        lambda handle, flag: find_service(handle, name).dispatch(flag)
+    )
+    standard_function(f"sa{name}Finalize")(lambda handle: find_service(handle, name).close())
+
+
+def _add_close(name: str) -> None:
+    standard_function(name)(lambda handle: find_object(handle, service_of(name)).close())
+
+
+for _name in ("Clm", "Ckpt", "Evt", "Msg", "Lck"):
+    _add_lifecycle(_name)
+for _name in ("CkptCheckpoint", "EvtChannel", "MsgQueue", "LckResource"):
+    _add_close(f"sa{_name}Close")
+
+
+# -- Cluster membership (CLM) ----------------------------------------------------------------------
+
+
+@standard_function("saClmClusterTrack", "view")
+def track_cluster(handle: int, flags: int, items_max: int | None = None) -> Any:
+    """Track the cluster membership.
+
+    The current view is returned if `items_max` is given (-1 for no limit), and passed to the
+    callback otherwise.
+    """
+    service = find_service(handle, "Clm")
+    has_callback = "saClmClusterTrackCallback" in service.callbacks
+    if items_max is None and flags & clm.Track.CURRENT:
+        service.require_callback("saClmClusterTrackCallback")
+    space = clm.ANY_NUMBER if items_max is None else items_max
+    view = service.ask(clm.TrackCluster(flags, has_callback, space))
+    if not flags & clm.Track.CURRENT:
+        return None
+    if items_max is None:
+        service.schedule_callback("saClmClusterTrackCallback", view, view.members, CsError.OK)
+        service.update_readiness()
+        return None
+    return view
+
+
+# -- Checkpoints (CKPT) ----------------------------------------------------------------------------
 
 
 class Iteration(Handle):
@@ -127,11 +220,7 @@ def end_iteration(handle: int) -> None:
     find(handle, Iteration).invalidate()
 
 
-# -- Events ----------------------------------------------------------------------------------------
-# The standard functions for event objects and subscriptions (EVT).
-
-
-_DELIVER: Final = "saEvtEventDeliverCallback"
+# -- Events (EVT) ----------------------------------------------------------------------------------
 
 
 class Attributes(NamedTuple):
@@ -261,33 +350,90 @@ def unsubscribe(handle: int, subscription: int) -> None:
     channel.subscriptions.discard(subscription)
 
 
-# -- Membership ------------------------------------------------------------------------------------
-# The standard function that tracks the cluster membership (CLM).
+# -- Limits and memory -----------------------------------------------------------------------------
+
+LIMITS: Final[dict[str, dict[str, tuple[int, int | Quota]]]] = {
+    "Evt": {
+        "MAX_NUM_CHANNELS": (1, Quota.OBJECTS),
+        "MAX_EVT_SIZE": (2, AIS_EVENT_BYTES_MAX),
+        "MAX_PATTERN_SIZE": (3, AIS_PATTERN_BYTES_MAX),
+        "MAX_NUM_PATTERNS": (4, AIS_PATTERNS_MAX),
+        "MAX_RETENTION_DURATION": (5, AIS_RETENTION_NS_MAX),
+    },
+    "Msg": {
+        "MAX_PRIORITY_AREA_SIZE": (1, AIS_AREA_BYTES_MAX),
+        "MAX_QUEUE_SIZE": (2, PRIORITIES * AIS_AREA_BYTES_MAX),
+        "MAX_NUM_QUEUES": (3, Quota.OBJECTS),
+        "MAX_NUM_QUEUE_GROUPS": (4, Quota.OBJECTS),
+        "MAX_NUM_QUEUES_PER_GROUP": (5, AIS_QUEUES_PER_GROUP_MAX),
+        "MAX_MESSAGE_SIZE": (6, AIS_MESSAGE_BYTES_MAX),
+        "MAX_REPLY_SIZE": (7, AIS_MESSAGE_BYTES_MAX),
+    },
+    "Lck": {"MAX_NUM_LOCKS": (1, Quota.LOCKS)},
+}
+"""Each limit's ID and its value or quota, by service and name."""
 
 
-@standard_function("saClmClusterTrack", "view")
-def track_cluster(handle: int, flags: int, items_max: int | None = None) -> Any:
-    """Track the cluster membership.
+def _add_limits(name: str) -> None:
+    values = dict(LIMITS[name].values())
 
-    The current view is returned if `items_max` is given (-1 for no limit), and passed to the
-    callback otherwise.
-    """
-    service = find_service(handle, "Clm")
-    has_callback = "saClmClusterTrackCallback" in service.callbacks
-    if items_max is None and flags & clm.Track.CURRENT:
-        service.require_callback("saClmClusterTrackCallback")
-    space = clm.ANY_NUMBER if items_max is None else items_max
-    view = service.ask(clm.TrackCluster(flags, has_callback, space))
-    if not flags & clm.Track.CURRENT:
-        return None
-    if items_max is None:
-        service.schedule_callback("saClmClusterTrackCallback", view, view.members, CsError.OK)
-        service.update_readiness()
-        return None
-    return view
+    @standard_function(f"sa{name}LimitGet", "value")
+    def get_limit(handle: int, limit: int) -> int:
+        """Return a limit. For quotas, this is the total across all users."""
+        service = find_service(handle, name)
+        if limit not in values:
+            raise ClusterError(
+                CsError.INVALID_PARAM,
+                f"limit ID must be between {min(values)} and {max(values)}, got {limit}",
+            )
+        value = values[limit]
+        if isinstance(value, Quota):
+            return int(service.ask(GetLimits()).limits[value].total)
+        return value
 
 
-# -- Tables ----------------------------------------------------------------------------------------
+for _name in LIMITS:
+    _add_limits(_name)
+
+
+@standard_function("saMsgMetadataSizeGet", "size")
+def get_metadata_size(handle: int) -> int:
+    """Return the queue capacity that each message uses in addition to its data."""
+    find_service(handle, "Msg")
+    return _MESSAGE_METADATA_BYTES
+
+
+@standard_function("saMsgQueueCapacityThresholdsGet", "full free")
+def get_thresholds(handle: int) -> tuple[tuple[int, ...], tuple[int, ...]]:
+    """Return the queue's capacity thresholds for each priority."""
+    queue = find_object(handle, "Msg")
+    request = GetQueueStatus(queue.name, incarnation=queue.incarnation)
+    areas = queue.service.ask(request).areas
+    return tuple(each.full for each in areas), tuple(each.free for each in areas)
+
+
+def _add_free(name: str, check: Callable[[int], Any]) -> None:
+    @standard_function(name)
+    def free(handle: int, _data: Any = None) -> None:
+        """Only validate the handle; Python frees the memory."""
+        check(handle)
+
+
+def _find_service_or_object(handle: int) -> Service:
+    try:
+        return find_service(handle, "Ckpt")
+    except ClusterError:
+        return find_object(handle, "Ckpt").service
+
+
+_add_free("saCkptSectionIdFree", _find_service_or_object)
+_add_free("saCkptIOVectorElementDataFree", _find_service_or_object)
+_add_free("saEvtEventPatternFree", partial(find, kind=Event))
+_add_free("saMsgMessageDataFree", partial(find_service, name="Msg"))
+_add_free("saMsgQueueGroupNotificationFree", partial(find_service, name="Msg"))
+
+
+# -- Functions that map to a single request --------------------------------------------------------
 
 
 def _as_output(result: Any) -> tuple[Any, ...]:
@@ -456,155 +602,3 @@ FUNCTIONS: Final[dict[str, Function]] = {
     ),
     "saLckLockPurge": _object_function(lck.Purge),
 }
-
-
-# -- Limits ----------------------------------------------------------------------------------------
-# The standard functions that query limits or free memory.
-#
-# Importing this module registers them in `functions.CALLS`.
-
-
-_MESSAGE_METADATA_BYTES: Final = 0
-"""Only a message's data counts towards the capacity of its queue."""
-LIMITS: Final[dict[str, dict[str, tuple[int, int | Quota]]]] = {
-    "Evt": {
-        "MAX_NUM_CHANNELS": (1, Quota.OBJECTS),
-        "MAX_EVT_SIZE": (2, AIS_EVENT_BYTES_MAX),
-        "MAX_PATTERN_SIZE": (3, AIS_PATTERN_BYTES_MAX),
-        "MAX_NUM_PATTERNS": (4, AIS_PATTERNS_MAX),
-        "MAX_RETENTION_DURATION": (5, AIS_RETENTION_NS_MAX),
-    },
-    "Msg": {
-        "MAX_PRIORITY_AREA_SIZE": (1, AIS_AREA_BYTES_MAX),
-        "MAX_QUEUE_SIZE": (2, PRIORITIES * AIS_AREA_BYTES_MAX),
-        "MAX_NUM_QUEUES": (3, Quota.OBJECTS),
-        "MAX_NUM_QUEUE_GROUPS": (4, Quota.OBJECTS),
-        "MAX_NUM_QUEUES_PER_GROUP": (5, AIS_QUEUES_PER_GROUP_MAX),
-        "MAX_MESSAGE_SIZE": (6, AIS_MESSAGE_BYTES_MAX),
-        "MAX_REPLY_SIZE": (7, AIS_MESSAGE_BYTES_MAX),
-    },
-    "Lck": {"MAX_NUM_LOCKS": (1, Quota.LOCKS)},
-}
-"""Each limit's ID and its value or quota, by service and name."""
-
-
-def _add_limits(name: str) -> None:
-    values = dict(LIMITS[name].values())
-
-    @standard_function(f"sa{name}LimitGet", "value")
-    def get_limit(handle: int, limit: int) -> int:
-        """Return a limit. For quotas, this is the total across all users."""
-        service = find_service(handle, name)
-        if limit not in values:
-            raise ClusterError(
-                CsError.INVALID_PARAM,
-                f"limit ID must be between {min(values)} and {max(values)}, got {limit}",
-            )
-        value = values[limit]
-        if isinstance(value, Quota):
-            return int(service.ask(GetLimits()).limits[value].total)
-        return value
-
-
-for _name in LIMITS:
-    _add_limits(_name)
-
-
-@standard_function("saMsgMetadataSizeGet", "size")
-def get_metadata_size(handle: int) -> int:
-    """Return the queue capacity that each message uses in addition to its data."""
-    find_service(handle, "Msg")
-    return _MESSAGE_METADATA_BYTES
-
-
-@standard_function("saMsgQueueCapacityThresholdsGet", "full free")
-def get_thresholds(handle: int) -> tuple[tuple[int, ...], tuple[int, ...]]:
-    """Return the queue's capacity thresholds for each priority."""
-    queue = find_object(handle, "Msg")
-    request = GetQueueStatus(queue.name, incarnation=queue.incarnation)
-    areas = queue.service.ask(request).areas
-    return tuple(each.full for each in areas), tuple(each.free for each in areas)
-
-
-def _add_free(name: str, check: Callable[[int], Any]) -> None:
-    @standard_function(name)
-    def free(handle: int, _data: Any = None) -> None:
-        """Only validate the handle; Python frees the memory."""
-        check(handle)
-
-
-def _find_service_or_object(handle: int) -> Service:
-    try:
-        return find_service(handle, "Ckpt")
-    except ClusterError:
-        return find_object(handle, "Ckpt").service
-
-
-_add_free("saCkptSectionIdFree", _find_service_or_object)
-_add_free("saCkptIOVectorElementDataFree", _find_service_or_object)
-_add_free("saEvtEventPatternFree", partial(find, kind=Event))
-_add_free("saMsgMessageDataFree", partial(find_service, name="Msg"))
-_add_free("saMsgQueueGroupNotificationFree", partial(find_service, name="Msg"))
-
-
-# -- Lifecycle -------------------------------------------------------------------------------------
-# The functions that all services have in common, and the callbacks for notifications.
-
-
-def _initialize(
-    name: str,
-    callbacks: Mapping[str, Callable[..., None]] | None = None,
-    version: Sequence[Any] = VERSION,
-    *,
-    instance: str | None = None,
-) -> Any:
-    """Connect to the daemon and return the error code, service handle and latest version."""
-    if not is_supported(name, version):
-        return CsError.VERSION, None, LATEST[name]
-    try:
-        service = Service(name, callbacks or {}, instance)
-    except ClusterError as error:
-        return error.code, None, LATEST[name]
-    service.on_notification = partial(_on_notification, service)
-    return CsError.OK, service.handle, LATEST[name]
-
-
-def _add_lifecycle(name: str) -> None:
-    CALLS[f"sa{name}Initialize"] = partial(_initialize, name)
-    standard_function(f"sa{name}SelectionObjectGet", "descriptor")(
-        lambda handle: find_service(handle, name).fileno()
-    )
-    standard_function(f"sa{name}Dispatch")(
-        lambda handle, flag: find_service(handle, name).dispatch(flag)
-    )
-    standard_function(f"sa{name}Finalize")(lambda handle: find_service(handle, name).close())
-
-
-def _add_close(name: str) -> None:
-    standard_function(name)(lambda handle: find_object(handle, service_of(name)).close())
-
-
-for _name in ("Clm", "Ckpt", "Evt", "Msg", "Lck"):
-    _add_lifecycle(_name)
-for _name in ("CkptCheckpoint", "EvtChannel", "MsgQueue", "LckResource"):
-    _add_close(f"sa{_name}Close")
-
-
-def _on_notification(service: Service, target: ObjectHandle | None, notification: Any) -> None:
-    """Schedule the callback for a notification about `target`, or about the cluster."""
-    schedule = partial(service.schedule_callback, owner=target)
-    match notification, target:
-        case clm.ClusterView(members=members), _:
-            schedule("saClmClusterTrackCallback", notification, members, CsError.OK)
-        case msg.GroupMembers(), Tracker() as tracker:
-            tracker.on_change(notification)
-        case Closed(), Tracker() as tracker:
-            tracker.on_deleted()
-        case evt.EventDelivered(), ObjectHandle() as channel:
-            on_event(channel, notification)
-        case msg.MessageArrived(), ObjectHandle(handle=queue):
-            schedule("saMsgMessageReceivedCallback", queue)
-        case lck.LockWanted(_, held, wanted, signal), ObjectHandle(handle=lock):
-            schedule("saLckLockWaiterCallback", signal, lock, held, wanted)
-        case ckpt.SectionsChanged(_, sections), ObjectHandle(handle=checkpoint):
-            schedule("saCkptTrackCallback", checkpoint, sections)

@@ -1,7 +1,11 @@
-"""The connection, open objects and callback dispatch behind a service handle.
+"""The handles that applications hold, and the connection and callback dispatch behind them.
 
 Each `sa...Initialize` call creates a `Service` with its own connection. Callbacks run only in the
 thread that calls `dispatch`, and the service's descriptor is readable whenever one is pending.
+
+Handles form a tree: a service has open objects, and an object has locks, events or iterations.
+Invalidating a handle invalidates everything below it and cancels their pending callbacks. Numbers
+are never reused, so a stale handle cannot refer to another object.
 
 Handles and descriptors stay valid across a daemon restart. Asynchronous calls that were in flight
 fail with TIMEOUT.
@@ -32,14 +36,24 @@ from unisono.ais.wire.msg import Send
 from unisono.ais.wire.objects import Cancel, Close
 from unisono.engine.client.instance import find_instance
 
-# -- Handles ---------------------------------------------------------------------------------------
-# The integer handles that applications hold, and what they refer to.
-#
-# Handles form a tree: a service has open objects, and an object has locks, events or iterations.
-# Invalidating a handle invalidates everything below it and cancels their pending callbacks. Numbers
-# are never reused, so a stale handle cannot refer to another object.
-
-
+VERSION: Final = ("B", 1, 1)
+"""A version that every service accepts, except TMR, whose only version is A.1.1."""
+LATEST: Final = {
+    "Clm": ("B", 1, 1),
+    "Ckpt": ("B", 2, 2),
+    "Evt": ("B", 3, 1),
+    "Msg": ("B", 3, 1),
+    "Lck": ("B", 3, 1),
+    "Tmr": ("A", 1, 1),
+}
+"""The latest version of each service, which its `sa...Initialize` function always returns."""
+DISPATCH_ONE, DISPATCH_ALL, DISPATCH_BLOCKING = 1, 2, 3
+_UNKNOWN: Final = Refusal(
+    CsError.TIMEOUT, "the daemon disconnected: the outcome of the request is unknown"
+)
+Invocation: TypeAlias = tuple[Connection, int]
+"""An asynchronous request in flight: its connection and its sequence number."""
+_H = TypeVar("_H", bound="Handle")
 _numbers: Final = count(1)
 _handles: Final[dict[int, Handle]] = {}
 """All valid handles in this process."""
@@ -69,93 +83,6 @@ class Handle:
             self.parent.children.pop(self.handle, None)
         for child in list(self.children.values()):
             child.invalidate()
-
-
-_H = TypeVar("_H", bound=Handle)
-
-
-def find(handle: int, kind: type[_H]) -> _H:
-    """Return what `handle` refers to, or raise BAD_HANDLE unless that is exactly of type `kind`."""
-    forks.check()
-    found = _handles.get(handle)
-    if type(found) is not kind:
-        raise ClusterError(CsError.BAD_HANDLE)
-    return found
-
-
-def find_all(kind: type[_H]) -> list[_H]:
-    """Return all valid handles of type `kind`."""
-    forks.check()
-    return [each for each in list(_handles.values()) if type(each) is kind]
-
-
-def forget_all() -> None:
-    """Invalidate every handle without closing anything. A forked child has none of its parent's."""
-    _handles.clear()
-
-
-# -- Versions --------------------------------------------------------------------------------------
-# The version of the standard that each service implements, and version negotiation.
-
-
-VERSION: Final = ("B", 1, 1)
-"""A version that every service accepts, except TMR, whose only version is A.1.1."""
-LATEST: Final = {
-    "Clm": ("B", 1, 1),
-    "Ckpt": ("B", 2, 2),
-    "Evt": ("B", 3, 1),
-    "Msg": ("B", 3, 1),
-    "Lck": ("B", 3, 1),
-    "Tmr": ("A", 1, 1),
-}
-"""The latest version of each service, which its `sa...Initialize` function always returns."""
-
-
-def is_supported(service: str, version: Sequence[Any]) -> bool:
-    """Return True if the release code and major version are supported. The minor one is ignored."""
-    release, major, _ = LATEST[service]
-    return bool(version[0] == release and 1 <= version[1] <= major)
-
-
-# -- Service ---------------------------------------------------------------------------------------
-
-
-DISPATCH_ONE, DISPATCH_ALL, DISPATCH_BLOCKING = 1, 2, 3
-Invocation: TypeAlias = tuple[Connection, int]
-"""An asynchronous request in flight: its connection and its sequence number."""
-_UNKNOWN: Final = Refusal(
-    CsError.TIMEOUT, "the daemon disconnected: the outcome of the request is unknown"
-)
-
-
-class _ServiceInbox(Inbox):
-    """A service's notifications. If they overflow and cannot be merged, it drops the oldest."""
-
-    __slots__ = ()
-
-    def put(self, value: Any) -> None:
-        """Append a notification.
-
-        Arrivals are merged only on overflow: an application may take one message per callback.
-        """
-        if isinstance(value, EventDelivered):
-            super().put(value)
-            return
-        if self._merge(value):
-            return
-        if len(self._notifications) >= AIS_NOTIFICATIONS_UNREAD_MAX:
-            self._notifications.popleft()
-        self._notifications.append(value)
-
-
-class _Callback(NamedTuple):
-    """A callback that is ready to be dispatched."""
-
-    name: str
-    arguments: Callable[[], tuple[Any, ...]]
-    """Returns the arguments. It is called at dispatch, so that they are up to date."""
-    owner: Handle
-    """The handle whose invalidation cancels the callback."""
 
 
 class Service(Handle):
@@ -375,7 +302,7 @@ class Service(Handle):
         elif not isinstance(notification, EventDelivered):  # subscribing takes a handle
             self._early_notifications.append(notification)
 
-    def register(self, target: "ObjectHandle") -> None:
+    def register(self, target: ObjectHandle) -> None:
         """Route notifications to `target`, starting with those that arrived before it existed."""
         with self.mutex:
             self.objects[target.number] = target
@@ -436,10 +363,55 @@ class ObjectHandle(Handle):
             connection.run_locked(lambda: connection.core.close_handle(self.number))
 
 
+class _ServiceInbox(Inbox):
+    """A service's notifications. If they overflow and cannot be merged, it drops the oldest."""
+
+    __slots__ = ()
+
+    def put(self, value: Any) -> None:
+        """Append a notification.
+
+        Arrivals are merged only on overflow: an application may take one message per callback.
+        """
+        if isinstance(value, EventDelivered):
+            super().put(value)
+            return
+        if self._merge(value):
+            return
+        if len(self._notifications) >= AIS_NOTIFICATIONS_UNREAD_MAX:
+            self._notifications.popleft()
+        self._notifications.append(value)
+
+
+class _Callback(NamedTuple):
+    """A callback that is ready to be dispatched."""
+
+    name: str
+    arguments: Callable[[], tuple[Any, ...]]
+    """Returns the arguments. It is called at dispatch, so that they are up to date."""
+    owner: Handle
+    """The handle whose invalidation cancels the callback."""
+
+
 def _is_finished(invocation: Invocation) -> bool:
     """Return True if the invocation has a response or will never get one."""
     connection, number = invocation
     return connection.core.has_response(number) or connection.core.lost is not None
+
+
+def is_supported(service: str, version: Sequence[Any]) -> bool:
+    """Return True if the release code and major version are supported. The minor one is ignored."""
+    release, major, _ = LATEST[service]
+    return bool(version[0] == release and 1 <= version[1] <= major)
+
+
+def find(handle: int, kind: type[_H]) -> _H:
+    """Return what `handle` refers to, or raise BAD_HANDLE unless that is exactly of type `kind`."""
+    forks.check()
+    found = _handles.get(handle)
+    if type(found) is not kind:
+        raise ClusterError(CsError.BAD_HANDLE)
+    return found
 
 
 def find_service(handle: int, name: str) -> Service:
@@ -456,3 +428,14 @@ def find_object(handle: int, name: str) -> ObjectHandle:
     if found.service.name != name:
         raise ClusterError(CsError.BAD_HANDLE)
     return found
+
+
+def find_all(kind: type[_H]) -> list[_H]:
+    """Return all valid handles of type `kind`."""
+    forks.check()
+    return [each for each in list(_handles.values()) if type(each) is kind]
+
+
+def forget_all() -> None:
+    """Invalidate every handle without closing anything. A forked child has none of its parent's."""
+    _handles.clear()

@@ -1,8 +1,9 @@
 """A session's connection to the AIS daemon, with reconnection and exactly-once requests.
 
-After a reconnection, open objects and subscriptions are restored before any other request is sent.
-If a response was lost, the daemon is asked for the request's outcome, and the request is repeated
-only if it was not executed. `handle_table` records what has to be restored.
+After a reconnection, open objects and subscriptions are restored before any other request is sent,
+so a stream of `Notices` continues. If a response was lost, the daemon is asked for the request's
+outcome, and the request is repeated only if it was not executed. `handle_table` records what has to
+be restored.
 """
 
 from __future__ import annotations
@@ -30,10 +31,8 @@ from unisono.ais.wire.msg import Received, Send
 from unisono.ais.wire.objects import GetOutcome, Outcome, RequestState
 from unisono.engine.client.aio.retry import retry
 
-# -- Link ------------------------------------------------------------------------------------------
-
-
 TIMEOUT_SECONDS: Final = 15.0
+T = TypeVar("T")
 
 
 class Link:
@@ -309,13 +308,6 @@ def _not_restored(refusal: Refusal) -> ClusterError:
     return ClusterError(
         CsError.BAD_HANDLE, f"the handle was not restored after a reconnection: {refusal}"
     )
-
-
-# -- Notices ---------------------------------------------------------------------------------------
-# Streams of notifications from the daemon.
-
-
-T = TypeVar("T")
 
 
 class Notices(Generic[T]):
