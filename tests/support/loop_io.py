@@ -133,11 +133,11 @@ async def use_embedded(directory: Path, me: str, peers: list[str]) -> None:
 def run_embedded(arguments: list[str]) -> int:
     from concurrent.futures import ThreadPoolExecutor
 
-    from unisono.store.embedded.member import Member
+    from unisono.store.embedded.member import RingMember
 
     logging.basicConfig(level=logging.DEBUG, handlers=[SlowHandler()])
     logging.getLogger("asyncio").setLevel(logging.WARNING)
-    watch_between(Member, "start", "close")
+    watch_between(RingMember, "start", "close")
     directory, *peers = arguments
     with ThreadPoolExecutor(len(peers)) as pool:
         list(pool.map(lambda me: asyncio.run(use_embedded(Path(directory), me, peers)), peers))

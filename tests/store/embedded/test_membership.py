@@ -9,7 +9,7 @@ from tests.store.embedded.test_peer_table import OTHERS, SEED, make_members
 from unisono._base.ids import MS, NodeId
 from unisono.engine.config.timers import recommended_timeout_ns
 from unisono.store.embedded import running_member
-from unisono.store.embedded.member import Member
+from unisono.store.embedded.member import RingMember
 from unisono.store.embedded.peer_table import NameResolver, node_id_of
 from unisono.store.embedded.running_member import PeerTracker, make_settings
 
@@ -46,7 +46,7 @@ async def test_forming_ring_stops_waiting_for_unconnected_members(
     members.mark_disconnected(gone, 1.0)
     settings = make_settings("test", "", members, {SEED: (SEED.host,)})
     forming = FormingMember([heard, silent, gone])
-    tracker = PeerTracker(cast("Member", forming), members, NameResolver(frozenset()), settings)
+    tracker = PeerTracker(cast("RingMember", forming), members, NameResolver(frozenset()), settings)
     async with asyncio.timeout(20):
         while not forming.given_up:
             await asyncio.sleep(0)

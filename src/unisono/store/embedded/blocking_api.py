@@ -279,7 +279,7 @@ class LoopThread:
         self._has_ended = False
         self._thread_id = 0
         self._failure: BaseException | None = None
-        self._calls: dict[_Call, bool] = {}
+        self._calls: dict[_LoopCall, bool] = {}
         """The calls that are blocked. Whichever thread removes one may wake it."""
         started = native.new_lock()
         started.acquire()
@@ -382,8 +382,8 @@ class LoopThread:
         if hasattr(self, "_selector"):
             self._selector.close()
 
-    def _add_call(self) -> _Call:
-        call = _Call()
+    def _add_call(self) -> _LoopCall:
+        call = _LoopCall()
         self._calls[call] = True
         return call
 
@@ -392,13 +392,13 @@ class LoopThread:
             with suppress(RuntimeError):  # the loop has just closed, and `_end` follows
                 self._loop.call_soon_threadsafe(callback, *arguments)
 
-    def _wait(self, call: _Call, seconds: float | None = None) -> None:
+    def _wait(self, call: _LoopCall, seconds: float | None = None) -> None:
         if self._has_ended:  # the loop may have ended before it saw this call
             self._wake(call)
         call.wait(seconds)
 
     def _start(
-        self, call: _Call, work: Callable[..., Awaitable[Any]], arguments: tuple[Any, ...]
+        self, call: _LoopCall, work: Callable[..., Awaitable[Any]], arguments: tuple[Any, ...]
     ) -> None:
         def finish(future: asyncio.Future[Any]) -> None:
             call.settle(future)
@@ -412,7 +412,7 @@ class LoopThread:
         else:
             call.future.add_done_callback(finish)
 
-    def _wake(self, call: _Call) -> None:
+    def _wake(self, call: _LoopCall) -> None:
         if self._calls.pop(call, False):
             call.send()
 
@@ -426,7 +426,7 @@ class LoopThread:
             raise ConnectionLost(_FORKED)
 
 
-class _Call(native.Wakeup):
+class _LoopCall(native.Wakeup):
     """A call that is waiting for the loop. It is woken without an outcome if the loop ends."""
 
     __slots__ = ("error", "future", "result")

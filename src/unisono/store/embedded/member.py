@@ -1,6 +1,6 @@
 """An embedded member: ring, services, clients and transport on the application's event loop.
 
-`Member` assembles the same components as the daemon does (in Corosync, exec/main.c). Its clients
+`RingMember` assembles the same components as the daemon (in Corosync, exec/main.c). Its clients
 are all in its own process, and connect through `LocalServer`. Its replicas also exchange datagrams
 with those of other members through `DirectChannels`, which bypass the ring.
 
@@ -69,7 +69,7 @@ _DATAGRAM_HEADER: Final = Struct(f"<{_SCOPE_BYTES}sI")
 Transmit: TypeAlias = Callable[[NodeId, bytes], None]
 
 
-class Member:
+class RingMember:
     """A ring member in the running loop. Call `start`, await `formed`, then use its `server`."""
 
     def __init__(
@@ -488,7 +488,7 @@ class DirectChannels:
         scope = sha256(name).digest()[:_SCOPE_BYTES]
         self._receivers[scope] = receiver
         header = DIRECT_PREFIX + _DATAGRAM_HEADER.pack(scope, me[1])
-        return _Channel(self._transmit, header, partial(self._close, scope, receiver))
+        return _GroupChannel(self._transmit, header, partial(self._close, scope, receiver))
 
     def on_datagram(self, data: memoryview, source: NodeId) -> None:
         """Pass on a datagram, given without `DIRECT_PREFIX`."""
@@ -513,7 +513,7 @@ class DirectChannels:
 
 
 @dataclass(slots=True)
-class _Channel:
+class _GroupChannel:
     transmit: Transmit
     header: bytes
     close: Callable[[], None]

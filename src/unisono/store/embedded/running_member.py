@@ -52,7 +52,7 @@ from unisono.engine.net.ust.context import (
 )
 from unisono.engine.net.ust.wire import PEER_ADDRESSES_SENT, Peers
 from unisono.engine.ring_interface import StoreVote
-from unisono.store.embedded.member import DirectChannels, Member
+from unisono.store.embedded.member import DirectChannels, RingMember
 from unisono.store.embedded.member_log import BACKGROUND_LOG, MemberLog
 from unisono.store.embedded.peer_table import Addresses, NameResolver, NotResolved, Peer, PeerTable
 from unisono.store.server.keyring import Keyring
@@ -160,13 +160,13 @@ class _MemberHandle:
         self._deadline = deadline
         self._log = MemberLog(spec.name)
         self._resolver = NameResolver(spec.members.hosts)
-        self._member: Member | None = None
+        self._member: RingMember | None = None
         self._tracker: PeerTracker | None = None
 
     async def run(self) -> RunningMember:
         """Start the member and its peer tracker, and wait for a ring."""
         settings = self._make_settings(await self._resolve_local_address())
-        member = self._member = Member(settings, log=self._log, key_store=self._load_keys())
+        member = self._member = RingMember(settings, log=self._log, key_store=self._load_keys())
         if self._spec.keyring.source:
             self._spec.keyring.rotate = member.rotate
         try:
@@ -236,7 +236,7 @@ class _MemberHandle:
             self._log.write(logging.INFO, text)
         return MemberKeyStore(keyring, self._spec.data_dir) if source else None
 
-    async def _await_ring(self, member: Member) -> None:
+    async def _await_ring(self, member: RingMember) -> None:
         waiting = (member.formed, member.stopped)
         seconds = self._deadline - asyncio.get_running_loop().time()
         await asyncio.wait(waiting, timeout=seconds, return_when="FIRST_COMPLETED")
@@ -410,7 +410,7 @@ class PeerTracker:
 
     def __init__(
         self,
-        member: Member,
+        member: RingMember,
         members: PeerTable,
         resolver: NameResolver,
         settings: Settings,

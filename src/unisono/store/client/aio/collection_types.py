@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, Generic
 
 from unisono.store.client.aio.dictionary import Scan
 from unisono.store.client.aio.primitives import Call
-from unisono.store.client.remote.requests import Destination, encode_name
+from unisono.store.client.remote.requests import WriteDestination, encode_name
 from unisono.store.wire.values import K, create_codecs
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ class Set(Generic[K]):
     def __init__(self, session: Session, name: str, type_arguments: tuple[Any, ...] = ()) -> None:
         self._session = session
         self._name = name
-        self._destination = Destination("Set", encode_name(name))
+        self._destination = WriteDestination("Set", encode_name(name))
         (codec,) = create_codecs(type_arguments, 1)
         self._encode, self._decode = codec.encode_key, codec.decode_key
 
@@ -86,7 +86,7 @@ class Counter:
         create_codecs(type_arguments, 0)
         self._session = session
         self._name = name
-        self._destination = Destination("Counter", encode_name(name))
+        self._destination = WriteDestination("Counter", encode_name(name))
 
     def __repr__(self) -> str:
         return f"<Counter {self._name!r}>"

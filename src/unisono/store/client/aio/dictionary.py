@@ -15,7 +15,7 @@ from unisono.store.client import fences
 from unisono.store.client.aio.primitives import IS_BLOCKING, Call, defer, sleep, spawn
 from unisono.store.client.entries import AnyLease, Entry, KeyEvent, Put
 from unisono.store.client.fences import current_deadline
-from unisono.store.client.remote.requests import Destination, encode_name
+from unisono.store.client.remote.requests import WriteDestination, encode_name
 from unisono.store.limits import (
     KEY_PAGE_BYTES,
     KEYS_PER_COMMAND_MAX,
@@ -508,7 +508,7 @@ class Dict(Generic[K, V]):
     def __init__(self, session: Session, name: str, type_arguments: tuple[Any, ...] = ()) -> None:
         self._session = session
         self._name = name
-        self._destination = Destination("Dict", encode_name(name))
+        self._destination = WriteDestination("Dict", encode_name(name))
         self._keys, self._values = create_codecs(type_arguments, 2)
 
     def __repr__(self) -> str:

@@ -10,7 +10,7 @@ from unisono.store.client.aio.dictionary import Dict
 from unisono.store.client.aio.job_queue import Queue
 from unisono.store.client.aio.session import Session
 from unisono.store.client.fences import Fence
-from unisono.store.client.remote.requests import Destination
+from unisono.store.client.remote.requests import WriteDestination
 
 T = TypeVar("T")
 
@@ -29,7 +29,7 @@ class FencedSession:
         return getattr(self._session, name)
 
     def write(
-        self, to: Destination, *arguments: Any, is_fenced: bool = True, **options: Any
+        self, to: WriteDestination, *arguments: Any, is_fenced: bool = True, **options: Any
     ) -> Any:
         """Execute a command like `Session.write`."""
         to = replace(to, fences=self._fences) if is_fenced else to

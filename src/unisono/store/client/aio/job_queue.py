@@ -26,7 +26,7 @@ from unisono.store.client.aio.primitives import IS_BLOCKING, Call, LossGuard, de
 from unisono.store.client.aio.session import Session
 from unisono.store.client.entries import Job
 from unisono.store.client.fences import seconds_left
-from unisono.store.client.remote.requests import Destination, encode_name
+from unisono.store.client.remote.requests import WriteDestination, encode_name
 from unisono.store.client.termination import TERMINATION
 from unisono.store.limits import (
     JOB_ATTEMPTS_MAX,
@@ -83,7 +83,7 @@ class Consumer(Generic[V]):
 
     def __init__(self, session: Session, name: str, decode: Callable[[bytes], V]) -> None:
         self.session, self.name, self.decode = session, name, decode
-        self.destination = Destination(KIND, encode_name(name))
+        self.destination = WriteDestination(KIND, encode_name(name))
         self.has_backlog = False
         """Whether a job is likely to be ready, so that the next request need not read first."""
         self._shared: SharedHold | None = None
@@ -191,7 +191,7 @@ class SharedHold:
 
     def __init__(self, session: Session, name: str, hold: Hold, first: int) -> None:
         self.hold, hold.on_loss = hold, self._on_loss
-        self.destination = Destination(KIND, encode_name(name), hold.lease)
+        self.destination = WriteDestination(KIND, encode_name(name), hold.lease)
         self._session = session
         self._tickets: dict[int, tuple[LossGuard, float] | None] = {first: None}
         """The guard and the deadline of each ticket whose block is running."""

@@ -66,7 +66,7 @@ class PendingCall(Struct, eq=False):
             self.waiter.exception()
 
 
-class Destination(Struct, frozen=True):
+class WriteDestination(Struct, frozen=True):
     """What the commands of one write have in common."""
 
     kind: str
@@ -84,7 +84,7 @@ class Destination(Struct, frozen=True):
 class Command(PendingCall, eq=False):
     """A call that changes something."""
 
-    destination: Destination
+    destination: WriteDestination
     name: str
     arguments: tuple[Any, ...]
     size: int

@@ -15,7 +15,7 @@ from unisono._os import forks
 from unisono.store.client import fences
 from unisono.store.client.entries import AnyLease, Entry, KeyEvent, Put
 from unisono.store.client.fences import current_deadline
-from unisono.store.client.remote.requests import Destination, encode_name
+from unisono.store.client.remote.requests import WriteDestination, encode_name
 from unisono.store.client.sync.primitives import IS_BLOCKING, defer, sleep, spawn
 from unisono.store.limits import (
     KEY_PAGE_BYTES,
@@ -485,7 +485,7 @@ class Dict(Generic[K, V]):
     def __init__(self, session: Session, name: str, type_arguments: tuple[Any, ...] = ()) -> None:
         self._session = session
         self._name = name
-        self._destination = Destination("Dict", encode_name(name))
+        self._destination = WriteDestination("Dict", encode_name(name))
         self._keys, self._values = create_codecs(type_arguments, 2)
 
     def __repr__(self) -> str:

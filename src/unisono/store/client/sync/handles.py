@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from unisono._base.errors import UsageError
 from unisono.store.client.fences import Fence
-from unisono.store.client.remote.requests import Destination
+from unisono.store.client.remote.requests import WriteDestination
 from unisono.store.client.sync.collection_types import Counter, Set
 from unisono.store.client.sync.dictionary import Dict
 from unisono.store.client.sync.job_queue import Queue
@@ -30,7 +30,7 @@ class FencedSession:
         return getattr(self._session, name)
 
     def write(
-        self, to: Destination, *arguments: Any, is_fenced: bool = True, **options: Any
+        self, to: WriteDestination, *arguments: Any, is_fenced: bool = True, **options: Any
     ) -> Any:
         """Execute a command like `Session.write`."""
         to = replace(to, fences=self._fences) if is_fenced else to

@@ -23,7 +23,7 @@ from unisono.store.client.remote.requests import (
     Command,
     Condition,
     Convert,
-    Destination,
+    WriteDestination,
     describe_backlog,
     describe_excess,
     encode_name,
@@ -192,14 +192,14 @@ class Session(Driver):
         in which it runs is renewed from then on.
         """
         name, batch_max = encode_name(name), 1 if alone else batch_max
-        to = Destination(kind, name, lease, (), batch_max, keeps_lease, window)
+        to = WriteDestination(kind, name, lease, (), batch_max, keeps_lease, window)
         return self.write(
             to, command, arguments, convert, is_fenced=is_fenced, waits=waits, timeout=timeout
         )
 
     def write(
         self,
-        to: Destination,
+        to: WriteDestination,
         command: str,
         arguments: tuple[Any, ...],
         convert: Convert = None,
@@ -240,7 +240,7 @@ class Session(Driver):
         """Drive an unfenced command in the background until it commits or the session ends."""
         done, to = (
             Completion(),
-            Destination(kind, encode_name(name), lease, (), CLEAN_UPS_PER_BATCH_MAX),
+            WriteDestination(kind, encode_name(name), lease, (), CLEAN_UPS_PER_BATCH_MAX),
         )
         request = Command(done, inf, inf, None, to, command, *capture(arguments), is_clean_up=True)
         if is_urgent:

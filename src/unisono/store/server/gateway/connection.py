@@ -32,7 +32,7 @@ from unisono.store.limits import RESULT_BYTES_MAX
 from unisono.store.server.clients import Principal
 from unisono.store.server.gateway import budget
 from unisono.store.server.gateway.budget import Budget, Identity
-from unisono.store.server.gateway.host import Host, Peer
+from unisono.store.server.gateway.host import Host, Requester
 from unisono.store.server.gateway.writes import Writes
 from unisono.store.server.queries import Need, Query, find_handler
 from unisono.store.server.watches import Waiters, complete, release_all
@@ -56,7 +56,7 @@ _READ: Final = Need.READ
 class Reads:
     """Answers are computed only as fast as the client reads them."""
 
-    def __init__(self, peer: Peer, writes: Writes) -> None:
+    def __init__(self, peer: Requester, writes: Writes) -> None:
         self.count = self.size = 0
         """The number of reads whose handlers have not run yet, and the size of their arguments."""
         self.batch: list[Accepted] | None = None

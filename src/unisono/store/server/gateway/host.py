@@ -46,7 +46,7 @@ class Output(Protocol):
         """The size of the replies that the socket has yet to take."""
 
 
-class Peer(Protocol):
+class Requester(Protocol):
     """See `Connection` for the meaning of each attribute."""
 
     host: Host[Any]

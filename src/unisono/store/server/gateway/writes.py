@@ -16,7 +16,7 @@ from unisono._base.errors import (
 from unisono._os.wall_clock import wall_time
 from unisono.store.limits import REMOTE_SESSIONS_MAX
 from unisono.store.server.gateway import budget
-from unisono.store.server.gateway.host import Peer
+from unisono.store.server.gateway.host import Requester
 from unisono.store.server.lease_expiry import Notices
 from unisono.store.server.member import Execution
 from unisono.store.server.queries import Need, Query
@@ -84,7 +84,7 @@ _RESULT_LOST: Final = False, encode_error(CommitUnknown(RESULT_LOST))
 class Writes:
     """Whenever this member cannot tell an outcome, it disconnects, and the client resumes."""
 
-    def __init__(self, peer: Peer) -> None:
+    def __init__(self, peer: Requester) -> None:
         self.count = self.size = 0
         """The number and size of the uncommitted requests, apart from renewals."""
         self.finished = 0
