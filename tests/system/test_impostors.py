@@ -157,7 +157,7 @@ def test_accounts_are_trusted_where_root_has_placed_them(
     directory.parent.chmod(0o755)
     with pytest.raises(unisono.ClusterError, match="run the client as that user"):
         discovery.connect_stream(ais_endpoint(directory))
-    monkeypatch.setattr(discovery, "AIS_RUN_DIR", directory)
+    monkeypatch.setattr("unisono.ais.paths.AIS_RUN_DIR", directory)
     discovery.connect_stream(ais_endpoint(None)).close()
     discovery.connect_stream(ais_status_endpoint(None)).close()
     admin_endpoint(directory).connect(1).close()

@@ -13,7 +13,6 @@ import pytest
 from unisono import ais
 from unisono._base.errors import ClusterError, CsError
 from unisono.ais.client.aio.backend import Connection, now
-from unisono.engine.client import discovery
 
 IMPOSTOR = """
 import socket, sys
@@ -40,7 +39,7 @@ def test_client_rejects_daemon_run_by_another_user(
                 ais.blocking.connect(directory).open()
             assert caught.value.code is CsError.SECURITY
             # The default directory's owner identifies the daemon. Here it belongs to root.
-            monkeypatch.setattr(discovery, "AIS_RUN_DIR", directory)
+            monkeypatch.setattr("unisono.ais.paths.AIS_RUN_DIR", directory)
             with pytest.raises(ClusterError, match="served by uid 1234"):
                 ais.blocking.connect().open()
             impostor.stdin.close()

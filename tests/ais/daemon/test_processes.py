@@ -44,8 +44,8 @@ import sys
 from pathlib import Path
 from unisono import ClusterError
 from unisono.ais import blocking
-from unisono.engine.client import discovery
-discovery.AIS_RUN_DIR = Path(sys.argv[1])
+from unisono.ais import paths
+paths.AIS_RUN_DIR = Path(sys.argv[1])
 """
 """A prologue that makes clients find the daemon as they would on a real host."""
 WRITER = """

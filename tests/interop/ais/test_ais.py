@@ -19,8 +19,8 @@ AISD_UID = 990
 PREAMBLE = """
 from pathlib import Path
 from unisono.ais import blocking
-from unisono.engine.client import discovery
-discovery.AIS_RUN_DIR = Path("/run/ais")
+from unisono.ais import paths
+paths.AIS_RUN_DIR = Path("/run/ais")
 """
 """Preamble that points client programs at the AIS daemon's run directory."""
 WRITE = """
