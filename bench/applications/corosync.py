@@ -6,8 +6,9 @@ from typing import Any, Final
 from bench.applications import report
 from bench.applications.systems import Plan
 from bench.engine.pairs import measure_alternately
-from bench.engine.ring import BENCH_DIR, NODES, Client, Row, add_loss, form, median
+from bench.engine.ring import BENCH_DIR, NODES, Client, Row, form, median
 from tests.rigs.namespaces.cpg_client import build
+from tests.rigs.namespaces.network import add_loss
 
 RINGS: Final = {
     report.CURRENT: ("u", False),

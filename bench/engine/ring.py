@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from bench.results import Metrics
-from tests.rigs.namespaces.network import Network
+from tests.rigs.namespaces.network import add_loss
 from tests.rigs.namespaces.ring import RingLab
 from tests.rigs.namespaces.secure import encrypted_corosync, secure
 from tests.rigs.processes.usage import busy_seconds, cpu_seconds, resident_mb
@@ -192,14 +192,6 @@ def form(kinds: str, *, clear: bool, mtu: int, loss: float = 0, knet: bool = Fal
     if loss:
         add_loss(lab.network, loss / 100)
     return lab
-
-
-def add_loss(network: Network, fraction: float) -> None:
-    """Make every host drop a fraction of the datagrams that it receives, each independently."""
-    for n in network.numbers:
-        # veth passes a GSO batch on as one packet, which would make loss events far rarer.
-        network.host(n).ip("link set eth0 gso_max_segs 1")
-        network.lose(n, fraction)
 
 
 def ratios(measurements: dict[str, dict[str, Metrics]]) -> dict[str, dict[str, Metrics]]:

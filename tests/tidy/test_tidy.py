@@ -102,6 +102,13 @@ def test_modules_have_no_import_cycles() -> None:
     graphlib.TopologicalSorter(imports).prepare()
 
 
+def test_tests_do_not_use_the_benchmarks() -> None:
+    """What both need belongs in `tests/rigs`, and tests of the benchmarks in `bench/tests`."""
+    use = re.compile(r"""^\s*(from|import) bench\b|["']bench[./]\w|/ "bench\b""")
+    places = [place for place, _ in search(use, "*.py") if place.startswith("tests/")]
+    assert not [place for place in places if not place.startswith("tests/tidy/")]
+
+
 def test_classes_of_the_store_have_unique_names() -> None:
     """The counterparts in `aio` and `sync` count as one class."""
     places: dict[str, set[str]] = {}

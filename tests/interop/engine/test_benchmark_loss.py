@@ -6,9 +6,8 @@ from contextlib import closing, suppress
 
 import pytest
 
-from bench.engine.ring import add_loss
 from tests.interop.engine.attacker import UDP_SEGMENT
-from tests.rigs.namespaces.network import Network, inside
+from tests.rigs.namespaces.network import Network, add_loss, inside
 
 pytestmark = pytest.mark.root
 

@@ -345,3 +345,11 @@ class Network:
         for namespace in [*self._namespaces.values(), *filter(None, [vars(self).get("_switch")])]:
             namespace.close()
         self._namespaces.clear()
+
+
+def add_loss(network: Network, fraction: float) -> None:
+    """Make every host drop a fraction of the datagrams that it receives, each independently."""
+    for n in network.numbers:
+        # veth passes a GSO batch on as one packet, which would make loss events far rarer.
+        network.host(n).ip("link set eth0 gso_max_segs 1")
+        network.lose(n, fraction)
