@@ -70,11 +70,7 @@ class Servers:
 
     def start(self, name: str, node: int, *argv: str) -> None:
         """Start one server process of system `name` on `node`."""
-        with self._path(node, f"/run/{name}.log").open("wb") as log:
-            command = self.lab.network.host(node).command(*argv)
-            process = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/"
-            )
+        process = self.lab.network.host(node).start(*argv, log=self._path(node, f"/run/{name}.log"))
         self.processes.setdefault(name, []).append(process)
 
     def start_all(self) -> None:

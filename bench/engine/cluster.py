@@ -18,7 +18,7 @@ from bench.engine.ring import BENCH_DIR, DEFAULT_TIMERS
 from bench.jobs import sleep
 from tests.rigs.namespaces.conf import CONF_PATH
 from tests.rigs.namespaces.cpg_client import build
-from tests.rigs.namespaces.network import Network, run
+from tests.rigs.namespaces.network import Network
 from tests.rigs.namespaces.secure import encrypted_corosync, secure
 from unisono._base.ids import MS
 from unisono.engine.config.timers import recommended_timeout_ns
@@ -34,15 +34,6 @@ LIFETIME_SECONDS: Final = 900.0
 POLL_SECONDS: Final = 0.1
 MEASURED_NICENESS: Final = -20
 """A daemon that is starting gives itself -15, or -20 if it is Corosync."""
-_FILTER: Final = """
-flush ruleset
-table bridge faults {
-  chain forward {
-    type filter hook forward priority 0
-    %s
-  }
-}
-"""
 _BUILD_LOCK: Final = threading.Lock()
 
 
@@ -131,16 +122,10 @@ class FaultyCluster:
 
     def spawn(self, n: int, name: str, *argv: Any) -> subprocess.Popen[bytes]:
         """Start a process on host `n`, with its output in `name`.out and `name`.log."""
-        command = self.network.host(n).command(*map(str, argv))
-        with (
-            self.file(n, f"{name}.out").open("wb") as output,
-            self.file(n, f"{name}.log").open("wb") as log,
-        ):
-            return self._own(
-                subprocess.Popen(
-                    command, stdin=subprocess.DEVNULL, stdout=output, stderr=log, cwd="/"
-                )
-            )
+        output, errors = self.file(n, f"{name}.out"), self.file(n, f"{name}.log")
+        for file in output, errors:
+            file.write_bytes(b"")
+        return self._own(self.network.host(n).start(*map(str, argv), log=output, errors=errors))
 
     def observe(self, n: int, *argv: Any) -> subprocess.Popen[bytes]:
         """Start an observer on host `n`."""
@@ -210,8 +195,7 @@ class FaultyCluster:
 
     def drop(self, *matches: str) -> None:
         """Make the switch drop the IP packets that match any of these nft expressions."""
-        rules = "\n".join(f"ether type ip {match} drop" for match in matches)
-        run(self.network.switch.command("nft", "-f", "-"), _FILTER % rules)
+        self.network.drop_on_switch(*(f"ether type ip {match}" for match in matches))
 
     def add_delay_line(self, n: int) -> Callable[[float], None]:
         """Route host `n`'s packets through a relay, and return a function that sets their delay."""

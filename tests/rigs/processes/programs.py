@@ -1,6 +1,15 @@
 """Start programs on this host, wait for them, and make sure that none outlives its test.
 
-The adapters' tests import this module in other virtual environments, so it does not use pytest.
+This is the base of the rig for real processes. `members` and `daemons` start Unisono's own programs
+with it, `usage` measures them, and `downloads` fetches other products' servers:
+
+    with running("redis-server", log=log) as server:
+        wait_until(socket.exists, process=server, log=log)
+
+    with members(3) as cluster, blocking.connect(cluster.sockets[0]) as client:
+        cluster.kill(1)
+
+The adapters' tests import the rig in other virtual environments, so it does not use pytest.
 """
 
 import os
