@@ -17,7 +17,7 @@ from unisono.engine.totem.wire import decode_prefix
 from unisono.engine.wire.ipc.cpg import encode_name
 from unisono.engine.wire.service import cfg, cmap, cpg, extension, header, sync, votequorum
 
-VECTORS = Path(__file__).parents[3] / "vectors" / "totem"
+VECTORS = Path(__file__).parents[2] / "vectors" / "totem"
 Record = dict[str, Any]
 HEADER_PADDING = [(4, 8), (12, 16)]
 """Byte ranges of header padding, which Corosync leaves uninitialised in some messages."""
