@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 
 from tests.rigs.namespaces.conf import CONF_PATH
+from tests.rigs.namespaces.network import SECONDS_MAX
 from tests.rigs.namespaces.ring import BIN, MakeLab
-from tests.rigs.namespaces.waiting import SECONDS_MAX, wait_for_log
+from tests.rigs.processes.programs import wait_for_log
 
 PROGRAM = str(BIN / "unisono-aisd")
 CONFIGURATION = "ais {{\n    key_file: /run/ais.key\n    allow_insecure_ring: {}\n}}\n"

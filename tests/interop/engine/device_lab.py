@@ -12,9 +12,10 @@ from pathlib import Path
 from typing import Final
 
 from tests.rigs.namespaces.conf import CONF_PATH, SECURE
+from tests.rigs.namespaces.network import SECONDS_MAX
 from tests.rigs.namespaces.ring import RingLab
 from tests.rigs.namespaces.secure import install_key
-from tests.rigs.namespaces.waiting import SECONDS_MAX, wait_until
+from tests.rigs.processes.programs import wait_until
 
 PROGRAMS: Final = ("corosync-qdevice", "corosync-qnetd", "corosync-qdevice-net-certutil")
 TIMEOUT_MS: Final = 2000
@@ -172,9 +173,9 @@ class DeviceLab(RingLab):
     def wait_votes(self, count: int, nodes: Iterable[int]) -> None:
         """Wait until quorumtool reports `count` total votes on each of the nodes."""
         wait_until(
-            f"{count} votes",
             lambda: all(self.summary(n).split()[-1] == str(count) for n in nodes),
-            self.describe,
+            describe=self.describe,
+            pause=0.1,
         )
 
     def wait_summary(
@@ -182,16 +183,16 @@ class DeviceLab(RingLab):
     ) -> None:
         """Wait until each host's `summary` has the expected value."""
 
+        def summaries() -> dict[int, str]:
+            return {n: self.summary(n) for n in expected}
+
         def describe() -> str:
             texts = (self.quorumtool(n)[1] + self.device_log(n) for n in expected)
-            return "\n".join([*texts, self.describe()])
+            return "\n".join(
+                [f"{what}: got {summaries()}, expected {expected}", *texts, self.describe()]
+            )
 
-        wait_until(
-            f"{what}: {expected}",
-            lambda: {n: self.summary(n) for n in expected} == expected,
-            describe,
-            timeout,
-        )
+        wait_until(lambda: summaries() == expected, timeout, describe=describe, pause=0.1)
 
     def summary(self, n: int) -> str:
         """Return the quorum state of host `n`. For example, `yes 3` is quorate with 3 votes."""

@@ -2,26 +2,19 @@
 
 import re
 import subprocess
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 
 import pytest
 
 from tests.rigs.namespaces.ring import RingLab
+from tests.rigs.processes.programs import Process, running
 
 
-@contextmanager
-def monitoring(lab: RingLab, *program: str) -> Iterator["subprocess.Popen[str]"]:
+def monitoring(lab: RingLab, *program: str) -> AbstractContextManager[Process]:
     """Run a program on host 1 with line-buffered output, and kill it on exit."""
     command = lab.network.host(1).command("stdbuf", "-oL", *program)
     pipe = subprocess.PIPE
-    with subprocess.Popen(
-        command, stdin=pipe, stdout=pipe, stderr=subprocess.STDOUT, text=True, cwd="/"
-    ) as process:
-        try:
-            yield process
-        finally:
-            process.kill()
+    return running(*command, stdin=pipe, stdout=pipe, stderr=subprocess.STDOUT, text=True)
 
 
 def read_until(process: "subprocess.Popen[str]", *patterns: str) -> list[str]:

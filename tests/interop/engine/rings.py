@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 
-from tests.rigs.namespaces.ring import Event, RingLab
+from tests.rigs.namespaces.cpg_client import Event
+from tests.rigs.namespaces.ring import RingLab
 
 _NUMBERS = itertools.count()
 """Counter that keeps marker labels unique."""

@@ -10,7 +10,7 @@ import pytest
 from tests.interop.engine.monitors import monitoring, read_until
 from tests.rigs.namespaces.cpg_client import build
 from tests.rigs.namespaces.ring import MakeLab, RingLab
-from tests.rigs.namespaces.waiting import wait_until
+from tests.rigs.processes.programs import wait_until
 
 BOTH_DAEMONS = pytest.mark.parametrize("kind", ["c", "u"])
 PROBE = Path(__file__).parents[2] / "engine" / "ipc" / "cpg_probe.c"
@@ -131,7 +131,7 @@ def test_zero_copy_messages_are_delivered_without_leaking_files(
         done = lab.run(1, str(build(PROBE)), "50", str(size), "buffer")
         assert (done.returncode, done.stderr) == (0, ""), done.stdout
     memory = lab.network.host(1).path("/dev/shm")
-    wait_until("the buffers are removed", lambda: not any(memory.glob("corosync_zerocopy*")))
+    wait_until(lambda: not any(memory.glob("corosync_zerocopy*")))
 
 
 @BOTH_DAEMONS

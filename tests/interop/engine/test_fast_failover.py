@@ -3,8 +3,8 @@
 import pytest
 
 from tests.interop.engine.rings import assert_load_ordered
+from tests.rigs.namespaces.network import SECONDS_MAX
 from tests.rigs.namespaces.secure import encrypted_corosync, secure, status
-from tests.rigs.namespaces.waiting import SECONDS_MAX
 
 pytestmark = pytest.mark.root
 

@@ -17,7 +17,7 @@ from tests.rigs.namespaces.conf import CONF_PATH, KEY_PATH
 from tests.rigs.namespaces.machine import Machine
 from tests.rigs.namespaces.network import Network
 from tests.rigs.namespaces.ring import BIN
-from tests.rigs.namespaces.waiting import wait_until
+from tests.rigs.processes.programs import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
@@ -126,7 +126,7 @@ class PacemakerHosts:
 
     def wait_for(self, condition: Callable[[], bool], what: str) -> None:
         """Poll until the condition holds, failing with diagnostics on timeout."""
-        wait_until(what, condition, self._diagnostics, seconds=90, interval=0.2)
+        wait_until(condition, describe=lambda: f"{what}\n{self._diagnostics()}", pause=0.2)
 
     def wait_online(self) -> None:
         """Wait until every node reports all nodes as online."""

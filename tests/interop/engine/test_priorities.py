@@ -8,9 +8,9 @@ from contextlib import suppress
 import pytest
 
 from tests.rigs.namespaces.conf import Section
+from tests.rigs.namespaces.network import SECONDS_MAX
 from tests.rigs.namespaces.ring import MakeLab, RingLab
 from tests.rigs.namespaces.secure import OURS, install_key
-from tests.rigs.namespaces.waiting import SECONDS_MAX
 
 
 def _scheduling(lab: RingLab) -> set[tuple[int, int, int]]:

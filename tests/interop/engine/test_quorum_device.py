@@ -11,7 +11,7 @@ import pytest
 from tests.interop.engine.device_lab import PROGRAMS, DeviceLab
 from tests.interop.engine.rings import CONTROL
 from tests.rigs.namespaces.ring import UNISONO
-from tests.rigs.namespaces.waiting import wait_until
+from tests.rigs.processes.programs import wait_until
 
 pytestmark = pytest.mark.skipif(
     not all(map(shutil.which, PROGRAMS)),
@@ -64,7 +64,6 @@ def test_tools_are_served_while_sync_waits_for_stalled_device(kinds: str) -> Non
         lab.wait_summary("the other node leaves", {1: "yes 2"})
         lab.restart_device(1)
         wait_until(
-            "the device is connected",
             lambda: "Connected" in lab.run(1, "corosync-qdevice-tool", "-s").stdout,
-            lambda: lab.device_log(1),
+            describe=lambda: lab.device_log(1),
         )

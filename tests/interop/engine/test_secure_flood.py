@@ -16,6 +16,7 @@ from tests.interop.engine.flooder import write_recording
 from tests.interop.engine.rings import assert_load_ordered
 from tests.rigs.namespaces.ring import LONG_TIMEOUTS, MakeLab, RingLab
 from tests.rigs.namespaces.secure import drop_counts, ring_counts, secure
+from tests.rigs.processes.programs import running
 
 ROOT = Path(__file__).resolve().parents[3]
 STREAM = str(Path(__file__).with_name("stream_client.py"))
@@ -44,9 +45,7 @@ def streams(lab: RingLab) -> Iterator[dict[int, Path]]:
             size = MESSAGE_BYTES if n == 1 else 0
             argv = [sys.executable, STREAM, "flood", str(len(lab.nodes)), str(size)]
             output = stack.enter_context(file.open("wb"))
-            process = subprocess.Popen(lab.network.host(n).command(*argv), stdout=output)
-            stack.callback(process.wait, 10)
-            stack.callback(process.kill)
+            stack.enter_context(running(*lab.network.host(n).command(*argv), stdout=output))
         yield files
 
 

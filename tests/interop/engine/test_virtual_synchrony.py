@@ -10,9 +10,9 @@ from random import Random
 import pytest
 
 from tests.interop.engine.evs_checker import EvsChecker
+from tests.rigs.namespaces.network import SECONDS_MAX
 from tests.rigs.namespaces.ring import RingLab
 from tests.rigs.namespaces.secure import secure
-from tests.rigs.namespaces.waiting import SECONDS_MAX
 
 CLIENT = str(Path(__file__).with_name("evs_client.py"))
 ROUNDS = 50

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Final
 
 from tests.interop.fencing.fencing_host import FencingHost
+from tests.rigs.namespaces.network import SECONDS_MAX
 from tests.rigs.namespaces.ring import BIN
-from tests.rigs.namespaces.waiting import SECONDS_MAX
 
 AGENT_TOOLS: Final = (
     "fence_virtd",

@@ -8,7 +8,7 @@ from typing import Any
 
 from tests.rigs.namespaces.machine import SECONDS_MAX, CommandFailed
 from tests.rigs.namespaces.network import Namespace
-from tests.rigs.namespaces.waiting import wait_until
+from tests.rigs.processes.programs import wait_until
 
 
 def start_vm(
@@ -18,7 +18,7 @@ def start_vm(
     argv = ["qemu-system-x86_64", "-name", name, "-uuid", uuid, "-m", "16", "-S", "-nodefaults"]
     argv += ["-no-user-config", "-display", "none", "-qmp", f"unix:{monitor},server=on,wait=off"]
     process = host.start(*argv, *arguments)
-    wait_until(f"the monitor of {name}", host.path(monitor).exists, interval=0.01)
+    wait_until(host.path(monitor).exists, process=process)
     return process
 
 

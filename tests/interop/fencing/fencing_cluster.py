@@ -10,8 +10,9 @@ from typing import Any, Final, Self
 from uuid import NAMESPACE_DNS, uuid5
 
 from tests.interop.fencing.diskless_vms import execute, start_vm
+from tests.rigs.namespaces.network import SECONDS_MAX
 from tests.rigs.namespaces.ring import BIN, UNISONO, MakeLab
-from tests.rigs.namespaces.waiting import SECONDS_MAX, poll, wait_for_log, wait_until
+from tests.rigs.processes.programs import poll, wait_for_log, wait_until
 
 FENCED: Final = str(BIN / "unisono-fenced")
 AGENT: Final = str(BIN / "unisono-fence-virt")
@@ -109,7 +110,7 @@ class FencingCluster:
         def read() -> str:
             return "".join(self.log(n).read_text() for n in self.hosts)
 
-        wait_until(f"{text!r} in any log", lambda: text in read(), read, interval=0.05)
+        wait_until(lambda: text in read(), describe=read)
 
     def kill(self, n: int) -> None:
         """Simulate a power failure by killing the host's daemons and VMs."""

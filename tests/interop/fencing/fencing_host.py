@@ -12,8 +12,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, Self
 
-from tests.rigs.namespaces.network import Network
-from tests.rigs.namespaces.waiting import SECONDS_MAX, wait_for_log
+from tests.rigs.namespaces.network import SECONDS_MAX, Network
+from tests.rigs.processes.programs import wait_for_log
 
 KEY: Final = b"unisono-throwaway-test-key-0032!"
 OURS: Final = (sys.executable, "-m", "unisono.fencing.daemon")

@@ -13,7 +13,7 @@ from typing import Final, Self
 from uuid import uuid4
 
 from tests.rigs.namespaces.network import Namespace, PidNamespace
-from tests.rigs.namespaces.waiting import SECONDS_MAX, poll
+from tests.rigs.processes.programs import wait_until
 
 TOOLS: Final = ("libvirtd", "virsh", "qemu-system-x86_64")
 URI: Final = "qemu:///system"
@@ -81,9 +81,16 @@ class Libvirtd:
         self._await_ready()
 
     def _await_ready(self) -> None:
-        if not poll(lambda: self._ask("list").returncode == 0, SECONDS_MAX, 0.1):
+        try:
+            wait_until(
+                lambda: self._ask("list").returncode == 0,
+                process=self._tree.process,
+                log=self._log,
+                pause=0.1,
+            )
+        except BaseException:
             self._tree.close()
-            raise AssertionError(self._log.read_text())
+            raise
 
     def __exit__(self, *_: object) -> None:
         self._tree.close()

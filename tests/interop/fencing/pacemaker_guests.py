@@ -16,11 +16,11 @@ from typing import Final, Self
 from tests.interop.fencing.fencing_host import OURS, FencingHost
 from tests.interop.pacemaker import PRIVATE_STATE, provide_writer
 from tests.rigs.namespaces.conf import CONF_PATH, KEY_PATH
-from tests.rigs.namespaces.network import Network, PidNamespace
+from tests.rigs.namespaces.network import SECONDS_MAX, Network, PidNamespace
 from tests.rigs.namespaces.ring import BIN
-from tests.rigs.namespaces.waiting import SECONDS_MAX, wait_until
+from tests.rigs.processes.programs import wait_until
 
-WAIT_SECONDS_MAX: Final = 90
+COMMAND_SECONDS_MAX: Final = 90
 MACHINE: Final = Path(__file__).with_name("guest_machine.py")
 CONFIGURATION: Final = """fence_virtd {{ listener = "multicast"; backend = "qmp"; }}
 listeners {{ multicast {{ key_file = "{{key}}"; interface = "eth0"; }} }}
@@ -134,13 +134,13 @@ class PacemakerGuests:
 
     def do(self, n: int, *arguments: str) -> str:
         """Run a command in a guest, which must succeed, and return its output."""
-        return self._guests[n].check(*arguments, timeout=WAIT_SECONDS_MAX)
+        return self._guests[n].check(*arguments, timeout=COMMAND_SECONDS_MAX)
 
     # -- Cluster -----------------------------------------------------------------------------------
 
     def wait_for(self, condition: Callable[[], bool], what: str) -> None:
         """Poll until the condition holds, failing with diagnostics on timeout."""
-        wait_until(what, condition, self._diagnostics, WAIT_SECONDS_MAX, interval=0.2)
+        wait_until(condition, describe=lambda: f"{what}\n{self._diagnostics()}", pause=0.2)
 
     def is_complete(self, n: int) -> bool:
         """Return True if node `n` sees all nodes online."""

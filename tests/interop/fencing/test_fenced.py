@@ -16,8 +16,8 @@ from tests.interop.fencing.diskless_vms import start_vm
 from tests.interop.fencing.fencing_host import OURS, THEIRS, FencingHost, wait_for_exit
 from tests.interop.fencing.libvirt_host import URI, Libvirtd, processes_of
 from tests.interop.requirements import skip_without
-from tests.rigs.namespaces.network import Network
-from tests.rigs.namespaces.waiting import SECONDS_MAX, wait_until
+from tests.rigs.namespaces.network import SECONDS_MAX, Network
+from tests.rigs.processes.programs import wait_until
 from unisono._base.config.grammar import ConfigErrors
 from unisono._os.linux.syscalls import pidfd_open
 from unisono.fencing.core.configuration import parse
@@ -83,10 +83,7 @@ def test_daemon_fails_fast_and_reconnects_after_libvirtd_restart(
             host.wait_for("connected(.|\n)*connected")
             assert host.agent(*ASK, "monitor").returncode == 0
             assert host.agent(*ASK, "off", "-n", "web1").returncode == 0
-            wait_until(
-                "the old connection's descriptors are closed",
-                lambda: len(list(descriptors.iterdir())) <= count,
-            )
+            wait_until(lambda: len(list(descriptors.iterdir())) <= count)  # or one has leaked
     finally:
         host.stop()
 
@@ -140,8 +137,7 @@ def test_migration_destination_does_not_report_vm_off(network: Network, tmp_path
     ):
         source.start_guest(MOVER)
         with source.moving_guest(MOVER, network.addresses(1)[0]):
-            while not target.is_paused(MOVER):
-                time.sleep(0.1)
+            wait_until(lambda: target.is_paused(MOVER), pause=0.1)
             assert host.agent(*ASK, "off", "-n", MOVER).returncode == 1
         assert f"off of {MOVER} via multicast: unknown: the VM has migrated" in host.log.read_text()
         assert len(processes_of(MOVER)) == 1

@@ -2,7 +2,6 @@
 
 import json
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -14,6 +13,7 @@ from tests.interop.fencing.fencing_host import OURS, FencingHost
 from tests.interop.requirements import skip_without
 from tests.rigs.namespaces.network import Network, run
 from tests.rigs.namespaces.ring import BIN, UNISONO
+from tests.rigs.processes.programs import wait_until
 
 CONFIGURATION = """fence_virtd {{ listener = "multicast"; backend = "null"; {main} }}
 listeners {{ multicast {{ key_file = "{{key}}"; {listener} }} }}
@@ -83,8 +83,7 @@ def test_host_does_not_vouch_while_the_other_is_up_without_its_daemon(
             for host in (idle, busy):
                 host.wait_for("Another host uses the same multicast group")
             records = idle.directory / "instance" / "last-runs.json"
-            while not records.exists() or '"holders":{}' in records.read_text():
-                time.sleep(0.05)
+            wait_until(lambda: records.exists() and '"holders":{}' not in records.read_text())
         idle.stop()
         idle.start()  # the other host is silent now, but its VM may still be running
         assert idle.agent("fence_xvm", *ARGUMENTS, "off").returncode == 0

@@ -2,7 +2,6 @@
 
 import os
 import signal
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -13,6 +12,7 @@ import pytest
 from tests.interop.fencing.fencing_host import OURS, FencingHost
 from tests.interop.fencing.libvirt_host import URI, Libvirtd, processes_of
 from tests.rigs.namespaces.network import Network
+from tests.rigs.processes.programs import wait_until
 
 pytestmark = pytest.mark.slow
 CONFIGURATION = """fence_virtd {{ listener = "tcp"; backend = "libvirt"; }}
@@ -98,8 +98,7 @@ def test_dead_vm_is_off_until_it_starts_elsewhere(
     second.daemon.start()
     assert first.fence(name, "off") == [FAILED]
     os.kill(processes_of(name)[0], signal.SIGKILL)
-    while second.virsh("domstate", name) != "shut off":
-        time.sleep(0.1)
+    wait_until(lambda: second.virsh("domstate", name) == "shut off", pause=0.1)
     first.daemon.network.partition(1)
     try:
         assert second.fence(name, "reboot", "reboot") == [0, 0]

@@ -11,7 +11,7 @@ from tests.interop.pacemaker import PRIVATE_STATE
 from tests.interop.requirements import skip_without
 from tests.rigs.namespaces.network import Network
 from tests.rigs.namespaces.ring import UNISONO
-from tests.rigs.namespaces.waiting import wait_until
+from tests.rigs.processes.programs import wait_until
 
 FENCER = Path("/usr/lib/pacemaker/pacemaker-fenced")
 TOOLS = ("stonith_admin", "pcs")
@@ -46,12 +46,7 @@ def test_pacemaker_fencer_controls_vms_through_our_agent(
     log = host.directory / "fencer"
     fencer = node.start(str(FENCER), "-s", log=log)
     try:
-        wait_until(
-            "the fencer",
-            lambda: node.run("stonith_admin", "--list-registered").returncode == 0,
-            log.read_text,
-            seconds=20,
-        )
+        wait_until(lambda: not node.run("stonith_admin", "--list-registered").returncode, log=log)
         options = (f"key_file={host.key}", "pcmk_host_map=node1:web1;node2:web2", "timeout=2")
         arguments = [word for option in options for word in ("--option", option)]
         done = node.run("stonith_admin", "--register", "kvm", "--agent", "fence_xvm", *arguments)

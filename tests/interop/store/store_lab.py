@@ -18,7 +18,7 @@ from typing import Final
 
 from tests.rigs.namespaces.ring import RingLab
 from tests.rigs.namespaces.secure import status
-from tests.rigs.namespaces.waiting import wait_until
+from tests.rigs.processes.programs import wait_until
 
 PROGRAM: Final = Path(__file__).parents[3] / "examples/kv_store.py"
 WRITES_MAX: Final = 1_500
@@ -207,7 +207,7 @@ class Stores:
         self.verified_writes += len(written)
 
     def _wait_until(self, what: str, condition: Callable[[], bool]) -> None:
-        wait_until(what, condition, self._diagnose, interval=0.01)
+        wait_until(condition, describe=lambda: f"{what}; {self._diagnose()}")
 
     def _diagnose(self) -> str:
         """Describe the replicas and daemons, and make the replicas print their tracebacks."""

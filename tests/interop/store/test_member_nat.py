@@ -7,6 +7,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 from tests.rigs.namespaces.network import Namespace, Network
+from tests.rigs.processes.programs import Process
 from unisono import blocking
 
 PUBLISHED = [(1, 7001), (1, 7002), (2, 7001)]
@@ -44,23 +45,18 @@ def start_container(network: Network, index: int, stack: ExitStack) -> Namespace
     return container
 
 
-def start_member(
-    container: Namespace, index: int, directory: Path, stack: ExitStack
-) -> "subprocess.Popen[str]":
-    command = container.command(
+def start_member(container: Namespace, index: int, directory: Path) -> Process:
+    return container.start(
         *(sys.executable, "-m", "unisono", "member", "--json", "--peers", *PEERS),
         *("--data-dir", f"{directory}/{index}"),
         *("--listen", "0.0.0.0:7000", "--advertise", PEERS[index]),
         *("--key-file", f"{directory}/key", "--serve", f"unix:{directory}/{index}.sock"),
+        log=directory / "log",
+        stdout=subprocess.PIPE,
     )
-    with (directory / "log").open("a") as log:
-        process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log, text=True)
-    stack.enter_context(process)
-    stack.callback(process.kill)
-    return process
 
 
-def wait_until_serving(process: "subprocess.Popen[str]") -> str:
+def wait_until_serving(process: Process) -> str:
     assert process.stdout is not None
     return str(json.loads(process.stdout.readline())["addresses"][0])
 
@@ -73,7 +69,7 @@ def test_members_behind_nat_replicate_and_survive_a_restart(tmp_path: Path) -> N
             host.ip(BRIDGE)
             host.check("sh", "-c", "echo 1 >/proc/sys/net/ipv4/ip_forward")
         containers = [start_container(network, index, stack) for index in range(3)]
-        members = [start_member(containers[index], index, tmp_path, stack) for index in range(3)]
+        members = [start_member(containers[index], index, tmp_path) for index in range(3)]
         addresses = [*map(wait_until_serving, members)]
 
         def append(index: int) -> int:
@@ -86,6 +82,6 @@ def test_members_behind_nat_replicate_and_survive_a_restart(tmp_path: Path) -> N
         members[2].kill()
         members[2].wait()
         assert append(0) == 4
-        wait_until_serving(start_member(containers[2], 2, tmp_path, stack))
+        wait_until_serving(start_member(containers[2], 2, tmp_path))
         assert append(2) == 5
     assert "Send failed" not in (tmp_path / "log").read_text()

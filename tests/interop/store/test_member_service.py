@@ -4,17 +4,15 @@ A shell loop stands in for systemd. It takes the commands, the environment and t
 from the unit, and runs the member as `nobody`.
 """
 
-import os
 import re
-import signal
-import subprocess
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
 
 from tests.rigs.namespaces.ring import BIN, MakeLab, RingLab
+from tests.rigs.processes.programs import Process, running
 from tests.sam.trees import wait_until
 
 pytestmark = pytest.mark.long
@@ -58,14 +56,8 @@ def run_service(lab: RingLab, n: int) -> Iterator[None]:
         yield
 
 
-@contextmanager
-def spawn(lab: RingLab, n: int, *argv: str) -> Iterator[None]:
-    with subprocess.Popen(lab.network.host(n).command(*argv), process_group=0) as process:
-        try:
-            yield
-        finally:
-            with suppress(ProcessLookupError):
-                os.killpg(process.pid, signal.SIGKILL)
+def spawn(lab: RingLab, n: int, *argv: str) -> AbstractContextManager[Process]:
+    return running(*lab.network.host(n).command(*argv), process_group=0)
 
 
 @pytest.mark.parametrize("kinds", ["ccc", pytest.param("uuu", marks=pytest.mark.slow)])

@@ -25,19 +25,12 @@ def test_counter_converges_on_corosync_and_mixed_rings(
     lab.form()
     command = [sys.executable, MEMBER, str(len(kinds)), str(ADDITIONS)]
     members = [
-        subprocess.Popen(
-            lab.network.host(n).command(*command),
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            text=True,
+        lab.network.host(n).start(
+            *command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
         )
         for n in lab.nodes
     ]
-    try:
-        ends = [member.communicate(timeout=60) for member in members]
-    finally:
-        for member in members:
-            member.kill()
+    ends = [member.communicate(timeout=60) for member in members]
     total = len(kinds) * ADDITIONS
     assert [out for out, _ in ends] == [
         f"{protocol} {total} {LEASE}\n" for protocol in protocols

@@ -13,7 +13,7 @@ import pytest
 
 from tests.interop.engine.device_lab import PROGRAMS, DeviceLab
 from tests.rigs.namespaces.ring import UNISONO, RingLab
-from tests.rigs.namespaces.waiting import wait_until
+from tests.rigs.processes.programs import wait_until
 from unisono.replication.protocol.pair import BOTH_WROTE
 
 pytestmark = [
@@ -116,9 +116,10 @@ class TwoNodeServices:
 
     def wait(self, what: str, is_met: Callable[[], bool]) -> None:
         def describe() -> str:
-            return "\n".join(log[-2_000:] for n in self.lab.nodes for log in self.read_logs(n))
+            logs = (log[-2_000:] for n in self.lab.nodes for log in self.read_logs(n))
+            return "\n".join((what, *logs))
 
-        wait_until(what, is_met, describe, SECONDS_MAX, interval=1)
+        wait_until(is_met, SECONDS_MAX, describe=describe, pause=1)
 
     def await_log(self, n: int, text: str) -> None:
         self.wait(text, lambda: all(text in log for log in self.read_logs(n)))

@@ -15,9 +15,10 @@ Anything else starts from a bare network. Closing it kills the processes from `s
         network.drop(1, "tcp dport 7000")
         assert network.host(2).run("client", "host1:7000").returncode == 1
 
-`network` has the hosts, the switch and the faults, and `waiting` polls. `ring` adds a daemon and a
-`cpg_client` to each host, configured by `conf` and `secure`. Two modules offer heavier hosts: a
-`machine` has its own /etc and can lose power, and a `container` boots Debian with systemd.
+`network` has the hosts, the switch and the faults; `tests.rigs.processes.programs` has the waits.
+`ring` adds a daemon and a `cpg_client` to each host, configured by `conf` and `secure`. Two modules
+offer heavier hosts: a `machine` has its own /etc and can lose power, and a `container` boots Debian
+with systemd.
 
 A set-up that concerns only one product belongs beside that product's tests.
 """

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from tests.rigs.namespaces.network import Namespace, PidNamespace
-from tests.rigs.namespaces.waiting import poll
+from tests.rigs.processes.programs import poll
 from unisono._os.linux.syscalls import pidfd_send_signal
 
 SECONDS_MAX: Final = 120
@@ -51,7 +51,7 @@ def eventually(
     condition: Callable[[], object], seconds: float = SECONDS_MAX, interval: float = 0.01
 ) -> bool:
     """Poll with back-off until `condition` holds; return False on timeout."""
-    return poll(condition, seconds, interval, longest=0.3)
+    return bool(poll(condition, seconds, interval, pause_max=0.3))
 
 
 class Machine:

@@ -9,13 +9,15 @@ import ctypes
 import os
 import signal
 import subprocess
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import Any, Final
 
-from tests.rigs.namespaces.waiting import SECONDS_MAX
+from tests.rigs.processes.programs import Process, spawn
 
+SECONDS_MAX: Final = 60.0
+"""Default timeout for events that take a few seconds on an idle machine."""
 PRIVATE_DIRECTORIES: Final = (
     "/run",
     "/dev/shm",
@@ -70,7 +72,7 @@ class NetworkError(Exception):
 
 def run(argv: Sequence[str], text: str = "") -> str:
     """Run a command and return its stdout, raising NetworkError if it fails."""
-    done = subprocess.run(argv, check=False, input=text, capture_output=True, text=True, timeout=60)
+    done = subprocess.run(argv, input=text, capture_output=True, text=True, timeout=SECONDS_MAX)
     if done.returncode:
         raise NetworkError(f"{' '.join(argv)}\n{text}\n{done.stdout}{done.stderr}")
     return done.stdout
@@ -97,10 +99,6 @@ def _set_namespace(descriptor: int) -> None:
     # os.setns needs Python 3.12.
     if ctypes.CDLL(None, use_errno=True).setns(descriptor, _CLONE_NEWNET):
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-
-
-def _appending(file: Path | None) -> AbstractContextManager[BinaryIO | None]:
-    return file.open("ab") if file else nullcontext()
 
 
 class _Enterable:
@@ -167,31 +165,14 @@ class Namespace(_Enterable):
             raise NetworkError(f"failed to create namespaces for {name}")
         self.pid = self._holder.pid
 
-    def start(
-        self,
-        *argv: str,
-        log: Path | None = None,
-        errors: Path | None = None,
-        environment: Mapping[str, str] | None = None,
-    ) -> "subprocess.Popen[bytes]":
+    def start(self, *argv: object, **options: Any) -> Process:
         """Start a background process, which `close` kills if it is still running.
 
-        Args:
-            argv: The command.
-            log: A file to append its output to. By default it shares that of the test.
-            errors: Another file for its stderr.
-            environment: Additional environment variables.
+        The options are those of `programs.spawn`, such as `log` and `variables`.
         """
-        with _appending(log) as output, _appending(errors) as error_output:
-            process = subprocess.Popen(
-                self.command(*argv),
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=error_output or output,
-                env={**os.environ, **(environment or {})},
-            )
-        self._processes.append(process)
-        return process
+        command = self.command(*map(str, argv))
+        self._processes.append(spawn(*command, **{"stdin": subprocess.DEVNULL, **options}))
+        return self._processes[-1]
 
     def ip(self, commands: str) -> None:
         """Run ip(8) commands, one per line."""
@@ -214,7 +195,8 @@ class Namespace(_Enterable):
         for process in self._processes:
             process.kill()
         for process in self._processes:
-            process.wait(SECONDS_MAX)
+            with process:  # closes its pipes
+                process.wait(SECONDS_MAX)
         assert self._holder.stdin is not None
         assert self._holder.stdout is not None
         self._holder.stdin.close()
@@ -238,10 +220,9 @@ class PidNamespace(_Enterable):
         """
         unshare = ("unshare", "--mount", "--pid", "--fork", "--kill-child")
         argv = host.command(*unshare, "sh", "-c", _PID_NAMESPACE_SETUP % (setup, main))
-        with _appending(log) as output:
-            self.process = subprocess.Popen(
-                argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=output, bufsize=0
-            )
+        self.process = spawn(
+            *argv, log=log, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0
+        )
         assert self.process.stdout is not None
         if not (line := self.process.stdout.readline()):
             self.process.communicate()

@@ -16,8 +16,7 @@ from typing import Final, Self
 
 from tests.rigs.namespaces.conf import CONF_PATH, Section, corosync_conf
 from tests.rigs.namespaces.cpg_client import CpgClient, Event, build
-from tests.rigs.namespaces.network import Network
-from tests.rigs.namespaces.waiting import SECONDS_MAX
+from tests.rigs.namespaces.network import SECONDS_MAX, Network
 
 BIN: Final = Path(sys.executable).parent
 """The directory of Unisono's programs."""
@@ -115,7 +114,7 @@ class RingLab:
         for n in nodes or self.nodes:
             argv = (*self.wrapper, *DAEMONS[self.kinds[n]])
             self.daemons[n] = self.network.host(n).start(
-                *argv, log=self.log(n), environment=self.environment
+                *argv, log=self.log(n), variables=self.environment
             )
         if client:
             for n in nodes or self.nodes:

@@ -13,6 +13,7 @@ The adapters' tests import the rig in other virtual environments, so it does not
 """
 
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -83,27 +84,57 @@ def kill_group(leader: Process) -> None:
     leader.wait()
 
 
+def poll(
+    condition: Callable[[], T],
+    seconds: float,
+    pause: float = POLL_SECONDS_MIN,
+    pause_max: float = POLL_SECONDS_MAX,
+) -> T:
+    """Poll a condition with back-off, and return its first true result, or its last on timeout."""
+    deadline, pause_max = time.monotonic() + seconds, max(pause, pause_max)
+    while not (result := condition()) and time.monotonic() <= deadline:
+        time.sleep(pause)
+        pause = min(1.2 * pause, pause_max)
+    return result
+
+
 def wait_until(
     condition: Callable[[], T],
     seconds: float = SECONDS_MAX,
     *,
     process: "Process | None" = None,
     log: Path | None = None,
+    describe: Callable[[], object] = str,
+    pause: float = POLL_SECONDS_MIN,
 ) -> T:
-    """Poll a condition, and return its first true result.
+    """Poll a condition, and return its first true result. An expensive one needs a longer `pause`.
 
     Raises:
-        AssertionError: After `seconds`, or if `process` exits first. It includes the `log`.
+        AssertionError: After `seconds`, or if `process` exits first. It includes the `log` and
+            the result of `describe`.
     """
-    deadline, pause = time.monotonic() + seconds, POLL_SECONDS_MIN
-    while not (result := condition()):
+
+    def failure(reason: str) -> str:
+        return f"{reason}\n{log.read_text(errors='replace') if log else ''}{describe()}"
+
+    def check() -> T:
         status = process.poll() if process else None
-        if status is not None or time.monotonic() > deadline:
-            reason = f"timed out after {seconds} s" if status is None else f"exited with {status}"
-            raise AssertionError(f"{reason}\n{log.read_text() if log else ''}")
-        time.sleep(pause)
-        pause = min(1.2 * pause, POLL_SECONDS_MAX)
+        result = condition()
+        assert result or status is None, failure(f"exited with {status}")
+        return result
+
+    result = poll(check, seconds, pause)
+    assert result, failure(f"timed out after {seconds} s")
     return result
+
+
+def wait_for_log(process: Process, log: Path, pattern: str, offset: int = 0) -> None:
+    """Wait until a process's log matches a regular expression after byte `offset`."""
+    wait_until(
+        lambda: re.search(pattern, log.read_bytes()[offset:].decode(errors="replace")),
+        process=process,
+        log=log,
+    )
 
 
 def read_until(stream: IO[str] | None, text: str) -> str:

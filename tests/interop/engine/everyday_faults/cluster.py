@@ -151,10 +151,9 @@ class ScheduledRing:
         host = self._network.host(n)
         if role in ("qdevice", "qnetd"):
             host.path(f"/run/corosync-{role}").mkdir(exist_ok=True)
-        errors = self._log(n, "daemon") if role == "probe" else None
-        process = host.start(
-            *argv, log=self._log(n, role), errors=errors, environment=_BYTECODE_CACHE
-        )
+        with self._log(n, "daemon" if role == "probe" else role).open("ab") as errors:
+            log = self._log(n, role)
+            process = host.start(*argv, log=log, stderr=errors, variables=_BYTECODE_CACHE)
         self._processes[n, role] = process
         return process
 
