@@ -83,64 +83,11 @@ from unisono.store.wire.payloads import (
 from unisono.store.wire.permissions import WRITES_NOTHING, show_name
 from unisono.store.wire.plain_values import copy_plain
 
-# -- Capacities ------------------------------------------------------------------------------------
-# What each member has reported that it can hold, and the limit that follows for the cluster.
-
-
-class Capacities(Struct, array_like=True):
-    """A part of the catalog. A member that has not reported can hold the whole quota."""
-
-    reports: dict[bytes, Capacity] = {}
-    voters: list[bytes] = []
-    """The IDs of the voters in the current view. An absent one cannot help to store an entry."""
-    quorum_size: int = 1
-    bytes_max: int = QUOTA_BYTES_MAX
-    """The largest size of the objects that a quorum of those voters can hold."""
-    refusal: str = ""
-    """The error message for a write that would exceed it."""
-
-    def add(self, report: Capacity) -> None:
-        """Replace a member's report."""
-        self.reports[report.member] = report
-        self._decide()
-
-    def start_view(self, view: ViewRecord) -> None:
-        """Follow a change of the participants, and forget the members that have left for good."""
-        configuration, present = view.configuration, {each.member for each in view.participants}
-        known = present | {each.id for each in configuration.voters}
-        self.reports = {member: each for member, each in self.reports.items() if member in known}
-        self.voters = [member for member in configuration.current_ids if member in present]
-        self.quorum_size = configuration.quorum_size
-        self._decide()
-
-    def _decide(self) -> None:
-        reports = [self.reports[member] for member in self.voters if member in self.reports]
-        reports.sort(key=lambda each: each.bytes_max)
-        dispensable = max(len(self.voters) - self.quorum_size, 0)
-        self.bytes_max, self.refusal = QUOTA_BYTES_MAX, ""
-        if dispensable < len(reports):
-            self.bytes_max = reports[dispensable].bytes_max
-            self.refusal = f"the store is full: {describe_shortage(reports[dispensable])}"
-
-
-def describe_shortage(report: Capacity) -> str:
-    """Return what limits a member, and the remedy."""
-    limit = f"of member {report.name} has room for {report.bytes_max / MIB:,.1f} MiB of objects"
-    if report.is_memory:
-        return f"the memory {limit}; delete data, or give the members more memory"
-    return f"the volume {limit}; delete data, or enlarge or clean up the members' volumes"
-
-
-# -- Catalog ---------------------------------------------------------------------------------------
-
-
 FORMAT: Final = 2
-
 # The first byte of the snapshot records that are not an object's.
 _HEADER_TAG: Final = b"H"
 _LOCKS_TAG: Final = b"L"
 _LEASE_TAG: Final = b"E"
-
 _HISTORY_SHARE: Final = 8
 """The watch histories get this fraction of the budget, in addition to it."""
 _HISTORIES_DROPPED_MAX: Final = 8
@@ -713,6 +660,64 @@ class Catalog:
         assert not any(holders.values()), "a lock, key or reservation would outlive its lease"
 
 
+def _run_each(execute: Callable[[str, Sequence[Any]], Any], runs: list[Run]) -> list[Any]:
+    results = []
+    for command, width, flat in runs:
+        for arguments in split_run(width, flat):
+            try:
+                results.append(execute(command, arguments))
+            except UnisonoError as error:
+                results.append(Failure(error))
+    return results
+
+
+class Capacities(Struct, array_like=True):
+    """What each member has reported that it can hold, and the limit that follows for the cluster.
+
+    A member that has not reported can hold the whole quota.
+    """
+
+    reports: dict[bytes, Capacity] = {}
+    voters: list[bytes] = []
+    """The IDs of the voters in the current view. An absent one cannot help to store an entry."""
+    quorum_size: int = 1
+    bytes_max: int = QUOTA_BYTES_MAX
+    """The largest size of the objects that a quorum of those voters can hold."""
+    refusal: str = ""
+    """The error message for a write that would exceed it."""
+
+    def add(self, report: Capacity) -> None:
+        """Replace a member's report."""
+        self.reports[report.member] = report
+        self._decide()
+
+    def start_view(self, view: ViewRecord) -> None:
+        """Follow a change of the participants, and forget the members that have left for good."""
+        configuration, present = view.configuration, {each.member for each in view.participants}
+        known = present | {each.id for each in configuration.voters}
+        self.reports = {member: each for member, each in self.reports.items() if member in known}
+        self.voters = [member for member in configuration.current_ids if member in present]
+        self.quorum_size = configuration.quorum_size
+        self._decide()
+
+    def _decide(self) -> None:
+        reports = [self.reports[member] for member in self.voters if member in self.reports]
+        reports.sort(key=lambda each: each.bytes_max)
+        dispensable = max(len(self.voters) - self.quorum_size, 0)
+        self.bytes_max, self.refusal = QUOTA_BYTES_MAX, ""
+        if dispensable < len(reports):
+            self.bytes_max = reports[dispensable].bytes_max
+            self.refusal = f"the store is full: {describe_shortage(reports[dispensable])}"
+
+
+def describe_shortage(report: Capacity) -> str:
+    """Return what limits a member, and the remedy."""
+    limit = f"of member {report.name} has room for {report.bytes_max / MIB:,.1f} MiB of objects"
+    if report.is_memory:
+        return f"the memory {limit}; delete data, or give the members more memory"
+    return f"the volume {limit}; delete data, or enlarge or clean up the members' volumes"
+
+
 class _Format(Struct, frozen=True, array_like=True):
     format: int
 
@@ -771,14 +776,3 @@ def _check_format(found: int) -> None:
         raise StorageError(
             describe_mismatch("layout", "the snapshot", theirs=theirs, ours=ours, remedy=remedy)
         )
-
-
-def _run_each(execute: Callable[[str, Sequence[Any]], Any], runs: list[Run]) -> list[Any]:
-    results = []
-    for command, width, flat in runs:
-        for arguments in split_run(width, flat):
-            try:
-                results.append(execute(command, arguments))
-            except UnisonoError as error:
-                results.append(Failure(error))
-    return results

@@ -22,13 +22,17 @@ from unisono.store.state.effects import Effect, Wake
 from unisono.store.state.lease_records import LeaseRecord
 from unisono.store.state.leases import LOCK_TABLE, LeaseTable
 
-# -- Lock records ----------------------------------------------------------------------------------
-# The records of the lock table, and the queue of a single lock.
-
-
+KIND: Final = "locks"
+SIGNATURES: Final[dict[str, tuple[type, ...]]] = {
+    "enter": (int, int, bool, bytes, bool),  # number, permits, is_shared, value, waits
+    "arrive": (int, int),  # number, parties
+    "leave": (int,),  # number
+    "break": (bool,),  # is_forced
+}
+"""The arguments of the commands. They are stored in the log, so their layout is fixed."""
 TICKET_BYTES: Final = 400
 """The approximate memory that a ticket occupies besides its name and value."""
-
+ROWS_PER_RECORD: Final = 64
 Key: TypeAlias = tuple[int, int]
 """The ID of a session's lease, and the number that its client has given to a ticket."""
 
@@ -69,6 +73,10 @@ class Counters(Struct, array_like=True, gc=False, tag=3):
     """The longest lease that has been used for locks. A delay counts only those still in use."""
 
 
+Row: TypeAlias = Ticket | Passed | Counters
+decode_rows: Final = msgpack.Decoder(list[Row]).decode
+
+
 class Account:
     """The tickets of one lease, oldest first."""
 
@@ -97,22 +105,6 @@ class LockQueue:
         if next(iter(self.holders)).is_shared:
             return ticket.is_shared
         return not ticket.is_shared and len(self.holders) < self.permits
-
-
-# -- Lock table ------------------------------------------------------------------------------------
-
-
-Row: TypeAlias = Ticket | Passed | Counters
-decode_rows: Final = msgpack.Decoder(list[Row]).decode
-ROWS_PER_RECORD: Final = 64
-KIND: Final = "locks"
-SIGNATURES: Final[dict[str, tuple[type, ...]]] = {
-    "enter": (int, int, bool, bytes, bool),  # number, permits, is_shared, value, waits
-    "arrive": (int, int),  # number, parties
-    "leave": (int,),  # number
-    "break": (bool,),  # is_forced
-}
-"""The arguments of the commands. They are stored in the log, so their layout is fixed."""
 
 
 class LockTable:

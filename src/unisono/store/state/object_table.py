@@ -26,82 +26,20 @@ from unisono.store.state.job_queue import JobCounts, QueueState
 from unisono.store.state.leases import LeaseTable
 from unisono.store.state.tables import SortedList
 
-# -- Queue index -----------------------------------------------------------------------------------
-# The totals of all queues, so that monitoring neither visits nor unpacks each of them.
-
-
-_TIME_BYTES: Final = 8
-_EMPTY: Final = JobCounts()
-
-
-class QueueIndex:
-    """Derived from the rows of the objects. No command depends on it."""
-
-    def __init__(self) -> None:
-        self.count = 0
-        self._ready = self._delayed = self._reserved = self._dead = 0
-        self._names, self._with_dead = SortedList(), SortedList()
-        self._by_age = SortedList()
-        """The due time and name of each queue that has a ready job."""
-
-    def update(self, name: bytes, old: JobCounts | None, new: JobCounts | None) -> None:
-        """Record a change of a queue. None means that it does not exist."""
-        if old is None or new is None:
-            self.count += 1 if new else -1
-            (self._names.add if new else self._names.remove)(name)
-        old, new = old or _EMPTY, new or _EMPTY
-        self._ready += new.ready - old.ready
-        self._delayed += new.delayed - old.delayed
-        self._reserved += new.reserved - old.reserved
-        self._dead += new.dead - old.dead
-        if bool(old.dead) != bool(new.dead):
-            (self._with_dead.add if new.dead else self._with_dead.remove)(name)
-        if old.due_at != new.due_at:
-            if old.due_at is not None:
-                self._by_age.remove(old.due_at.to_bytes(_TIME_BYTES) + name)
-            if new.due_at is not None:
-                self._by_age.add(new.due_at.to_bytes(_TIME_BYTES) + name)
-
-    @property
-    def totals(self) -> JobCounts:
-        """The jobs of all queues."""
-        oldest = next(self._by_age.starting_at(b""), None)
-        due_at = None if oldest is None else int.from_bytes(oldest[:_TIME_BYTES])
-        return JobCounts(self._ready, self._delayed, self._reserved, self._dead, due_at)
-
-    def select(self, prefixes: tuple[bytes, ...], count: int) -> list[bytes]:
-        """Return up to `count` names with one of `prefixes`, first those that need attention."""
-        oldest = (key[_TIME_BYTES:] for key in islice(self._by_age.starting_at(b""), count // 2))
-        names = chain(
-            islice(_list_matches(self._with_dead, prefixes), count // 2),
-            (name for name in oldest if name.startswith(prefixes)),
-            islice(_list_matches(self._names, prefixes), count),
-        )
-        return [*dict.fromkeys(names)][:count]
-
-
-def _list_matches(names: SortedList, prefixes: tuple[bytes, ...]) -> Iterator[bytes]:
-    for prefix in prefixes:
-        yield from takewhile(methodcaller("startswith", prefix), names.starting_at(prefix))
-
-
-# -- Object table ----------------------------------------------------------------------------------
-
-
 BUILTIN_TYPES: Final[dict[str, type[ObjectState]]] = {
     cls.kind: cls for cls in (CounterState, DictState, QueueState, SetState)
 }
-
 # The first byte of an object's snapshot records.
 _OBJECT_TAG: Final = b"O"
 _IMAGE_TAG: Final = b"I"
-
 PACKED_OBJECTS_PER_CHUNK: Final = 256
 _RUNNING_COST: Final = 16
 """The number of packed objects that take about as long to save or load as a running one."""
 _EPOCH_BYTES: Final = 256 * KIB
 """Histories age by the growth of all histories, in units so coarse that few writes reorder them."""
 _EPOCH_KEY_BYTES: Final = 8
+_DUE_KEY_BYTES: Final = 8
+_NO_JOBS: Final = JobCounts()
 
 
 class ObjectRow(Struct, array_like=True):
@@ -338,6 +276,112 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
         return tuple(records) if target.is_packable else records
 
 
+def _rank_history(row: ObjectRow) -> bytes:
+    return row.history_epoch.to_bytes(_EPOCH_KEY_BYTES) + row.name
+
+
+def _pack(records: list[bytes]) -> bytes:
+    """Join records. The copy sheds the spare capacity that the encoder leaves."""
+    return bytes(memoryview(msgpack.encode([memoryview(each) for each in records])))
+
+
+class QueueIndex:
+    """The totals of all queues, so that monitoring neither visits nor unpacks each of them.
+
+    It is derived from the rows of the objects, and no command depends on it.
+    """
+
+    def __init__(self) -> None:
+        self.count = 0
+        self._ready = self._delayed = self._reserved = self._dead = 0
+        self._names, self._with_dead = SortedList(), SortedList()
+        self._by_age = SortedList()
+        """The due time and name of each queue that has a ready job."""
+
+    def update(self, name: bytes, old: JobCounts | None, new: JobCounts | None) -> None:
+        """Record a change of a queue. None means that it does not exist."""
+        if old is None or new is None:
+            self.count += 1 if new else -1
+            (self._names.add if new else self._names.remove)(name)
+        old, new = old or _NO_JOBS, new or _NO_JOBS
+        self._ready += new.ready - old.ready
+        self._delayed += new.delayed - old.delayed
+        self._reserved += new.reserved - old.reserved
+        self._dead += new.dead - old.dead
+        if bool(old.dead) != bool(new.dead):
+            (self._with_dead.add if new.dead else self._with_dead.remove)(name)
+        if old.due_at != new.due_at:
+            if old.due_at is not None:
+                self._by_age.remove(old.due_at.to_bytes(_DUE_KEY_BYTES) + name)
+            if new.due_at is not None:
+                self._by_age.add(new.due_at.to_bytes(_DUE_KEY_BYTES) + name)
+
+    @property
+    def totals(self) -> JobCounts:
+        """The jobs of all queues."""
+        oldest = next(self._by_age.starting_at(b""), None)
+        due_at = None if oldest is None else int.from_bytes(oldest[:_DUE_KEY_BYTES])
+        return JobCounts(self._ready, self._delayed, self._reserved, self._dead, due_at)
+
+    def select(self, prefixes: tuple[bytes, ...], count: int) -> list[bytes]:
+        """Return up to `count` names with one of `prefixes`, first those that need attention."""
+        oldest = (key[_DUE_KEY_BYTES:] for key in islice(self._by_age.starting_at(b""), count // 2))
+        names = chain(
+            islice(_list_matches(self._with_dead, prefixes), count // 2),
+            (name for name in oldest if name.startswith(prefixes)),
+            islice(_list_matches(self._names, prefixes), count),
+        )
+        return [*dict.fromkeys(names)][:count]
+
+
+def _list_matches(names: SortedList, prefixes: tuple[bytes, ...]) -> Iterator[bytes]:
+    for prefix in prefixes:
+        yield from takewhile(methodcaller("startswith", prefix), names.starting_at(prefix))
+
+
+# -- Snapshots -------------------------------------------------------------------------------------
+
+
+def snapshot_object(target: CatalogObject) -> Iterator[bytes]:
+    """Return the records of an object as of this call."""
+    head = _OBJECT_TAG + msgpack.encode(ObjectRecord(target.row, target.is_packable))
+    return chain([head], (_IMAGE_TAG + record for record in target.state.snapshot()))
+
+
+class _Image:
+    """A copy-on-write image of a table, which is read in the order of the names."""
+
+    def __init__(self, table: ObjectTable) -> None:
+        self._table = table
+        self._start = b""
+        """A lower bound on the names that have not been read."""
+        self._originals: dict[bytes, bytes | Iterable[bytes]] = {}
+        self._preserved = SortedList()
+        """The names that have been in `_originals`, some of which the table no longer has."""
+
+    def preserve(self, name: bytes) -> None:
+        if name >= self._start and name not in self._originals:
+            self._originals[name] = self._table.capture(name)
+            self._preserved.add(name)
+
+    def _list_names(self) -> Iterator[bytes]:
+        sources, count = (self._table.names, self._preserved), PACKED_OBJECTS_PER_CHUNK
+        while page := {x for each in sources for x in islice(each.starting_at(self._start), count)}:
+            for name in sorted(page)[:count]:
+                self._start = name + b"\0"
+                yield name
+
+    def stream(self) -> Iterator[bytes]:
+        cost, originals = 0, self._originals
+        for name in self._list_names():
+            saved = originals.pop(name) if name in originals else self._table.capture(name)
+            cost += 1 if isinstance(saved, bytes) else _RUNNING_COST
+            for record in _decode_packed(saved) if isinstance(saved, bytes) else saved:
+                is_last = cost >= PACKED_OBJECTS_PER_CHUNK
+                cost = 0 if is_last else cost
+                yield LastInChunk(record) if is_last else record
+
+
 class ObjectLoader:
     """Builds a table from the records of `ObjectTable.snapshot`, without unpacking any object."""
 
@@ -384,52 +428,3 @@ class ObjectLoader:
         """Return the table."""
         self._end_object()
         return self._table
-
-
-class _Image:
-    """A copy-on-write image of a table, which is read in the order of the names."""
-
-    def __init__(self, table: ObjectTable) -> None:
-        self._table = table
-        self._start = b""
-        """A lower bound on the names that have not been read."""
-        self._originals: dict[bytes, bytes | Iterable[bytes]] = {}
-        self._preserved = SortedList()
-        """The names that have been in `_originals`, some of which the table no longer has."""
-
-    def preserve(self, name: bytes) -> None:
-        if name >= self._start and name not in self._originals:
-            self._originals[name] = self._table.capture(name)
-            self._preserved.add(name)
-
-    def _list_names(self) -> Iterator[bytes]:
-        sources, count = (self._table.names, self._preserved), PACKED_OBJECTS_PER_CHUNK
-        while page := {x for each in sources for x in islice(each.starting_at(self._start), count)}:
-            for name in sorted(page)[:count]:
-                self._start = name + b"\0"
-                yield name
-
-    def stream(self) -> Iterator[bytes]:
-        cost, originals = 0, self._originals
-        for name in self._list_names():
-            saved = originals.pop(name) if name in originals else self._table.capture(name)
-            cost += 1 if isinstance(saved, bytes) else _RUNNING_COST
-            for record in _decode_packed(saved) if isinstance(saved, bytes) else saved:
-                is_last = cost >= PACKED_OBJECTS_PER_CHUNK
-                cost = 0 if is_last else cost
-                yield LastInChunk(record) if is_last else record
-
-
-def _rank_history(row: ObjectRow) -> bytes:
-    return row.history_epoch.to_bytes(_EPOCH_KEY_BYTES) + row.name
-
-
-def _pack(records: list[bytes]) -> bytes:
-    """Join records. The copy sheds the spare capacity that the encoder leaves."""
-    return bytes(memoryview(msgpack.encode([memoryview(each) for each in records])))
-
-
-def snapshot_object(target: CatalogObject) -> Iterator[bytes]:
-    """Return the records of an object as of this call."""
-    head = _OBJECT_TAG + msgpack.encode(ObjectRecord(target.row, target.is_packable))
-    return chain([head], (_IMAGE_TAG + record for record in target.state.snapshot()))

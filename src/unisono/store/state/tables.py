@@ -13,6 +13,9 @@ copy-on-write, and one record of a snapshot.
 
 All members divide a table into the same pages, which `list_at_most` relies on. The rules for that
 are therefore part of the format level.
+
+`SortedList` is the same kind of tree without values, journal or snapshots. It serves as an index
+that can be rebuilt, such as the order of a ranked column's pages.
 """
 
 import sys
@@ -33,84 +36,8 @@ from unisono.store.state.tracked_values import Collection, Journal
 from unisono.store.wire.keys import StoredKey
 from unisono.store.wire.plain_values import encode
 
-# -- Sorted list -----------------------------------------------------------------------------------
-# A sorted collection whose updates take little time at any size.
-#
-# It is a list of short sorted lists, that is, a B+ tree of height two.
-
-
-BLOCK_ITEMS_MAX: Final = 1_024
-
-
-class SortedList:
-    """Distinct, mutually comparable items in ascending order. They must not refer to the list."""
-
-    __slots__ = ("_blocks", "_bounds")
-
-    def __init__(self) -> None:
-        self._blocks: list[list[Any]] = Blocks([[]])
-        self._bounds: list[Any] = []
-        """For each block but the last, an upper bound that is below all items of the next one."""
-
-    def __bool__(self) -> bool:
-        return bool(self._bounds or self._blocks[0])
-
-    def add(self, item: Any) -> None:
-        """Insert an item that is not in the list."""
-        number = bisect_left(self._bounds, item)
-        block = self._blocks[number]
-        insort(block, item)
-        if len(block) > BLOCK_ITEMS_MAX:
-            half = len(block) // 2
-            self._blocks[number : number + 1] = new_block(block[:half]), new_block(block[half:])
-            self._bounds.insert(number, block[half - 1])
-
-    def remove(self, item: Any) -> None:
-        """Remove an item that is in the list."""
-        number = bisect_left(self._bounds, item)
-        block = self._blocks[number]
-        del block[bisect_left(block, item)]
-        if not block and self._bounds:
-            del self._blocks[number], self._bounds[min(number, len(self._bounds) - 1)]
-
-    def add_many(self, items: list[Any]) -> None:
-        """Insert ascending items that are not in the list, in one step if they will be adjacent."""
-        if not items:
-            return
-        number = bisect_left(self._bounds, items[0])
-        block = self._blocks[number]
-        start = bisect_left(block, items[0])
-        has_room = len(block) + len(items) <= BLOCK_ITEMS_MAX
-        last = bisect_left(self._bounds, items[-1]), bisect_left(block, items[-1])
-        if has_room and last == (number, start):
-            block[start:start] = items
-        else:
-            for item in items:
-                self.add(item)
-
-    def remove_many(self, items: list[Any]) -> None:
-        """Remove items that are in the list, in one step if they are adjacent and ascending."""
-        if len(items) > 1:
-            block = self._blocks[bisect_left(self._bounds, items[0])]
-            start = bisect_left(block, items[0])
-            if block[start : start + len(items)] == items:
-                del block[start + 1 : start + len(items)]
-                items = items[:1]  # `remove` also drops the block if that empties it
-        for item in items:
-            self.remove(item)
-
-    def starting_at(self, low: Any) -> Iterator[Any]:
-        """Iterate over the items that are not less than `low`. The list must not change."""
-        number = bisect_left(self._bounds, low)
-        block = self._blocks[number]
-        later = chain.from_iterable(islice(self._blocks, number + 1, None))
-        return chain(islice(block, bisect_left(block, low), None), later)
-
-
-# -- Tables ----------------------------------------------------------------------------------------
-
-
 PAGE_ENTRIES_MAX: Final = 128
+BLOCK_ITEMS_MAX: Final = 1_024
 ENTRY_BYTES: Final = 55
 """The approximate memory of an entry besides its head, its value and its columns."""
 CELL_BYTES: Final = 10
@@ -123,7 +50,6 @@ NUMBER_BYTES: Final = _NUMBER.size
 _AFTER_STRINGS: Final = b"\xff"
 """A byte that is higher than any in UTF-8."""
 _NO_KEY: Final = object()
-
 Cells: TypeAlias = "array[int]"
 _Place: TypeAlias = tuple[bytes, int, int, bytes | None]
 """A head, the number of its page, its index there, and its entry if it has one."""
@@ -612,3 +538,71 @@ class NumberTable(Table):
             self._journal.undo.append((Table._restore, self, None, *old))
             page.entries[start:end], self._last_key = new, _NO_KEY
             self._resize(number, sum(map(len, new)) - sum(map(len, old)))
+
+
+class SortedList:
+    """Distinct, mutually comparable items in ascending order. They must not refer to the list.
+
+    It is a list of short sorted lists, so that updates take little time at any size.
+    """
+
+    __slots__ = ("_blocks", "_bounds")
+
+    def __init__(self) -> None:
+        self._blocks: list[list[Any]] = Blocks([[]])
+        self._bounds: list[Any] = []
+        """For each block but the last, an upper bound that is below all items of the next one."""
+
+    def __bool__(self) -> bool:
+        return bool(self._bounds or self._blocks[0])
+
+    def add(self, item: Any) -> None:
+        """Insert an item that is not in the list."""
+        number = bisect_left(self._bounds, item)
+        block = self._blocks[number]
+        insort(block, item)
+        if len(block) > BLOCK_ITEMS_MAX:
+            half = len(block) // 2
+            self._blocks[number : number + 1] = new_block(block[:half]), new_block(block[half:])
+            self._bounds.insert(number, block[half - 1])
+
+    def remove(self, item: Any) -> None:
+        """Remove an item that is in the list."""
+        number = bisect_left(self._bounds, item)
+        block = self._blocks[number]
+        del block[bisect_left(block, item)]
+        if not block and self._bounds:
+            del self._blocks[number], self._bounds[min(number, len(self._bounds) - 1)]
+
+    def add_many(self, items: list[Any]) -> None:
+        """Insert ascending items that are not in the list, in one step if they will be adjacent."""
+        if not items:
+            return
+        number = bisect_left(self._bounds, items[0])
+        block = self._blocks[number]
+        start = bisect_left(block, items[0])
+        has_room = len(block) + len(items) <= BLOCK_ITEMS_MAX
+        last = bisect_left(self._bounds, items[-1]), bisect_left(block, items[-1])
+        if has_room and last == (number, start):
+            block[start:start] = items
+        else:
+            for item in items:
+                self.add(item)
+
+    def remove_many(self, items: list[Any]) -> None:
+        """Remove items that are in the list, in one step if they are adjacent and ascending."""
+        if len(items) > 1:
+            block = self._blocks[bisect_left(self._bounds, items[0])]
+            start = bisect_left(block, items[0])
+            if block[start : start + len(items)] == items:
+                del block[start + 1 : start + len(items)]
+                items = items[:1]  # `remove` also drops the block if that empties it
+        for item in items:
+            self.remove(item)
+
+    def starting_at(self, low: Any) -> Iterator[Any]:
+        """Iterate over the items that are not less than `low`. The list must not change."""
+        number = bisect_left(self._bounds, low)
+        block = self._blocks[number]
+        later = chain.from_iterable(islice(self._blocks, number + 1, None))
+        return chain(islice(block, bisect_left(block, low), None), later)

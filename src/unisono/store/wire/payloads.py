@@ -1,4 +1,4 @@
-"""The contents of requests and replies: batches of commands, and their results and errors.
+"""The contents of requests and replies: batches of commands, results, errors and lists of locks.
 
 Consecutive calls of the same command form a run, whose arguments share one flat list. That is
 cheaper to encode and decode than a list per call, and lets a replica execute a run in bulk.
@@ -48,17 +48,22 @@ from unisono.store.wire.plain_values import (
 )
 from unisono.store.wire.values import decode_for_display
 
-# -- Payloads --------------------------------------------------------------------------------------
+COMMAND_BYTES: Final = 40
+"""The estimated size of a call, not counting strings, bytes and containers."""
+RESULT_LOST: Final = "the command was committed, but its result is no longer available"
+_SMALL_TYPES: Final = frozenset({type(None), bool, int, float})
+_SMALL_BYTES: Final = 256
+_FIELD_BYTES_MAX: Final = 64
+"""More than a character, or a number that a built-in type returns, takes when encoded."""
 
+
+# -- Commands --------------------------------------------------------------------------------------
 
 Run: TypeAlias = tuple[str, int, list[Any]]
 """A command, its number of arguments per call (its *width*), and the arguments of all the calls.
 
 If the width is 0, the list holds one None per call.
 """
-
-COMMAND_BYTES: Final = 40
-"""The estimated size of a call, not counting strings, bytes and containers."""
 _decode_runs: Final = msgpack.Decoder(list[Run], ext_hook=decode_extension).decode
 
 
@@ -126,17 +131,53 @@ def split_runs(runs: list[Run]) -> Iterator[tuple[str, tuple[Any, ...]]]:
             yield name, each
 
 
-RESULT_LOST: Final = "the command was committed, but its result is no longer available"
-_SMALL_TYPES: Final = frozenset({type(None), bool, int, float})
-_SMALL_BYTES: Final = 256
-_FIELD_BYTES_MAX: Final = 64
-"""More than a character, or a number that a built-in type returns, takes when encoded."""
+# -- Results and errors ----------------------------------------------------------------------------
 
 
 class Failure(NamedTuple):
     """The result of a command that raised an exception."""
 
     error: Exception
+
+
+def encode_results(results: list[Any]) -> bytes:
+    """Encode a result or `Failure` for each command. Those that do not fit become failures."""
+    types = {*map(type, results)}
+    if types <= _SMALL_TYPES or (types == {bytes} and sum(map(len, results)) <= BATCH_BYTES):
+        return encode([results, ()])
+    if types <= {list, type(None)} and _are_modest_rows(results):
+        return encode([results, ()])
+    values: list[Raw | bytes] = []
+    failed, room = [], RESULT_BYTES_MAX
+    for position, result in enumerate(results):
+        is_failure = type(result) is Failure
+        data = encode_error(result.error) if is_failure else encode_value(result)
+        if len(data) > max(room, _SMALL_BYTES):
+            is_failure, data = True, encode_error(CommitUnknown(RESULT_LOST))
+        room -= len(data)
+        values.append(data if is_failure else Raw(data))
+        if is_failure:
+            failed.append(position)
+    return encode([values, failed])
+
+
+def _are_modest_rows(rows: list[Any]) -> bool:
+    """Return True if lists need neither packing nor a check of each one's size."""
+    fields = [*chain.from_iterable(filter(None, rows))]
+    if not ATOMS.issuperset(map(type, fields)):
+        return False
+    return sum(map(length_hint, fields)) + len(fields) <= RESULT_BYTES_MAX // _FIELD_BYTES_MAX
+
+
+def decode_results(data: bytes) -> list[Any]:
+    """Return a result or `Failure` for each command of a write. Raises WireError."""
+    try:
+        results, failed = decode_unchecked(data)
+        for position in failed:
+            results[position] = Failure(decode_error(results[position]))
+        return [*results]
+    except (ValueError, TypeError, LookupError) as error:
+        raise WireError(f"malformed results: {error}") from error
 
 
 def encode_value(value: Any) -> bytes:
@@ -182,48 +223,7 @@ def _create_error(cls: type[Exception], arguments: list[Any], code: int | None) 
     return error
 
 
-def encode_results(results: list[Any]) -> bytes:
-    """Encode a result or `Failure` for each command. Those that do not fit become failures."""
-    types = {*map(type, results)}
-    if types <= _SMALL_TYPES or (types == {bytes} and sum(map(len, results)) <= BATCH_BYTES):
-        return encode([results, ()])
-    if types <= {list, type(None)} and _are_modest_rows(results):
-        return encode([results, ()])
-    values: list[Raw | bytes] = []
-    failed, room = [], RESULT_BYTES_MAX
-    for position, result in enumerate(results):
-        is_failure = type(result) is Failure
-        data = encode_error(result.error) if is_failure else encode_value(result)
-        if len(data) > max(room, _SMALL_BYTES):
-            is_failure, data = True, encode_error(CommitUnknown(RESULT_LOST))
-        room -= len(data)
-        values.append(data if is_failure else Raw(data))
-        if is_failure:
-            failed.append(position)
-    return encode([values, failed])
-
-
-def _are_modest_rows(rows: list[Any]) -> bool:
-    """Return True if lists need neither packing nor a check of each one's size."""
-    fields = [*chain.from_iterable(filter(None, rows))]
-    if not ATOMS.issuperset(map(type, fields)):
-        return False
-    return sum(map(length_hint, fields)) + len(fields) <= RESULT_BYTES_MAX // _FIELD_BYTES_MAX
-
-
-def decode_results(data: bytes) -> list[Any]:
-    """Return a result or `Failure` for each command of a write. Raises WireError."""
-    try:
-        results, failed = decode_unchecked(data)
-        for position in failed:
-            results[position] = Failure(decode_error(results[position]))
-        return [*results]
-    except (ValueError, TypeError, LookupError) as error:
-        raise WireError(f"malformed results: {error}") from error
-
-
-# -- Lock info -------------------------------------------------------------------------------------
-# What clients learn about the locks of others.
+# -- What clients learn about the locks of others --------------------------------------------------
 
 
 class LockHolder(NamedTuple):

@@ -4,18 +4,21 @@
 dicts. The encoding is canonical and independent of the Python version, so it can be hashed and
 stored. Decoding never executes code.
 
-Extension types cover what MessagePack lacks. Those for dates, UUIDs and decimals are defined in
-`rich_scalars`, and the others are:
+Extension types cover what MessagePack lacks:
 
-1. A tuple: the encoding of an array. A tuple in a map key is an ordinary array instead.
-2. An integer outside the 64-bit range: big-endian two's complement.
-3. A string with lone surrogates: UTF-8 that encodes them like any other code point.
+* 1, a tuple: the encoding of an array. A tuple in a map key is an ordinary array instead.
+* 2, an integer outside the 64-bit range: big-endian two's complement.
+* 3, a string with lone surrogates: UTF-8 that encodes them like any other code point.
+* 4 to 9, the *rich scalars*: dates, times, durations, UUIDs and decimals.
 
-Untrusted input is first checked to be decodable in time proportional to its size.
+Each rich scalar has one encoding, and no other is accepted, so that replicas on different versions
+of Python agree on what is valid. A time zone is reduced to its UTC offset: zone rules differ
+between hosts, and a zone's name would make the decoder open a file.
 
-Python salts only the hashes of strings and bytes. Other keys can be chosen so that building a dict
-takes quadratic time (Crosby and Wallach, "Denial of Service via Algorithmic Complexity Attacks",
-2003). The check therefore reads each map as a flat array and counts the probes that its keys need.
+Untrusted input is first checked to be decodable in time proportional to its size. Python salts only
+the hashes of strings and bytes. Other keys can be chosen so that building a dict takes quadratic
+time (Crosby and Wallach, "Denial of Service via Algorithmic Complexity Attacks", 2003). The check
+therefore reads each map as a flat array and counts the probes that its keys need.
 
 Hashes differ between processes, so the outcome must not affect replicated state. Batches are
 checked once, before they enter the log, and stored values by each process that reads them.
@@ -43,93 +46,29 @@ from unisono.store.limits import (
     PROBES_PER_KEY_MAX,
 )
 
-# -- Rich scalars ----------------------------------------------------------------------------------
-# Dates, times, UUIDs and decimals as MessagePack extension types.
-#
-# Each value has one encoding, and no other is accepted, so that replicas on different versions of
-# Python agree on what is valid. A time zone is reduced to its UTC offset: zone rules differ between
-# hosts, and a zone's name would make the decoder open a file.
-
-
-_DURATION: Final = Struct(">iII")
-
-
-def _encode_iso(value: date | time) -> bytes:
-    return value.isoformat().encode()
-
-
-def _encode_duration(value: timedelta) -> bytes:
-    return _DURATION.pack(value.days, value.seconds, value.microseconds)
-
-
-def _encode_decimal(value: Decimal) -> bytes:
-    if value.is_snan():
-        raise UsageError("a signalling NaN cannot be replicated, because comparing it raises")
-    return str(value).upper().encode()  # the case of the exponent depends on the context
-
-
-_FORMATS: Final[dict[type, tuple[int, Callable[[Any], bytes], Callable[[bytes], Any]]]] = {
-    datetime: (4, _encode_iso, lambda data: datetime.fromisoformat(data.decode())),
-    date: (5, _encode_iso, lambda data: date.fromisoformat(data.decode())),
-    time: (6, _encode_iso, lambda data: time.fromisoformat(data.decode())),
-    timedelta: (7, _encode_duration, lambda data: timedelta(*_DURATION.unpack(data))),
-    UUID: (8, lambda value: value.bytes, lambda data: UUID(bytes=data)),
-    Decimal: (9, _encode_decimal, lambda data: Decimal(data.decode())),
-}
-_BY_CODE: Final = {code: (write, read) for code, write, read in _FORMATS.values()}
-
-RICH_SCALARS: Final = frozenset(_FORMATS)
-
-
-def encode_scalar(value: Any) -> tuple[int, bytes]:
-    """Return the extension code and data of a value whose type is in RICH_SCALARS."""
-    code, write, _ = _FORMATS[type(value)]
-    return code, write(value)
-
-
-def decode_scalar(code: int, data: bytes) -> Any:
-    """Return the value of an extension. Raises ValueError if it is unknown or malformed."""
-    if code not in _BY_CODE:
-        raise ValueError(f"unknown extension type {code}")
-    write, read = _BY_CODE[code]
-    try:
-        value = read(data)
-        if write(value) == data:
-            return value
-    except (ArithmeticError, StructError, UsageError):
-        pass
-    raise ValueError(f"malformed value of extension type {code}")
-
-
-def copy_scalar(value: Any) -> Any:
-    """Return the value as another replica would receive it."""
-    return decode_scalar(*encode_scalar(value))
-
-
-# -- Plain values ----------------------------------------------------------------------------------
-
-
 ATOMS: Final = frozenset({NoneType, bool, int, float, str, bytes})
 """The immutable types that MessagePack encodes natively."""
 DECODED_DEPTH_MAX: Final = PLAIN_DEPTH_MAX + 16
 """The nesting depth that `decode` accepts: a value, plus the message or record around it."""
-
+SMALL_BYTES: Final = 256
+"""The size up to which a value is neither slow to decode nor deep enough to exhaust the stack."""
 TUPLE_CODE: Final = 1
 _BIG_INT: Final = 2
 _SURROGATES: Final = 3
 _NATIVE_INTS: Final = range(-(2**63), 2**64)
-_SCALARS: Final = ATOMS | RICH_SCALARS
 _CONTAINERS: Final = frozenset({list, tuple, dict})
 _SUPPORTED: Final = (
     "None, bool, int, float, str, bytes, datetime, date, time, timedelta, UUID, Decimal, and "
     "lists, tuples and dicts of these; others need a declared type, as in Dict[str, Session]"
 )
 DECODING_ERRORS: Final = (DecodeError, ValueError, TypeError, OverflowError, RecursionError)
-
 are_atom_types: Final = ATOMS.issuperset
 """`are_atom_types(map(type, values))` checks many values without running any Python code."""
 to_exact_str: Final = str.__str__
 """Converts a subclass. `str()` would not, since Django's `SafeString.__str__` returns itself."""
+
+
+# -- Encoding --------------------------------------------------------------------------------------
 
 
 def copy_plain(value: Any, depth: int = PLAIN_DEPTH_MAX) -> Any:
@@ -259,21 +198,7 @@ def _escape(packed: Any) -> Any:
     return packed
 
 
-def decode_extension(code: int, data: memoryview) -> Any:
-    """Decode a value of an extension type. Raises one of `DECODING_ERRORS`."""
-    if code == _BIG_INT:
-        return int.from_bytes(data, signed=True)
-    if code == _SURROGATES:
-        return str(data, "utf-8", "surrogatepass")
-    if code != TUPLE_CODE:
-        return decode_scalar(code, bytes(data))
-    items = _decode(data)
-    if type(items) is not list:
-        raise ValueError("a tuple must contain an array")
-    return tuple(items)
-
-
-_decode: Final = msgpack.Decoder(ext_hook=decode_extension).decode
+# -- Decoding --------------------------------------------------------------------------------------
 
 
 def decode(data: bytes | memoryview) -> Any:
@@ -301,6 +226,23 @@ def decode_unchecked(data: bytes | memoryview) -> Any:
         raise WireError(f"cannot decode a value of {len(data)} bytes: {error}") from error
 
 
+def decode_extension(code: int, data: memoryview) -> Any:
+    """Decode a value of an extension type. Raises one of `DECODING_ERRORS`."""
+    if code == _BIG_INT:
+        return int.from_bytes(data, signed=True)
+    if code == _SURROGATES:
+        return str(data, "utf-8", "surrogatepass")
+    if code != TUPLE_CODE:
+        return decode_scalar(code, bytes(data))
+    items = _decode(data)
+    if type(items) is not list:
+        raise ValueError("a tuple must contain an array")
+    return tuple(items)
+
+
+_decode: Final = msgpack.Decoder(ext_hook=decode_extension).decode
+
+
 def walk_levels(values: Sequence[Any]) -> Iterator[tuple[Sequence[Any], set[type]]]:
     """Yield `values`, then their items and keys, and so on, each with the set of their types.
 
@@ -317,8 +259,66 @@ def walk_levels(values: Sequence[Any]) -> Iterator[tuple[Sequence[Any], set[type
         values = [*chain(*values, *dicts)]
 
 
-SMALL_BYTES: Final = 256
-"""The size up to which a value is neither slow to decode nor deep enough to exhaust the stack."""
+# -- Rich scalars ----------------------------------------------------------------------------------
+
+_DURATION: Final = Struct(">iII")
+
+
+def _encode_iso(value: date | time) -> bytes:
+    return value.isoformat().encode()
+
+
+def _encode_duration(value: timedelta) -> bytes:
+    return _DURATION.pack(value.days, value.seconds, value.microseconds)
+
+
+def _encode_decimal(value: Decimal) -> bytes:
+    if value.is_snan():
+        raise UsageError("a signalling NaN cannot be replicated, because comparing it raises")
+    return str(value).upper().encode()  # the case of the exponent depends on the context
+
+
+_SCALAR_FORMATS: Final[dict[type, tuple[int, Callable[[Any], bytes], Callable[[bytes], Any]]]] = {
+    datetime: (4, _encode_iso, lambda data: datetime.fromisoformat(data.decode())),
+    date: (5, _encode_iso, lambda data: date.fromisoformat(data.decode())),
+    time: (6, _encode_iso, lambda data: time.fromisoformat(data.decode())),
+    timedelta: (7, _encode_duration, lambda data: timedelta(*_DURATION.unpack(data))),
+    UUID: (8, lambda value: value.bytes, lambda data: UUID(bytes=data)),
+    Decimal: (9, _encode_decimal, lambda data: Decimal(data.decode())),
+}
+_SCALAR_FORMATS_BY_CODE: Final = {
+    code: (write, read) for code, write, read in _SCALAR_FORMATS.values()
+}
+RICH_SCALARS: Final = frozenset(_SCALAR_FORMATS)
+_SCALARS: Final = ATOMS | RICH_SCALARS
+
+
+def encode_scalar(value: Any) -> tuple[int, bytes]:
+    """Return the extension code and data of a value whose type is in RICH_SCALARS."""
+    code, write, _ = _SCALAR_FORMATS[type(value)]
+    return code, write(value)
+
+
+def decode_scalar(code: int, data: bytes) -> Any:
+    """Return the value of an extension. Raises ValueError if it is unknown or malformed."""
+    if code not in _SCALAR_FORMATS_BY_CODE:
+        raise ValueError(f"unknown extension type {code}")
+    write, read = _SCALAR_FORMATS_BY_CODE[code]
+    try:
+        value = read(data)
+        if write(value) == data:
+            return value
+    except (ArithmeticError, StructError, UsageError):
+        pass
+    raise ValueError(f"malformed value of extension type {code}")
+
+
+def copy_scalar(value: Any) -> Any:
+    """Return the value as another replica would receive it."""
+    return decode_scalar(*encode_scalar(value))
+
+
+# -- The cost of decoding untrusted input ----------------------------------------------------------
 
 _ARRAY_HEADER_BYTES: Final = dict.fromkeys(range(0x90, 0xA0), 1) | {0xDC: 3, 0xDD: 5}
 _MAP_HEADER_BYTES: Final = dict.fromkeys(range(0x80, 0x90), 1) | {0xDE: 3, 0xDF: 5}
@@ -331,7 +331,6 @@ _TABLE_SLOTS_MIN: Final = 8
 _PERTURB_SHIFT: Final = 5
 _UNSIGNED: Final = 2**hash_info.width - 1
 _COLLISION: Final = "the keys of a dict have too many hash collisions: use strings as keys"
-
 _split_array: Final = msgpack.Decoder(list[Raw]).decode
 
 
