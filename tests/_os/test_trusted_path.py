@@ -23,7 +23,7 @@ from unisono._os.trusted_path import (
 )
 from unisono.ais.daemon.storage import check_directory
 from unisono.replication.takeover.sources import Command, Host
-from unisono.store.server.gateway.listeners import read_revoked
+from unisono.store.server.certificates import read_revoked
 from unisono.store.wire.tls import load_credentials
 
 STRANGER = 61_001

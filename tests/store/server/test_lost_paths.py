@@ -18,7 +18,7 @@ from unisono.store.server.gateway import listeners
 
 @pytest.fixture(autouse=True)
 def _poll_often(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(listeners, "POLL_SECONDS", 0.01)
+    monkeypatch.setattr(listeners, "SOCKET_POLL_SECONDS", 0.01)
     monkeypatch.setattr(store, "FILE_CHECK_SECONDS", 0.01)
 
 

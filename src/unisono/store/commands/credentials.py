@@ -17,10 +17,12 @@ from unisono._os.linux.key_file import choose_key, read_cluster_key
 from unisono.store.server.certificates import (
     Authority,
     check_client_name,
+    name_serial,
     read_identity,
     read_permissions,
+    read_revoked,
+    revoked_path,
 )
-from unisono.store.server.gateway.listeners import name_serial, read_revoked, revoked_path
 from unisono.store.wire.permissions import LEVELS, READ_WRITE, Permissions
 
 DAYS_DEFAULT: Final = 365

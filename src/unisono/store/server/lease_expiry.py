@@ -1,4 +1,7 @@
-"""The members' side of a lease: deciding when a silent holder can no longer be using it.
+"""The members' side of a lease: its renewal and its expiry.
+
+`Renewals` gets a client's renewals into the log, even if its member is far behind. `LeaseExpiry`
+decides when a silent holder can no longer be using its lease.
 
 Mutual exclusion rests on four rules (Gray and Cheriton, 1989), none of which compares two clocks:
 
@@ -8,9 +11,9 @@ Mutual exclusion rests on four rules (Gray and Cheriton, 1989), none of which co
    lease by the bound on clock rates.
 4. Their expiry takes effect only if the log has no later renewal.
 
-Expiring later is always safe, so members do not count time in which the holder could not renew.
-Nor does it matter how far a member lags behind the log: it sees a renewal later (rule 3), and an
-expiry that it submits in the meantime is void (rule 4).
+Expiring later is always safe, so members do not count time in which the holder could not renew. Nor
+does it matter how far a member lags behind the log: it sees a renewal later (rule 3), and an expiry
+that it submits in the meantime is void (rule 4).
 
 Members log the progress of long countdowns, as etcd does with its lease checkpoints. Otherwise a
 lease of a day would never end under daily restarts. A member that continues from a checkpoint has
@@ -54,9 +57,6 @@ from unisono.store.state.operations import (
     encode_operation,
 )
 
-# -- Lease expiry ----------------------------------------------------------------------------------
-
-
 TICK_SECONDS: Final = 0.25
 STEP_SECONDS_MAX: Final = 0.4
 """The most that counts of the time between two ticks. For the rest, this member was stalled."""
@@ -74,16 +74,19 @@ EXIT_POLL_SECONDS: Final = 0.1
 CLIENT_EXIT_POLLS_SECONDS: Final = (0.01, 0.05, 0.25, 1.0, 4.0)
 """The pauses between such checks of a client. Its socket closes just before it has exited."""
 STALE_COUNTDOWNS_MAX: Final = 1_024
+RENEWAL_SPACING_SECONDS: Final = 0.02
+"""The minimum time between a member's entries with renewals, so that many share one."""
+HEDGE_SECONDS: Final = 0.4
+"""How long a renewal waits before the primary is asked, or is asked again."""
 LOCK_DELAY: Final = (
     "no lock is granted until the holders from before a restore, an upgrade or a loss of data "
     "must have stopped. If they all have, run `unisono admin end-lock-delay`"
 )
-
-
-class _Countdown(Struct, frozen=True, gc=False):
-    renewed_at: int
-    due: float
-    reprieves: int = 0
+Notices: TypeAlias = list[tuple[str, int]] | None
+"""The holdings that a lease has lost, or None if it has ended."""
+RenewalCallback: TypeAlias = Callable[[Notices, CommitUnknown | None], object]
+_BatchId: TypeAlias = tuple[bytes, int]
+"""A replica's client ID and a number. If one were reused, an old answer could extend a lease."""
 
 
 class LeaseExpiry:
@@ -410,48 +413,24 @@ class LeaseExpiry:
             self._set_timer(session, pauses[0], poll)
 
 
-# -- Renewals --------------------------------------------------------------------------------------
-# How a member gets its clients' leases renewed, even if it is far behind with the log.
-#
-# A renewal is an entry that overtakes the member's unsent operations. A lagging member would execute
-# it too late for the holder, so it asks the primary to log the renewal and to report the outcome.
-# That exchange goes through the group, because the link from the primary is full of entries. A member
-# may not know yet that it lags, so it also asks whenever its own entry is late (a hedged request;
-# Dean and Barroso, "The Tail at Scale", 2013).
-#
-# Either way, the holder's answer comes from a member that has executed an entry which was logged
-# after the holder sent its request. The rules in `lease_expiry` need no more than that.
-
-
-SPACING_SECONDS: Final = 0.02
-"""The minimum time between a member's entries with renewals, so that many share one."""
-HEDGE_SECONDS: Final = 0.4
-"""How long a renewal waits before the primary is asked, or is asked again."""
-
-Notices: TypeAlias = list[tuple[str, int]] | None
-"""The holdings that a lease has lost, or None if it has ended."""
-RenewalCallback: TypeAlias = Callable[[Notices, CommitUnknown | None], object]
-_BatchId: TypeAlias = tuple[bytes, int]
-"""A replica's client ID and a number. If one were reused, an old answer could extend a lease."""
-
-
-class _RenewalRequest(Struct, frozen=True, array_like=True, tag=0):
-    id: _BatchId
-    cluster: bytes
-    leases: Annotated[tuple[int, ...], Meta(max_length=LEASES_PER_ENTRY_MAX)]
-
-
-class _RenewalAnswer(Struct, frozen=True, array_like=True, tag=1):
-    id: _BatchId
-    notices: dict[int, Notices]
-    """It leaves out the leases that have ended."""
-
-
-_decode: Final = msgpack.Decoder(_RenewalRequest | _RenewalAnswer).decode
+class _Countdown(Struct, frozen=True, gc=False):
+    renewed_at: int
+    due: float
+    reprieves: int = 0
 
 
 class Renewals:
-    """The renewals that are waiting at one member. Its gateways limit their number."""
+    """The renewals that are waiting at one member. Its gateways limit their number.
+
+    A renewal is an entry that overtakes the member's unsent operations. A lagging member would
+    execute it too late for the holder, so it asks the primary to log the renewal and to report the
+    outcome. That exchange goes through the group, because the link from the primary is full of
+    entries. A member may not know yet that it lags, so it also asks whenever its own entry is late
+    (a hedged request; Dean and Barroso, "The Tail at Scale", 2013).
+
+    Either way, the holder's answer comes from a member that has executed an entry which was logged
+    after the holder sent its request. The four rules of mutual exclusion need no more than that.
+    """
 
     def __init__(self, driver: ReplicaDriver, table: LeaseTable) -> None:
         self._driver, self._table = driver, table
@@ -466,7 +445,9 @@ class Renewals:
     def renew(self, lease: int, callback: RenewalCallback) -> None:
         """Renew a lease. This does not wait for earlier ones, or an expiry could overtake it."""
         if not self._queue:
-            self._loop.call_at(max(self._loop.time(), self._sent_at + SPACING_SECONDS), self._flush)
+            self._loop.call_at(
+                max(self._loop.time(), self._sent_at + RENEWAL_SPACING_SECONDS), self._flush
+            )
         self._queue.append((lease, callback))
 
     def _flush(self) -> None:
@@ -522,7 +503,7 @@ class Renewals:
     def _on_note(self, data: bytes) -> None:
         core = self._driver.core
         try:
-            note = _decode(data)
+            note = _decode_note(data)
         except (DecodeError, UnicodeError, RecursionError):
             core.counters["malformed_messages"] += 1
             return
@@ -531,3 +512,18 @@ class Renewals:
         # The primary of another cluster in this group would answer for the wrong leases.
         elif core.is_primary and note.cluster == core.state.cluster and note.id not in self._logged:
             self._log(note)
+
+
+class _RenewalRequest(Struct, frozen=True, array_like=True, tag=0):
+    id: _BatchId
+    cluster: bytes
+    leases: Annotated[tuple[int, ...], Meta(max_length=LEASES_PER_ENTRY_MAX)]
+
+
+class _RenewalAnswer(Struct, frozen=True, array_like=True, tag=1):
+    id: _BatchId
+    notices: dict[int, Notices]
+    """It leaves out the leases that have ended."""
+
+
+_decode_note: Final = msgpack.Decoder(_RenewalRequest | _RenewalAnswer).decode

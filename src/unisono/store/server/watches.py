@@ -1,4 +1,9 @@
-"""The long polls that are waiting for the catalog to change."""
+"""The long polls that are waiting for the catalog to change.
+
+`Changes` wakes every request that waits for a topic. Two kinds of request are too numerous for
+that, so one task waits on their behalf and wakes only those that a change concerns: `Watches` does
+so for `Dict.watch`, and `IdleConsumers` for the consumers of a `Queue`.
+"""
 
 import asyncio
 from collections import Counter, OrderedDict
@@ -12,9 +17,12 @@ from unisono.store.state.dictionary import RawEvent, WatchHistory
 from unisono.store.state.job_queue import READY, JobIndexes, QueueState
 from unisono.store.wire.keys import measure_key
 
-# -- Changes ---------------------------------------------------------------------------------------
-
-
+PROGRESS_REPORTS_PER_HISTORY: Final = 8
+LOOKUPS_PER_TURN: Final = 20_000
+_GROUP_LOOKUPS: Final = 50
+"""The number of look-ups that take as long as decoding a small group of events."""
+OFFER_SECONDS: Final = 0.1
+"""How long other consumers stay asleep while those that were woken have not reserved the job."""
 Waiters: TypeAlias = OrderedDict[asyncio.Future[bool], None]
 Release: TypeAlias = Callable[[Waiters], object]
 """Completes one client's waiters. It may take its time, since a client can have thousands."""
@@ -73,61 +81,20 @@ class Changes:
                 release(waiters)
 
 
-# -- Key watches -----------------------------------------------------------------------------------
-# The member's side of `Dict.watch`.
-#
-# A watch is only a position in the replicated history, which the client sends with each request.
-# Requests that have reached the end wait in a table of prefixes. A change then costs one look-up per
-# length of prefix, and wakes only the requests that it concerns.
-#
-# While other keys change, a waiting request is answered now and then without events, like a progress
-# notification of etcd. Its position is thus still in the history if the client has to reconnect.
-
-
-PROGRESS_REPORTS_PER_HISTORY: Final = 8
-LOOKUPS_PER_TURN: Final = 20_000
-_GROUP_LOOKUPS: Final = 50
-"""The number of look-ups that take as long as decoding a small group of events."""
-
-
-class Page(NamedTuple):
-    """Some events, and the position that follows them."""
-
-    events: list[list[Any]]
-    after: int
-    """The last revision that has been reported completely."""
-    skip: int
-    """How many events of the next revision have been reported, if it takes several pages."""
-    is_current: bool
-
-
-def read_changes(history: WatchHistory, prefix: str, after: int, skip: int) -> Page:
-    """Return the events that follow a position. Raises Compacted."""
-    history.require(after)
-    events: list[RawEvent] = []
-    size = 0
-    while after < history.revision and size < KEY_PAGE_BYTES and len(events) < KEYS_PER_PAGE_MAX:
-        group = history.read_group(after)
-        selected = group.select(prefix, after)[skip:]
-        if group.first == group.last and (count := _count_fitting(selected)) < len(selected):
-            if not events:
-                events, after, skip = selected[:count], group.first - 1, skip + count
-            break
-        events += selected
-        after, skip, size = group.last, 0, size + group.size
-    return Page([*map(list, events)], after, skip, after == history.revision)
-
-
-def _count_fitting(events: list[RawEvent]) -> int:
-    size = 0
-    for count, (_, key, value, _) in enumerate(events, 1):
-        if (size := size + measure_key(key) + len(value or b"")) >= KEY_PAGE_BYTES:
-            return count
-    return len(events)
+# -- Watches of a Dict -----------------------------------------------------------------------------
 
 
 class Watches:
-    """The waiting requests of one `Dict`. It exists only as long as there are any."""
+    """The waiting requests of one `Dict`. It exists only as long as there are any.
+
+    A watch is only a position in the replicated history, which the client sends with each request.
+    Requests that have reached the end wait in a table of prefixes. A change then costs one look-up
+    per length of prefix, and wakes only the requests that it concerns.
+
+    While other keys change, a waiting request is answered now and then without events, like a
+    progress notification of etcd. Its position is thus still in the history if the client has to
+    reconnect.
+    """
 
     def __init__(
         self,
@@ -205,29 +172,54 @@ class Watches:
             self._task.cancel()
 
 
-# -- Idle consumers --------------------------------------------------------------------------------
-# The consumers of one `Queue` that wait for a job at this member.
-#
-# Every consumer that is woken writes to the log, so each ready job wakes only one: the one that has
-# waited longest. That consumer may have frozen. While the job stays ready, each further offer
-# therefore goes to twice as many.
-#
-# A consumer of several queues waits in the list of each, and the first offer ends its wait.
+class Page(NamedTuple):
+    """Some events, and the position that follows them."""
+
+    events: list[list[Any]]
+    after: int
+    """The last revision that has been reported completely."""
+    skip: int
+    """How many events of the next revision have been reported, if it takes several pages."""
+    is_current: bool
 
 
-OFFER_SECONDS: Final = 0.1
-"""How long other consumers stay asleep while those that were woken have not reserved the job."""
+def read_changes(history: WatchHistory, prefix: str, after: int, skip: int) -> Page:
+    """Return the events that follow a position. Raises Compacted."""
+    history.require(after)
+    events: list[RawEvent] = []
+    size = 0
+    while after < history.revision and size < KEY_PAGE_BYTES and len(events) < KEYS_PER_PAGE_MAX:
+        group = history.read_group(after)
+        selected = group.select(prefix, after)[skip:]
+        if group.first == group.last and (count := _count_fitting(selected)) < len(selected):
+            if not events:
+                events, after, skip = selected[:count], group.first - 1, skip + count
+            break
+        events += selected
+        after, skip, size = group.last, 0, size + group.size
+    return Page([*map(list, events)], after, skip, after == history.revision)
 
 
-class _Offer(NamedTuple):
-    """When a job is offered next, and to how many consumers."""
+def _count_fitting(events: list[RawEvent]) -> int:
+    size = 0
+    for count, (_, key, value, _) in enumerate(events, 1):
+        if (size := size + measure_key(key) + len(value or b"")) >= KEY_PAGE_BYTES:
+            return count
+    return len(events)
 
-    due: float = 0.0
-    width: int = 1
+
+# -- Consumers of a Queue --------------------------------------------------------------------------
 
 
 class IdleConsumers:
-    """A first-in, first-out list, and one task that follows the queue on behalf of all of it."""
+    """The consumers of one `Queue` that wait for a job at this member, first in, first out.
+
+    One task follows the queue on behalf of all of them. Every consumer that is woken writes to the
+    log, so each ready job wakes only one: the one that has waited longest. That consumer may have
+    frozen. While the job stays ready, each further offer therefore goes to twice as many.
+
+    A consumer of several queues waits in the list of each, and the first offer ends its wait.
+    """
 
     def __init__(
         self,
@@ -276,3 +268,10 @@ class IdleConsumers:
             if offer.due <= now:
                 self._offers[job] = _Offer(now + OFFER_SECONDS, 2 * offer.width)
                 self._wake(offer.width)
+
+
+class _Offer(NamedTuple):
+    """When a job is offered next, and to how many consumers."""
+
+    due: float = 0.0
+    width: int = 1

@@ -1,4 +1,9 @@
-"""The administration of a running replica, for `Cluster.admin` and `unisono admin`."""
+"""The administration of a running replica, for `Cluster.admin` and `unisono admin`.
+
+`StoreAdmin` extends the log's administration with what needs the catalog: objects, the quota, the
+lock delay and the format level. It also serves `unisono auth keyring`. The ring rotates the keys,
+and the store adds the checks that no step shuts out a client or an absent member.
+"""
 
 from __future__ import annotations
 
@@ -40,22 +45,269 @@ from unisono.store.state.catalog import Catalog, ObjectPage
 from unisono.store.state.lease_records import LeaseRecord
 from unisono.store.state.operations import Delete, EndDelay, SetQuota, encode_operation
 
-# -- Key rotation ----------------------------------------------------------------------------------
-# `unisono auth keyring` on a member: the ring's key rotation, and the checks that a store adds.
-
-
 SURVEY_SECONDS: Final = 5.0
+SURVEY_RETRY_SECONDS: Final = 0.25
 SETTLE_SECONDS: Final = 6.0
-"""How long `remove` waits for clients that have yet to notice their new credentials."""
-KEY_ROTATION_RETRY_SECONDS: Final = 0.25
+"""How long a key's removal waits for clients that have yet to notice their new credentials."""
 _ANSWER_SHARE: Final = 0.9
 """Part of the timeout is left over, so that the caller learns which members are late."""
-_VERBS: Final = {"install": Verb.INSTALL, "use": Verb.USE, "remove": Verb.REMOVE}
-_ON_DAEMON: Final = (
+_ROTATION_VERBS: Final = {"install": Verb.INSTALL, "use": Verb.USE, "remove": Verb.REMOVE}
+_KEYS_FOLLOW_DAEMON: Final = (
     "this member is on a daemon, and follows its key file. If that is the daemon's, run the "
     "command on a node, without --url. Otherwise change the files on each node, as "
     "docs/how-to/rotate-keys.md describes"
 )
+
+
+class StoreAdmin(LogAdmin):
+    """The member's side of `Cluster.admin`, whose methods document these."""
+
+    def __init__(
+        self,
+        driver: ReplicaDriver,
+        log_name: bytes,
+        catalog: Catalog,
+        keyring: Keyring,
+        *,
+        complete_status: Callable[[StoreStatus], StoreStatus],
+        read_blackbox: Callable[[bool], bytes] | None,
+    ) -> None:
+        """Prepare to administer a member, whose `complete_status` adds what its log cannot know."""
+        super().__init__(driver, log_name)
+        self._catalog = catalog
+        self._keyring = keyring
+        self._complete_status = complete_status
+        self._read_blackbox = read_blackbox
+
+    async def status(self) -> StoreStatus:
+        """Return the status of the log, with this member's clients and any lock delay."""
+        return self._complete_status(await super().status())
+
+    async def end_lock_delay(self, *, timeout: float | None = TIMEOUT_SECONDS) -> bool:
+        """Grant locks again, and return True if they were being delayed."""
+        async with time_limit(self._driver, timeout, "end the lock delay"):
+            catalog = await self._read_catalog(None)
+            was_delayed = bool(catalog.locks.counters.delayed_at)
+            while (counters := catalog.locks.counters).delayed_at:
+                end = EndDelay(counters.delayed_at, counters.seconds_max)
+                with suppress(CommitUnknown):
+                    await self._driver.commit(encode_operation(end))
+        return was_delayed
+
+    async def raise_level(self, *, timeout: float | None = TIMEOUT_SECONDS) -> StoreStatus:
+        """Complete an upgrade: use the highest format level of this release."""
+        async with time_limit(self._driver, timeout, "raise the format level"):
+            await _raise_level(self._driver, self._catalog)
+        return await self.status()
+
+    async def objects(
+        self,
+        start: bytes = b"",
+        prefixes: tuple[bytes, ...] = (b"",),
+        *,
+        timeout: float | None = TIMEOUT_SECONDS,
+    ) -> ObjectPage:
+        """Return a page of the objects whose names have one of `prefixes`, sorted by name."""
+        catalog = await self._read_catalog(timeout)
+        return _read_page(catalog, start, prefixes)
+
+    async def delete_object(self, name: str, *, timeout: float | None) -> bool:
+        """Delete an object without a session, and return True if it existed."""
+        async with time_limit(self._driver, timeout, "confirm the deletion"):
+            catalog = await self._read_catalog(None)
+            if exists := name.encode() in catalog.objects:
+                await self._driver.commit(encode_operation(Delete(name.encode())))
+            return exists
+
+    async def quota(self, *, timeout: float | None = TIMEOUT_SECONDS) -> MemoryQuota:
+        """Return the memory that the objects occupy, and the cluster's limit for it."""
+        catalog = await self._read_catalog(timeout)
+        return MemoryQuota(catalog.used_bytes, catalog.quota_bytes)
+
+    async def set_quota(
+        self, bytes_max: int, *, timeout: float | None = TIMEOUT_SECONDS
+    ) -> MemoryQuota:
+        """Change the cluster's memory quota, which is stored with the objects."""
+        async with time_limit(self._driver, timeout, "change the quota"):
+            await _change_quota(self._driver, bytes_max)
+        return await self.quota(timeout=timeout)
+
+    async def keys(self, *, timeout: float | None) -> KeyCensus:
+        """Return the key fingerprints of all members, and of their clients."""
+        async with time_limit(self._driver, timeout, "list the keys"):
+            return await _take_census(self._driver, self._keyring)
+
+    async def rotate_key(self, *request: Any, timeout: float | None) -> dict[str, Any]:
+        """Run one step of a key rotation."""
+        step, argument, force = request
+        return await _run_rotation_step(
+            self._driver, self._keyring, step, argument, force=force, seconds=timeout
+        )
+
+    async def show(self, name: str, *, timeout: float | None) -> bytes:
+        """Return a ticket for the contents of an object, as JSON."""
+        catalog = await self._read_catalog(timeout)
+        return self._downloads.open([to_json(catalog.export(name)).encode()])
+
+    async def blackbox(self, is_current: bool) -> bytes:
+        """Return a dump of the last run that has failed, or else of the current one."""
+        if self._read_blackbox is None:
+            raise UsageError("this member has no blackbox, because it is part of another program")
+        return await asyncio.to_thread(self._read_blackbox, is_current)
+
+    async def _read_catalog(self, timeout: float | None) -> Catalog:
+        """Return the catalog, once it has every write that was committed before the call."""
+        async with time_limit(self._driver, timeout, "read the objects"):
+            # An abandoned read stays queued, so start none while there is no majority.
+            await wait_until(self._driver, lambda: self._driver.is_synced)
+            await self._driver.commit()
+        return self._catalog
+
+
+async def _raise_level(driver: ReplicaDriver, catalog: Catalog) -> None:
+    """Raise the log to the highest level that this member supports, and wait for the commit.
+
+    The protocol checks the members again, but only this function checks the connected clients.
+
+    Raises:
+        UsageError: If a voter is absent, or a member or a connected client lacks that level.
+    """
+    level = driver.core.settings.levels.high
+    while True:
+        await catch_up(driver)
+        status = await observe(driver)
+        if status.level >= level:
+            return
+        if status.is_available and driver.core.reconfiguration is None:
+            if obstacles := _list_obstacles(level, status, catalog.leases.sessions.values()):
+                raise UsageError(
+                    f"cannot raise the format level from {status.level} to {level}: "
+                    f"{'; '.join(obstacles)}"
+                )
+            await propose(driver, Reconfiguration(level=level))
+        if describe_cluster(driver).level < level:
+            await asyncio.sleep(RETRY_SECONDS)  # for example, another primary has won
+
+
+def _list_obstacles(level: int, status: StoreStatus, clients: Iterable[LeaseRecord]) -> list[str]:
+    obstacles = [*status.mismatches]
+    for member in status.members:
+        if member.levels is None:
+            obstacles.append(f"{member.name} is not running, so start or remove it")
+        elif member.levels[1] < level:
+            obstacles.append(f"{member.name} runs release {member.release}, so upgrade it")
+    if old := [each for each in clients if each.level_max < level]:
+        obstacles.append(
+            f"upgrade the connected clients that lack it ({len(old)}), such as process "
+            f"{old[0].process[1]} with release {clean_release(old[0].release)}"
+        )
+    return obstacles
+
+
+def _read_page(catalog: Catalog, start: bytes, prefixes: tuple[bytes, ...]) -> ObjectPage:
+    """Return the next objects, of those whose names have one of `prefixes`."""
+    starting_at = catalog.objects.names.starting_at
+    ranges = (
+        takewhile(methodcaller("startswith", each), starting_at(max(start, each)))
+        for each in prefixes
+    )
+    names = (name for name, _ in groupby(merge(*ranges)))
+    rows = [*map(catalog.summarize, islice(names, limits.OBJECT_PAGE_ROWS))]
+    return ObjectPage(rows, next(names, None))
+
+
+async def _change_quota(driver: ReplicaDriver, bytes_max: int) -> None:
+    """Commit a new quota. Raises UsageError if it is out of range, or CommitUnknown."""
+    low, high = limits.QUOTA_BYTES_MIN, limits.QUOTA_BYTES_MAX
+    if type(bytes_max) is not int or not low <= bytes_max <= high:
+        expected = f"from {low} to {high} bytes"
+        raise UsageError(f"the quota must be {expected}, got {bytes_max!r}")
+    await wait_until(driver, lambda: driver.is_synced and not driver.core.client.is_full)
+    outcome: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
+    operation = encode_operation(SetQuota(bytes_max))
+    driver.submit((operation,), lambda error: None if outcome.done() else outcome.set_result(error))
+    if error := await outcome:
+        raise error
+
+
+# -- Key rotation ----------------------------------------------------------------------------------
+
+
+async def _run_rotation_step(
+    driver: ReplicaDriver,
+    keyring: Keyring,
+    step: str,
+    argument: bytes,
+    *,
+    force: bool,
+    seconds: float | None,
+) -> dict[str, Any]:
+    """Run a step of a key rotation, and return a response whose `text` explains a failure.
+
+    Besides the ring's steps, there are "generate", which installs a key that the caller never
+    sees, and "check", which only makes the checks of "remove".
+    """
+    now = asyncio.get_running_loop().time
+    seconds = min(KEYRING_SECONDS_MAX, seconds or KEYRING_SECONDS_MAX)
+    deadline = now() + seconds * _ANSWER_SHARE
+    if step not in {"check", "generate", *_ROTATION_VERBS}:
+        raise UsageError(
+            f"invalid step {step!r}: expected check, generate, {', '.join(_ROTATION_VERBS)}"
+        )
+    if step == "check":
+        return {"text": await _check_removal(driver, keyring, argument.hex(), seconds)}
+    if keyring.rotate is None:
+        return {
+            "text": _KEYS_FOLLOW_DAEMON
+            if keyring.keys
+            else "this member has no key: use --key-file"
+        }
+    if (strangers := driver.mismatches) and not force:
+        text = "this would also change the keys of members that are left out (--force overrides):"
+        return {"text": "\n- ".join([text, *strangers])}
+    if step == "generate":
+        step, argument = "install", os.urandom(KEY_BYTES)
+    is_checked = step == "remove" and not force and argument.hex() != keyring.fingerprints["active"]
+    if is_checked and (problem := await _check_removal(driver, keyring, argument.hex(), seconds)):
+        return {"text": problem}
+    seconds = max(deadline - now(), SURVEY_RETRY_SECONDS)
+    response = await keyring.rotate(_ROTATION_VERBS[step], argument, force=force, seconds=seconds)
+    if step != "install" and "text" not in response:
+        with suppress(Unavailable):
+            response["outdated"] = (await _take_census(driver, keyring)).find_outdated()
+    return response
+
+
+async def _check_removal(driver: ReplicaDriver, keyring: Keyring, key: str, seconds: float) -> str:
+    """Return why a key, by default the previous one, should not be removed yet, or ""."""
+    now = asyncio.get_running_loop().time
+    deadline = now() + min(seconds / 2, SETTLE_SECONDS)
+    key = key or (await _take_census(driver, keyring)).previous
+    while reasons := [*(await _take_census(driver, keyring)).explain_removal(key)]:
+        if now() >= deadline:
+            return "\n- ".join([f"key {key} is still needed (--force overrides):", *reasons])
+        await asyncio.sleep(SURVEY_RETRY_SECONDS)
+    return ""
+
+
+async def _take_census(driver: ReplicaDriver, keyring: Keyring) -> KeyCensus:
+    """Ask all members about their keys."""
+    reports, silent = [], []
+    for (node, pid), data in (await driver.survey.ask(SURVEY_SECONDS)).items():
+        try:
+            report = msgpack.decode(data, type=KeyReport)
+            reports.append(replace(report, name=driver.names.show(report.name)))
+        except (DecodeError, UnicodeError, RecursionError):
+            silent.append(f"process {pid} on node {node}")
+    if not reports:
+        raise Unavailable("no member has reported its keys, because the ring is not running")
+    configurations = driver.core.state.configurations
+    voters = {driver.names.show(voter.name) for each in configurations for voter in each.voters}
+    absent = sorted(voters - {each.name for each in reports}) or silent
+    if not voters and len(reports) < driver.core.settings.size:
+        absent = absent or ["those that have yet to join"]
+    reports.sort(key=lambda each: each.name)
+    return KeyCensus(keyring.fingerprints, reports, absent)
 
 
 class KeyCensus(Struct, frozen=True):
@@ -101,248 +353,3 @@ class KeyCensus(Struct, frozen=True):
             )
         if names := [x.name for x in self.members if x.keys.get("active") == key]:
             yield f"it is the active key of {', '.join(names)}. Check their key files and logs"
-
-
-async def take_census(driver: ReplicaDriver, keyring: Keyring) -> KeyCensus:
-    """Ask all members about their keys."""
-    reports, silent = [], []
-    for (node, pid), data in (await driver.survey.ask(SURVEY_SECONDS)).items():
-        try:
-            report = msgpack.decode(data, type=KeyReport)
-            reports.append(replace(report, name=driver.names.show(report.name)))
-        except (DecodeError, UnicodeError, RecursionError):
-            silent.append(f"process {pid} on node {node}")
-    if not reports:
-        raise Unavailable("no member has reported its keys, because the ring is not running")
-    configurations = driver.core.state.configurations
-    voters = {driver.names.show(voter.name) for each in configurations for voter in each.voters}
-    absent = sorted(voters - {each.name for each in reports}) or silent
-    if not voters and len(reports) < driver.core.settings.size:
-        absent = absent or ["those that have yet to join"]
-    reports.sort(key=lambda each: each.name)
-    return KeyCensus(keyring.fingerprints, reports, absent)
-
-
-async def _check_removal(driver: ReplicaDriver, keyring: Keyring, key: str, seconds: float) -> str:
-    """Return why a key, by default the previous one, should not be removed yet, or ""."""
-    now = asyncio.get_running_loop().time
-    deadline = now() + min(seconds / 2, SETTLE_SECONDS)
-    key = key or (await take_census(driver, keyring)).previous
-    while reasons := [*(await take_census(driver, keyring)).explain_removal(key)]:
-        if now() >= deadline:
-            return "\n- ".join([f"key {key} is still needed (--force overrides):", *reasons])
-        await asyncio.sleep(KEY_ROTATION_RETRY_SECONDS)
-    return ""
-
-
-async def rotate(
-    driver: ReplicaDriver,
-    keyring: Keyring,
-    step: str,
-    argument: bytes,
-    *,
-    force: bool,
-    seconds: float | None,
-) -> dict[str, Any]:
-    """Run a step, and return a response in which `text` explains a failure.
-
-    Besides the ring's steps, there are "generate", which installs a key that the caller never
-    sees, and "check", which only makes the checks of "remove".
-    """
-    now = asyncio.get_running_loop().time
-    seconds = min(KEYRING_SECONDS_MAX, seconds or KEYRING_SECONDS_MAX)
-    deadline = now() + seconds * _ANSWER_SHARE
-    if step not in {"check", "generate", *_VERBS}:
-        raise UsageError(f"invalid step {step!r}: expected check, generate, {', '.join(_VERBS)}")
-    if step == "check":
-        return {"text": await _check_removal(driver, keyring, argument.hex(), seconds)}
-    if keyring.rotate is None:
-        return {"text": _ON_DAEMON if keyring.keys else "this member has no key: use --key-file"}
-    if (strangers := driver.mismatches) and not force:
-        text = "this would also change the keys of members that are left out (--force overrides):"
-        return {"text": "\n- ".join([text, *strangers])}
-    if step == "generate":
-        step, argument = "install", os.urandom(KEY_BYTES)
-    is_checked = step == "remove" and not force and argument.hex() != keyring.fingerprints["active"]
-    if is_checked and (problem := await _check_removal(driver, keyring, argument.hex(), seconds)):
-        return {"text": problem}
-    seconds = max(deadline - now(), KEY_ROTATION_RETRY_SECONDS)
-    response = await keyring.rotate(_VERBS[step], argument, force=force, seconds=seconds)
-    if step != "install" and "text" not in response:
-        with suppress(Unavailable):
-            response["outdated"] = (await take_census(driver, keyring)).find_outdated()
-    return response
-
-
-# -- Live ------------------------------------------------------------------------------------------
-
-
-async def raise_level(driver: ReplicaDriver, catalog: Catalog) -> None:
-    """Raise the log to the highest level that this member supports, and wait for the commit.
-
-    The protocol checks the members again, but only this function checks the connected clients.
-
-    Raises:
-        UsageError: If a voter is absent, or a member or a connected client lacks that level.
-    """
-    level = driver.core.settings.levels.high
-    while True:
-        await catch_up(driver)
-        status = await observe(driver)
-        if status.level >= level:
-            return
-        if status.is_available and driver.core.reconfiguration is None:
-            if obstacles := _list_obstacles(level, status, catalog.leases.sessions.values()):
-                raise UsageError(
-                    f"cannot raise the format level from {status.level} to {level}: "
-                    f"{'; '.join(obstacles)}"
-                )
-            await propose(driver, Reconfiguration(level=level))
-        if describe_cluster(driver).level < level:
-            await asyncio.sleep(RETRY_SECONDS)  # for example, another primary has won
-
-
-def _list_obstacles(level: int, status: StoreStatus, clients: Iterable[LeaseRecord]) -> list[str]:
-    obstacles = [*status.mismatches]
-    for member in status.members:
-        if member.levels is None:
-            obstacles.append(f"{member.name} is not running, so start or remove it")
-        elif member.levels[1] < level:
-            obstacles.append(f"{member.name} runs release {member.release}, so upgrade it")
-    if old := [each for each in clients if each.level_max < level]:
-        obstacles.append(
-            f"upgrade the connected clients that lack it ({len(old)}), such as process "
-            f"{old[0].process[1]} with release {clean_release(old[0].release)}"
-        )
-    return obstacles
-
-
-class StoreAdmin(LogAdmin):
-    """The member's side of `Cluster.admin`, whose methods document these."""
-
-    def __init__(
-        self,
-        driver: ReplicaDriver,
-        log_name: bytes,
-        catalog: Catalog,
-        keyring: Keyring,
-        *,
-        complete_status: Callable[[StoreStatus], StoreStatus],
-        read_blackbox: Callable[[bool], bytes] | None,
-    ) -> None:
-        """Prepare to administer a member, whose `complete_status` adds what its log cannot know."""
-        super().__init__(driver, log_name)
-        self._catalog = catalog
-        self._keyring = keyring
-        self._complete_status = complete_status
-        self._read_blackbox = read_blackbox
-
-    async def status(self) -> StoreStatus:
-        """Return the status of the log, with this member's clients and any lock delay."""
-        return self._complete_status(await super().status())
-
-    async def end_lock_delay(self, *, timeout: float | None = TIMEOUT_SECONDS) -> bool:
-        """Grant locks again, and return True if they were being delayed."""
-        async with time_limit(self._driver, timeout, "end the lock delay"):
-            catalog = await self._read_catalog(None)
-            was_delayed = bool(catalog.locks.counters.delayed_at)
-            while (counters := catalog.locks.counters).delayed_at:
-                end = EndDelay(counters.delayed_at, counters.seconds_max)
-                with suppress(CommitUnknown):
-                    await self._driver.commit(encode_operation(end))
-        return was_delayed
-
-    async def raise_level(self, *, timeout: float | None = TIMEOUT_SECONDS) -> StoreStatus:
-        """Complete an upgrade: use the highest format level of this release."""
-        async with time_limit(self._driver, timeout, "raise the format level"):
-            await raise_level(self._driver, self._catalog)
-        return await self.status()
-
-    async def objects(
-        self,
-        start: bytes = b"",
-        prefixes: tuple[bytes, ...] = (b"",),
-        *,
-        timeout: float | None = TIMEOUT_SECONDS,
-    ) -> ObjectPage:
-        """Return a page of the objects whose names have one of `prefixes`, sorted by name."""
-        catalog = await self._read_catalog(timeout)
-        return _read_page(catalog, start, prefixes)
-
-    async def delete_object(self, name: str, *, timeout: float | None) -> bool:
-        """Delete an object without a session, and return True if it existed."""
-        async with time_limit(self._driver, timeout, "confirm the deletion"):
-            catalog = await self._read_catalog(None)
-            if exists := name.encode() in catalog.objects:
-                await self._driver.commit(encode_operation(Delete(name.encode())))
-            return exists
-
-    async def quota(self, *, timeout: float | None = TIMEOUT_SECONDS) -> MemoryQuota:
-        """Return the memory that the objects occupy, and the cluster's limit for it."""
-        catalog = await self._read_catalog(timeout)
-        return MemoryQuota(catalog.used_bytes, catalog.quota_bytes)
-
-    async def set_quota(
-        self, bytes_max: int, *, timeout: float | None = TIMEOUT_SECONDS
-    ) -> MemoryQuota:
-        """Change the cluster's memory quota, which is stored with the objects."""
-        async with time_limit(self._driver, timeout, "change the quota"):
-            await _change_quota(self._driver, bytes_max)
-        return await self.quota(timeout=timeout)
-
-    async def keys(self, *, timeout: float | None) -> KeyCensus:
-        """Return the key fingerprints of all members, and of their clients."""
-        async with time_limit(self._driver, timeout, "list the keys"):
-            return await take_census(self._driver, self._keyring)
-
-    async def rotate_key(self, *request: Any, timeout: float | None) -> dict[str, Any]:
-        """Run one step of a key rotation."""
-        step, argument, force = request
-        return await rotate(
-            self._driver, self._keyring, step, argument, force=force, seconds=timeout
-        )
-
-    async def show(self, name: str, *, timeout: float | None) -> bytes:
-        """Return a ticket for the contents of an object, as JSON."""
-        catalog = await self._read_catalog(timeout)
-        return self._downloads.open([to_json(catalog.export(name)).encode()])
-
-    async def blackbox(self, is_current: bool) -> bytes:
-        """Return a dump of the last run that has failed, or else of the current one."""
-        if self._read_blackbox is None:
-            raise UsageError("this member has no blackbox, because it is part of another program")
-        return await asyncio.to_thread(self._read_blackbox, is_current)
-
-    async def _read_catalog(self, timeout: float | None) -> Catalog:
-        """Return the catalog, once it has every write that was committed before the call."""
-        async with time_limit(self._driver, timeout, "read the objects"):
-            # An abandoned read stays queued, so start none while there is no majority.
-            await wait_until(self._driver, lambda: self._driver.is_synced)
-            await self._driver.commit()
-        return self._catalog
-
-
-def _read_page(catalog: Catalog, start: bytes, prefixes: tuple[bytes, ...]) -> ObjectPage:
-    """Return the next objects, of those whose names have one of `prefixes`."""
-    starting_at = catalog.objects.names.starting_at
-    ranges = (
-        takewhile(methodcaller("startswith", each), starting_at(max(start, each)))
-        for each in prefixes
-    )
-    names = (name for name, _ in groupby(merge(*ranges)))
-    rows = [*map(catalog.summarize, islice(names, limits.OBJECT_PAGE_ROWS))]
-    return ObjectPage(rows, next(names, None))
-
-
-async def _change_quota(driver: ReplicaDriver, bytes_max: int) -> None:
-    """Commit a new quota. Raises UsageError if it is out of range, or CommitUnknown."""
-    low, high = limits.QUOTA_BYTES_MIN, limits.QUOTA_BYTES_MAX
-    if type(bytes_max) is not int or not low <= bytes_max <= high:
-        expected = f"from {low} to {high} bytes"
-        raise UsageError(f"the quota must be {expected}, got {bytes_max!r}")
-    await wait_until(driver, lambda: driver.is_synced and not driver.core.client.is_full)
-    outcome: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
-    operation = encode_operation(SetQuota(bytes_max))
-    driver.submit((operation,), lambda error: None if outcome.done() else outcome.set_result(error))
-    if error := await outcome:
-        raise error

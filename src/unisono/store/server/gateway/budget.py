@@ -1,10 +1,12 @@
-"""The shares of time and memory that keep one user or certificate from crowding out the others.
+"""What one remote client, and all of them together, may demand of a member.
 
-Shares of the event loop's time are work-conserving.
+The limits and shares of time and memory keep one user or certificate, an `Identity`, from crowding
+out the others.
 
-The rule is that of Floyd and Jacobson ("Link-sharing and Resource Management Models for Packet
-Networks", 1995): a party may exceed its share unless another, which is within its own, is waiting.
-Each party has a token bucket, and work beyond its share is free while there is no such competitor.
+A `Budget` enforces a share of the event loop's time, and is work-conserving. The rule is that of
+Floyd and Jacobson ("Link-sharing and Resource Management Models for Packet Networks", 1995): a
+party may exceed its share unless another, which is within its own, is waiting. Each party has a
+token bucket, and work beyond its share is free while there is no such competitor.
 """
 
 from __future__ import annotations
@@ -17,9 +19,6 @@ from typing import Final, Generic, NamedTuple, Protocol, TypeVar
 
 from unisono._base.inline_calls import run_inline
 from unisono._base.limits import KIB, MIB
-
-# -- Limits ----------------------------------------------------------------------------------------
-# What one remote client, and all of them together, may demand of a member.
 
 
 class Share(NamedTuple):
@@ -104,10 +103,7 @@ BUFFER_BYTES_MAX: Final = 256 * MIB
 DRAIN_SECONDS_MAX: Final = 2.0
 """How long a member that is stopping waits for its clients' requests."""
 
-
-# -- Budget ----------------------------------------------------------------------------------------
-
-
+# -- budgets ---------------------------------------------------------------------------------------
 CALLBACKS_PER_TURN_MAX: Final = 16
 SLICE_SECONDS: Final = 0.005
 """The free work after which a party waits for one iteration of the loop, in which the ring runs."""

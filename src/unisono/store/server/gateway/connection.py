@@ -1,4 +1,8 @@
-"""One client's connection to a member: its socket, its requests, and their share of the time."""
+"""One client's connection to a member: its socket, its requests, and their share of the time.
+
+`Connection` takes requests from its `Stream` as fast as its budgets allow. It passes those that
+enter the log to `Writes`, and queries to `Reads`.
+"""
 
 from __future__ import annotations
 
@@ -41,303 +45,13 @@ from unisono.store.wire.messages import FRAME_BYTES_MAX, LENGTH_BYTES
 from unisono.store.wire.payloads import encode_error, encode_value
 from unisono.store.wire.plain_values import check_client_batch, decode_unchecked
 
-# -- Reads -----------------------------------------------------------------------------------------
-# One connection's reads: waiting for their barrier, waiting for their turn, or long polls.
-
-
+SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0)
+_READ: Final = Need.READ
 Accepted: TypeAlias = tuple[messages.Read, Callable[..., Any], int, float | None]
 """A read, its handler, the value of `Writes.finished` from which it may run, and when it arrived.
 
 Administrative requests are not timed, so that monitoring does not measure itself.
 """
-_READ: Final = Need.READ
-
-
-class Reads:
-    """Answers are computed only as fast as the client reads them."""
-
-    def __init__(self, peer: Requester, writes: Writes) -> None:
-        self.count = self.size = 0
-        """The number of reads whose handlers have not run yet, and the size of their arguments."""
-        self.batch: list[Accepted] | None = None
-        """The reads that share the latest barrier. Input that arrives after it must not join."""
-        self.behind_writes: deque[Accepted] = deque()
-        """Those that have passed their barrier, and may have to wait for the client's writes."""
-        self.ready: deque[Accepted] = deque()
-        self._writes = writes
-        self._peer = peer
-        self._readable = peer.client.permissions.read
-        self._host = peer.host
-        self._loop = asyncio.get_running_loop()
-        self._open: dict[int, messages.Read | asyncio.Task[Any]] = {}
-        self.woken: OrderedDict[int, Waiters] = OrderedDict()
-        self._step_started_at = 0.0
-
-    def start(self, read: messages.Read) -> None:
-        """Accept a read. Raises WireError if its ID is in use."""
-        if read.id in self._open:
-            raise WireError(f"request ID {read.id} is already in use")
-        try:
-            handler = find_handler(read.kind, read.method)
-            if handler.needs is not _READ or not read.name.startswith(self._readable):
-                self._authorize(read, handler.needs)
-        except (PermissionDenied, UsageError) as error:
-            self._fail(read.id, error)
-            return
-        self._open[read.id] = read
-        self.count += 1
-        self.size += len(read.arguments)
-        if not handler.needs_majority:
-            self.ready.append((read, handler.function, 0, None))
-            self._peer.wake()
-            return
-        self._peer.identity.add_in_flight(len(read.arguments) + budget.READ_OVERHEAD_BYTES)
-        position = self._writes.finished + self._writes.count
-        accepted = read, handler.function, position, self._loop.time()
-        if self.batch is None:
-            self.batch = [accepted]
-            self._host.member.read(partial(self._on_confirmed, self.batch))
-        else:
-            self.batch.append(accepted)
-
-    def _authorize(self, read: messages.Read, need: Need) -> None:
-        query = self._peer.create_query(read.kind, read.name)
-        action = f"call {read.kind}.{read.method}"
-        query.require(need, action)
-        if need in (Need.ADMIN, Need.CLUSTER):
-            action = describe_call(action, self._decode_arguments(read.arguments))
-            query.administer(action, read.name if need is Need.ADMIN else None)
-
-    def _on_confirmed(self, batch: list[Accepted], unknown: CommitUnknown | None) -> None:
-        size, self.batch = budget.READ_OVERHEAD_BYTES * len(batch), None
-        for read, _, _, _ in batch:
-            size += len(read.arguments)
-        self._peer.identity.add_in_flight(-size)
-        if unknown is not None:
-            self._peer.refuse(CsError.TRY_AGAIN, "the read was not confirmed")
-        elif self._peer.stream.is_open:
-            self.behind_writes += batch
-            self.follow_writes()
-            self._peer.wake()
-
-    def follow_writes(self) -> None:
-        """Release the reads that are no longer preceded by a write on this connection."""
-        while self.behind_writes and self.behind_writes[0][2] <= self._writes.finished:
-            self.ready.append(self.behind_writes.popleft())
-
-    def answer_ready(self, ends_at: float) -> None:
-        """Run handlers until the stopwatch has passed `ends_at`."""
-        while self.ready and self._peer.stream.unsent_bytes <= budget.WRITE_BYTES:
-            read, function, _, started_at = self.ready.popleft()
-            self.count -= 1
-            self.size -= len(read.arguments)
-            if self._open.get(read.id) is read:
-                del self._open[read.id]
-                self._run(read, function)
-                if started_at is not None:
-                    self._host.member.read_latency.record(started_at, self._loop.time())
-            if self.ready and self._host.stopwatch.start() > ends_at:
-                return
-
-    def _run(self, read: messages.Read, function: Callable[..., Any]) -> None:
-        try:
-            arguments = self._decode_arguments(read.arguments)
-            query = self._peer.create_query(read.kind, read.name)
-            value = function(query, *arguments)
-            if type(value) is CoroutineType:
-                self._start_poll(read, value, query.topics)
-            else:
-                self._peer.reply(read.id, _encode_answer(value))
-        except Exception as error:  # noqa: BLE001  # re-raised in the client
-            self._fail(read.id, error)
-
-    def _decode_arguments(self, data: bytes) -> list[Any]:
-        try:
-            check_client_batch(data)
-            return [*decode_unchecked(data)]
-        except (WireError, TypeError) as error:
-            self._host.counters["malformed_messages"] += 1
-            raise UsageError(f"invalid arguments: {error}") from None
-
-    def _fail(self, request: int, error: Exception) -> None:
-        self._peer.send(messages.Failed(request, encode_error(error)))
-
-    def cancel(self, request: int) -> None:
-        """Withdraw a read, if it is still open."""
-        if isinstance(task := self._open.pop(request, None), asyncio.Task):
-            task.cancel()
-
-    def close(self) -> None:
-        """Withdraw all reads, over several loop iterations if there are many."""
-        self.behind_writes.clear()
-        self.ready.clear()
-        self.woken.clear()
-        self._host.fan_out.cancel(self._wake_next, self._peer.identity)
-        for _ in range(min(len(self._open), budget.CANCELS_PER_TURN_MAX)):
-            if isinstance(task := self._open.popitem()[1], asyncio.Task):
-                task.cancel()
-        if self._open:
-            self._loop.call_soon(self.close)
-
-    # -- long polls --------------------------------------------------------------------------------
-
-    def _start_poll(self, read: messages.Read, poll: Coroutine[Any, Any, Any], topics: int) -> None:
-        identity = self._peer.identity
-        size = budget.POLL_OVERHEAD_BYTES * topics
-        size += budget.DECODED_BYTES_PER_BYTE * len(read.arguments)
-        if identity.poll_bytes + size > budget.IDENTITY_POLL_BYTES_MAX:
-            poll.close()
-            self._host.counters["refused_polls"] += 1
-            raise ClusterError(CsError.NO_RESOURCES, f"{identity.name} has too many waiting calls")
-        identity.poll_bytes += size
-        with self._measure_step(self._peer.spend):
-            task = self._open[read.id] = self._loop.create_task(self._poll(read.id, poll))
-        task.add_done_callback(partial(self._on_poll_done, poll, size))
-
-    async def _poll(self, request: int, poll: Coroutine[Any, Any, Any]) -> None:
-        answer: messages.Reply | messages.Failed
-        try:
-            value = _encode_answer(await poll)
-            answer = messages.Reply(request, self._host.member.driver.position.index, value)
-        except Exception as error:  # noqa: BLE001  # re-raised in the client
-            answer = messages.Failed(request, encode_error(error))
-        self._peer.send(answer, may_serve=False)  # this step is being measured
-        if self._open.get(request) is asyncio.current_task():
-            del self._open[request]
-
-    def _on_poll_done(self, poll: Coroutine[Any, Any, Any], size: int, _task: object) -> None:
-        poll.close()  # the task may have been cancelled before it started
-        self._peer.identity.poll_bytes -= size
-
-    @contextmanager
-    def _measure_step(self, charge: Callable[[float], object]) -> Iterator[None]:
-        """Charge for the step of a task that the block schedules. Callbacks run in order."""
-        self._loop.call_soon(self._start_step)
-        yield
-        self._loop.call_soon(lambda: charge(self._host.stopwatch.stop(self._step_started_at)))
-
-    def _start_step(self) -> None:
-        self._step_started_at = self._host.stopwatch.start()
-
-    def release(self, waiters: Waiters) -> None:
-        """Queue long polls whose topic has changed."""
-        if self._peer.stream.is_open:
-            self.woken[id(waiters)] = waiters
-            self.schedule_wakeups()
-
-    def schedule_wakeups(self) -> None:
-        """Ask for a turn if long polls are waiting for one."""
-        if self.woken and self._peer.stream.unsent_bytes <= budget.WRITE_BYTES:
-            self._host.fan_out.wait(self._wake_next, self._peer.identity)
-
-    def _wake_next(self) -> None:
-        key, waiters = self.woken.popitem(last=False)
-        if waiters:
-            with self._measure_step(self._spend_on_wakeup):
-                complete(waiters.popitem(last=False)[0])
-        if waiters:
-            self.woken[key] = waiters
-        self.schedule_wakeups()
-
-    def _spend_on_wakeup(self, seconds: float) -> None:
-        self._host.fan_out.spend(seconds, self._loop.time())
-
-
-def _encode_answer(value: Any) -> bytes:
-    data = encode_value(value)
-    if len(data) > RESULT_BYTES_MAX:
-        text = f"result too large: {len(data)} bytes (maximum {RESULT_BYTES_MAX})"
-        raise ClusterError(CsError.TOO_BIG, f"{text}; read less at a time")
-    return data
-
-
-# -- Connection ------------------------------------------------------------------------------------
-
-
-SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0)
-
-
-class Stream:
-    """A non-blocking socket and its buffers. Only the event loop calls the owner back."""
-
-    def __init__(
-        self, stream: Socket, on_readable: Callable[[], object], on_writable: Callable[[], object]
-    ) -> None:
-        self.decoder = FrameDecoder(LENGTH_BYTES, FRAME_BYTES_MAX, includes_header=False)
-        self.is_open = self.is_reading = True
-        self.is_write_blocked = False
-        self.is_broken = False
-        """Whether a write has failed. The client's last requests can still be read."""
-        self.progress = 0
-        """Increases whenever the client sends something, or makes room for a blocked write."""
-        self.unsent_bytes = 0
-        self._socket = stream
-        self._on_readable, self._on_writable = on_readable, on_writable
-        self._queued: list[bytes] = []
-        self._sending: bytes | memoryview = b""
-        """TLS requires an interrupted write to be repeated with the same data."""
-        stream.watch_readable(on_readable)
-        forks.watch(self)
-
-    def receive(self, buffer: memoryview) -> bool:
-        """Pass one read through `buffer` to the decoder. Return False at the end of the stream."""
-        try:
-            count = self._socket.recv_into(buffer)
-        except BlockingIOError:
-            return True
-        except OSError:
-            return False
-        self.decoder.feed(buffer[:count].tobytes())
-        self.progress += 1
-        return count > 0
-
-    def set_reading(self, *, is_reading: bool) -> None:
-        """Resume or pause reading, which makes the client wait."""
-        self.is_reading = is_reading
-        self._socket.watch_readable(self._on_readable if is_reading else None)
-
-    def queue(self, frame: bytes, *, is_urgent: bool = False) -> None:
-        """Add a frame to the output. If it `is_urgent`, it overtakes the others."""
-        if not self.is_broken:
-            self._queued.insert(0 if is_urgent else len(self._queued), frame)
-            self.unsent_bytes += len(frame)
-
-    def flush(self) -> None:
-        """Send what the socket will take. If it is full, `on_writable` has to call this again."""
-        try:
-            while self.unsent_bytes:
-                if not self._sending:
-                    self._sending, self._queued = b"".join(self._queued), []
-                data = self._sending
-                count = self._socket.sendmsg((data,), (), SEND_FLAGS)
-                self.unsent_bytes -= count
-                self._sending = memoryview(data)[count:] if count < len(data) else b""
-        except BlockingIOError:
-            pass
-        except OSError:
-            self._discard_output()
-        if self.is_write_blocked is not (self.unsent_bytes > 0):
-            self.is_write_blocked = not self.is_write_blocked
-            self._socket.watch_writable(self._on_room if self.is_write_blocked else None)
-
-    def _on_room(self) -> None:
-        self.progress += 1
-        self._on_writable()
-
-    def _discard_output(self) -> None:
-        self._queued, self._sending, self.unsent_bytes, self.is_broken = [], b"", 0, True
-
-    def close(self) -> None:
-        """Close the socket."""
-        self.is_open = self.is_write_blocked = False
-        self._discard_output()
-        self._socket.close()
-        self._on_readable = self._on_writable = bool  # they would form a cycle with the owner
-
-    def disown(self) -> None:
-        """Release the socket in a forked child."""
-        self.is_open = False
-        self._socket.disown()
 
 
 class Connection:
@@ -679,3 +393,287 @@ class Connection:
         The garbage collector does not know the size of a TLS session, and would leave thousands.
         """
         del self.reads, self.writes
+
+
+class Stream:
+    """A non-blocking socket and its buffers. Only the event loop calls the owner back."""
+
+    def __init__(
+        self, stream: Socket, on_readable: Callable[[], object], on_writable: Callable[[], object]
+    ) -> None:
+        self.decoder = FrameDecoder(LENGTH_BYTES, FRAME_BYTES_MAX, includes_header=False)
+        self.is_open = self.is_reading = True
+        self.is_write_blocked = False
+        self.is_broken = False
+        """Whether a write has failed. The client's last requests can still be read."""
+        self.progress = 0
+        """Increases whenever the client sends something, or makes room for a blocked write."""
+        self.unsent_bytes = 0
+        self._socket = stream
+        self._on_readable, self._on_writable = on_readable, on_writable
+        self._queued: list[bytes] = []
+        self._sending: bytes | memoryview = b""
+        """TLS requires an interrupted write to be repeated with the same data."""
+        stream.watch_readable(on_readable)
+        forks.watch(self)
+
+    def receive(self, buffer: memoryview) -> bool:
+        """Pass one read through `buffer` to the decoder. Return False at the end of the stream."""
+        try:
+            count = self._socket.recv_into(buffer)
+        except BlockingIOError:
+            return True
+        except OSError:
+            return False
+        self.decoder.feed(buffer[:count].tobytes())
+        self.progress += 1
+        return count > 0
+
+    def set_reading(self, *, is_reading: bool) -> None:
+        """Resume or pause reading, which makes the client wait."""
+        self.is_reading = is_reading
+        self._socket.watch_readable(self._on_readable if is_reading else None)
+
+    def queue(self, frame: bytes, *, is_urgent: bool = False) -> None:
+        """Add a frame to the output. If it `is_urgent`, it overtakes the others."""
+        if not self.is_broken:
+            self._queued.insert(0 if is_urgent else len(self._queued), frame)
+            self.unsent_bytes += len(frame)
+
+    def flush(self) -> None:
+        """Send what the socket will take. If it is full, `on_writable` has to call this again."""
+        try:
+            while self.unsent_bytes:
+                if not self._sending:
+                    self._sending, self._queued = b"".join(self._queued), []
+                data = self._sending
+                count = self._socket.sendmsg((data,), (), SEND_FLAGS)
+                self.unsent_bytes -= count
+                self._sending = memoryview(data)[count:] if count < len(data) else b""
+        except BlockingIOError:
+            pass
+        except OSError:
+            self._discard_output()
+        if self.is_write_blocked is not (self.unsent_bytes > 0):
+            self.is_write_blocked = not self.is_write_blocked
+            self._socket.watch_writable(self._on_room if self.is_write_blocked else None)
+
+    def _on_room(self) -> None:
+        self.progress += 1
+        self._on_writable()
+
+    def _discard_output(self) -> None:
+        self._queued, self._sending, self.unsent_bytes, self.is_broken = [], b"", 0, True
+
+    def close(self) -> None:
+        """Close the socket."""
+        self.is_open = self.is_write_blocked = False
+        self._discard_output()
+        self._socket.close()
+        self._on_readable = self._on_writable = bool  # they would form a cycle with the owner
+
+    def disown(self) -> None:
+        """Release the socket in a forked child."""
+        self.is_open = False
+        self._socket.disown()
+
+
+class Reads:
+    """One connection's reads, which wait for their barrier, for their turn, or as long polls.
+
+    Answers are computed only as fast as the client reads them.
+    """
+
+    def __init__(self, peer: Requester, writes: Writes) -> None:
+        self.count = self.size = 0
+        """The number of reads whose handlers have not run yet, and the size of their arguments."""
+        self.batch: list[Accepted] | None = None
+        """The reads that share the latest barrier. Input that arrives after it must not join."""
+        self.behind_writes: deque[Accepted] = deque()
+        """Those that have passed their barrier, and may have to wait for the client's writes."""
+        self.ready: deque[Accepted] = deque()
+        self._writes = writes
+        self._peer = peer
+        self._readable = peer.client.permissions.read
+        self._host = peer.host
+        self._loop = asyncio.get_running_loop()
+        self._open: dict[int, messages.Read | asyncio.Task[Any]] = {}
+        self.woken: OrderedDict[int, Waiters] = OrderedDict()
+        self._step_started_at = 0.0
+
+    def start(self, read: messages.Read) -> None:
+        """Accept a read. Raises WireError if its ID is in use."""
+        if read.id in self._open:
+            raise WireError(f"request ID {read.id} is already in use")
+        try:
+            handler = find_handler(read.kind, read.method)
+            if handler.needs is not _READ or not read.name.startswith(self._readable):
+                self._authorize(read, handler.needs)
+        except (PermissionDenied, UsageError) as error:
+            self._fail(read.id, error)
+            return
+        self._open[read.id] = read
+        self.count += 1
+        self.size += len(read.arguments)
+        if not handler.needs_majority:
+            self.ready.append((read, handler.function, 0, None))
+            self._peer.wake()
+            return
+        self._peer.identity.add_in_flight(len(read.arguments) + budget.READ_OVERHEAD_BYTES)
+        position = self._writes.finished + self._writes.count
+        accepted = read, handler.function, position, self._loop.time()
+        if self.batch is None:
+            self.batch = [accepted]
+            self._host.member.read(partial(self._on_confirmed, self.batch))
+        else:
+            self.batch.append(accepted)
+
+    def _authorize(self, read: messages.Read, need: Need) -> None:
+        query = self._peer.create_query(read.kind, read.name)
+        action = f"call {read.kind}.{read.method}"
+        query.require(need, action)
+        if need in (Need.ADMIN, Need.CLUSTER):
+            action = describe_call(action, self._decode_arguments(read.arguments))
+            query.administer(action, read.name if need is Need.ADMIN else None)
+
+    def _on_confirmed(self, batch: list[Accepted], unknown: CommitUnknown | None) -> None:
+        size, self.batch = budget.READ_OVERHEAD_BYTES * len(batch), None
+        for read, _, _, _ in batch:
+            size += len(read.arguments)
+        self._peer.identity.add_in_flight(-size)
+        if unknown is not None:
+            self._peer.refuse(CsError.TRY_AGAIN, "the read was not confirmed")
+        elif self._peer.stream.is_open:
+            self.behind_writes += batch
+            self.follow_writes()
+            self._peer.wake()
+
+    def follow_writes(self) -> None:
+        """Release the reads that are no longer preceded by a write on this connection."""
+        while self.behind_writes and self.behind_writes[0][2] <= self._writes.finished:
+            self.ready.append(self.behind_writes.popleft())
+
+    def answer_ready(self, ends_at: float) -> None:
+        """Run handlers until the stopwatch has passed `ends_at`."""
+        while self.ready and self._peer.stream.unsent_bytes <= budget.WRITE_BYTES:
+            read, function, _, started_at = self.ready.popleft()
+            self.count -= 1
+            self.size -= len(read.arguments)
+            if self._open.get(read.id) is read:
+                del self._open[read.id]
+                self._run(read, function)
+                if started_at is not None:
+                    self._host.member.read_latency.record(started_at, self._loop.time())
+            if self.ready and self._host.stopwatch.start() > ends_at:
+                return
+
+    def _run(self, read: messages.Read, function: Callable[..., Any]) -> None:
+        try:
+            arguments = self._decode_arguments(read.arguments)
+            query = self._peer.create_query(read.kind, read.name)
+            value = function(query, *arguments)
+            if type(value) is CoroutineType:
+                self._start_poll(read, value, query.topics)
+            else:
+                self._peer.reply(read.id, _encode_answer(value))
+        except Exception as error:  # noqa: BLE001  # re-raised in the client
+            self._fail(read.id, error)
+
+    def _decode_arguments(self, data: bytes) -> list[Any]:
+        try:
+            check_client_batch(data)
+            return [*decode_unchecked(data)]
+        except (WireError, TypeError) as error:
+            self._host.counters["malformed_messages"] += 1
+            raise UsageError(f"invalid arguments: {error}") from None
+
+    def _fail(self, request: int, error: Exception) -> None:
+        self._peer.send(messages.Failed(request, encode_error(error)))
+
+    def cancel(self, request: int) -> None:
+        """Withdraw a read, if it is still open."""
+        if isinstance(task := self._open.pop(request, None), asyncio.Task):
+            task.cancel()
+
+    def close(self) -> None:
+        """Withdraw all reads, over several loop iterations if there are many."""
+        self.behind_writes.clear()
+        self.ready.clear()
+        self.woken.clear()
+        self._host.fan_out.cancel(self._wake_next, self._peer.identity)
+        for _ in range(min(len(self._open), budget.CANCELS_PER_TURN_MAX)):
+            if isinstance(task := self._open.popitem()[1], asyncio.Task):
+                task.cancel()
+        if self._open:
+            self._loop.call_soon(self.close)
+
+    # -- long polls --------------------------------------------------------------------------------
+
+    def _start_poll(self, read: messages.Read, poll: Coroutine[Any, Any, Any], topics: int) -> None:
+        identity = self._peer.identity
+        size = budget.POLL_OVERHEAD_BYTES * topics
+        size += budget.DECODED_BYTES_PER_BYTE * len(read.arguments)
+        if identity.poll_bytes + size > budget.IDENTITY_POLL_BYTES_MAX:
+            poll.close()
+            self._host.counters["refused_polls"] += 1
+            raise ClusterError(CsError.NO_RESOURCES, f"{identity.name} has too many waiting calls")
+        identity.poll_bytes += size
+        with self._measure_step(self._peer.spend):
+            task = self._open[read.id] = self._loop.create_task(self._poll(read.id, poll))
+        task.add_done_callback(partial(self._on_poll_done, poll, size))
+
+    async def _poll(self, request: int, poll: Coroutine[Any, Any, Any]) -> None:
+        answer: messages.Reply | messages.Failed
+        try:
+            value = _encode_answer(await poll)
+            answer = messages.Reply(request, self._host.member.driver.position.index, value)
+        except Exception as error:  # noqa: BLE001  # re-raised in the client
+            answer = messages.Failed(request, encode_error(error))
+        self._peer.send(answer, may_serve=False)  # this step is being measured
+        if self._open.get(request) is asyncio.current_task():
+            del self._open[request]
+
+    def _on_poll_done(self, poll: Coroutine[Any, Any, Any], size: int, _task: object) -> None:
+        poll.close()  # the task may have been cancelled before it started
+        self._peer.identity.poll_bytes -= size
+
+    @contextmanager
+    def _measure_step(self, charge: Callable[[float], object]) -> Iterator[None]:
+        """Charge for the step of a task that the block schedules. Callbacks run in order."""
+        self._loop.call_soon(self._start_step)
+        yield
+        self._loop.call_soon(lambda: charge(self._host.stopwatch.stop(self._step_started_at)))
+
+    def _start_step(self) -> None:
+        self._step_started_at = self._host.stopwatch.start()
+
+    def release(self, waiters: Waiters) -> None:
+        """Queue long polls whose topic has changed."""
+        if self._peer.stream.is_open:
+            self.woken[id(waiters)] = waiters
+            self.schedule_wakeups()
+
+    def schedule_wakeups(self) -> None:
+        """Ask for a turn if long polls are waiting for one."""
+        if self.woken and self._peer.stream.unsent_bytes <= budget.WRITE_BYTES:
+            self._host.fan_out.wait(self._wake_next, self._peer.identity)
+
+    def _wake_next(self) -> None:
+        key, waiters = self.woken.popitem(last=False)
+        if waiters:
+            with self._measure_step(self._spend_on_wakeup):
+                complete(waiters.popitem(last=False)[0])
+        if waiters:
+            self.woken[key] = waiters
+        self.schedule_wakeups()
+
+    def _spend_on_wakeup(self, seconds: float) -> None:
+        self._host.fan_out.spend(seconds, self._loop.time())
+
+
+def _encode_answer(value: Any) -> bytes:
+    data = encode_value(value)
+    if len(data) > RESULT_BYTES_MAX:
+        text = f"result too large: {len(data)} bytes (maximum {RESULT_BYTES_MAX})"
+        raise ClusterError(CsError.TOO_BIG, f"{text}; read less at a time")
+    return data

@@ -1,4 +1,12 @@
-"""The sockets on which a member accepts clients. The simulator substitutes its own `listener`."""
+"""The sockets on which a member accepts clients, and the rules by which it admits them.
+
+`listen` opens the sockets, and passes each authenticated client to the gateway. On a Unix socket,
+the kernel reports the client's user and groups, and `UnixAccounts` has their permissions. Over TCP,
+`Handshakes` limits the work for peers that are not authenticated yet, and `TlsDoor` judges their
+certificates.
+
+The simulator substitutes its own `listener`.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +39,6 @@ from unisono._base.control import Credentials
 from unisono._base.errors import ConfigError, UsageError
 from unisono._base.holds import CLOCK_RATE_RATIO_MAX
 from unisono._base.ids import Pid
-from unisono._base.limits import MIB
 from unisono._os import forks
 from unisono._os.exhaustion import EXHAUSTED
 from unisono._os.linux.acceptor import Acceptor
@@ -44,7 +51,7 @@ from unisono._os.trusted_path import Role, check_path
 from unisono._os.wall_clock import wall_time
 from unisono.replication.driver import LOG
 from unisono.replication.interfaces import FilesLost
-from unisono.store.server.certificates import Authority
+from unisono.store.server.certificates import Authority, name_serial, read_revoked, revoked_path
 from unisono.store.server.clients import Principal, ServeOptions, name_certificate
 from unisono.store.server.gateway import budget
 from unisono.store.server.gateway.budget import Budget, Demand
@@ -70,22 +77,410 @@ from unisono.store.wire.tls import (
     name_authority,
 )
 
-# -- Handshakes ------------------------------------------------------------------------------------
-# The TLS handshakes of peers that are not authenticated yet, bounded in number, time and cost.
-#
-# Source addresses take turns, and the one with the most handshakes loses its oldest when there is no
-# room. A flood therefore slows down only the clients that share its address.
-#
-# Each source's newest message is handled first (Maurer, "Fail at Scale", 2015). In the order of
-# arrival, a backlog would make every handshake too late for its client, which would then add another.
+SOCKET_POLL_SECONDS: Final = 0.5
+REMEMBERED_MAX: Final = 1024
+"""How many credentials of past clients are kept, to warn before their key is removed."""
+_IPV6_PREFIX_BYTES: Final = 8
+_TCP_ESTABLISHED: Final = 1
+Listen: TypeAlias = Callable[[Gateway, ServeOptions], AbstractAsyncContextManager[None]]
+listener: Final[ContextVar[Listen | None]] = ContextVar("unisono_listener", default=None)
 
 
-_IPV6_PREFIX_BYTES = 8
-_TCP_ESTABLISHED = 1
+def listen(gateway: Gateway, options: ServeOptions) -> AbstractAsyncContextManager[None]:
+    """Pass new clients to `gateway` for the duration of a block."""
+    if not [*map(parse_address, options.addresses)]:
+        raise UsageError("no address given: pass unix:PATH or HOST:PORT")
+    return (listener.get() or _listen)(gateway, options)
+
+
+@asynccontextmanager
+async def _listen(gateway: Gateway, options: ServeOptions) -> AsyncGenerator[None, None]:
+    # Clients must leave enough descriptors for the ring, the store and the application.
+    descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    gateway.connections_max = min(budget.CONNECTIONS_MAX, descriptors * 5 // 8)
+    handshakes_max = min(budget.HANDSHAKES_MAX, descriptors // 8)
+    targets = {address: parse_address(address) for address in options.addresses}
+    async with AsyncExitStack() as stack:
+        await _listen_locally(gateway, options, targets, stack)
+        if remote := [each for each in targets.values() if isinstance(each, TcpAddress)]:
+            door = TlsDoor(gateway)
+            await door.open(options, stack)
+            handshakes = Handshakes(door.choose_context, door.admit, gateway, handshakes_max)
+            stack.callback(handshakes.close)
+            for target in remote:
+                for stream in await _bind_tcp(target, stack):
+                    stack.enter_context(closing(_Accepting(stream, handshakes.accept)))
+        yield
+
+
+class _Accepting:
+    """A listening socket. A forked child closes its copy, which would strand new clients."""
+
+    def __init__(
+        self,
+        stream: socket.socket,
+        on_accept: Callable[[socket.socket, Any], None],
+        release: Callable[[], None] = lambda: None,
+    ) -> None:
+        self._stream, self._release = stream, release
+        stream.listen(socket.SOMAXCONN)
+        self.acceptor = Acceptor(
+            stream, on_accept, batch_max=budget.ACCEPTS_PER_TURN_MAX, watches_path=False
+        )
+        self.acceptor.start()
+        forks.watch(self)
+
+    def close(self) -> None:
+        if self._stream.fileno() >= 0:
+            self.acceptor.stop()
+            self._release()
+
+    def disown(self) -> None:
+        self._stream.close()
+
+
+# -- Unix sockets ----------------------------------------------------------------------------------
+
+
+async def _listen_locally(
+    gateway: Gateway,
+    options: ServeOptions,
+    targets: Mapping[str, str | TcpAddress],
+    stack: AsyncExitStack,
+) -> None:
+    door = await asyncio.to_thread(_UnixDoor, gateway, options)
+    for address in (name for name, each in targets.items() if isinstance(each, str)):
+        try:
+            bound = await asyncio.to_thread(Listener, address, mode=door.mode)
+        except ListenError as error:
+            raise ConfigError(f"cannot listen on {error}") from error
+        accepting = _Accepting(bound.socket, door.admit, bound.close)
+        stack.callback(accepting.close)
+        assert isinstance(bound.socket, PathSocket)
+        keeper = await asyncio.to_thread(SocketKeeper, gateway, bound.socket)
+        stack.callback(keeper.close)
+        task = asyncio.create_task(keeper.run(accepting.acceptor.adopt))
+        stack.push_async_callback(asyncio.wait, [task])
+        stack.callback(task.cancel)
+    stack.push_async_callback(outlast_holders, gateway)
+
+
+class _UnixDoor:
+    """Admits local processes by the credentials that the kernel reports.
+
+    Without SO_PEERCRED, the socket must be private. Its mode then shows that a client runs as the
+    member's user or as root, who have the same permissions.
+    """
+
+    def __init__(self, gateway: Gateway, options: ServeOptions) -> None:
+        self._gateway = gateway
+        self._accounts = UnixAccounts(options.users, options.groups)
+        self.mode = 0o600 if self._accounts.is_private else 0o666
+        # OpenBSD has the option too, but with the group in the place of the user.
+        self._knows_peers = sys.platform == "linux" and hasattr(socket, "SO_PEERCRED")
+        if not (self._knows_peers or self._accounts.is_private):
+            raise ConfigError("admitting other users on a Unix socket needs Linux: use TLS")
+
+    def admit(self, stream: socket.socket, _address: object) -> None:
+        if self._knows_peers:
+            peer, groups = peer_credentials(stream), peer_groups(stream)
+        else:
+            peer, groups = Credentials(Pid(0), os.geteuid(), os.getegid()), []
+        gateway, watched = self._gateway, WatchedSocket(stream)
+        granted = self._accounts.find_permissions(peer.uid, {peer.gid, *groups})
+        name = self._accounts.name(peer.uid)
+        client = Principal(name, granted or Permissions(), gateway.host_name, peer.pid)
+        client = client._replace(is_owner=peer.uid in {0, os.geteuid()})
+        if granted is None:
+            gateway.reject(watched, client, f"user {peer.uid} may not use this member")
+        else:
+            gateway.accept(watched, client)
+
+
+class UnixAccounts:
+    """The local users and groups that a member admits. Only the constructor blocks."""
+
+    def __init__(self, users: Iterable[str | int], groups: Iterable[str | int]) -> None:
+        """Resolve the arguments of `parse_account`. Raises UsageError."""
+        self._users = _resolve_accounts("user", users, lambda name: pwd.getpwnam(name).pw_uid)
+        self._groups = _resolve_accounts("group", groups, lambda name: grp.getgrnam(name).gr_gid)
+        self.is_private = not (self._users or self._groups)
+        owners = {0, os.geteuid()}
+        for uid, permissions in self._users:
+            if uid in owners and permissions not in (None, UNRESTRICTED):
+                raise UsageError(
+                    f"cannot restrict user {uid}: root and the member's own user have all "
+                    "permissions; run the client as another user"
+                )
+        self._users += [(uid, UNRESTRICTED) for uid in owners]
+        self._names = _find_user_names({uid for uid, _ in self._users}, dict(self._groups))
+
+    def name(self, uid: int) -> str:
+        """Return the name under which a user's clients are shown."""
+        return f"unix:{self._names.get(uid, uid)}"
+
+    def find_permissions(self, uid: int, gids: Container[int]) -> Permissions | None:
+        """Return all that a user and its groups have been granted, or None if none is admitted."""
+        found = [each or READ_WRITE for number, each in self._users if number == uid]
+        found += [each or READ_WRITE for number, each in self._groups if number in gids]
+        if len(found) <= 1:
+            return found[0] if found else None
+        return Permissions.from_grants(grant for each in found for grant in each.grants)
+
+
+def _resolve_accounts(
+    kind: str, accounts: Iterable[str | int], find: Callable[[str], int]
+) -> list[tuple[int, Permissions | None]]:
+    if isinstance(accounts, str | int):
+        raise UsageError(f"expected a list of {kind}s, got {accounts!r}: use [{accounts!r}]")
+    if isinstance(accounts, Mapping):  # its values would be ignored
+        raise UsageError(f"expected a list of {kind}s, such as ['NAME:read=PREFIX'], got a mapping")
+    resolved = []
+    for name, permissions in map(parse_account, map(str, accounts)):
+        try:
+            resolved.append((int(name) if name.isdecimal() else find(name), permissions))
+        except KeyError:
+            raise UsageError(f"unknown {kind} {name!r}") from None
+    return resolved
+
+
+def _find_user_names(uids: Iterable[int], gids: Collection[int]) -> dict[int, str]:
+    """Look names up in advance, since a directory service could stall the event loop."""
+    names = {each.pw_uid: each.pw_name for each in pwd.getpwall()} if gids else {}
+    for uid in uids:
+        with suppress(KeyError):
+            names[uid] = pwd.getpwuid(uid).pw_name
+    return names
+
+
+class SocketKeeper:
+    """Keeps a Unix socket in place, since a healthy member is unreachable without it.
+
+    A shared lock on the directory keeps systemd-tmpfiles away, and whatever is deleted nevertheless
+    is created again. The constructor blocks, and the caller must `close` the keeper.
+    """
+
+    def __init__(self, gateway: Gateway, listener: PathSocket) -> None:
+        self._gateway = gateway
+        self._listener = listener
+        path = self._path = Path(listener.path)
+        self._modes = {each: stat.S_IMODE(each.stat().st_mode) for each in reversed(path.parents)}
+        self._protection = ExitStack()
+        self._protection.enter_context(protect_from_cleaning(path.parent))
+
+    def close(self) -> None:
+        """Release the directory."""
+        self._protection.close()
+
+    async def run(self, adopt: Callable[[socket.socket], None]) -> None:
+        """Repair each loss, or else stop the member. `adopt` receives each new socket."""
+        member, was_lost = self._gateway.member, False
+        while not member.is_stopping:
+            is_lost = False
+            try:
+                is_lost = await asyncio.to_thread(self._listener.is_lost)
+                if is_lost and was_lost:  # a recursive removal has had time to finish
+                    await self._repair(adopt)
+            except RuntimeError:  # no thread can start at the moment
+                pass
+            except OSError as error:
+                if error.errno not in EXHAUSTED:
+                    problem = f"the socket {self._path} has gone"
+                    member.driver.abort(ConfigError(f"{problem}: {error.strerror or error}"))
+            was_lost = is_lost and not was_lost
+            await asyncio.sleep(SOCKET_POLL_SECONDS)
+
+    async def _repair(self, adopt: Callable[[socket.socket], None]) -> None:
+        await asyncio.to_thread(self._restore_directory)
+        if await asyncio.to_thread(self._listener.is_lost):
+            await self._listener.restore(adopt)
+        LOG.warning("The socket %s had gone, and is restored", self._path)
+
+    def _restore_directory(self) -> None:
+        directory = self._path.parent
+        for each, mode in self._modes.items():
+            if not each.exists():
+                each.mkdir(0o700, exist_ok=True)
+                check_path(each, Role.PARENT)
+                each.chmod(mode)
+            check_path(each, Role.PARENT)
+        self._protection.close()
+        self._protection.enter_context(protect_from_cleaning(directory))
+
+
+async def outlast_holders(gateway: Gateway) -> None:
+    """Wait for the leases of lock holders to end, if the data directory has gone.
+
+    A successor would start empty, and could grant their locks a second time.
+    """
+    member = gateway.member
+    if not isinstance(member.error, FilesLost):
+        return
+    gateway.close()  # no lease may be renewed through this member any more
+    sessions = member.catalog.leases.sessions.values()
+    # A holder with an `origin` runs in a member's process, and cannot outlive it.
+    leases = (each for each in sessions if LOCK_TABLE in each.holdings and each.origin is None)
+    seconds = max((each.seconds for each in leases), default=0.0) * CLOCK_RATE_RATIO_MAX
+    if len(member.catalog.participants) > 1:  # the others know the holders, and need this vote
+        seconds = min(seconds, member.lease_seconds)
+    if seconds:
+        LOG.warning("Files are lost: waiting %.0f s for the leases of lock holders to end", seconds)
+        await asyncio.sleep(seconds)
+
+
+# -- TLS over TCP ----------------------------------------------------------------------------------
+
+
+async def _bind_tcp(target: TcpAddress, stack: AsyncExitStack) -> list[socket.socket]:
+    streams = []
+    try:
+        found = await asyncio.get_running_loop().getaddrinfo(*target, type=socket.SOCK_STREAM)
+        for family, address in dict.fromkeys((each[0], each[-1]) for each in found):
+            streams.append(stack.enter_context(socket.create_server(address, family=family)))
+            streams[-1].setblocking(False)
+    except (OSError, UnicodeError) as error:
+        raise ConfigError(f"cannot listen on {target.host} port {target.port}: {error}") from error
+    return streams
+
+
+class TlsDoor:
+    """Admits the holders of certificates, while the cluster's keys and the revocations change.
+
+    Each accepted key has its own authority and TLS context. A client names its authority in the
+    server name indication (RFC 6066), so that it sees a member's certificate that it can verify.
+    """
+
+    def __init__(self, gateway: Gateway) -> None:
+        self._gateway = gateway
+        self._keyring = Keyring()
+        self._keys: dict[str, bytes] = {}
+        self._contexts: dict[str, tuple[bytes, ssl.SSLContext]] = {}
+        """Server names and contexts, by key fingerprint. The application's own has none."""
+        self._revoked: frozenset[str] | None = None
+        self._remembered: dict[Principal, None] = {}
+
+    async def open(self, options: ServeOptions, stack: AsyncExitStack) -> None:
+        """Follow the keys and the revocations until `stack` is closed."""
+        keyring = self._gateway.member.keyring
+        source = keyring.source if options.key_file is None else _locate(options.key_file)
+        if options.tls is not None:
+            check_context(options.tls)
+            self._contexts[""] = b"", options.tls
+        elif not source:
+            raise UsageError("serving clients over TCP requires a key: pass `key_file` or `tls`")
+        else:
+            if source != keyring.source:
+                keyring = await stack.enter_async_context(Keyring(source).follow_source())
+            self._keyring, keyring.list_users = keyring, self._list_users
+            self._on_keys()
+            await asyncio.to_thread(self._create_contexts)
+            keyring.on_change.append(self._on_keys)
+            stack.callback(keyring.on_change.remove, self._on_keys)
+            self._on_keys()
+        default = revoked_path(source) if isinstance(source, Path) else None
+        if file := options.revoked_file or default:
+            path, seconds = _locate(file), budget.REVOCATION_POLL_SECONDS
+            apply = partial(self._on_revoked, path)
+            await stack.enter_async_context(follow_file(path, read_revoked, apply, seconds))
+
+    def choose_context(self, stream: socket.socket) -> ssl.SSLContext:
+        """Return the context for a peer whose first bytes have arrived. Raises OSError."""
+        self._create_contexts()
+        if len(self._contexts) > 1:
+            # With `sni_callback`, a malformed name would make Python print a traceback.
+            hello = stream.recv(RECORD_BYTES_MAX, socket.MSG_PEEK)
+            for name, context in self._contexts.values():
+                if name in hello:
+                    return context
+        return self._contexts[next(iter(self._keys), "")][1]
+
+    def admit(self, stream: Socket, tls: TlsStream, host: str) -> None:
+        """Accept or reject a peer that has completed its handshake."""
+        keys = (key for key, (_, context) in self._contexts.items() if context is tls.context)
+        client = Principal(
+            name_certificate(tls.peer_name),
+            parse_uris(tls.peer_uris),
+            host,
+            expiry_ns=tls.peer_expiry_ns,
+            key=next(keys, "removed"),
+            revoked_by=(tls.peer_name, name_serial(tls.peer_name, tls.peer_serial)),
+        )
+        if reason := self._explain_refusal(client):
+            self._gateway.reject(stream, client, reason)
+            return
+        self._remembered[client._replace(host="")] = None
+        if len(self._remembered) > REMEMBERED_MAX:
+            del self._remembered[next(iter(self._remembered))]
+        self._gateway.accept(stream, client)
+
+    def _explain_refusal(self, client: Principal) -> str:
+        if self._revoked and not self._revoked.isdisjoint(client.revoked_by):
+            return f"the credentials of {client.name!r} have been revoked"
+        if client.key and client.key not in self._keys:
+            return f"the credentials of {client.name!r} belong to a key that has been removed"
+        return ""
+
+    def _create_contexts(self) -> None:
+        for fingerprint in self._keys.keys() - self._contexts.keys():
+            context = create_member_context(self._keys[fingerprint])
+            self._contexts[fingerprint] = name_authority(context).encode(), context
+
+    def _on_keys(self) -> None:
+        """Contexts for new keys are left to the next handshake, which can afford to fail."""
+        self._keys = {self._keyring.identify(key): key for key in self._keyring.keys.values()}
+        self._contexts = {key: each for key, each in self._contexts.items() if key in self._keys}
+        self._gateway.expel(self._explain_refusal)
+
+    def _on_revoked(self, path: Path, revoked: frozenset[str]) -> None:
+        before, self._revoked = self._revoked, revoked
+        if before is None or before == revoked:
+            return
+        for name in revoked - before:
+            self._gateway.member.audit.record(path, f"the credentials of {name!r} are revoked")
+        for name in before - revoked:
+            self._gateway.member.audit.record(path, f"{name!r} is no longer revoked")
+        self._gateway.expel(self._explain_refusal)
+
+    def _list_users(self) -> list[KeyUser]:
+        clients = {*self._remembered, *(each.client for each in self._gateway.connections)}
+        now_ns = wall_time()
+        valid = (x for x in clients if (x.expiry_ns or 0) > now_ns and not self._explain_refusal(x))
+        return sorted({KeyUser(each.name, each.key, each.host) for each in valid})
+
+
+def _locate(file: str | os.PathLike[str]) -> Path:
+    return Path(file).absolute()
+
+
+def create_member_context(cluster_key: bytes) -> ssl.SSLContext:
+    """Return a context with a new certificate, whose private key touches no disk on Linux.
+
+    This blocks.
+    """
+    authority, context = Authority(cluster_key), create_context(is_server=True)
+    context.load_verify_locations(cadata=authority.certificate.decode())
+    with ExitStack() as stack:
+        if sys.platform == "linux":
+            stack.callback(os.close, descriptor := memfd_create("unisono-tls"))
+            path = Path(f"/proc/self/fd/{descriptor}")
+        else:
+            path = Path(stack.enter_context(TemporaryDirectory()), "member.pem")
+        # Given an incomplete chain, OpenSSL would build and verify it in every handshake.
+        path.write_bytes(authority.issue_member() + authority.certificate)
+        context.load_cert_chain(path)
+    return context
 
 
 class Handshakes:
-    """Turns accepted TCP connections into authenticated streams."""
+    """Turns accepted TCP connections into authenticated streams, bounded in number, time and cost.
+
+    Source addresses take turns, and the one with the most handshakes loses its oldest when there is
+    no room. A flood therefore slows down only the clients that share its address.
+
+    Each source's newest message is handled first (Maurer, "Fail at Scale", 2015). In the order of
+    arrival, a backlog would make every handshake too late for its client, which would then add
+    another.
+    """
 
     def __init__(
         self,
@@ -213,431 +608,3 @@ def _source_of(host: str) -> object:
     if "." in host:
         return host
     return socket.inet_pton(socket.AF_INET6, host.partition("%")[0])[:_IPV6_PREFIX_BYTES]
-
-
-# -- Local socket ----------------------------------------------------------------------------------
-# Keeps a member's Unix socket in place.
-#
-# Without its socket, a healthy member is unreachable. A shared lock on the directory keeps
-# systemd-tmpfiles away, and whatever is deleted nevertheless is created again.
-
-
-POLL_SECONDS: Final = 0.5
-
-
-class SocketKeeper:
-    """Watches one socket. The constructor blocks, and the caller must `close` the keeper."""
-
-    def __init__(self, gateway: Gateway, listener: PathSocket) -> None:
-        self._gateway = gateway
-        self._listener = listener
-        path = self._path = Path(listener.path)
-        self._modes = {each: stat.S_IMODE(each.stat().st_mode) for each in reversed(path.parents)}
-        self._protection = ExitStack()
-        self._protection.enter_context(protect_from_cleaning(path.parent))
-
-    def close(self) -> None:
-        """Release the directory."""
-        self._protection.close()
-
-    async def run(self, adopt: Callable[[socket.socket], None]) -> None:
-        """Repair each loss, or else stop the member. `adopt` receives each new socket."""
-        member, was_lost = self._gateway.member, False
-        while not member.is_stopping:
-            is_lost = False
-            try:
-                is_lost = await asyncio.to_thread(self._listener.is_lost)
-                if is_lost and was_lost:  # a recursive removal has had time to finish
-                    await self._repair(adopt)
-            except RuntimeError:  # no thread can start at the moment
-                pass
-            except OSError as error:
-                if error.errno not in EXHAUSTED:
-                    problem = f"the socket {self._path} has gone"
-                    member.driver.abort(ConfigError(f"{problem}: {error.strerror or error}"))
-            was_lost = is_lost and not was_lost
-            await asyncio.sleep(POLL_SECONDS)
-
-    async def _repair(self, adopt: Callable[[socket.socket], None]) -> None:
-        await asyncio.to_thread(self._restore_directory)
-        if await asyncio.to_thread(self._listener.is_lost):
-            await self._listener.restore(adopt)
-        LOG.warning("The socket %s had gone, and is restored", self._path)
-
-    def _restore_directory(self) -> None:
-        directory = self._path.parent
-        for each, mode in self._modes.items():
-            if not each.exists():
-                each.mkdir(0o700, exist_ok=True)
-                check_path(each, Role.PARENT)
-                each.chmod(mode)
-            check_path(each, Role.PARENT)
-        self._protection.close()
-        self._protection.enter_context(protect_from_cleaning(directory))
-
-
-async def outlast_holders(gateway: Gateway) -> None:
-    """Wait for the leases of lock holders to end, if the data directory has gone.
-
-    A successor would start empty, and could grant their locks a second time.
-    """
-    member = gateway.member
-    if not isinstance(member.error, FilesLost):
-        return
-    gateway.close()  # no lease may be renewed through this member any more
-    sessions = member.catalog.leases.sessions.values()
-    # A holder with an `origin` runs in a member's process, and cannot outlive it.
-    leases = (each for each in sessions if LOCK_TABLE in each.holdings and each.origin is None)
-    seconds = max((each.seconds for each in leases), default=0.0) * CLOCK_RATE_RATIO_MAX
-    if len(member.catalog.participants) > 1:  # the others know the holders, and need this vote
-        seconds = min(seconds, member.lease_seconds)
-    if seconds:
-        LOG.warning("Files are lost: waiting %.0f s for the leases of lock holders to end", seconds)
-        await asyncio.sleep(seconds)
-
-
-# -- Access ----------------------------------------------------------------------------------------
-# Which clients a member admits. The functions in this module block.
-
-
-REVOKED_BYTES_MAX: Final = MIB
-
-
-def create_member_context(cluster_key: bytes) -> ssl.SSLContext:
-    """Return a context with a new certificate, whose private key touches no disk on Linux."""
-    authority, context = Authority(cluster_key), create_context(is_server=True)
-    context.load_verify_locations(cadata=authority.certificate.decode())
-    with ExitStack() as stack:
-        if sys.platform == "linux":
-            stack.callback(os.close, descriptor := memfd_create("unisono-tls"))
-            path = Path(f"/proc/self/fd/{descriptor}")
-        else:
-            path = Path(stack.enter_context(TemporaryDirectory()), "member.pem")
-        # Given an incomplete chain, OpenSSL would build and verify it in every handshake.
-        path.write_bytes(authority.issue_member() + authority.certificate)
-        context.load_cert_chain(path)
-    return context
-
-
-def revoked_path(key_file: Path) -> Path:
-    """Return the default location of the list of revoked names."""
-    return key_file.with_name(f"{key_file.name}.revoked")
-
-
-def name_serial(name: str, serial: int) -> str:
-    """Return the line that revokes one certificate of a client, rather than all of them."""
-    return f"{name}:{serial:x}"
-
-
-def read_revoked(path: Path) -> frozenset[str]:
-    """Return the names in a list with one per line, which need not exist. Raises ConfigError."""
-    try:
-        check_path(path, Role.FILE)
-        with path.open("rb") as file:
-            data = file.read(REVOKED_BYTES_MAX + 1)
-    except FileNotFoundError:
-        return frozenset()
-    except OSError as error:
-        raise ConfigError(f"cannot read the revoked names in {path}: {error.strerror}") from error
-    if len(data) > REVOKED_BYTES_MAX:
-        raise ConfigError(f"{path} is too large (maximum {REVOKED_BYTES_MAX} bytes)")
-    return frozenset(filter(None, map(str.strip, data.decode(errors="replace").splitlines())))
-
-
-class UnixAccounts:
-    """The local users and groups that a member admits. Only the constructor blocks."""
-
-    def __init__(self, users: Iterable[str | int], groups: Iterable[str | int]) -> None:
-        """Resolve the arguments of `parse_account`. Raises UsageError."""
-        self._users = _resolve("user", users, lambda name: pwd.getpwnam(name).pw_uid)
-        self._groups = _resolve("group", groups, lambda name: grp.getgrnam(name).gr_gid)
-        self.is_private = not (self._users or self._groups)
-        owners = {0, os.geteuid()}
-        for uid, permissions in self._users:
-            if uid in owners and permissions not in (None, UNRESTRICTED):
-                raise UsageError(
-                    f"cannot restrict user {uid}: root and the member's own user have all "
-                    "permissions; run the client as another user"
-                )
-        self._users += [(uid, UNRESTRICTED) for uid in owners]
-        self._names = _find_user_names({uid for uid, _ in self._users}, dict(self._groups))
-
-    def name(self, uid: int) -> str:
-        """Return the name under which a user's clients are shown."""
-        return f"unix:{self._names.get(uid, uid)}"
-
-    def find_permissions(self, uid: int, gids: Container[int]) -> Permissions | None:
-        """Return all that a user and its groups have been granted, or None if none is admitted."""
-        found = [each or READ_WRITE for number, each in self._users if number == uid]
-        found += [each or READ_WRITE for number, each in self._groups if number in gids]
-        if len(found) <= 1:
-            return found[0] if found else None
-        return Permissions.from_grants(grant for each in found for grant in each.grants)
-
-
-def _resolve(
-    kind: str, accounts: Iterable[str | int], find: Callable[[str], int]
-) -> list[tuple[int, Permissions | None]]:
-    if isinstance(accounts, str | int):
-        raise UsageError(f"expected a list of {kind}s, got {accounts!r}: use [{accounts!r}]")
-    if isinstance(accounts, Mapping):  # its values would be ignored
-        raise UsageError(f"expected a list of {kind}s, such as ['NAME:read=PREFIX'], got a mapping")
-    resolved = []
-    for name, permissions in map(parse_account, map(str, accounts)):
-        try:
-            resolved.append((int(name) if name.isdecimal() else find(name), permissions))
-        except KeyError:
-            raise UsageError(f"unknown {kind} {name!r}") from None
-    return resolved
-
-
-def _find_user_names(uids: Iterable[int], gids: Collection[int]) -> dict[int, str]:
-    """Look names up in advance, since a directory service could stall the event loop."""
-    names = {each.pw_uid: each.pw_name for each in pwd.getpwall()} if gids else {}
-    for uid in uids:
-        with suppress(KeyError):
-            names[uid] = pwd.getpwuid(uid).pw_name
-    return names
-
-
-# -- Tls door --------------------------------------------------------------------------------------
-# Admits the holders of certificates, while the cluster's keys and the revocations change.
-#
-# Each accepted key has its own authority and TLS context. A client names its authority in the
-# server name indication (RFC 6066), so that it sees a member's certificate that it can verify.
-
-
-REMEMBERED_MAX: Final = 1024
-"""How many credentials of past clients are kept, to warn before their key is removed."""
-
-
-def _locate(file: str | os.PathLike[str]) -> Path:
-    return Path(file).absolute()
-
-
-class TlsDoor:
-    """The TLS contexts of a gateway, and its rules for the certificates that they verify."""
-
-    def __init__(self, gateway: Gateway) -> None:
-        self._gateway = gateway
-        self._keyring = Keyring()
-        self._keys: dict[str, bytes] = {}
-        self._contexts: dict[str, tuple[bytes, ssl.SSLContext]] = {}
-        """Server names and contexts, by key fingerprint. The application's own has none."""
-        self._revoked: frozenset[str] | None = None
-        self._remembered: dict[Principal, None] = {}
-
-    async def open(self, options: ServeOptions, stack: AsyncExitStack) -> None:
-        """Follow the keys and the revocations until `stack` is closed."""
-        keyring = self._gateway.member.keyring
-        source = keyring.source if options.key_file is None else _locate(options.key_file)
-        if options.tls is not None:
-            check_context(options.tls)
-            self._contexts[""] = b"", options.tls
-        elif not source:
-            raise UsageError("serving clients over TCP requires a key: pass `key_file` or `tls`")
-        else:
-            if source != keyring.source:
-                keyring = await stack.enter_async_context(Keyring(source).follow_source())
-            self._keyring, keyring.list_users = keyring, self._list_users
-            self._on_keys()
-            await asyncio.to_thread(self._create_contexts)
-            keyring.on_change.append(self._on_keys)
-            stack.callback(keyring.on_change.remove, self._on_keys)
-            self._on_keys()
-        default = revoked_path(source) if isinstance(source, Path) else None
-        if file := options.revoked_file or default:
-            path, seconds = _locate(file), budget.REVOCATION_POLL_SECONDS
-            apply = partial(self._on_revoked, path)
-            await stack.enter_async_context(follow_file(path, read_revoked, apply, seconds))
-
-    def choose_context(self, stream: socket.socket) -> ssl.SSLContext:
-        """Return the context for a peer whose first bytes have arrived. Raises OSError."""
-        self._create_contexts()
-        if len(self._contexts) > 1:
-            # With `sni_callback`, a malformed name would make Python print a traceback.
-            hello = stream.recv(RECORD_BYTES_MAX, socket.MSG_PEEK)
-            for name, context in self._contexts.values():
-                if name in hello:
-                    return context
-        return self._contexts[next(iter(self._keys), "")][1]
-
-    def admit(self, stream: Socket, tls: TlsStream, host: str) -> None:
-        """Accept or reject a peer that has completed its handshake."""
-        keys = (key for key, (_, context) in self._contexts.items() if context is tls.context)
-        client = Principal(
-            name_certificate(tls.peer_name),
-            parse_uris(tls.peer_uris),
-            host,
-            expiry_ns=tls.peer_expiry_ns,
-            key=next(keys, "removed"),
-            revoked_by=(tls.peer_name, name_serial(tls.peer_name, tls.peer_serial)),
-        )
-        if reason := self._explain_refusal(client):
-            self._gateway.reject(stream, client, reason)
-            return
-        self._remembered[client._replace(host="")] = None
-        if len(self._remembered) > REMEMBERED_MAX:
-            del self._remembered[next(iter(self._remembered))]
-        self._gateway.accept(stream, client)
-
-    def _explain_refusal(self, client: Principal) -> str:
-        if self._revoked and not self._revoked.isdisjoint(client.revoked_by):
-            return f"the credentials of {client.name!r} have been revoked"
-        if client.key and client.key not in self._keys:
-            return f"the credentials of {client.name!r} belong to a key that has been removed"
-        return ""
-
-    def _create_contexts(self) -> None:
-        for fingerprint in self._keys.keys() - self._contexts.keys():
-            context = create_member_context(self._keys[fingerprint])
-            self._contexts[fingerprint] = name_authority(context).encode(), context
-
-    def _on_keys(self) -> None:
-        """Contexts for new keys are left to the next handshake, which can afford to fail."""
-        self._keys = {self._keyring.identify(key): key for key in self._keyring.keys.values()}
-        self._contexts = {key: each for key, each in self._contexts.items() if key in self._keys}
-        self._gateway.expel(self._explain_refusal)
-
-    def _on_revoked(self, path: Path, revoked: frozenset[str]) -> None:
-        before, self._revoked = self._revoked, revoked
-        if before is None or before == revoked:
-            return
-        for name in revoked - before:
-            self._gateway.member.audit.record(path, f"the credentials of {name!r} are revoked")
-        for name in before - revoked:
-            self._gateway.member.audit.record(path, f"{name!r} is no longer revoked")
-        self._gateway.expel(self._explain_refusal)
-
-    def _list_users(self) -> list[KeyUser]:
-        clients = {*self._remembered, *(each.client for each in self._gateway.connections)}
-        now_ns = wall_time()
-        valid = (x for x in clients if (x.expiry_ns or 0) > now_ns and not self._explain_refusal(x))
-        return sorted({KeyUser(each.name, each.key, each.host) for each in valid})
-
-
-# -- Listeners -------------------------------------------------------------------------------------
-
-
-Listen: TypeAlias = Callable[[Gateway, ServeOptions], AbstractAsyncContextManager[None]]
-listener: Final[ContextVar[Listen | None]] = ContextVar("unisono_listener", default=None)
-
-
-def listen(gateway: Gateway, options: ServeOptions) -> AbstractAsyncContextManager[None]:
-    """Pass new clients to `gateway` for the duration of a block."""
-    if not [*map(parse_address, options.addresses)]:
-        raise UsageError("no address given: pass unix:PATH or HOST:PORT")
-    return (listener.get() or _listen)(gateway, options)
-
-
-@asynccontextmanager
-async def _listen(gateway: Gateway, options: ServeOptions) -> AsyncGenerator[None, None]:
-    # Clients must leave enough descriptors for the ring, the store and the application.
-    descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    gateway.connections_max = min(budget.CONNECTIONS_MAX, descriptors * 5 // 8)
-    handshakes_max = min(budget.HANDSHAKES_MAX, descriptors // 8)
-    targets = {address: parse_address(address) for address in options.addresses}
-    async with AsyncExitStack() as stack:
-        await _listen_locally(gateway, options, targets, stack)
-        if remote := [each for each in targets.values() if isinstance(each, TcpAddress)]:
-            door = TlsDoor(gateway)
-            await door.open(options, stack)
-            handshakes = Handshakes(door.choose_context, door.admit, gateway, handshakes_max)
-            stack.callback(handshakes.close)
-            for target in remote:
-                for stream in await _bind_tcp(target, stack):
-                    stack.enter_context(closing(_Accepting(stream, handshakes.accept)))
-        yield
-
-
-async def _listen_locally(
-    gateway: Gateway,
-    options: ServeOptions,
-    targets: Mapping[str, str | TcpAddress],
-    stack: AsyncExitStack,
-) -> None:
-    door = await asyncio.to_thread(_UnixDoor, gateway, options)
-    for address in (name for name, each in targets.items() if isinstance(each, str)):
-        try:
-            bound = await asyncio.to_thread(Listener, address, mode=door.mode)
-        except ListenError as error:
-            raise ConfigError(f"cannot listen on {error}") from error
-        accepting = _Accepting(bound.socket, door.admit, bound.close)
-        stack.callback(accepting.close)
-        assert isinstance(bound.socket, PathSocket)
-        keeper = await asyncio.to_thread(SocketKeeper, gateway, bound.socket)
-        stack.callback(keeper.close)
-        task = asyncio.create_task(keeper.run(accepting.acceptor.adopt))
-        stack.push_async_callback(asyncio.wait, [task])
-        stack.callback(task.cancel)
-    stack.push_async_callback(outlast_holders, gateway)
-
-
-class _Accepting:
-    """A listening socket. A forked child closes its copy, which would strand new clients."""
-
-    def __init__(
-        self,
-        stream: socket.socket,
-        on_accept: Callable[[socket.socket, Any], None],
-        release: Callable[[], None] = lambda: None,
-    ) -> None:
-        self._stream, self._release = stream, release
-        stream.listen(socket.SOMAXCONN)
-        self.acceptor = Acceptor(
-            stream, on_accept, batch_max=budget.ACCEPTS_PER_TURN_MAX, watches_path=False
-        )
-        self.acceptor.start()
-        forks.watch(self)
-
-    def close(self) -> None:
-        if self._stream.fileno() >= 0:
-            self.acceptor.stop()
-            self._release()
-
-    def disown(self) -> None:
-        self._stream.close()
-
-
-async def _bind_tcp(target: TcpAddress, stack: AsyncExitStack) -> list[socket.socket]:
-    streams = []
-    try:
-        found = await asyncio.get_running_loop().getaddrinfo(*target, type=socket.SOCK_STREAM)
-        for family, address in dict.fromkeys((each[0], each[-1]) for each in found):
-            streams.append(stack.enter_context(socket.create_server(address, family=family)))
-            streams[-1].setblocking(False)
-    except (OSError, UnicodeError) as error:
-        raise ConfigError(f"cannot listen on {target.host} port {target.port}: {error}") from error
-    return streams
-
-
-class _UnixDoor:
-    """Admits local processes by the credentials that the kernel reports.
-
-    Without SO_PEERCRED, the socket must be private. Its mode then shows that a client runs as the
-    member's user or as root, who have the same permissions.
-    """
-
-    def __init__(self, gateway: Gateway, options: ServeOptions) -> None:
-        self._gateway = gateway
-        self._accounts = UnixAccounts(options.users, options.groups)
-        self.mode = 0o600 if self._accounts.is_private else 0o666
-        # OpenBSD has the option too, but with the group in the place of the user.
-        self._knows_peers = sys.platform == "linux" and hasattr(socket, "SO_PEERCRED")
-        if not (self._knows_peers or self._accounts.is_private):
-            raise ConfigError("admitting other users on a Unix socket needs Linux: use TLS")
-
-    def admit(self, stream: socket.socket, _address: object) -> None:
-        if self._knows_peers:
-            peer, groups = peer_credentials(stream), peer_groups(stream)
-        else:
-            peer, groups = Credentials(Pid(0), os.geteuid(), os.getegid()), []
-        gateway, watched = self._gateway, WatchedSocket(stream)
-        granted = self._accounts.find_permissions(peer.uid, {peer.gid, *groups})
-        name = self._accounts.name(peer.uid)
-        client = Principal(name, granted or Permissions(), gateway.host_name, peer.pid)
-        client = client._replace(is_owner=peer.uid in {0, os.geteuid()})
-        if granted is None:
-            gateway.reject(watched, client, f"user {peer.uid} may not use this member")
-        else:
-            gateway.accept(watched, client)

@@ -31,51 +31,8 @@ from unisono.store.wire.payloads import RESULT_LOST, decode_runs, encode_error, 
 from unisono.store.wire.permissions import show_name
 from unisono.store.wire.plain_values import check_client_batch, encode
 
-# -- Write permissions -----------------------------------------------------------------------------
-# The permission that a write needs. It has one kind and one name, however many commands.
-
-
 DATA_KINDS: Final = frozenset(BUILTIN_TYPES)
 """The kinds for which write permission on the name is all that has to be checked."""
-
-
-def authorize(query: Query, write: Write) -> None:
-    """Raise PermissionDenied unless the client may send a write. Log it if it is administrative."""
-    if write.kind == "leases" or not write.runs:
-        return  # the lease table checks ownership, which may change while a write is in flight
-    if write.kind in DATA_KINDS:
-        query.require(Need.WRITE, "change an object")
-    elif write.kind == lock_table.KIND:
-        _authorize_lock(query, write)
-    elif write.kind == "objects":
-        _authorize_deletion(query)
-    else:
-        query.administer(f"write to {write.kind!r}", write.name)
-
-
-def _authorize_lock(query: Query, write: Write) -> None:
-    breaks = [flags for command, _, flags in decode_runs(write.runs) if command == "break"]
-    if breaks:
-        is_forced = any(map(any, breaks))
-        query.administer("forcibly break lock" if is_forced else "break lock", write.name)
-    else:
-        query.require(Need.WRITE, "use a lock")
-
-
-def _authorize_deletion(query: Query) -> None:
-    """Raise PermissionDenied unless the client may delete an object, and log the request."""
-    query.require(Need.WRITE, "delete an object")
-    client = query.client
-    if query.name.startswith(client.permissions.admin):
-        query.administer("delete object", query.name)
-    else:
-        text = f"Client {client} asks to delete object {show_name(query.name)}"
-        query.member.audit.report("deletions", client.name, text)
-
-
-# -- Writes ----------------------------------------------------------------------------------------
-
-
 _NOT_EXECUTED: Final = encode_error(Unavailable("the session ended before the write was executed"))
 _IN_DOUBT: Final = encode_error(CommitUnknown("the session ended while the write was in flight"))
 _RESULT_LOST: Final = False, encode_error(CommitUnknown(RESULT_LOST))
@@ -209,7 +166,7 @@ class Writes:
         )
         try:
             if not (is_plain and write.name.startswith(self._writable)):
-                authorize(self._peer.create_query(write.kind, write.name), write)
+                _authorize_write(self._peer.create_query(write.kind, write.name), write)
         except WireError:
             raise
         except UnisonoError as error:
@@ -293,3 +250,40 @@ class Writes:
         if lease.client:
             return compare_digest(lease.client, derive_verifier(secret))
         return lease.admits(self._peer.client.name, self._scope)
+
+
+def _authorize_write(query: Query, write: Write) -> None:
+    """Raise PermissionDenied unless the client may send a write. Log it if it is administrative.
+
+    A write has one kind and one name, however many commands it holds.
+    """
+    if write.kind == "leases" or not write.runs:
+        return  # the lease table checks ownership, which may change while a write is in flight
+    if write.kind in DATA_KINDS:
+        query.require(Need.WRITE, "change an object")
+    elif write.kind == lock_table.KIND:
+        _authorize_lock(query, write)
+    elif write.kind == "objects":
+        _authorize_deletion(query)
+    else:
+        query.administer(f"write to {write.kind!r}", write.name)
+
+
+def _authorize_lock(query: Query, write: Write) -> None:
+    breaks = [flags for command, _, flags in decode_runs(write.runs) if command == "break"]
+    if breaks:
+        is_forced = any(map(any, breaks))
+        query.administer("forcibly break lock" if is_forced else "break lock", write.name)
+    else:
+        query.require(Need.WRITE, "use a lock")
+
+
+def _authorize_deletion(query: Query) -> None:
+    """Raise PermissionDenied unless the client may delete an object, and log the request."""
+    query.require(Need.WRITE, "delete an object")
+    client = query.client
+    if query.name.startswith(client.permissions.admin):
+        query.administer("delete object", query.name)
+    else:
+        text = f"Client {client} asks to delete object {show_name(query.name)}"
+        query.member.audit.report("deletions", client.name, text)
