@@ -17,7 +17,7 @@ def release_with_interrupt(lock: blocking.Lock, position: int) -> bool:
 
     def trace(frame: FrameType, event: str, _argument: object) -> None:
         path = frame.f_code.co_filename
-        is_watched = path.endswith(("locks.py", "lock_claims.py", "fences.py", "sync/session.py"))
+        is_watched = path.endswith(("locks.py", "fences.py", "sync/session.py"))
         if event == "call" and is_watched and next(numbers) == position:
             raise KeyboardInterrupt
 

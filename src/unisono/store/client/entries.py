@@ -1,12 +1,10 @@
-"""The records that the methods of `Dict` take and return."""
+"""The records that the methods of `Dict` and `Queue` take and return."""
 
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 from typing import Any, Generic, Literal, NamedTuple, Protocol
 
 from unisono.store.wire.values import K, V
-
-# -- Entries ---------------------------------------------------------------------------------------
 
 
 class Entry(NamedTuple, Generic[K, V]):
@@ -84,10 +82,6 @@ class Put(NamedTuple, Generic[V]):
     """The lease, as in `Dict.set`."""
     ephemeral: bool = False
     """Whether the key goes with the lease of the connection, as in `Dict.set`."""
-
-
-# -- Job -------------------------------------------------------------------------------------------
-# The record that a `Queue` hands to its consumers.
 
 
 class Job(Generic[V]):

@@ -1,8 +1,14 @@
-"""The fencing tokens that writes carry (Burrows, "The Chubby lock service", 2006, section 2.4).
+"""What the enclosing `with` blocks impose on a call: fencing tokens and a deadline.
 
-A fence belongs to one acquisition of a lock. The handles from `Lock.open` carry it wherever they
-go. A `with` block also puts it into the context, from which tasks and `asyncio.to_thread` inherit
-it. So do the transports of a web server, which is why it cannot simply stay there.
+Both are context variables, so tasks and `asyncio.to_thread` inherit them. Background work must have
+neither, and runs in a `context_without_deadline`.
+
+A *fence* belongs to one acquisition of a lock, and gives its token to writes (Burrows, "The Chubby
+lock service", 2006, section 2.4). The handles from `Lock.open` carry it wherever they go. A `with`
+block also puts it into the context. The transports of a web server inherit that context too, which
+is why the fence cannot simply stay there.
+
+A deadline comes from `timeout`, and applies to the calls in its block.
 """
 
 from __future__ import annotations
@@ -22,14 +28,12 @@ from msgspec import Struct
 from unisono._base.errors import UsageError
 from unisono._base.ids import to_seconds
 from unisono._os.lease_host import lease_host
-from unisono.store import limits
-from unisono.store.wire.messages import NAME_BYTES_MAX
-from unisono.store.wire.values import encode_value
-
-# -- Fences ----------------------------------------------------------------------------------------
-
 
 TOKEN_MAX: Final = 2**63 - 1
+_Class = TypeVar("_Class", bound=type[Any])
+
+
+# -- Fences ----------------------------------------------------------------------------------------
 
 
 class Fence(Struct, frozen=True, eq=False):
@@ -174,104 +178,13 @@ def unfenced() -> Iterator[None]:
         _suspended.set(previous)
 
 
-# -- Exit watch ------------------------------------------------------------------------------------
-# Clean-up for a `with` statement whose `__exit__` is aborted before its first line.
-#
-# Python may run a signal handler on entering any function, where no `try` catches its exception
-# (PEP 419). But the statement holds the only reference to the bound `__exit__`, and drops it however
-# it ends. A weak reference reports that.
-
-
-_Class = TypeVar("_Class", bound=type[Any])
-
-
-class _Exit:
-    """A method that records where it was last looked up."""
-
-    def __init__(self, function: Callable[..., Any]) -> None:
-        self._function = function
-
-    def __get__(self, manager: Any, _owner: object = None) -> Callable[..., Any]:
-        if manager is None:
-            return self._function
-        bound = partial(self._function, manager)  # a bound method would be dropped before the call
-        frame = sys._getframe(1)
-        manager._last_exit = (id(frame), frame.f_lineno), weakref.ref(bound)
-        return bound
-
-
-def watched_exit(cls: _Class) -> _Class:
-    """Prepare a class for `watch_exit`, if it is a blocking context manager."""
-    if hasattr(cls, "__exit__"):
-        cls.__exit__, cls._last_exit = _Exit(cls.__exit__), (None, None)
-    return cls
-
-
-def watch_exit(manager: Any, callback: Callable[[Any], object]) -> object:
-    """Run `callback` when the `with` statement ends, unless the result has been dropped by then.
-
-    Call this directly from `__enter__`. It does nothing unless a `with` statement has called that.
-    """
-    (location, reference), frame = manager._last_exit, sys._getframe(1).f_back
-    if frame is None or location != (id(frame), frame.f_lineno) or (bound := reference()) is None:
-        return None
-    return weakref.ref(bound, callback)
-
-
-# -- Lock checks -----------------------------------------------------------------------------------
-# The validation of the arguments of locks and barriers.
-
-
-KIND: Final = "locks"
-
-
-def check_name(name: object) -> str:
-    """Return `name` as a plain string. Raises UsageError if it is not a valid name."""
-    if not isinstance(name, str):
-        raise UsageError(f"name must be a string, got {name!r}")
-    try:
-        size = len(name.encode())
-    except UnicodeEncodeError:
-        raise UsageError(f"name must be valid Unicode, got {name!r}") from None
-    if size > NAME_BYTES_MAX:
-        raise UsageError(f"name too long: {size} bytes (maximum {NAME_BYTES_MAX})")
-    return str.__str__(name)
-
-
-def check_count(argument: str, count: object) -> int:
-    """Return a number of permits or parties. Raises UsageError if it is out of range."""
-    if not (isinstance(count, int) and 1 <= count <= limits.PERMITS_MAX):
-        raise UsageError(f"{argument} must be from 1 to {limits.PERMITS_MAX}, got {count!r}")
-    return int(count)
-
-
-def check_seconds(argument: str, value: object, *, may_be_zero: bool = True) -> float | None:
-    """Return a duration or None. Raises UsageError if it is neither."""
-    if value is None:
-        return None
-    value = to_seconds(value)
-    if isinstance(value, int | float) and (value > 0 or (may_be_zero and value == 0)):
-        return min(value, limits.TTL_SECONDS_MAX)
-    sign = "non-negative" if may_be_zero else "positive"
-    raise UsageError(f"{argument} must be a {sign} number of seconds or None, got {value!r}")
-
-
-def check_value(value: object) -> bytes:
-    """Encode a holder's value. Raises UsageError if that is impossible or it is too large."""
-    data, size_max = encode_value(value), limits.LOCK_VALUE_BYTES_MAX
-    if len(data) > size_max:
-        raise UsageError(f"value too large: {len(data)} bytes (maximum {size_max})")
-    return data
-
-
 # -- Deadlines -------------------------------------------------------------------------------------
-# The deadline that a block sets for the calls in it.
 
 
 class _Scope:
     """A `timeout` block. A task that outlives the block is no longer bound by it."""
 
-    def __init__(self, deadline: float, outer: "_Scope | None") -> None:
+    def __init__(self, deadline: float, outer: _Scope | None) -> None:
         self.deadline: float | None = deadline
         self.outer = outer
 
@@ -349,3 +262,44 @@ def context_without_deadline() -> Context:
     context.run(_scope.set, None)
     context.run(clear)
     return context
+
+
+# -- Blocks that a signal handler interrupts -------------------------------------------------------
+
+
+def watch_exit(manager: Any, callback: Callable[[Any], object]) -> object:
+    """Run `callback` when the `with` statement ends, unless the result has been dropped by then.
+
+    Call this directly from `__enter__`. It does nothing unless a `with` statement has called that.
+
+    This cleans up after an `__exit__` that is aborted before its first line. Python may run a
+    signal handler on entering any function, where no `try` catches its exception (PEP 419). But the
+    statement holds the only reference to the bound `__exit__`, and drops it however it ends. A weak
+    reference reports that.
+    """
+    (location, reference), frame = manager._last_exit, sys._getframe(1).f_back
+    if frame is None or location != (id(frame), frame.f_lineno) or (bound := reference()) is None:
+        return None
+    return weakref.ref(bound, callback)
+
+
+def watched_exit(cls: _Class) -> _Class:
+    """Prepare a class for `watch_exit`, if it is a blocking context manager."""
+    if hasattr(cls, "__exit__"):
+        cls.__exit__, cls._last_exit = _Exit(cls.__exit__), (None, None)
+    return cls
+
+
+class _Exit:
+    """A method that records where it was last looked up."""
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        self._function = function
+
+    def __get__(self, manager: Any, _owner: object = None) -> Callable[..., Any]:
+        if manager is None:
+            return self._function
+        bound = partial(self._function, manager)  # a bound method would be dropped before the call
+        frame = sys._getframe(1)
+        manager._last_exit = (id(frame), frame.f_lineno), weakref.ref(bound)
+        return bound

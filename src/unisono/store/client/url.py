@@ -23,10 +23,6 @@ from unisono.store.wire.addresses import UNIX, parse_address
 if TYPE_CHECKING:
     from ssl import SSLContext
 
-
-# -- Url -------------------------------------------------------------------------------------------
-
-
 URL_VARIABLE: Final = "UNISONO_URL"
 TEST_URL_VARIABLE: Final = "UNISONO_TEST_URL"
 """Set by the pytest plugin. It overrides the settings of Django and Celery, in subprocesses too."""
@@ -37,6 +33,17 @@ MEMBER_RUN_DIR: Final = Path("/run/unisono-member")
 """The runtime directory of unisono-member.service."""
 SYSTEM_MEMBER_SOCKET: Final = MEMBER_RUN_DIR / "member.sock"
 """The default store, whether or not its member runs on top of the daemon."""
+TIMEOUT_SECONDS: Final = 10.0
+_BOOLEANS: Final = {"true": True, "1": True, "false": False, "0": False}
+_COMMON_OPTIONS: Final[Mapping[str, Callable[[str], object]]] = {
+    "namespace": str,
+    "member_uid": int,
+}
+_DAEMON_OPTIONS: Final[Mapping[str, Callable[[str], object]]] = {
+    **_COMMON_OPTIONS,
+    "protocol": str,
+    "reconnect": _BOOLEANS.__getitem__,
+}
 
 
 class Options(TypedDict, total=False):
@@ -90,43 +97,48 @@ class Url(NamedTuple):
         return shlex.join([*words, *(["--namespace", self.namespace] if self.namespace else [])])
 
 
-_BOOLEANS: Final = {"true": True, "1": True, "false": False, "0": False}
-_COMMON_OPTIONS: Final[Mapping[str, Callable[[str], object]]] = {
-    "namespace": str,
-    "member_uid": int,
-}
-_DAEMON_OPTIONS: Final[Mapping[str, Callable[[str], object]]] = {
-    **_COMMON_OPTIONS,
-    "protocol": str,
-    "reconnect": _BOOLEANS.__getitem__,
-}
+class Destination(NamedTuple):
+    """The settings from which both APIs create a session.
 
-
-def member_socket(directory: Path | None, namespace: str) -> Path:
-    """Return the socket on which `unisono member --daemon` serves a namespace."""
-    suffix = ""
-    if namespace != DEFAULT_NAMESPACE:  # the name itself may be too long for a socket's path
-        from hashlib import blake2b
-
-        suffix = "-" + blake2b(namespace.encode(), digest_size=6).hexdigest()
-    return (directory or MEMBER_RUN_DIR) / f"member{suffix}.sock"
-
-
-def private_socket(*, create: bool = False) -> Path:
-    """Return the socket on which `unisono member` serves the current user by default.
-
-    With `create`, a directory in /tmp is created, so that no other user can take its name.
+    It goes to the members that `url` names, or else to the one in this process.
     """
-    if runtime_directory := os.environ.get("XDG_RUNTIME_DIR"):
-        return Path(runtime_directory, "unisono-member", "member.sock")
-    stem = Path(f"/tmp/unisono-member-{os.geteuid()}")  # noqa: S108  # both ends check the owner
-    return find_own_directory(stem, create=create) / "member.sock"
 
+    timeout: float | None
+    lease: float | None
+    url: Url | None = None
+    credentials: str | os.PathLike[str] | SSLContext | None = None
 
-def format_url(addresses: Sequence[str]) -> str:
-    """Return the URL of the members at some addresses, each `unix:PATH` or `HOST:PORT`."""
-    quoted = [quote(each, safe="/:[]") for each in addresses]
-    return ",".join(each if each.startswith(UNIX) else TLS + each for each in quoted)
+    @property
+    def is_embedded(self) -> bool:
+        """Whether the member runs in this process."""
+        return self.url is None
+
+    @property
+    def addresses(self) -> tuple[str, ...]:
+        """The addresses to dial. That of an embedded member only appears in messages."""
+        return self.url.addresses if self.url else ("the member in this process",)
+
+    @property
+    def session_options(self) -> dict[str, Any]:
+        """The keyword arguments of a `Session`."""
+        options: dict[str, Any] = {"timeout": self.timeout, "lease": self.lease}
+        if self.url:
+            options |= {"namespace": self.url.namespace, "advice": self.url.advise()}
+        return options
+
+    @property
+    def label(self) -> str:
+        """How messages refer to the members."""
+        return ", ".join(self.addresses)
+
+    def explain_missing_member(self) -> str:
+        """Return why a call that needs a running member in this process fails."""
+        if self.is_embedded:
+            return "the embedded member is not running: use it inside its `with` or `async with`"
+        return (
+            f"this call needs embedded(), but the process is a client of {self.label}: use "
+            "`unisono admin` or the options of `unisono member` instead"
+        )
 
 
 def resolve_url(url: str | os.PathLike[str] | None, options: Mapping[str, Any]) -> Url:
@@ -200,49 +212,28 @@ def _invalid(url: object) -> UsageError:
     return UsageError(f"invalid URL {url!r}: expected {expected}")
 
 
-# -- Destination -----------------------------------------------------------------------------------
-# The settings from which both APIs create a session.
+def format_url(addresses: Sequence[str]) -> str:
+    """Return the URL of the members at some addresses, each `unix:PATH` or `HOST:PORT`."""
+    quoted = [quote(each, safe="/:[]") for each in addresses]
+    return ",".join(each if each.startswith(UNIX) else TLS + each for each in quoted)
 
 
-TIMEOUT_SECONDS: Final = 10.0
+def member_socket(directory: Path | None, namespace: str) -> Path:
+    """Return the socket on which `unisono member --daemon` serves a namespace."""
+    suffix = ""
+    if namespace != DEFAULT_NAMESPACE:  # the name itself may be too long for a socket's path
+        from hashlib import blake2b
+
+        suffix = "-" + blake2b(namespace.encode(), digest_size=6).hexdigest()
+    return (directory or MEMBER_RUN_DIR) / f"member{suffix}.sock"
 
 
-class Destination(NamedTuple):
-    """The members that `url` names, or else the one in this process."""
+def private_socket(*, create: bool = False) -> Path:
+    """Return the socket on which `unisono member` serves the current user by default.
 
-    timeout: float | None
-    lease: float | None
-    url: Url | None = None
-    credentials: str | os.PathLike[str] | SSLContext | None = None
-
-    @property
-    def is_embedded(self) -> bool:
-        """Whether the member runs in this process."""
-        return self.url is None
-
-    @property
-    def addresses(self) -> tuple[str, ...]:
-        """The addresses to dial. That of an embedded member only appears in messages."""
-        return self.url.addresses if self.url else ("the member in this process",)
-
-    @property
-    def session_options(self) -> dict[str, Any]:
-        """The keyword arguments of a `Session`."""
-        options: dict[str, Any] = {"timeout": self.timeout, "lease": self.lease}
-        if self.url:
-            options |= {"namespace": self.url.namespace, "advice": self.url.advise()}
-        return options
-
-    @property
-    def label(self) -> str:
-        """How messages refer to the members."""
-        return ", ".join(self.addresses)
-
-    def explain_missing_member(self) -> str:
-        """Return why a call that needs a running member in this process fails."""
-        if self.is_embedded:
-            return "the embedded member is not running: use it inside its `with` or `async with`"
-        return (
-            f"this call needs embedded(), but the process is a client of {self.label}: use "
-            "`unisono admin` or the options of `unisono member` instead"
-        )
+    With `create`, a directory in /tmp is created, so that no other user can take its name.
+    """
+    if runtime_directory := os.environ.get("XDG_RUNTIME_DIR"):
+        return Path(runtime_directory, "unisono-member", "member.sock")
+    stem = Path(f"/tmp/unisono-member-{os.geteuid()}")  # noqa: S108  # both ends check the owner
+    return find_own_directory(stem, create=create) / "member.sock"

@@ -1,4 +1,15 @@
-"""`Dict`. It holds no data: its methods encode their arguments and send them to a member."""
+"""`Dict`, its iterators and its local mirror.
+
+A `Dict` holds no data: its methods encode their arguments and send them to a member.
+
+`Scan` and `KeyWatch` iterate over keys and their changes. Each is only a position that it sends
+with every request, so any member can continue it. A reply is dropped if a concurrent call has moved
+the position in the meantime.
+
+`DictMirror` builds a local copy from a scan and a watch. A reply that reaches the end of the
+history proves that the copy is at least as recent as the moment at which the request was sent. The
+age of the copy is therefore measured on the local clock alone.
+"""
 
 from __future__ import annotations
 
@@ -38,445 +49,14 @@ from unisono.store.wire.values import Codec, K, V, create_codecs
 if TYPE_CHECKING:
     from unisono.store.client.aio.session import Completion, Session
 
-
-# -- Key mirror ------------------------------------------------------------------------------------
-# A local copy of a `Dict`, built from a scan and a watch.
-#
-# A reply that reaches the end of the history proves that the copy is at least as recent as the moment
-# at which the request was sent. The age of the copy is therefore measured on the local clock alone.
-
-
+T = TypeVar("T")
 POLLS_PER_STALENESS: Final = 5
-"""An idle copy is up to two polls old. The rest of `max_staleness` is left for a failover."""
-POLL_SECONDS_MAX: Final = 5.0
+"""An idle mirror is up to two polls old. The rest of `max_staleness` is left for a failover."""
+MIRROR_POLL_SECONDS_MAX: Final = 5.0
 REFRESHES_MAX: Final = 3
 """More would not help if a round trip itself takes most of `max_staleness`."""
-RETRY_SECONDS: Final = 0.05
+MIRROR_RETRY_SECONDS: Final = 0.05
 TOKENS_REMEMBERED_MAX: Final = 4_096
-
-
-class _Copy:
-    """The encoded keys and values at one revision."""
-
-    def __init__(self) -> None:
-        self.items: dict[Any, bytes] = {}
-        self.revision = 0
-        self.current_at = -inf
-
-    def apply(self, events: list[list[Any]], last: int) -> None:
-        """Apply the events up to revision `last`, except those that have been applied already."""
-        for _, key, value, revision in events:
-            if revision <= self.revision:
-                continue
-            if value is None:
-                self.items.pop(key, None)
-            else:
-                self.items[key] = value
-        self.revision = max(self.revision, last)
-
-
-class DictMirror(Mapping[K, V]):
-    """A read-only mapping that follows a `Dict` in the background, as returned by `Dict.mirror`.
-
-    Reads are local. Each shows the dictionary at some revision, which need not include the caller's
-    own last write. They raise `Unavailable` if that may be older than `max_staleness`. After a
-    reconnection, the mirror fetches only the changes that it has missed, if they are still in the
-    history. Close it, or use it as a context manager.
-
-    A read inside a lock never predates the grant. A blocking mirror catches up by itself. An
-    asyncio one raises `UsageError` until `latest` has been awaited inside that lock.
-
-    Example:
-        >>> flags = await cluster.open("flags", unisono.Dict[str, bool])
-        >>> async with await flags.mirror(max_staleness=2) as local:
-        ...     await flags.update({"beta": True})
-        ...     print((await local.latest())["beta"])
-        True
-    """
-
-    def __init__(
-        self, session: Session, name: str, keys: Codec, values: Codec, max_staleness: float
-    ) -> None:
-        if type(max_staleness) not in (int, float) or not max_staleness > 0:
-            raise UsageError(f"max_staleness must be positive, got {max_staleness!r}")
-        self._session = session
-        self._name = name
-        self._keys, self._values = keys, values
-        self._max_staleness = max_staleness
-        self._copy = _Copy()
-        self._failure: UnisonoError | None = None
-        self._tokens: dict[int, None] = {}
-        """The grants after which the copy has caught up."""
-        self._process: forks.Process | None = None
-        self._is_followed = False
-
-    def __repr__(self) -> str:
-        return f"<DictMirror {self._name!r} at revision {self.revision}>"
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(self, *_error: object) -> None:
-        await self.close()
-
-    async def close(self) -> None:
-        """Stop following the dictionary. Reads then raise `UsageError`. This is idempotent."""
-        self._failure = UsageError(f"the mirror of {self._name!r} is closed")
-
-    async def latest(self) -> Self:
-        """Wait until the copy has every change that was committed before this call, and return it.
-
-        Raises:
-            Unavailable: If that takes too long.
-            UsageError: If the mirror is closed.
-        """
-        session, began_at = self._session, self._session.now()
-        deadline = current_deadline() or began_at + (session.timeout or inf)
-        self._require_follower()
-        while not await self._try_catching_up():
-            self._require_follower()
-            if session.now() >= deadline:
-                raise Unavailable(f"the mirror of {self._name!r} is still catching up")
-        await self._refresh()
-        self._remember_grants()
-        return self
-
-    # -- reading -----------------------------------------------------------------------------------
-
-    @property
-    def revision(self) -> int:
-        """The revision that the copy has reached."""
-        return self._copy.revision
-
-    def __getitem__(self, key: K) -> V:
-        stored, items = self._keys.encode_key(key), self._read()
-        with self._session.mutex:
-            data = items.get(stored)
-        if data is None:
-            raise KeyError(key)
-        value: V = self._values.decode(data)
-        return value
-
-    def __len__(self) -> int:
-        items = self._read()
-        with self._session.mutex:
-            return len(items)
-
-    def __iter__(self) -> Iterator[K]:
-        return map(self._keys.decode_key, self._read_all())
-
-    def copy(self) -> dict[K, V]:
-        """Return all keys and values at one revision, in no particular order."""
-        decode_key, decode = self._keys.decode_key, self._values.decode
-        return {decode_key(key): decode(data) for key, data in self._read_all().items()}
-
-    def items(self) -> ItemsView[K, V]:
-        """Return the items of a `copy`."""
-        return self.copy().items()
-
-    def values(self) -> ValuesView[V]:
-        """Return the values of a `copy`."""
-        return self.copy().values()
-
-    def _read_all(self) -> dict[Any, bytes]:
-        items = self._read()
-        with self._session.mutex:
-            return items.copy()
-
-    def _read(self) -> dict[Any, bytes]:
-        if self._process is not forks.current() or self._list_new_grants():
-            if not IS_BLOCKING:
-                raise UsageError(
-                    f"the mirror of {self._name!r} may predate the enclosing lock: call its "
-                    "latest() inside the lock first"
-                )
-            _ = self.latest()
-        if self._failure is not None or not self._is_followed:
-            self._require_follower()
-        copy = self._copy
-        if (age := self._session.now() - copy.current_at) > self._max_staleness:
-            raise Unavailable(
-                f"the mirror of {self._name!r} was last known to be current {age:.1f} s ago "
-                f"(max_staleness={self._max_staleness:g})"
-            )
-        return copy.items
-
-    def _list_new_grants(self) -> list[int]:
-        own = fences.select(fences.current(), self._session, self._session.cluster_id)
-        return [each.token for each in own if each.token not in self._tokens]
-
-    def _remember_grants(self) -> None:
-        with self._session.mutex:
-            if len(self._tokens) >= TOKENS_REMEMBERED_MAX:
-                self._tokens = dict.fromkeys([*self._tokens][TOKENS_REMEMBERED_MAX // 2 :])
-            self._tokens |= dict.fromkeys(self._list_new_grants())
-
-    def _raise_if_failed(self) -> None:
-        if self._failure is not None:
-            raise self._failure.with_traceback(None)
-
-    # -- following ---------------------------------------------------------------------------------
-
-    async def _start(self) -> None:
-        try:
-            await self._download()
-        except Compacted as error:
-            raise Unavailable(f"{self._name!r} changes too fast to be mirrored") from error
-        await self._refresh()
-        self._remember_grants()
-        self._require_follower()
-
-    def _require_follower(self) -> None:
-        """Start the background work, also in a process that has inherited the mirror."""
-        self._raise_if_failed()
-        with self._session.mutex:
-            previous, self._process = self._process, forks.current()
-            was_followed, self._is_followed = self._is_followed, True
-        if previous is not self._process or not was_followed:
-            spawn(self._follow, "unisono mirror")
-
-    async def _follow(self) -> None:
-        try:
-            await self._keep_advancing()
-        finally:
-            self._is_followed = False  # its event loop may end before the mirror does
-
-    async def _keep_advancing(self) -> None:
-        wait_ms = ceil(min(self._max_staleness / POLLS_PER_STALENESS, POLL_SECONDS_MAX) * 1000)
-        has_gap = is_prompt = False
-        while self._failure is None:
-            try:
-                if has_gap:
-                    await self._download()
-                await self._advance(self._copy, wait_ms if is_prompt else 0)
-            except (Compacted, Unavailable) as error:
-                has_gap |= isinstance(error, Compacted)
-                await sleep(RETRY_SECONDS)
-            except UnisonoError as error:
-                self._failure = error
-            else:
-                has_gap = False
-            # After an outage, a long poll would only delay the proof that the copy is current.
-            is_prompt = self._session.now() - self._copy.current_at < 2 * wait_ms / 1000
-
-    async def _download(self) -> None:
-        """Replace the copy. Changes are applied after each page, before they leave the history."""
-        copy, start = _Copy(), ""
-        while True:
-            self._raise_if_failed()
-            rows, following, revision = await self._session.read(
-                "Dict", self._name, "scan", ("", start)
-            )
-            copy.items.update((key, record[HEADER_BYTES:]) for key, record, _ in rows)
-            copy.revision = copy.revision or revision
-            if copy.revision != revision:
-                while not await self._advance(copy) and copy.revision < revision:
-                    pass
-            if following is None:
-                break
-            start = following
-        await self._advance(copy)
-        self._copy = copy
-
-    async def _refresh(self) -> None:
-        """Ask again if an outage has delayed the last reply, or the caller's read would fail."""
-        for _ in range(REFRESHES_MAX):
-            if self._session.now() - self._copy.current_at <= self._max_staleness / 2:
-                return
-            await self._try_catching_up()
-
-    async def _try_catching_up(self) -> bool:
-        try:
-            return await self._advance(self._copy)
-        except Compacted:  # the follower downloads a new copy
-            await sleep(RETRY_SECONDS)
-            return False
-
-    async def _advance(self, copy: _Copy, wait_ms: int = 0) -> bool:
-        """Apply the next whole revisions, and return True if there were no more."""
-        session, after, skip, events = self._session, copy.revision, 0, []
-        while True:
-            sent_at = session.now()
-            page, after, skip, is_current = await session.read(
-                "Dict", self._name, "changes", ("", after, skip, wait_ms), waits=wait_ms > 0
-            )
-            events += page
-            if not skip:
-                break
-        with session.mutex:
-            copy.apply(events, after)
-            if is_current:
-                copy.current_at = max(copy.current_at, sent_at)
-        return bool(is_current)
-
-
-# -- Key watch -------------------------------------------------------------------------------------
-# The iterators over keys and their changes.
-#
-# Each is only a position that it sends with every request, so any member can continue it. A reply is
-# dropped if a concurrent call has moved the position in the meantime.
-
-
-T = TypeVar("T")
-
-
-class Scan(Generic[T]):
-    """An iterator that reads a `Dict` or a `Set` in pages of up to 1,000 keys or about 256 KiB.
-
-    Each page is linearizable. A key that exists throughout is neither missed nor repeated, whereas
-    one that is created or deleted meanwhile may or may not appear. After `Unavailable`, or
-    `UsageError` for a value that does not fit, the iteration can continue.
-
-    Attributes:
-        revision: The revision of a `Dict` at the first page, or 0 until that has been read. A watch
-            that starts after it reports everything that the scan may have missed.
-
-    Example:
-        >>> stock = await cluster.open("stock", unisono.Dict)
-        >>> await stock.update({"pears": 1, "apples": 3})
-        >>> [item async for item in stock.items()]
-        [('apples', 3), ('pears', 1)]
-    """
-
-    def __init__(
-        self, session: Session, kind: str, name: str, prefix: str, convert: Callable[[Any], T]
-    ) -> None:
-        self.revision = 0
-        self._session = session
-        self._target = kind, name
-        self._prefix = prefix
-        self._convert = convert
-        self._start: str | bytes | None = ""
-        self._ready: deque[Any] = deque()
-
-    def __aiter__(self) -> Self:
-        return self
-
-    async def __anext__(self) -> T:
-        while not self._ready:
-            if (start := self._start) is None:
-                raise StopAsyncIteration
-            rows, following, revision = await self._session.read(
-                *self._target, "scan", (self._prefix, start)
-            )
-            if self._start is start:
-                self._start, self.revision = following, self.revision or revision
-                self._ready += rows
-        return self._convert(self._ready.popleft())
-
-
-class KeyWatch(Generic[T]):
-    """An iterator over the changes of some keys, as returned by `Dict.watch`.
-
-    It needs no closing. A wait that is cancelled or times out loses nothing.
-
-    Example:
-        >>> stock = await cluster.open("stock", unisono.Dict)
-        >>> events = await stock.watch()
-        >>> await stock.update({"apples": 3})
-        >>> [event.key for event in await events.poll()]
-        ['apples']
-    """
-
-    def __init__(
-        self,
-        session: Session,
-        name: str,
-        prefix: str,
-        after: int | None,
-        convert: Callable[[Any], T],
-    ) -> None:
-        self._session = session
-        self._name = name
-        self._prefix = prefix
-        self._convert = convert
-        self._position = None if after is None else (after, 0)
-        self._ready: deque[list[Any]] = deque()
-
-    # -- only with an event loop -------------------------------------------------------------------
-
-    _opening: Completion | None = None
-
-    def _open(self) -> None:
-        if self._position is None:
-            self._opening = self._session.read_ahead("Dict", self._name, "revision")
-
-    async def _wait_until_open(self, *, waits: bool) -> None:
-        if (opening := self._opening) is not None:
-            await self._session.until(opening.is_set, waits=waits)
-            self._opening = None
-            if opening.error is not None:
-                raise opening.error
-            self._position = self._position or (opening.result, 0)
-
-    def __await__(self) -> Generator[Any, None, Self]:
-        """Wait until the watch has started, so that it reports any client's later changes."""
-        yield from self._start().__await__()
-        return self
-
-    # -- reading -----------------------------------------------------------------------------------
-
-    @property
-    def revision(self) -> int | None:
-        """The last revision whose events have all been yielded, or None before the watch starts.
-
-        Pass it as `after` to resume, also in another process.
-        """
-        if self._ready:
-            return int(self._ready[0][3]) - 1
-        return None if self._position is None else self._position[0]
-
-    async def poll(self) -> list[T]:
-        """Return the unread changes that were committed before this call, without waiting for more.
-
-        Raises:
-            Compacted: If some of them are no longer in the history.
-            Unavailable: If no member answers in time. No change is lost.
-            UsageError: If a value does not fit its declared type. Only that change is dropped.
-        """
-        if not await self._fetch(waits=False):
-            end = await self._session.read("Dict", self._name, "revision")
-            while (await self._start())[0] < end and not await self._fetch(waits=False):
-                pass
-        events: list[T] = []
-        try:
-            events += map(self._convert, self._ready)
-        except UsageError:
-            del self._ready[len(events)]
-            raise
-        self._ready.clear()
-        return events
-
-    def __aiter__(self) -> Self:
-        return self
-
-    async def __anext__(self) -> T:
-        while not self._ready:
-            await self._fetch(waits=True)
-        return self._convert(self._ready.popleft())
-
-    async def _start(self, *, waits: bool = False) -> tuple[int, int]:
-        await self._wait_until_open(waits=waits)  # only with an event loop
-        if (position := self._position) is None:
-            position = await self._session.read("Dict", self._name, "revision", waits=waits), 0
-        self._position = self._position or position
-        return self._position
-
-    async def _fetch(self, *, waits: bool) -> bool:
-        """Read a page, and return True if it was the last one."""
-        position = await self._start(waits=waits)
-        arguments = self._prefix, *position, None if waits else 0
-        events, after, skip, is_current = await self._session.read(
-            "Dict", self._name, "changes", arguments, waits=waits
-        )
-        if self._position is not position:
-            return False
-        self._position = after, skip
-        self._ready += events
-        return bool(is_current)
-
-
-# -- Dictionary ------------------------------------------------------------------------------------
 
 
 class Dict(Generic[K, V]):
@@ -911,3 +491,416 @@ def _encode_ttl(ttl: object) -> int:
         expected = f"from 0 to {TTL_SECONDS_MAX} seconds, or math.inf"
         raise UsageError(f"ttl must be {expected}, got {ttl!r}")
     return ceil(ttl * 1000)
+
+
+class Scan(Generic[T]):
+    """An iterator that reads a `Dict` or a `Set` in pages of up to 1,000 keys or about 256 KiB.
+
+    Each page is linearizable. A key that exists throughout is neither missed nor repeated, whereas
+    one that is created or deleted meanwhile may or may not appear. After `Unavailable`, or
+    `UsageError` for a value that does not fit, the iteration can continue.
+
+    Attributes:
+        revision: The revision of a `Dict` at the first page, or 0 until that has been read. A watch
+            that starts after it reports everything that the scan may have missed.
+
+    Example:
+        >>> stock = await cluster.open("stock", unisono.Dict)
+        >>> await stock.update({"pears": 1, "apples": 3})
+        >>> [item async for item in stock.items()]
+        [('apples', 3), ('pears', 1)]
+    """
+
+    def __init__(
+        self, session: Session, kind: str, name: str, prefix: str, convert: Callable[[Any], T]
+    ) -> None:
+        self.revision = 0
+        self._session = session
+        self._target = kind, name
+        self._prefix = prefix
+        self._convert = convert
+        self._start: str | bytes | None = ""
+        self._ready: deque[Any] = deque()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> T:
+        while not self._ready:
+            if (start := self._start) is None:
+                raise StopAsyncIteration
+            rows, following, revision = await self._session.read(
+                *self._target, "scan", (self._prefix, start)
+            )
+            if self._start is start:
+                self._start, self.revision = following, self.revision or revision
+                self._ready += rows
+        return self._convert(self._ready.popleft())
+
+
+class KeyWatch(Generic[T]):
+    """An iterator over the changes of some keys, as returned by `Dict.watch`.
+
+    It needs no closing. A wait that is cancelled or times out loses nothing.
+
+    Example:
+        >>> stock = await cluster.open("stock", unisono.Dict)
+        >>> events = await stock.watch()
+        >>> await stock.update({"apples": 3})
+        >>> [event.key for event in await events.poll()]
+        ['apples']
+    """
+
+    def __init__(
+        self,
+        session: Session,
+        name: str,
+        prefix: str,
+        after: int | None,
+        convert: Callable[[Any], T],
+    ) -> None:
+        self._session = session
+        self._name = name
+        self._prefix = prefix
+        self._convert = convert
+        self._position = None if after is None else (after, 0)
+        self._ready: deque[list[Any]] = deque()
+
+    # -- only with an event loop -------------------------------------------------------------------
+
+    _opening: Completion | None = None
+
+    def _open(self) -> None:
+        if self._position is None:
+            self._opening = self._session.read_ahead("Dict", self._name, "revision")
+
+    async def _wait_until_open(self, *, waits: bool) -> None:
+        if (opening := self._opening) is not None:
+            await self._session.until(opening.is_set, waits=waits)
+            self._opening = None
+            if opening.error is not None:
+                raise opening.error
+            self._position = self._position or (opening.result, 0)
+
+    def __await__(self) -> Generator[Any, None, Self]:
+        """Wait until the watch has started, so that it reports any client's later changes."""
+        yield from self._start().__await__()
+        return self
+
+    # -- reading -----------------------------------------------------------------------------------
+
+    @property
+    def revision(self) -> int | None:
+        """The last revision whose events have all been yielded, or None before the watch starts.
+
+        Pass it as `after` to resume, also in another process.
+        """
+        if self._ready:
+            return int(self._ready[0][3]) - 1
+        return None if self._position is None else self._position[0]
+
+    async def poll(self) -> list[T]:
+        """Return the unread changes that were committed before this call, without waiting for more.
+
+        Raises:
+            Compacted: If some of them are no longer in the history.
+            Unavailable: If no member answers in time. No change is lost.
+            UsageError: If a value does not fit its declared type. Only that change is dropped.
+        """
+        if not await self._fetch(waits=False):
+            end = await self._session.read("Dict", self._name, "revision")
+            while (await self._start())[0] < end and not await self._fetch(waits=False):
+                pass
+        events: list[T] = []
+        try:
+            events += map(self._convert, self._ready)
+        except UsageError:
+            del self._ready[len(events)]
+            raise
+        self._ready.clear()
+        return events
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> T:
+        while not self._ready:
+            await self._fetch(waits=True)
+        return self._convert(self._ready.popleft())
+
+    async def _start(self, *, waits: bool = False) -> tuple[int, int]:
+        await self._wait_until_open(waits=waits)  # only with an event loop
+        if (position := self._position) is None:
+            position = await self._session.read("Dict", self._name, "revision", waits=waits), 0
+        self._position = self._position or position
+        return self._position
+
+    async def _fetch(self, *, waits: bool) -> bool:
+        """Read a page, and return True if it was the last one."""
+        position = await self._start(waits=waits)
+        arguments = self._prefix, *position, None if waits else 0
+        events, after, skip, is_current = await self._session.read(
+            "Dict", self._name, "changes", arguments, waits=waits
+        )
+        if self._position is not position:
+            return False
+        self._position = after, skip
+        self._ready += events
+        return bool(is_current)
+
+
+class DictMirror(Mapping[K, V]):
+    """A read-only mapping that follows a `Dict` in the background, as returned by `Dict.mirror`.
+
+    Reads are local. Each shows the dictionary at some revision, which need not include the caller's
+    own last write. They raise `Unavailable` if that may be older than `max_staleness`. After a
+    reconnection, the mirror fetches only the changes that it has missed, if they are still in the
+    history. Close it, or use it as a context manager.
+
+    A read inside a lock never predates the grant. A blocking mirror catches up by itself. An
+    asyncio one raises `UsageError` until `latest` has been awaited inside that lock.
+
+    Example:
+        >>> flags = await cluster.open("flags", unisono.Dict[str, bool])
+        >>> async with await flags.mirror(max_staleness=2) as local:
+        ...     await flags.update({"beta": True})
+        ...     print((await local.latest())["beta"])
+        True
+    """
+
+    def __init__(
+        self, session: Session, name: str, keys: Codec, values: Codec, max_staleness: float
+    ) -> None:
+        if type(max_staleness) not in (int, float) or not max_staleness > 0:
+            raise UsageError(f"max_staleness must be positive, got {max_staleness!r}")
+        self._session = session
+        self._name = name
+        self._keys, self._values = keys, values
+        self._max_staleness = max_staleness
+        self._copy = _Copy()
+        self._failure: UnisonoError | None = None
+        self._tokens: dict[int, None] = {}
+        """The grants after which the copy has caught up."""
+        self._process: forks.Process | None = None
+        self._is_followed = False
+
+    def __repr__(self) -> str:
+        return f"<DictMirror {self._name!r} at revision {self.revision}>"
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_error: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Stop following the dictionary. Reads then raise `UsageError`. This is idempotent."""
+        self._failure = UsageError(f"the mirror of {self._name!r} is closed")
+
+    async def latest(self) -> Self:
+        """Wait until the copy has every change that was committed before this call, and return it.
+
+        Raises:
+            Unavailable: If that takes too long.
+            UsageError: If the mirror is closed.
+        """
+        session, began_at = self._session, self._session.now()
+        deadline = current_deadline() or began_at + (session.timeout or inf)
+        self._require_follower()
+        while not await self._try_catching_up():
+            self._require_follower()
+            if session.now() >= deadline:
+                raise Unavailable(f"the mirror of {self._name!r} is still catching up")
+        await self._refresh()
+        self._remember_grants()
+        return self
+
+    # -- reading -----------------------------------------------------------------------------------
+
+    @property
+    def revision(self) -> int:
+        """The revision that the copy has reached."""
+        return self._copy.revision
+
+    def __getitem__(self, key: K) -> V:
+        stored, items = self._keys.encode_key(key), self._read()
+        with self._session.mutex:
+            data = items.get(stored)
+        if data is None:
+            raise KeyError(key)
+        value: V = self._values.decode(data)
+        return value
+
+    def __len__(self) -> int:
+        items = self._read()
+        with self._session.mutex:
+            return len(items)
+
+    def __iter__(self) -> Iterator[K]:
+        return map(self._keys.decode_key, self._read_all())
+
+    def copy(self) -> dict[K, V]:
+        """Return all keys and values at one revision, in no particular order."""
+        decode_key, decode = self._keys.decode_key, self._values.decode
+        return {decode_key(key): decode(data) for key, data in self._read_all().items()}
+
+    def items(self) -> ItemsView[K, V]:
+        """Return the items of a `copy`."""
+        return self.copy().items()
+
+    def values(self) -> ValuesView[V]:
+        """Return the values of a `copy`."""
+        return self.copy().values()
+
+    def _read_all(self) -> dict[Any, bytes]:
+        items = self._read()
+        with self._session.mutex:
+            return items.copy()
+
+    def _read(self) -> dict[Any, bytes]:
+        if self._process is not forks.current() or self._list_new_grants():
+            if not IS_BLOCKING:
+                raise UsageError(
+                    f"the mirror of {self._name!r} may predate the enclosing lock: call its "
+                    "latest() inside the lock first"
+                )
+            _ = self.latest()
+        if self._failure is not None or not self._is_followed:
+            self._require_follower()
+        copy = self._copy
+        if (age := self._session.now() - copy.current_at) > self._max_staleness:
+            raise Unavailable(
+                f"the mirror of {self._name!r} was last known to be current {age:.1f} s ago "
+                f"(max_staleness={self._max_staleness:g})"
+            )
+        return copy.items
+
+    def _list_new_grants(self) -> list[int]:
+        own = fences.select(fences.current(), self._session, self._session.cluster_id)
+        return [each.token for each in own if each.token not in self._tokens]
+
+    def _remember_grants(self) -> None:
+        with self._session.mutex:
+            if len(self._tokens) >= TOKENS_REMEMBERED_MAX:
+                self._tokens = dict.fromkeys([*self._tokens][TOKENS_REMEMBERED_MAX // 2 :])
+            self._tokens |= dict.fromkeys(self._list_new_grants())
+
+    def _raise_if_failed(self) -> None:
+        if self._failure is not None:
+            raise self._failure.with_traceback(None)
+
+    # -- following ---------------------------------------------------------------------------------
+
+    async def _start(self) -> None:
+        try:
+            await self._download()
+        except Compacted as error:
+            raise Unavailable(f"{self._name!r} changes too fast to be mirrored") from error
+        await self._refresh()
+        self._remember_grants()
+        self._require_follower()
+
+    def _require_follower(self) -> None:
+        """Start the background work, also in a process that has inherited the mirror."""
+        self._raise_if_failed()
+        with self._session.mutex:
+            previous, self._process = self._process, forks.current()
+            was_followed, self._is_followed = self._is_followed, True
+        if previous is not self._process or not was_followed:
+            spawn(self._follow, "unisono mirror")
+
+    async def _follow(self) -> None:
+        try:
+            await self._keep_advancing()
+        finally:
+            self._is_followed = False  # its event loop may end before the mirror does
+
+    async def _keep_advancing(self) -> None:
+        wait_ms = ceil(
+            min(self._max_staleness / POLLS_PER_STALENESS, MIRROR_POLL_SECONDS_MAX) * 1000
+        )
+        has_gap = is_prompt = False
+        while self._failure is None:
+            try:
+                if has_gap:
+                    await self._download()
+                await self._advance(self._copy, wait_ms if is_prompt else 0)
+            except (Compacted, Unavailable) as error:
+                has_gap |= isinstance(error, Compacted)
+                await sleep(MIRROR_RETRY_SECONDS)
+            except UnisonoError as error:
+                self._failure = error
+            else:
+                has_gap = False
+            # After an outage, a long poll would only delay the proof that the copy is current.
+            is_prompt = self._session.now() - self._copy.current_at < 2 * wait_ms / 1000
+
+    async def _download(self) -> None:
+        """Replace the copy. Changes are applied after each page, before they leave the history."""
+        copy, start = _Copy(), ""
+        while True:
+            self._raise_if_failed()
+            rows, following, revision = await self._session.read(
+                "Dict", self._name, "scan", ("", start)
+            )
+            copy.items.update((key, record[HEADER_BYTES:]) for key, record, _ in rows)
+            copy.revision = copy.revision or revision
+            if copy.revision != revision:
+                while not await self._advance(copy) and copy.revision < revision:
+                    pass
+            if following is None:
+                break
+            start = following
+        await self._advance(copy)
+        self._copy = copy
+
+    async def _refresh(self) -> None:
+        """Ask again if an outage has delayed the last reply, or the caller's read would fail."""
+        for _ in range(REFRESHES_MAX):
+            if self._session.now() - self._copy.current_at <= self._max_staleness / 2:
+                return
+            await self._try_catching_up()
+
+    async def _try_catching_up(self) -> bool:
+        try:
+            return await self._advance(self._copy)
+        except Compacted:  # the follower downloads a new copy
+            await sleep(MIRROR_RETRY_SECONDS)
+            return False
+
+    async def _advance(self, copy: _Copy, wait_ms: int = 0) -> bool:
+        """Apply the next whole revisions, and return True if there were no more."""
+        session, after, skip, events = self._session, copy.revision, 0, []
+        while True:
+            sent_at = session.now()
+            page, after, skip, is_current = await session.read(
+                "Dict", self._name, "changes", ("", after, skip, wait_ms), waits=wait_ms > 0
+            )
+            events += page
+            if not skip:
+                break
+        with session.mutex:
+            copy.apply(events, after)
+            if is_current:
+                copy.current_at = max(copy.current_at, sent_at)
+        return bool(is_current)
+
+
+class _Copy:
+    """The encoded keys and values at one revision."""
+
+    def __init__(self) -> None:
+        self.items: dict[Any, bytes] = {}
+        self.revision = 0
+        self.current_at = -inf
+
+    def apply(self, events: list[list[Any]], last: int) -> None:
+        """Apply the events up to revision `last`, except those that have been applied already."""
+        for _, key, value, revision in events:
+            if revision <= self.revision:
+                continue
+            if value is None:
+                self.items.pop(key, None)
+            else:
+                self.items[key] = value
+        self.revision = max(self.revision, last)

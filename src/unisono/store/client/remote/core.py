@@ -1,5 +1,8 @@
 """The state of a client, which the asyncio and blocking drivers share. No I/O.
 
+`ClientCore` orders the calls and enforces their deadlines. Its `Scout` looks for a better member to
+send them to, and its `Breaker` fails them early during an outage.
+
 A driver works in steps. It passes in a call or an event, calls `advance`, writes what has been
 queued on its transports, and runs `keeper.callbacks`.
 
@@ -30,165 +33,6 @@ from unisono.store.wire import messages
 from unisono.store.wire.addresses import is_tcp
 from unisono.store.wire.payloads import decode_error, decode_value
 
-# -- Scout -----------------------------------------------------------------------------------------
-# Looks for a better member on a further connection, so that calls never wait for that. No I/O.
-#
-# A client that knows several members looks for the primary, because a backup has to pass each request
-# on. It moves there unless the shortest of a few round trips shows that the primary is farther away.
-# As in the ski rental problem (Karlin et al., "Competitive snoopy caching", 1988), it pays for the
-# handshakes once the detours have cost about as much. Brief and idle clients therefore never do.
-#
-# A client with one address must leave a failed member if that address is a load balancer's. But if it
-# is that of one overloaded member, giving up a working connection for a handshake costs the client
-# its locks. So it stays until the scout has been greeted by another member.
-
-
-ATTEMPT_SECONDS: Final = (1.0, 1.0, 1.0, 2.0, 4.0, 8.0)
-"""The time from each attempt to the next. A balancer may need a few seconds to notice a failure."""
-RESET_SECONDS: Final = 60.0
-"""The time without an attempt after which that back-off starts again."""
-FIRST_SEARCH_ANSWERS: Final = 16
-"""The number of answers from a backup after which a new client looks for the primary."""
-SEARCH_ANSWERS_MIN: Final = 200
-"""The same after a reconnection, when the members may be busy with the handshakes of a crowd."""
-SEARCH_ANSWERS_MAX: Final = 100_000
-"""The number doubles with each search, since the primary may be distant or of no use."""
-TOLERANCE_SECONDS: Final = 0.0005
-"""About what a backup adds to a call, so a primary that is this much farther is still better."""
-
-
-class Scout:
-    """The `User` of a channel that sends only pings. The roster notes which member greets it."""
-
-    is_owed = False
-
-    def __init__(self, roster: Roster, data: Channel) -> None:
-        self.channel = Channel(roster, self)
-        self.answers_left = FIRST_SEARCH_ANSWERS
-        """Counts down with each answer from a backup. A search lasts while it is not positive."""
-        self._roster, self._data = roster, data
-        self._interval = SEARCH_ANSWERS_MIN
-        self._visited: set[Target] = set()
-        self._attempts, self._next_at = 0, -inf
-
-    def advance(self, now: float, *, is_stuck: bool) -> None:
-        """Begin, continue or end a visit. While a channel `is_stuck`, call this in every tick."""
-        if self.answers_left > 0:
-            self._detect_balancer(now, is_needed=is_stuck)
-        elif not self._seek_primary():
-            self.channel.stop()
-            self.postpone()
-            self._interval = min(2 * self._interval, SEARCH_ANSWERS_MAX)
-
-    def postpone(self) -> None:
-        """Start counting the answers until the next search for the primary."""
-        self.answers_left, self._visited = self._interval, set()
-
-    def _seek_primary(self) -> bool:
-        """Take one step of the search. Return False if it is over."""
-        channel, data = self.channel, self._data
-        if not data.is_ready or data.status.is_primary:
-            return False
-        if channel.is_ready and channel.status.is_primary and channel.target in self._visited:
-            return self._compare_distances()
-        if channel.is_started and not (channel.is_greeted or channel.problems):
-            return True
-        channel.stop()
-        for each in self._roster.list_members():
-            # A member on this host is nearer, and releases the locks as soon as the client exits.
-            is_farther = is_tcp(each.address) and not is_tcp(data.target.address)
-            if not (is_farther or each == data.target or each in self._visited):
-                self._visited.add(each)
-                channel.target = each
-                channel.start()
-                return True
-        return False
-
-    def _compare_distances(self) -> bool:
-        """Move to the primary if it is near enough. Return True while that is not known."""
-        if is_tcp(self.channel.target.address):
-            primary, own = self.channel.measure_distance(), self._data.measure_distance()
-            if primary is None or own is None:
-                return True
-            if primary > own + TOLERANCE_SECONDS:
-                return False
-        self._data.move_to(self.channel.target)
-        return False
-
-    def _detect_balancer(self, now: float, *, is_needed: bool) -> None:
-        channel, is_due = self.channel, now >= self._next_at
-        if channel.is_greeted or channel.problems or is_due or not is_needed:
-            channel.stop()
-        if is_needed and is_due:
-            if now >= self._next_at + RESET_SECONDS:
-                self._attempts = 0
-            self._next_at = now + ATTEMPT_SECONDS[min(self._attempts, len(ATTEMPT_SECONDS) - 1)]
-            self._attempts += 1
-            channel.start()
-
-    def on_answer(self, answer: object) -> None:
-        """Ignore an answer."""
-
-    def on_disconnected(self) -> None:
-        """Do nothing, since there are no requests to repeat."""
-
-    def on_refused(self, error: Exception) -> None:
-        """Ignore a refusal, which must not fail the calls on the other connections."""
-
-
-# -- Breaker ---------------------------------------------------------------------------------------
-# A circuit breaker (Nygard, "Release It!", 2007). No I/O.
-#
-# Without it, each request to a web server would occupy a worker for a whole timeout during an outage,
-# including those that can do without the store.
-
-
-TRIAL_SECONDS: Final = 0.05
-"""How long a call still waits. It finds a member that is back, and a retry loop does not spin."""
-IDLE_SECONDS_MAX: Final = 300.0
-"""How long a client without calls keeps looking for a member."""
-
-
-class Breaker:
-    """Fails the calls whose timeout the current outage has already outlasted."""
-
-    def __init__(self, channel: Channel) -> None:
-        self.outage_seconds = 0.0
-        """The longest timeout that has run out since a member was last ready, or 0."""
-        self.due = inf
-        self._channel = channel
-        self._trials: deque[tuple[float, PendingCall]] = deque()
-        self._called_at = self._dialled_at = -inf
-
-    def on_timeout(self, call: PendingCall, now: float) -> None:
-        """Note that a call has run out of time."""
-        if call.patience < inf and not self._channel.is_responsive:
-            self.outage_seconds, self._called_at = max(self.outage_seconds, call.patience), now
-
-    def on_call(self, call: PendingCall, now: float) -> None:
-        """Note a call during an outage."""
-        self._called_at = now
-        if call.patience <= self.outage_seconds + TRIAL_SECONDS:
-            self._trials.append((now + TRIAL_SECONDS, call))
-
-    def advance(self, now: float) -> None:
-        """Fail the calls that are due, and note when the next one is. Call it before sending."""
-        if self._channel.is_responsive or now >= self._called_at + IDLE_SECONDS_MAX:
-            self.outage_seconds = 0.0
-            self._trials.clear()
-        is_pausing = self._channel.is_started and self._channel.transport is None
-        if self._trials and is_pausing and now >= self._dialled_at + TRIAL_SECONDS:
-            self._channel.due = self._dialled_at = now
-        while self._trials and now >= self._trials[0][0]:
-            problem = f"no member has been available for {self.outage_seconds:.3g} s or more"
-            reason = self._channel.explain() or f"no answer from {self._channel.target.address}"
-            self._trials.popleft()[1].fail(Unavailable(f"{problem} ({reason})"))
-        self.due = self._trials[0][0] if self._trials else inf
-
-
-# -- Core ------------------------------------------------------------------------------------------
-
-
 STALL_WARNING_SECONDS: Final = 5.0
 SWEEP_SECONDS_MAX: Final = 1.0
 """How long a call may stay queued after its caller has given up."""
@@ -196,26 +40,24 @@ SWEEP_SECONDS_PER_CALL: Final = 5e-6
 """The pause between two searches for expired calls, which keeps their total cost linear."""
 DEFERRAL_SECONDS: Final = 0.05
 """How long a deferred command waits for others with which it can share a commit."""
+SCOUT_ATTEMPT_SECONDS: Final = (1.0, 1.0, 1.0, 2.0, 4.0, 8.0)
+"""The time from each attempt to the next. A balancer may need a few seconds to notice a failure."""
+SCOUT_RESET_SECONDS: Final = 60.0
+"""The time without an attempt after which that back-off starts again."""
+FIRST_SEARCH_ANSWERS: Final = 16
+"""The number of answers from a backup after which a new client looks for the primary."""
+SEARCH_ANSWERS_MIN: Final = 200
+"""The same after a reconnection, when the members may be busy with the handshakes of a crowd."""
+SEARCH_ANSWERS_MAX: Final = 100_000
+"""The number doubles with each search, since the primary may be distant or of no use."""
+DISTANCE_TOLERANCE_SECONDS: Final = 0.0005
+"""About what a backup adds to a call, so a primary that is this much farther is still better."""
+TRIAL_SECONDS: Final = 0.05
+"""A call's wait in an outage. It finds a member that is back, and retries do not spin."""
+OUTAGE_IDLE_SECONDS_MAX: Final = 300.0
+"""How long a client without calls keeps looking for a member."""
 _ADMIN: Final = "admin"
 """The kind of the queries that a member may answer without a majority, and may take long over."""
-
-
-class ClientTimer:
-    """A callback that runs once, unless it is cancelled."""
-
-    def __init__(self, due: float, callback: Callable[[], object]) -> None:
-        self.due = due
-        self.callback: Callable[[], object] | None = callback
-
-    def cancel(self) -> None:
-        """Prevent the callback from running."""
-        self.callback = None
-
-    def fire(self) -> None:
-        """Run the callback."""
-        callback, self.callback = self.callback, None
-        if callback is not None:
-            callback()
 
 
 class ClientCore:
@@ -583,3 +425,157 @@ class ClientCore:
             self.keeper.end(state, CLOSED)
         self.repair()
         self._sweep_due = self.keeper.due = inf
+
+
+class ClientTimer:
+    """A callback that runs once, unless it is cancelled."""
+
+    def __init__(self, due: float, callback: Callable[[], object]) -> None:
+        self.due = due
+        self.callback: Callable[[], object] | None = callback
+
+    def cancel(self) -> None:
+        """Prevent the callback from running."""
+        self.callback = None
+
+    def fire(self) -> None:
+        """Run the callback."""
+        callback, self.callback = self.callback, None
+        if callback is not None:
+            callback()
+
+
+class Scout:
+    """Looks for a better member on a further connection, so that calls never wait for that.
+
+    It is the `User` of a channel that sends only pings. The roster notes which member greets it.
+
+    A client that knows several members looks for the primary, because a backup has to pass each
+    request on. It moves there unless the shortest of a few round trips shows that the primary is
+    farther away. As in the ski rental problem (Karlin et al., "Competitive snoopy caching", 1988),
+    it pays for the handshakes once the detours have cost about as much. Brief and idle clients
+    therefore never do.
+
+    A client with one address must leave a failed member if that address is a load balancer's. But
+    if it is that of one overloaded member, giving up a working connection for a handshake costs the
+    client its locks. So it stays until the scout has been greeted by another member.
+    """
+
+    is_owed = False
+
+    def __init__(self, roster: Roster, data: Channel) -> None:
+        self.channel = Channel(roster, self)
+        self.answers_left = FIRST_SEARCH_ANSWERS
+        """Counts down with each answer from a backup. A search lasts while it is not positive."""
+        self._roster, self._data = roster, data
+        self._interval = SEARCH_ANSWERS_MIN
+        self._visited: set[Target] = set()
+        self._attempts, self._next_at = 0, -inf
+
+    def advance(self, now: float, *, is_stuck: bool) -> None:
+        """Begin, continue or end a visit. While a channel `is_stuck`, call this in every tick."""
+        if self.answers_left > 0:
+            self._detect_balancer(now, is_needed=is_stuck)
+        elif not self._seek_primary():
+            self.channel.stop()
+            self.postpone()
+            self._interval = min(2 * self._interval, SEARCH_ANSWERS_MAX)
+
+    def postpone(self) -> None:
+        """Start counting the answers until the next search for the primary."""
+        self.answers_left, self._visited = self._interval, set()
+
+    def _seek_primary(self) -> bool:
+        """Take one step of the search. Return False if it is over."""
+        channel, data = self.channel, self._data
+        if not data.is_ready or data.status.is_primary:
+            return False
+        if channel.is_ready and channel.status.is_primary and channel.target in self._visited:
+            return self._compare_distances()
+        if channel.is_started and not (channel.is_greeted or channel.problems):
+            return True
+        channel.stop()
+        for each in self._roster.list_members():
+            # A member on this host is nearer, and releases the locks as soon as the client exits.
+            is_farther = is_tcp(each.address) and not is_tcp(data.target.address)
+            if not (is_farther or each == data.target or each in self._visited):
+                self._visited.add(each)
+                channel.target = each
+                channel.start()
+                return True
+        return False
+
+    def _compare_distances(self) -> bool:
+        """Move to the primary if it is near enough. Return True while that is not known."""
+        if is_tcp(self.channel.target.address):
+            primary, own = self.channel.measure_distance(), self._data.measure_distance()
+            if primary is None or own is None:
+                return True
+            if primary > own + DISTANCE_TOLERANCE_SECONDS:
+                return False
+        self._data.move_to(self.channel.target)
+        return False
+
+    def _detect_balancer(self, now: float, *, is_needed: bool) -> None:
+        channel, is_due = self.channel, now >= self._next_at
+        if channel.is_greeted or channel.problems or is_due or not is_needed:
+            channel.stop()
+        if is_needed and is_due:
+            if now >= self._next_at + SCOUT_RESET_SECONDS:
+                self._attempts = 0
+            self._next_at = (
+                now + SCOUT_ATTEMPT_SECONDS[min(self._attempts, len(SCOUT_ATTEMPT_SECONDS) - 1)]
+            )
+            self._attempts += 1
+            channel.start()
+
+    def on_answer(self, answer: object) -> None:
+        """Ignore an answer."""
+
+    def on_disconnected(self) -> None:
+        """Do nothing, since there are no requests to repeat."""
+
+    def on_refused(self, error: Exception) -> None:
+        """Ignore a refusal, which must not fail the calls on the other connections."""
+
+
+class Breaker:
+    """Fails the calls whose timeout the current outage has already outlasted.
+
+    This is a circuit breaker (Nygard, "Release It!", 2007). Without it, each request to a web
+    server would occupy a worker for a whole timeout during an outage, including those that can do
+    without the store.
+    """
+
+    def __init__(self, channel: Channel) -> None:
+        self.outage_seconds = 0.0
+        """The longest timeout that has run out since a member was last ready, or 0."""
+        self.due = inf
+        self._channel = channel
+        self._trials: deque[tuple[float, PendingCall]] = deque()
+        self._called_at = self._dialled_at = -inf
+
+    def on_timeout(self, call: PendingCall, now: float) -> None:
+        """Note that a call has run out of time."""
+        if call.patience < inf and not self._channel.is_responsive:
+            self.outage_seconds, self._called_at = max(self.outage_seconds, call.patience), now
+
+    def on_call(self, call: PendingCall, now: float) -> None:
+        """Note a call during an outage."""
+        self._called_at = now
+        if call.patience <= self.outage_seconds + TRIAL_SECONDS:
+            self._trials.append((now + TRIAL_SECONDS, call))
+
+    def advance(self, now: float) -> None:
+        """Fail the calls that are due, and note when the next one is. Call it before sending."""
+        if self._channel.is_responsive or now >= self._called_at + OUTAGE_IDLE_SECONDS_MAX:
+            self.outage_seconds = 0.0
+            self._trials.clear()
+        is_pausing = self._channel.is_started and self._channel.transport is None
+        if self._trials and is_pausing and now >= self._dialled_at + TRIAL_SECONDS:
+            self._channel.due = self._dialled_at = now
+        while self._trials and now >= self._trials[0][0]:
+            problem = f"no member has been available for {self.outage_seconds:.3g} s or more"
+            reason = self._channel.explain() or f"no answer from {self._channel.target.address}"
+            self._trials.popleft()[1].fail(Unavailable(f"{problem} ({reason})"))
+        self.due = self._trials[0][0] if self._trials else inf

@@ -1,4 +1,8 @@
-"""What the asyncio and blocking drivers of a client have in common."""
+"""What the asyncio and blocking drivers of a client have in common.
+
+Each derives from `BaseDriver`, which owns the client's core, and polls a `PolledTransport` for each
+of the core's channels.
+"""
 
 from __future__ import annotations
 
@@ -24,14 +28,12 @@ from unisono.store.limits import REMOTE_LEASE_SECONDS_MAX
 if TYPE_CHECKING:
     from unisono._os.socket_driver import RawSocket, Socket
 
-
-# -- Driver ----------------------------------------------------------------------------------------
-
-
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 TIMER_SECONDS_MIN: Final = 0.001
 LEASE_SECONDS_MIN: Final = 0.1
+READ_BYTES: Final = 64 * KIB
+_SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0)
 
 
 class BaseDriver(ABC):
@@ -122,16 +124,12 @@ class BaseDriver(ABC):
                 logging.getLogger("unisono").warning("%s", self.core.warnings.popleft())
 
 
-# -- Transport -------------------------------------------------------------------------------------
-# One connection to a member, which never waits. Any thread may drive it, one at a time.
-
-
-READ_BYTES: Final = 64 * KIB
-_SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0)
-
-
 class PolledTransport:
-    """A `Transport`. The driver closes its sockets once no thread is polling them."""
+    """One connection to a member, as a `Transport` that never waits.
+
+    Any thread may drive it, one at a time. The driver closes its sockets once no thread is polling
+    them.
+    """
 
     def __init__(
         self, channel: Channel, steps: Steps[RawSocket | Socket], opened: list[Any]
