@@ -1,4 +1,17 @@
-"""The life of a `unisono lock` process: connect, acquire, run the command and release."""
+"""The life of a `unisono lock` process: connect, acquire, run the command and release.
+
+SAM's driver supervises the command, whose permission to run is the lease of the lock. The command's
+process tree ends before the lock moves, for these reasons:
+
+* The lock is released only after the guardians have reported that the tree is empty.
+* The guardians know when the lease ends and kill the tree a grace period later, even if this
+  process is stopped. The members wait for `KILL_MARGIN_SECONDS` more than that.
+* If this process dies, the guardians kill the tree immediately. Its exit proves nothing about the
+  tree, so it does not tell the members its identity, and they wait for the lease.
+
+Signals are received in a way that tells Ctrl-C, which the terminal also sends to the command, from
+kill(1).
+"""
 
 import argparse
 import asyncio
@@ -10,7 +23,6 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from signal import SIGKILL
 from typing import Final
 
 from unisono._base.errors import Unavailable, UnisonoError, UsageError
@@ -35,118 +47,18 @@ from unisono.store.client.remote.writer import LEASE_SHARE
 from unisono.store.commands.client_command import CONNECT_SECONDS, connect
 from unisono.store.commands.lock import statuses
 
-# -- Signals ---------------------------------------------------------------------------------------
-# Signal handling that can tell Ctrl-C from kill(1).
-
-
-STOPPING: Final = (signal.SIGTERM, signal.SIGHUP, signal.SIGINT, signal.SIGQUIT)
-FORWARDED: Final = (signal.SIGUSR1, signal.SIGUSR2)
-_SI_KERNEL: Final = 0x80
-
-
-def watch_signals(handle: Callable[[int, bool], None]) -> None:
-    """Call `handle` on the event loop with each signal's number and whether a key caused it.
-
-    Call this before any thread is started. Signals that are ignored, as under nohup(1), stay so.
-    """
-    loop = asyncio.get_running_loop()
-    numbers = [each for each in STOPPING + FORWARDED if signal.getsignal(each) != signal.SIG_IGN]
-    signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
-
-    def receive() -> None:
-        with suppress(RuntimeError):  # the loop is closed
-            while True:
-                info = signal.sigwaitinfo(numbers)
-                is_key = info.si_code == _SI_KERNEL and info.si_signo != signal.SIGHUP
-                loop.call_soon_threadsafe(handle, info.si_signo, is_key)
-
-    threading.Thread(target=receive, name="signals", daemon=True).start()
-
-
-def die_from(number: int) -> None:
-    """End this process with SIGINT, SIGTERM or SIGHUP. Return if `number` is another signal.
-
-    Exiting with 128 + `number` is not the same: a shell would continue its loop after Ctrl-C, and
-    systemd would mark a stopped service as failed.
-    """
-    if number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, signal.SIG_DFL)
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, [number])
-        signal.raise_signal(number)
-
-
-# -- Locked command --------------------------------------------------------------------------------
-# Supervision of a command whose permission to run is the lease of a cluster-wide lock.
-#
-# The command's process tree ends before the lock moves, for these reasons:
-#
-# * The lock is released only after the guardians have reported that the tree is empty.
-# * The guardians know when the lease ends and kill the tree a grace period later, even if this
-#   process is stopped. The members wait for `KILL_MARGIN_SECONDS` more than that.
-# * If this process dies, the guardians kill the tree immediately. Its exit proves nothing about the
-#   tree, so it does not tell the members its identity, and they wait for the lease.
-
-
 KILL_MARGIN_SECONDS: Final = 2.0
 """The time allowed between SIGKILL and the exit of the last process."""
-_LEASE_POLL_SECONDS_MAX: Final = 0.25
-
-
-class AnonymousHost(LeaseHost):
-    """The local host, for a lock holder whose work may outlive its process."""
-
-    def identify(self) -> ProcessIdentity:
-        """Return an identity that no member can check."""
-        return ProcessIdentity("", os.getpid(), 0)
-
-
-async def run_locked(driver: Driver, lock: Lock) -> Outcome:
-    """Run a driver for as long as an acquired lock is held, and wait until its tree has ended.
-
-    The calling process must be a subreaper, which lets it take over if both guardians are killed.
-    """
-    lease = Lease(driver.wake)
-    renewing = asyncio.create_task(_follow_lock(lock, lease))
-    running = asyncio.ensure_future(asyncio.to_thread(_run, driver, lease))
-    try:
-        return await asyncio.shield(running)
-    finally:
-        driver.stop()
-        await asyncio.wait([running])
-        renewing.cancel()
-
-
-def _run(driver: Driver, lease: Lease) -> Outcome:
-    try:
-        return driver.run(lease)
-    except GuardiansLost:
-        guardian.kill_descendants({})
-        return Outcome(Reason.EXITED, -SIGKILL, 1)
-
-
-async def _follow_lock(lock: Lock, lease: Lease) -> None:
-    """Copy each renewal of the lock to the lease, and revoke the lease when the lock is lost."""
-    try:
-        while lock.is_held:
-            end = int(lock._acquired.hold.deadline * SECOND)
-            lease.extend(end)
-            remaining = (end - guardian.now()) / SECOND
-            with suppress(TimeoutError):
-                async with asyncio.timeout(min(remaining / 4, _LEASE_POLL_SECONDS_MAX)):
-                    await lock.lost()
-    finally:
-        lease.revoke_for_good()
-
-
-# -- Holder ----------------------------------------------------------------------------------------
-
-
 _RUNNING_SHARE: Final = 0.6
 """The default `--lease`, as a share of a session. With time to stop, the lock moves within 10 s."""
+_LEASE_POLL_SECONDS_MAX: Final = 0.25
 _CONNECT_SECONDS_MIN: Final = 1.0
 _HINT_SECONDS: Final = 3.0
 _ROUNDING_SECONDS: Final = 0.001
 _MAJORITY_HINT: Final = "locks are stored by members, not by the daemons, so each node needs one"
+STOPPING_SIGNALS: Final = (signal.SIGTERM, signal.SIGHUP, signal.SIGINT, signal.SIGQUIT)
+FORWARDED_SIGNALS: Final = (signal.SIGUSR1, signal.SIGUSR2)
+_SI_KERNEL: Final = 0x80
 
 
 def hold(options: argparse.Namespace) -> int:
@@ -157,28 +69,6 @@ def hold(options: argparse.Namespace) -> int:
     if status - statuses.SIGNAL_BASE in holder.signals:
         die_from(status - statuses.SIGNAL_BASE)
     return status
-
-
-class _Reporter(logging.Handler):
-    """Writes events and the library's warnings to stderr. Stdout belongs to the command."""
-
-    def __init__(self, options: argparse.Namespace) -> None:
-        super().__init__(logging.WARNING)
-        self._options = options
-
-    def emit(self, record: logging.LogRecord) -> None:
-        self.report("warning", record.getMessage())
-
-    def report(self, event: str, text: str, *, is_routine: bool = False, **fields: int) -> None:
-        options = self._options
-        if options.json:
-            line = json.dumps({"event": event, "lock": options.name, "message": text, **fields})
-        elif options.verbose or not is_routine:
-            line = f"unisono lock: {text}"
-        else:
-            return
-        with suppress(OSError):  # the terminal may have hung up
-            print(line, file=sys.stderr, flush=True)
 
 
 class _Holder:
@@ -214,7 +104,7 @@ class _Holder:
 
     def _on_signal(self, number: int, is_key: bool) -> None:
         self.signals.add(number)
-        if number in FORWARDED:
+        if number in FORWARDED_SIGNALS:
             if self._driver is not None:
                 self._driver.forward(number)
         elif self._driver is None:
@@ -347,3 +237,112 @@ def _explain(cluster: Cluster) -> str:
         if reason and is_member_up and cluster._route.node
         else reason
     )
+
+
+class _Reporter(logging.Handler):
+    """Writes events and the library's warnings to stderr. Stdout belongs to the command."""
+
+    def __init__(self, options: argparse.Namespace) -> None:
+        super().__init__(logging.WARNING)
+        self._options = options
+
+    def emit(self, record: logging.LogRecord) -> None:
+        self.report("warning", record.getMessage())
+
+    def report(self, event: str, text: str, *, is_routine: bool = False, **fields: int) -> None:
+        options = self._options
+        if options.json:
+            line = json.dumps({"event": event, "lock": options.name, "message": text, **fields})
+        elif options.verbose or not is_routine:
+            line = f"unisono lock: {text}"
+        else:
+            return
+        with suppress(OSError):  # the terminal may have hung up
+            print(line, file=sys.stderr, flush=True)
+
+
+# -- Supervising the command -----------------------------------------------------------------------
+
+
+class AnonymousHost(LeaseHost):
+    """The local host, for a lock holder whose work may outlive its process."""
+
+    def identify(self) -> ProcessIdentity:
+        """Return an identity that no member can check."""
+        return ProcessIdentity("", os.getpid(), 0)
+
+
+async def run_locked(driver: Driver, lock: Lock) -> Outcome:
+    """Run a driver for as long as an acquired lock is held, and wait until its tree has ended.
+
+    The calling process must be a subreaper, which lets it take over if both guardians are killed.
+    """
+    lease = Lease(driver.wake)
+    renewing = asyncio.create_task(_follow_lock(lock, lease))
+    running = asyncio.ensure_future(asyncio.to_thread(_run_driver, driver, lease))
+    try:
+        return await asyncio.shield(running)
+    finally:
+        driver.stop()
+        await asyncio.wait([running])
+        renewing.cancel()
+
+
+def _run_driver(driver: Driver, lease: Lease) -> Outcome:
+    try:
+        return driver.run(lease)
+    except GuardiansLost:
+        guardian.kill_descendants({})
+        return Outcome(Reason.EXITED, -signal.SIGKILL, 1)
+
+
+async def _follow_lock(lock: Lock, lease: Lease) -> None:
+    """Copy each renewal of the lock to the lease, and revoke the lease when the lock is lost."""
+    try:
+        while lock.is_held:
+            end = int(lock._acquired.hold.deadline * SECOND)
+            lease.extend(end)
+            remaining = (end - guardian.now()) / SECOND
+            with suppress(TimeoutError):
+                async with asyncio.timeout(min(remaining / 4, _LEASE_POLL_SECONDS_MAX)):
+                    await lock.lost()
+    finally:
+        lease.revoke_for_good()
+
+
+# -- Signals ---------------------------------------------------------------------------------------
+
+
+def watch_signals(handle: Callable[[int, bool], None]) -> None:
+    """Call `handle` on the event loop with each signal's number and whether a key caused it.
+
+    Call this before any thread is started. Signals that are ignored, as under nohup(1), stay so.
+    """
+    loop = asyncio.get_running_loop()
+    numbers = [
+        each
+        for each in STOPPING_SIGNALS + FORWARDED_SIGNALS
+        if signal.getsignal(each) != signal.SIG_IGN
+    ]
+    signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
+
+    def receive() -> None:
+        with suppress(RuntimeError):  # the loop is closed
+            while True:
+                info = signal.sigwaitinfo(numbers)
+                is_key = info.si_code == _SI_KERNEL and info.si_signo != signal.SIGHUP
+                loop.call_soon_threadsafe(handle, info.si_signo, is_key)
+
+    threading.Thread(target=receive, name="signals", daemon=True).start()
+
+
+def die_from(number: int) -> None:
+    """End this process with SIGINT, SIGTERM or SIGHUP. Return if `number` is another signal.
+
+    Exiting with 128 + `number` is not the same: a shell would continue its loop after Ctrl-C, and
+    systemd would mark a stopped service as failed.
+    """
+    if number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, signal.SIG_DFL)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [number])
+        signal.raise_signal(number)

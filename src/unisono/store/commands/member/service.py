@@ -1,4 +1,11 @@
-"""The life of a `unisono member` process."""
+"""The life of a `unisono member` process.
+
+`serve` runs a `Server` until a signal arrives or its replica fails. The process prints how to
+connect on stdout, writes its log to stderr, and keeps the service manager informed. With `--probe`,
+`Health` answers HTTP requests for readiness, liveness and metrics.
+"""
+
+from __future__ import annotations
 
 import argparse
 import asyncio
@@ -43,189 +50,16 @@ from unisono.store.server.clients import ServeOptions
 from unisono.store.server.member import Member
 from unisono.store.server.queries.monitoring import measure_replica, summarize_member
 
-# -- Output ----------------------------------------------------------------------------------------
-# What `unisono member` prints: how to connect on stdout, and its log on stderr.
-
-
-MESSAGE_CHARS_MAX: Final = 8_192
-"""Enough for a traceback."""
-
-
-class _Formatter(logging.Formatter):
-    def __init__(self, *, as_json: bool) -> None:
-        super().__init__()
-        self._as_json = as_json
-
-    def format(self, record: logging.LogRecord) -> str:
-        time, level = self.formatTime(record, "%Y-%m-%dT%H:%M:%S%z"), record.levelname.lower()
-        message = super().format(record)
-        if self._as_json:
-            return json.dumps({"time": time, "level": level, "message": message})
-        # An exception may quote a client, whose lines must not pass for entries of the audit log.
-        return "\n  ".join(map(printable, f"{time} {level}: {message}".splitlines()))
-
-
-class _Forwarder(logging.Handler):
-    def __init__(self, log: DaemonLog) -> None:
-        super().__init__()
-        self.setFormatter(logging.Formatter())
-        self._log = log
-
-    def emit(self, record: logging.LogRecord) -> None:
-        try:
-            text = getattr(record, "for_operators", "") or self.format(record)
-        except Exception as error:  # noqa: BLE001  # a library may log anything
-            text = f"Cannot format a log message of {record.name}: {error!r}"
-        level = max((each for each in Level if each <= record.levelno), default=Level.TRACE)
-        self._log.write(level, record.name, text)
-
-
-def start_logging(*, as_json: bool) -> DaemonLog:
-    """Send all log records of level INFO and above to stderr, without ever waiting for it."""
-    settings = LoggingSettings(
-        to_stderr=True, to_syslog=False, to_logfile=False, logfile_priority="info"
-    )
-    formatter = _Formatter(as_json=as_json)
-    log = DaemonLog(settings, stderr_format=formatter, text_chars_max=MESSAGE_CHARS_MAX)
-    logging.basicConfig(level=logging.INFO, handlers=[_Forwarder(log)], force=True)
-    logging.captureWarnings(capture=True)
-    return log
-
-
-def announce(
-    addresses: Sequence[str], call: str, data_dir: Path, probe: str, *, as_json: bool
-) -> None:
-    """Print how to reach the member. `call` is the Python expression that connects to it."""
-    if as_json:
-        fields = {"addresses": addresses, "store": str(data_dir), "probe": probe or None}
-        lines = [json.dumps({"event": "serving", "pid": os.getpid(), **fields})]
-    else:
-        lines = [f"Serving clients on {', '.join(addresses)}", f"  Python:  {call}"]
-        lines.append(f"  Data:    {data_dir}")
-        if probe:
-            lines.append(f"  Probes:  {probe}/readyz and {probe}/livez")
-    with suppress(OSError):  # the process that started the member may have exited
-        print("\n".join(lines), flush=True)
-
-
-# -- Health ----------------------------------------------------------------------------------------
-# The HTTP endpoints of a standalone member: readiness, liveness and metrics.
-#
-# A member is ready if it has just committed an operation; having been in a view is not enough. It is
-# live if its event loop responds. Restarting a member does not bring back a majority, so liveness
-# does not depend on the other members.
-
-
+T = TypeVar("T")
+STATUS_POLL_SECONDS: Final = 0.25
+NODE_LIST_POLL_SECONDS: Final = 2.0
 COMMIT_SECONDS_MAX: Final = 0.8
 """Shorter than the default timeout of a Kubernetes probe, so that the reason gets through."""
 COMMIT_INTERVAL_SECONDS_MIN: Final = 0.05
 SCRAPE_INTERVAL_SECONDS_MIN: Final = 0.25
 RING_SECONDS_MAX: Final = 0.5
-
-T = TypeVar("T")
-
-
-def preload_metrics() -> None:
-    """Import prometheus-client, if it is installed, before there is a ring that would wait."""
-    with suppress(ModuleNotFoundError):
-        import unisono._daemon.exposition  # noqa: F401  # only loads it
-
-
-class _SharedJob(Generic[T]):
-    """Runs once for all who are waiting, which bounds the load from unauthenticated requests."""
-
-    def __init__(self, job: Callable[[], Awaitable[T]], pause: float) -> None:
-        self._job = job
-        self._pause = pause
-        self._next: asyncio.Future[T | Exception] | None = None
-        self._is_wanted = asyncio.Event()
-
-    def request(self) -> asyncio.Future[T | Exception]:
-        """Return the outcome of a run that begins after this call. Do not cancel it."""
-        if self._next is None:
-            self._next = asyncio.get_running_loop().create_future()
-            self._is_wanted.set()
-        return self._next
-
-    async def run(self) -> None:
-        while await self._is_wanted.wait():
-            self._is_wanted.clear()
-            outcome, self._next = self._next, None
-            assert outcome is not None
-            try:
-                outcome.set_result(await self._job())
-            except Exception as error:  # noqa: BLE001  # the response reports it
-                outcome.set_result(error)
-            await asyncio.sleep(self._pause)
-
-
-class Health:
-    """Answers probes and scrapes. The ring's metrics are included unless a daemon exports them."""
-
-    def __init__(
-        self, member: Member, *, has_own_ring: bool = True, names_queues: bool | None = False
-    ) -> None:
-        """With None for `names_queues`, only requests for a loopback host get the names."""
-        self._member = member
-        self._has_own_ring = has_own_ring
-        self._names_queues = names_queues
-        self._commit = _SharedJob(lambda: member.driver.commit(b""), COMMIT_INTERVAL_SECONDS_MIN)
-        self._scrape = _SharedJob(partial(self._export, ()), SCRAPE_INTERVAL_SECONDS_MIN)
-        self._named_scrape = _SharedJob(partial(self._export, (b"",)), SCRAPE_INTERVAL_SECONDS_MIN)
-
-    def explain(self) -> str:
-        """Return why the member is not ready, as far as it knows without trying to commit."""
-        return "" if self._member.is_synced else self._member.explain_unavailability()
-
-    async def run(self) -> None:
-        """Do what requests are waiting for, until cancelled."""
-        await asyncio.gather(self._commit.run(), self._scrape.run(), self._named_scrape.run())
-
-    async def find_problem(self) -> str:
-        """Return why the member is not ready, or "" after a commit that began after this call."""
-        if problem := self.explain():
-            return problem
-        commit = self._commit.request()
-        await asyncio.wait([commit], timeout=COMMIT_SECONDS_MAX)
-        is_done = commit.done() and not isinstance(commit.result(), Exception)
-        return self.explain() or ("" if is_done else f"no commit within {COMMIT_SECONDS_MAX} s")
-
-    async def _export(self, prefixes: tuple[bytes, ...]) -> Response:
-        from unisono._daemon.exposition import expose
-
-        member, ring = self._member, {}
-        store = summarize_member(member, await measure_replica(member.driver), prefixes)
-        if self._has_own_ring:
-            with suppress(UnisonoError, TimeoutError):
-                async with asyncio.timeout(RING_SECONDS_MAX):
-                    ring = await member.host.status()
-        return Response(*expose([*measure_status(ring), *measure_store(store)]))
-
-    async def respond(self, request: Request) -> Response:
-        """Answer an HTTP request."""
-        if request.path == "/livez":
-            return Response(b"live\n", PLAIN_TEXT)
-        if request.path == PATH:
-            # A remote web page could otherwise read the names through DNS rebinding.
-            is_local = self._names_queues is None and is_loopback(request.host)
-            scrape = self._named_scrape if self._names_queues or is_local else self._scrape
-            page = await asyncio.shield(scrape.request())
-            if isinstance(page, Exception):
-                is_missing = isinstance(page, ModuleNotFoundError)
-                raise HttpError(503, MISSING_DEPENDENCY if is_missing else f"no metrics: {page!r}")
-            return page
-        if request.path != "/readyz":
-            raise HttpError(404, f"not found: use {PATH}, /readyz or /livez")
-        if problem := await self.find_problem():
-            raise HttpError(503, f"not ready: {problem}")
-        return Response(b"ready\n", PLAIN_TEXT)
-
-
-# -- Service ---------------------------------------------------------------------------------------
-
-
-POLL_SECONDS: Final = 0.25
-NODE_LIST_POLL_SECONDS: Final = 2.0
+LOG_MESSAGE_CHARS_MAX: Final = 8_192
+"""Enough for a traceback."""
 
 
 def serve(options: argparse.Namespace) -> int:
@@ -382,7 +216,7 @@ class _Service:
         while not member.has_ended:
             if (current := health.explain() or "ready") != status:
                 readiness.update(status := current)
-            await asyncio.sleep(POLL_SECONDS)
+            await asyncio.sleep(STATUS_POLL_SECONDS)
         raise UnisonoError(f"the replica has failed: {member.error}")
 
 
@@ -394,10 +228,6 @@ async def _stop_when_no_longer_alone(member: Member) -> None:
         with suppress(UnisonoError, OSError, RuntimeError):  # no daemon, or no thread to ask it
             count = await member.host._count_nodes()
     raise UnisonoError(f"the cluster has grown from one node to {count}: restart the member")
-
-
-def _is_local(address: str) -> bool:
-    return address.startswith(UNIX)
 
 
 def _choose_addresses(options: argparse.Namespace) -> tuple[list[str], str]:
@@ -424,6 +254,10 @@ def _choose_addresses(options: argparse.Namespace) -> tuple[list[str], str]:
     path.parent.mkdir(mode=0o700, exist_ok=True)
     check_instance_directory(path.parent)
     return [f"{UNIX}{path}"], f"unisono.connect({UNIX!r})"
+
+
+def _is_local(address: str) -> bool:
+    return address.startswith(UNIX)
 
 
 def choose_data_dir(options: argparse.Namespace) -> Path:
@@ -457,3 +291,167 @@ def choose_data_dir(options: argparse.Namespace) -> Path:
             f"cannot create the data directory {directory}: {error.strerror}; pass --data-dir"
         ) from None
     return directory
+
+
+# -- Probes and metrics ----------------------------------------------------------------------------
+
+
+class Health:
+    """Answers probes and scrapes. The ring's metrics are included unless a daemon exports them.
+
+    A member is ready if it has just committed an operation; having been in a view is not enough. It
+    is live if its event loop responds. Restarting a member does not bring back a majority, so
+    liveness does not depend on the other members.
+    """
+
+    def __init__(
+        self, member: Member, *, has_own_ring: bool = True, names_queues: bool | None = False
+    ) -> None:
+        """With None for `names_queues`, only requests for a loopback host get the names."""
+        self._member = member
+        self._has_own_ring = has_own_ring
+        self._names_queues = names_queues
+        self._commit = _SharedJob(lambda: member.driver.commit(b""), COMMIT_INTERVAL_SECONDS_MIN)
+        self._scrape = _SharedJob(partial(self._export, ()), SCRAPE_INTERVAL_SECONDS_MIN)
+        self._named_scrape = _SharedJob(partial(self._export, (b"",)), SCRAPE_INTERVAL_SECONDS_MIN)
+
+    def explain(self) -> str:
+        """Return why the member is not ready, as far as it knows without trying to commit."""
+        return "" if self._member.is_synced else self._member.explain_unavailability()
+
+    async def run(self) -> None:
+        """Do what requests are waiting for, until cancelled."""
+        await asyncio.gather(self._commit.run(), self._scrape.run(), self._named_scrape.run())
+
+    async def find_problem(self) -> str:
+        """Return why the member is not ready, or "" after a commit that began after this call."""
+        if problem := self.explain():
+            return problem
+        commit = self._commit.request()
+        await asyncio.wait([commit], timeout=COMMIT_SECONDS_MAX)
+        is_done = commit.done() and not isinstance(commit.result(), Exception)
+        return self.explain() or ("" if is_done else f"no commit within {COMMIT_SECONDS_MAX} s")
+
+    async def _export(self, prefixes: tuple[bytes, ...]) -> Response:
+        from unisono._daemon.exposition import expose
+
+        member, ring = self._member, {}
+        store = summarize_member(member, await measure_replica(member.driver), prefixes)
+        if self._has_own_ring:
+            with suppress(UnisonoError, TimeoutError):
+                async with asyncio.timeout(RING_SECONDS_MAX):
+                    ring = await member.host.status()
+        return Response(*expose([*measure_status(ring), *measure_store(store)]))
+
+    async def respond(self, request: Request) -> Response:
+        """Answer an HTTP request."""
+        if request.path == "/livez":
+            return Response(b"live\n", PLAIN_TEXT)
+        if request.path == PATH:
+            # A remote web page could otherwise read the names through DNS rebinding.
+            is_local = self._names_queues is None and is_loopback(request.host)
+            scrape = self._named_scrape if self._names_queues or is_local else self._scrape
+            page = await asyncio.shield(scrape.request())
+            if isinstance(page, Exception):
+                is_missing = isinstance(page, ModuleNotFoundError)
+                raise HttpError(503, MISSING_DEPENDENCY if is_missing else f"no metrics: {page!r}")
+            return page
+        if request.path != "/readyz":
+            raise HttpError(404, f"not found: use {PATH}, /readyz or /livez")
+        if problem := await self.find_problem():
+            raise HttpError(503, f"not ready: {problem}")
+        return Response(b"ready\n", PLAIN_TEXT)
+
+
+class _SharedJob(Generic[T]):
+    """Runs once for all who are waiting, which bounds the load from unauthenticated requests."""
+
+    def __init__(self, job: Callable[[], Awaitable[T]], pause: float) -> None:
+        self._job = job
+        self._pause = pause
+        self._next: asyncio.Future[T | Exception] | None = None
+        self._is_wanted = asyncio.Event()
+
+    def request(self) -> asyncio.Future[T | Exception]:
+        """Return the outcome of a run that begins after this call. Do not cancel it."""
+        if self._next is None:
+            self._next = asyncio.get_running_loop().create_future()
+            self._is_wanted.set()
+        return self._next
+
+    async def run(self) -> None:
+        while await self._is_wanted.wait():
+            self._is_wanted.clear()
+            outcome, self._next = self._next, None
+            assert outcome is not None
+            try:
+                outcome.set_result(await self._job())
+            except Exception as error:  # noqa: BLE001  # the response reports it
+                outcome.set_result(error)
+            await asyncio.sleep(self._pause)
+
+
+def preload_metrics() -> None:
+    """Import prometheus-client, if it is installed, before there is a ring that would wait."""
+    with suppress(ModuleNotFoundError):
+        import unisono._daemon.exposition  # noqa: F401  # only loads it
+
+
+# -- Standard output and the log -------------------------------------------------------------------
+
+
+def announce(
+    addresses: Sequence[str], call: str, data_dir: Path, probe: str, *, as_json: bool
+) -> None:
+    """Print how to reach the member. `call` is the Python expression that connects to it."""
+    if as_json:
+        fields = {"addresses": addresses, "store": str(data_dir), "probe": probe or None}
+        lines = [json.dumps({"event": "serving", "pid": os.getpid(), **fields})]
+    else:
+        lines = [f"Serving clients on {', '.join(addresses)}", f"  Python:  {call}"]
+        lines.append(f"  Data:    {data_dir}")
+        if probe:
+            lines.append(f"  Probes:  {probe}/readyz and {probe}/livez")
+    with suppress(OSError):  # the process that started the member may have exited
+        print("\n".join(lines), flush=True)
+
+
+def start_logging(*, as_json: bool) -> DaemonLog:
+    """Send all log records of level INFO and above to stderr, without ever waiting for it."""
+    settings = LoggingSettings(
+        to_stderr=True, to_syslog=False, to_logfile=False, logfile_priority="info"
+    )
+    formatter = _Formatter(as_json=as_json)
+    log = DaemonLog(settings, stderr_format=formatter, text_chars_max=LOG_MESSAGE_CHARS_MAX)
+    logging.basicConfig(level=logging.INFO, handlers=[_Forwarder(log)], force=True)
+    logging.captureWarnings(capture=True)
+    return log
+
+
+class _Formatter(logging.Formatter):
+    def __init__(self, *, as_json: bool) -> None:
+        super().__init__()
+        self._as_json = as_json
+
+    def format(self, record: logging.LogRecord) -> str:
+        time, level = self.formatTime(record, "%Y-%m-%dT%H:%M:%S%z"), record.levelname.lower()
+        message = super().format(record)
+        if self._as_json:
+            return json.dumps({"time": time, "level": level, "message": message})
+        # An exception may quote a client, whose lines must not pass for entries of the audit log.
+        return "\n  ".join(map(printable, f"{time} {level}: {message}".splitlines()))
+
+
+class _Forwarder(logging.Handler):
+    def __init__(self, log: DaemonLog) -> None:
+        super().__init__()
+        self.setFormatter(logging.Formatter())
+        self._log = log
+
+    def emit(self, record: logging.LogRecord) -> None:
+        try:
+            text = getattr(record, "for_operators", "") or self.format(record)
+        except Exception as error:  # noqa: BLE001  # a library may log anything
+            text = f"Cannot format a log message of {record.name}: {error!r}"
+        level = max((each for each in Level if each <= record.levelno), default=Level.TRACE)
+        self._log.write(level, record.name, text)
