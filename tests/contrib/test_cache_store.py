@@ -13,7 +13,7 @@ from tests.contrib import redis_behaviour
 from tests.rigs.processes.programs import wait_until
 from unisono import blocking, testing
 from unisono.contrib import _chunks, _django
-from unisono.contrib._django import Limits, Store, decode, encode
+from unisono.contrib._django import Limits, Store, decode_value, encode_value
 
 SMALL = Limits(bytes_max=20_000)
 PAGE = bytes(1_000)
@@ -48,10 +48,12 @@ def test_cache_restores_limits_that_the_cluster_has_lost(client: blocking.Cluste
 def test_cache_increments_any_number_and_keeps_the_expiry(client: blocking.Cluster) -> None:
     store = Store(client, "cache", Limits())
     for start, amount in [(1, 2), (1, 0.5), (Decimal(1), 2), (2**63 - 1, 2**63 - 1), (2**70, -1)]:
-        store.write({"n": encode(start)}, 1000)
-        assert store.increment("n", amount) == start + amount == decode(store.entries.get("n"))
+        store.write({"n": encode_value(start)}, 1000)
+        assert (
+            store.increment("n", amount) == start + amount == decode_value(store.entries.get("n"))
+        )
         assert store.entries.entry("n").ttl is not None
-    store.write({"n": encode(None)}, inf)
+    store.write({"n": encode_value(None)}, inf)
     assert store.entries.entry("n").ttl is None
     with pytest.raises(TypeError):
         store.increment("n", 1)

@@ -20,9 +20,9 @@ from unisono.contrib._django import (
     LockError,
     LockNotOwnedError,
     Store,
-    decode,
-    encode,
-    escape,
+    decode_value,
+    encode_value,
+    escape_pattern,
 )
 
 __all__ = [
@@ -87,13 +87,13 @@ class UnisonoCache(BaseCache):
         """Return the value of `key`, or `default` if it is absent."""
         name = self.make_and_validate_key(key, version)
         stored = self._store.get(name)
-        return default if stored is None else decode(stored)
+        return default if stored is None else decode_value(stored)
 
     def get_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
         """Return the keys that are present and their values. Up to 256 KiB are read atomically."""
         names = {self.make_and_validate_key(key, version): key for key in keys}
         found = self._store.get_many(names)
-        return {names[name]: decode(stored) for name, stored in found.items()}
+        return {names[name]: decode_value(stored) for name, stored in found.items()}
 
     def has_key(self, key: str, version: int | None = None) -> bool:
         """Return whether `key` is present."""
@@ -111,14 +111,14 @@ class UnisonoCache(BaseCache):
     ) -> list[str]:
         """Store all values, and return the keys of those that are too large for `MAX_BYTES`."""
         names = {self.make_and_validate_key(key, version): key for key in data}
-        values = {name: encode(data[key]) for name, key in names.items()}
+        values = {name: encode_value(data[key]) for name, key in names.items()}
         return [names[name] for name in self._store.write(values, self._ttl(timeout))]
 
     def add(
         self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> bool:
         """Atomically store `value` if `key` is absent, and return whether it was."""
-        name, stored = self.make_and_validate_key(key, version), encode(value)
+        name, stored = self.make_and_validate_key(key, version), encode_value(value)
         return self._store.add(name, stored, self._ttl(timeout))
 
     def touch(self, key: str, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
@@ -163,8 +163,8 @@ class UnisonoCache(BaseCache):
             prefix: Their prefix, in place of `KEY_PREFIX`.
             itersize: Ignored, since the members choose the size of a page.
         """
-        prefix = escape(self.key_prefix if prefix is None else prefix)
-        number = escape(str(self.version if version is None else version))
+        prefix = escape_pattern(self.key_prefix if prefix is None else prefix)
+        number = escape_pattern(str(self.version if version is None else version))
         return self._store.delete_pattern(self.key_func(pattern, prefix, number))
 
     def clear(self) -> None:

@@ -1,4 +1,16 @@
-"""The kombu transport, which connects its channels to Celery's event loops."""
+"""The kombu transport, which is Celery's broker.
+
+`KombuChannel` implements the AMQP operations that kombu expects, and `Transport` connects the
+channels to Celery's event loops. So that those loops never wait for a message, each `MessageSource`
+does that in a thread.
+
+A lasting queue has its `Bindings` in the store, and gets its own copy of each message. A temporary
+queue, such as those for remote control and events, has nothing in the store that its process could
+leave behind. It is a *subscription*: a watch on a `Dict` to which each message of the exchange is
+written once, however many subscribers there are.
+"""
+
+from __future__ import annotations
 
 import json
 import logging
@@ -19,7 +31,7 @@ from uuid import uuid4
 
 from kombu.exceptions import OperationalError
 from kombu.transport import virtual
-from kombu.utils import json as channel_json
+from kombu.utils import json as kombu_json
 from kombu.utils.encoding import str_to_bytes
 
 from unisono import blocking
@@ -29,255 +41,23 @@ from unisono.contrib._chunks import CHUNK_BYTES, is_reference
 from unisono.store.client.sync.primitives import Event
 from unisono.store.limits import RESERVATIONS_PER_LEASE_MAX
 
-# -- Routing ---------------------------------------------------------------------------------------
-# Exchanges and bindings.
-#
-# A lasting queue has its bindings in the store, and gets its own copy of each message. A temporary
-# queue, such as those for remote control and events, has nothing in the store that its process could
-# leave behind. It is a *subscription*: a watch on a `Dict` to which each message of the exchange is
-# written once, however many subscribers there are.
-
-
 LOG: Final = logging.getLogger("unisono")
-BROADCAST_SECONDS: Final = 60.0
-"""How long a broadcast occupies the quota. Only a large one has to be read within this time."""
-SUBSCRIBERS: Final = ""
-"""The queue of the one binding that stands for all subscriptions to an exchange."""
-
-
-def matches(kind: str, pattern: str, routing_key: str) -> bool:
-    """Return True if a binding to an exchange of type `kind` selects a routing key.
-
-    As with Redis, a binding to a fanout exchange may have a pattern. Celery's events rely on that.
-    """
-    if kind == "direct":
-        return pattern == routing_key
-    if kind == "fanout" and not pattern:
-        return True
-    words = routing_key.split(".") if routing_key else []
-    ends = {0}  # the numbers of words that the pattern so far can match
-    for part in pattern.split(".") if pattern else []:
-        if part == "#" and ends:
-            ends = {*range(min(ends), len(words) + 1)}
-        else:
-            ends = {n + 1 for n in ends if n < len(words) and part in ("*", words[n])}
-    return len(words) in ends
-
-
-class Bindings:
-    """The routing table. Each key is a JSON list of an exchange, a queue and a pattern."""
-
-    def __init__(self, store: CeleryStore) -> None:
-        self._kinds = store.open_values("bindings").entries
-
-    def add(self, exchange: str, queue: str, pattern: str, kind: str) -> None:
-        """Store a binding, unless it exists."""
-        if self._kinds.get(key := json.dumps([exchange, queue, pattern])) != kind:
-            self._kinds.set(key, kind)
-
-    def remove(self, exchange: str, queue: str, pattern: str) -> None:
-        """Delete a binding."""
-        self._kinds.delete(json.dumps([exchange, queue, pattern]))
-
-    def list_all(self) -> list[tuple[str, str, str]]:
-        """Return the queue, the exchange and the pattern of each lasting queue's bindings."""
-        rows = [json.loads(entry.key) for entry in self._kinds.entries()]
-        return [(queue, name, pattern) for name, queue, pattern in rows if queue != SUBSCRIBERS]
-
-    def route(self, exchange: str, routing_key: str) -> set[str]:
-        """Return the queues that get a message."""
-        rows = self._kinds.items(f"[{json.dumps(exchange)},")
-        table = [(*json.loads(key), kind) for key, kind in rows]
-        return {queue for _, queue, pattern, kind in table if matches(kind, pattern, routing_key)}
-
-
-@contextmanager
-def _unless_full(exchange: str) -> Iterator[None]:
-    """Let a worker start in a full store, which only workers can drain."""
-    try:
-        yield
-    except blocking.QuotaExceeded as error:
-        LOG.warning("Dropping broadcasts of exchange %r: %s", exchange, error)
-
-
-def broadcast(store: CeleryStore, exchange: str, routing_key: str, data: bytes) -> None:
-    """Send a message to the current subscribers."""
-    # The history of a watch lacks the chunks, so the next message must not replace them.
-    key = f"{routing_key} {uuid4() if len(data) > CHUNK_BYTES else ''}"
-    with _unless_full(exchange):
-        store.open_values(f"exchange/{exchange}").set(key, data, BROADCAST_SECONDS)
-
-
-class Broadcasts:
-    """The messages that are published from now on and match one binding."""
-
-    def __init__(self, store: CeleryStore, exchange: str, pattern: str, kind: str) -> None:
-        self._exchange, self._pattern, self._kind = exchange, pattern, kind
-        self._prefix = ".".join(takewhile(lambda x: x not in ("*", "#"), pattern.split(".")))
-        self._values = store.open_values(f"exchange/{exchange}")
-        self._watch = self._values.entries.watch(self._prefix)
-        self._bindings, self._is_bound = Bindings(store), False
-        with _unless_full(exchange):
-            self._bind()
-
-    def _bind(self) -> None:
-        if not self._is_bound:
-            self._bindings.add(self._exchange, SUBSCRIBERS, "", "fanout")
-            self._is_bound = True
-
-    def receive(self, seconds: float) -> bytes | None:
-        """Wait for the next change, and return its message if it has one. Raises Unavailable."""
-        with suppress(blocking.QuotaExceeded):
-            self._bind()
-        try:
-            with blocking.timeout(seconds):
-                _, key, stored, _ = next(self._watch)
-        except blocking.Compacted:
-            self._watch = self._values.entries.watch(self._prefix)
-            LOG.warning("Fell behind the broadcasts of %r, and missed some", self._exchange)
-            return None
-        if isinstance(key, str) and matches(self._kind, self._pattern, key.rpartition(" ")[0]):
-            return self._values.load(stored) if isinstance(stored, str) else stored
-        return None
-
-
-# -- Sources ---------------------------------------------------------------------------------------
-# The threads that wait for messages, so that Celery's event loop never does.
-#
-# A source fetches only on request, and is asked only when all of its messages have been delivered.
-# It therefore never holds more than the prefetch limit allows.
-
-
 FETCH_MAX: Final = 256
 """The most that `Queue.take` returns."""
-_STOP_SECONDS: Final = 1.0
-"""How long the thread of a subscription may outlast it."""
-
-
-class Fetched(NamedTuple):
-    """An encoded message. Unless it is a broadcast, it is reserved under a lease."""
-
-    queue: str
-    data: bytes
-    job: blocking.Job[Any] | None = None
-    lease: int = 0
-
-
-def acknowledge(store: CeleryStore, message: Fetched) -> None:
-    """Delete a message. Its chunks go first, because nothing would refer to them afterwards."""
-    if (job := message.job) is not None:
-        if is_reference(job.value):
-            persist(partial(store.open_values("messages").discard, job.value))
-        store.open_queue(message.queue).acknowledge(job, wait=False)
-
-
-def release(store: CeleryStore, message: Fetched, delay: float = 0, error: str = "") -> None:
-    """Return a message to its place in its own queue."""
-    if message.job is not None:
-        store.open_queue(message.queue).release(message.job, delay=delay, error=error, wait=False)
-
-
-def load_jobs(store: CeleryStore, jobs: Iterable[blocking.Job[Any]]) -> list[Fetched]:
-    """Return the messages of jobs that have just been reserved."""
-    messages, lease = [], store.cluster.lease.id
-    for job in jobs:
-        if is_reference(data := job.value):
-            data = persist(partial(store.open_values("messages").load, data))
-        message = Fetched(job.queue.removeprefix(f"{store.prefix}queue/"), data, job, lease)
-        if data is None:  # a process has died while it was publishing or acknowledging this
-            acknowledge(store, message)
-        else:
-            messages.append(message)
-    return messages
-
-
-class MessageSource(ABC):
-    """A thread, or under gevent a greenlet, and the messages that it has fetched."""
-
-    def __init__(self, store: CeleryStore, notify: Callable[[], None]) -> None:
-        self.ready: deque[Fetched] = deque()
-        self.error: Exception | None = None
-        self._store, self._notify = store, notify
-        self._requested, self._stopped = Event(), Event()
-        self._count = 0
-
-    def request(self, count: int) -> None:
-        """Start fetching up to `count` messages, unless some are ready or being fetched."""
-        if not (self._requested.is_set() or self.ready):
-            if not self._count:
-                threading.Thread(target=self._run, name="unisono-celery", daemon=True).start()
-            self._count = count
-            self._requested.set()
-
-    def stop(self) -> None:
-        """End the thread, and release the messages that have not been delivered."""
-        self._stopped.set()
-        self._requested.set()
-        with suppress(IndexError):
-            while True:
-                release(self._store, self.ready.popleft())
-
-    def _run(self) -> None:
-        try:
-            while not self._stopped.is_set():
-                self._requested.wait()
-                if self._requested.is_set() and (messages := self._fetch(self._count)):
-                    self.ready.extend(messages)
-                    self._requested.clear()
-                    self._notify()
-        except Exception as error:  # noqa: BLE001  # the consumer raises it
-            self.error = error
-            self._notify()
-        else:
-            self.stop()
-
-    @abstractmethod
-    def _fetch(self, count: int) -> list[Fetched]:
-        """Wait for up to `count` messages. This may return none."""
-
-
-class QueueSource(MessageSource):
-    """The lasting queues of one channel."""
-
-    def __init__(
-        self, store: CeleryStore, notify: Callable[[], None], names: list[str], *, rotates: bool
-    ) -> None:
-        super().__init__(store, notify)
-        self._queues = deque(map(store.open_queue, names))
-        self._rotates = rotates
-
-    def _fetch(self, count: int) -> list[Fetched]:
-        first, *others = self._queues
-        if self._rotates:
-            self._queues.rotate(-1)
-        return load_jobs(self._store, first.take(count, also=others, stop=self._stopped))
-
-
-class BroadcastSource(MessageSource):
-    """One binding of a temporary queue."""
-
-    def __init__(
-        self, store: CeleryStore, notify: Callable[[], None], queue: str, broadcasts: Broadcasts
-    ) -> None:
-        super().__init__(store, notify)
-        self._queue, self._broadcasts = queue, broadcasts
-
-    def _fetch(self, count: int) -> list[Fetched]:
-        with suppress(blocking.Unavailable):
-            if not self._stopped.is_set() and (data := self._broadcasts.receive(_STOP_SECONDS)):
-                return [Fetched(self._queue, data)]
-        return []
-
-
-# -- Channel ---------------------------------------------------------------------------------------
-# The AMQP operations that kombu expects of a channel.
-
 HELD_MAX: Final = 1_000
 """The number of unacknowledged messages from which tasks with an ETA wait in the store instead.
 
 Celery reserves all such tasks, which would exhaust a lease's reservations and stall the worker.
 """
 _DELAY_SECONDS_MAX: Final = 24 * 3600
+_LEASE_POLL_SECONDS: Final = 1.0
+"""How often an idle consumer checks, without I/O, whether its lease has ended."""
+_STOP_SECONDS: Final = 1.0
+"""How long the thread of a subscription may outlast it."""
+BROADCAST_SECONDS: Final = 60.0
+"""How long a broadcast occupies the quota. Only a large one has to be read within this time."""
+SUBSCRIBERS: Final = ""
+"""The queue of the one binding that stands for all subscriptions to an exchange."""
 
 
 class KombuChannel(virtual.Channel):
@@ -374,7 +154,7 @@ class KombuChannel(virtual.Channel):
     def basic_publish(self, message: Any, exchange: str, routing_key: str, **_: Any) -> None:
         """Return once a majority of the members has stored the message."""
         message["properties"]["delivery_info"].update(exchange=exchange, routing_key=routing_key)
-        head = channel_json.dumps({**message, "body": None}, separators=(",", ":"))
+        head = kombu_json.dumps({**message, "body": None}, separators=(",", ":"))
         data = b"\n".join([head.encode(), str_to_bytes(message["body"])])
         priority = self._get_message_priority(message, reverse=True)  # 0 is first, as with Redis
         route = partial(Bindings(self._store).route, exchange, routing_key)
@@ -476,7 +256,7 @@ class KombuChannel(virtual.Channel):
 
     def _decode(self, fetched: Fetched) -> Any:
         head, _, body = fetched.data.partition(b"\n")
-        raw = channel_json.loads(head) | {"body": body}
+        raw = kombu_json.loads(head) | {"body": body}
         # A tag from the publisher would be shared by the copies in different queues.
         raw["properties"]["delivery_tag"] = str(next(self._delivery_tags))
         if fetched.job is not None and fetched.job.error:
@@ -528,13 +308,6 @@ def _find_delay(message: Any) -> float:
         eta = datetime.fromisoformat(message.headers.get("eta"))
         return min(eta.timestamp() - time.time(), _DELAY_SECONDS_MAX)
     return 0
-
-
-# -- Transport -------------------------------------------------------------------------------------
-
-
-_LEASE_POLL_SECONDS: Final = 1.0
-"""How often an idle consumer checks, without I/O, whether its lease has ended."""
 
 
 class Transport(virtual.Transport):
@@ -638,3 +411,224 @@ class Transport(virtual.Transport):
         with suppress(BlockingIOError):
             reader.recv(4096)
         self._deliver_next()
+
+
+# -- Receiving messages ----------------------------------------------------------------------------
+
+
+class Fetched(NamedTuple):
+    """An encoded message. Unless it is a broadcast, it is reserved under a lease."""
+
+    queue: str
+    data: bytes
+    job: blocking.Job[Any] | None = None
+    lease: int = 0
+
+
+class MessageSource(ABC):
+    """A thread, or under gevent a greenlet, and the messages that it has fetched.
+
+    A source fetches only on request, and is asked only when all of its messages have been
+    delivered. It therefore never holds more than the prefetch limit allows.
+    """
+
+    def __init__(self, store: CeleryStore, notify: Callable[[], None]) -> None:
+        self.ready: deque[Fetched] = deque()
+        self.error: Exception | None = None
+        self._store, self._notify = store, notify
+        self._requested, self._stopped = Event(), Event()
+        self._count = 0
+
+    def request(self, count: int) -> None:
+        """Start fetching up to `count` messages, unless some are ready or being fetched."""
+        if not (self._requested.is_set() or self.ready):
+            if not self._count:
+                threading.Thread(target=self._run, name="unisono-celery", daemon=True).start()
+            self._count = count
+            self._requested.set()
+
+    def stop(self) -> None:
+        """End the thread, and release the messages that have not been delivered."""
+        self._stopped.set()
+        self._requested.set()
+        with suppress(IndexError):
+            while True:
+                release(self._store, self.ready.popleft())
+
+    def _run(self) -> None:
+        try:
+            while not self._stopped.is_set():
+                self._requested.wait()
+                if self._requested.is_set() and (messages := self._fetch(self._count)):
+                    self.ready.extend(messages)
+                    self._requested.clear()
+                    self._notify()
+        except Exception as error:  # noqa: BLE001  # the consumer raises it
+            self.error = error
+            self._notify()
+        else:
+            self.stop()
+
+    @abstractmethod
+    def _fetch(self, count: int) -> list[Fetched]:
+        """Wait for up to `count` messages. This may return none."""
+
+
+class QueueSource(MessageSource):
+    """The lasting queues of one channel."""
+
+    def __init__(
+        self, store: CeleryStore, notify: Callable[[], None], names: list[str], *, rotates: bool
+    ) -> None:
+        super().__init__(store, notify)
+        self._queues = deque(map(store.open_queue, names))
+        self._rotates = rotates
+
+    def _fetch(self, count: int) -> list[Fetched]:
+        first, *others = self._queues
+        if self._rotates:
+            self._queues.rotate(-1)
+        return load_jobs(self._store, first.take(count, also=others, stop=self._stopped))
+
+
+class BroadcastSource(MessageSource):
+    """One binding of a temporary queue."""
+
+    def __init__(
+        self, store: CeleryStore, notify: Callable[[], None], queue: str, broadcasts: Broadcasts
+    ) -> None:
+        super().__init__(store, notify)
+        self._queue, self._broadcasts = queue, broadcasts
+
+    def _fetch(self, count: int) -> list[Fetched]:
+        with suppress(blocking.Unavailable):
+            if not self._stopped.is_set() and (data := self._broadcasts.receive(_STOP_SECONDS)):
+                return [Fetched(self._queue, data)]
+        return []
+
+
+def load_jobs(store: CeleryStore, jobs: Iterable[blocking.Job[Any]]) -> list[Fetched]:
+    """Return the messages of jobs that have just been reserved."""
+    messages, lease = [], store.cluster.lease.id
+    for job in jobs:
+        if is_reference(data := job.value):
+            data = persist(partial(store.open_values("messages").load, data))
+        message = Fetched(job.queue.removeprefix(f"{store.prefix}queue/"), data, job, lease)
+        if data is None:  # a process has died while it was publishing or acknowledging this
+            acknowledge(store, message)
+        else:
+            messages.append(message)
+    return messages
+
+
+def acknowledge(store: CeleryStore, message: Fetched) -> None:
+    """Delete a message. Its chunks go first, because nothing would refer to them afterwards."""
+    if (job := message.job) is not None:
+        if is_reference(job.value):
+            persist(partial(store.open_values("messages").discard, job.value))
+        store.open_queue(message.queue).acknowledge(job, wait=False)
+
+
+def release(store: CeleryStore, message: Fetched, delay: float = 0, error: str = "") -> None:
+    """Return a message to its place in its own queue."""
+    if message.job is not None:
+        store.open_queue(message.queue).release(message.job, delay=delay, error=error, wait=False)
+
+
+# -- Exchanges and bindings ------------------------------------------------------------------------
+
+
+class Bindings:
+    """The routing table. Each key is a JSON list of an exchange, a queue and a pattern."""
+
+    def __init__(self, store: CeleryStore) -> None:
+        self._kinds = store.open_values("bindings").entries
+
+    def add(self, exchange: str, queue: str, pattern: str, kind: str) -> None:
+        """Store a binding, unless it exists."""
+        if self._kinds.get(key := json.dumps([exchange, queue, pattern])) != kind:
+            self._kinds.set(key, kind)
+
+    def remove(self, exchange: str, queue: str, pattern: str) -> None:
+        """Delete a binding."""
+        self._kinds.delete(json.dumps([exchange, queue, pattern]))
+
+    def list_all(self) -> list[tuple[str, str, str]]:
+        """Return the queue, the exchange and the pattern of each lasting queue's bindings."""
+        rows = [json.loads(entry.key) for entry in self._kinds.entries()]
+        return [(queue, name, pattern) for name, queue, pattern in rows if queue != SUBSCRIBERS]
+
+    def route(self, exchange: str, routing_key: str) -> set[str]:
+        """Return the queues that get a message."""
+        rows = self._kinds.items(f"[{json.dumps(exchange)},")
+        table = [(*json.loads(key), kind) for key, kind in rows]
+        return {queue for _, queue, pattern, kind in table if matches(kind, pattern, routing_key)}
+
+
+def matches(kind: str, pattern: str, routing_key: str) -> bool:
+    """Return True if a binding to an exchange of type `kind` selects a routing key.
+
+    As with Redis, a binding to a fanout exchange may have a pattern. Celery's events rely on that.
+    """
+    if kind == "direct":
+        return pattern == routing_key
+    if kind == "fanout" and not pattern:
+        return True
+    words = routing_key.split(".") if routing_key else []
+    ends = {0}  # the numbers of words that the pattern so far can match
+    for part in pattern.split(".") if pattern else []:
+        if part == "#" and ends:
+            ends = {*range(min(ends), len(words) + 1)}
+        else:
+            ends = {n + 1 for n in ends if n < len(words) and part in ("*", words[n])}
+    return len(words) in ends
+
+
+def broadcast(store: CeleryStore, exchange: str, routing_key: str, data: bytes) -> None:
+    """Send a message to the current subscribers."""
+    # The history of a watch lacks the chunks, so the next message must not replace them.
+    key = f"{routing_key} {uuid4() if len(data) > CHUNK_BYTES else ''}"
+    with _unless_full(exchange):
+        store.open_values(f"exchange/{exchange}").set(key, data, BROADCAST_SECONDS)
+
+
+class Broadcasts:
+    """The messages that are published from now on and match one binding."""
+
+    def __init__(self, store: CeleryStore, exchange: str, pattern: str, kind: str) -> None:
+        self._exchange, self._pattern, self._kind = exchange, pattern, kind
+        self._prefix = ".".join(takewhile(lambda x: x not in ("*", "#"), pattern.split(".")))
+        self._values = store.open_values(f"exchange/{exchange}")
+        self._watch = self._values.entries.watch(self._prefix)
+        self._bindings, self._is_bound = Bindings(store), False
+        with _unless_full(exchange):
+            self._bind()
+
+    def _bind(self) -> None:
+        if not self._is_bound:
+            self._bindings.add(self._exchange, SUBSCRIBERS, "", "fanout")
+            self._is_bound = True
+
+    def receive(self, seconds: float) -> bytes | None:
+        """Wait for the next change, and return its message if it has one. Raises Unavailable."""
+        with suppress(blocking.QuotaExceeded):
+            self._bind()
+        try:
+            with blocking.timeout(seconds):
+                _, key, stored, _ = next(self._watch)
+        except blocking.Compacted:
+            self._watch = self._values.entries.watch(self._prefix)
+            LOG.warning("Fell behind the broadcasts of %r, and missed some", self._exchange)
+            return None
+        if isinstance(key, str) and matches(self._kind, self._pattern, key.rpartition(" ")[0]):
+            return self._values.load(stored) if isinstance(stored, str) else stored
+        return None
+
+
+@contextmanager
+def _unless_full(exchange: str) -> Iterator[None]:
+    """Let a worker start in a full store, which only workers can drain."""
+    try:
+        yield
+    except blocking.QuotaExceeded as error:
+        LOG.warning("Dropping broadcasts of exchange %r: %s", exchange, error)
