@@ -1,4 +1,4 @@
-"""Definitions that several products share: identifiers, errors, limits and log events.
+"""Definitions that several products share: identifiers, errors, limits and building blocks.
 
-This is the lowest layer. It imports no other Unisono package, and performs no I/O.
+This is the lowest layer. It performs no I/O and imports no other Unisono package.
 """

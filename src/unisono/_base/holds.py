@@ -26,9 +26,12 @@ from typing import Any, Final, Protocol
 
 from unisono._base.errors import LeaseLost
 
-# -- Holds -----------------------------------------------------------------------------------------
-
-
+FAILURE_DETECTION_SECONDS: Final = 8.0
+"""The failure detection time to assume if the daemon does not report it."""
+CLOCK_RATE_RATIO_MAX: Final = 1.1
+"""How much faster one process's clock may run than another's. Mutual exclusion depends on this."""
+PAIR_DECISION_SECONDS: Final = 20.0
+"""How long a log with two voters is expected to pause until a quorum device or fencing decides."""
 RENEWALS_PER_LEASE: Final = 8
 """The default grace period is also this fraction of the lease."""
 GRACE_SHARE_MAX: Final = 0.75
@@ -42,6 +45,16 @@ LEASE_ENDED: Final = "its lease expired or was revoked"
 BROKEN: Final = "it was broken with break_lock()"
 TAKEN_AWAY: Final = "the cluster has taken it away"
 INHERITED: Final = "it belongs to the parent process"
+
+
+def default_lease(failure_detection_seconds: float) -> float:
+    """Return a lease that outlasts the failure of another member.
+
+    The ring may have to detect a second failure while it re-forms, and a view change follows.
+
+    The store, AIS and SAM thus derive their default lease from the ring's timeouts.
+    """
+    return 2 * failure_detection_seconds + 2
 
 
 class Query(Protocol):
@@ -268,23 +281,3 @@ class LeaseKeeper(ABC):
         for hold in [*(state.holds if state.notices else state.armed)]:
             hold.check(now)
         state.confirmed_at = max(state.confirmed_at, sent_at)
-
-
-# -- Lease timing ----------------------------------------------------------------------------------
-# The default length of a lease, which the store, AIS and SAM derive from the ring's timeouts.
-
-
-FAILURE_DETECTION_SECONDS: Final = 8.0
-"""The failure detection time to assume if the daemon does not report it."""
-CLOCK_RATE_RATIO_MAX: Final = 1.1
-"""How much faster one process's clock may run than another's. Mutual exclusion depends on this."""
-PAIR_DECISION_SECONDS: Final = 20.0
-"""How long a log with two voters is expected to pause until a quorum device or fencing decides."""
-
-
-def default_lease(failure_detection_seconds: float) -> float:
-    """Return a lease that outlasts the failure of another member.
-
-    The ring may have to detect a second failure while it re-forms, and a view change follows.
-    """
-    return 2 * failure_detection_seconds + 2

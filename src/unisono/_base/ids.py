@@ -1,4 +1,4 @@
-"""Identifier types and sequence number arithmetic.
+"""Identifier types, units of time and sequence number arithmetic.
 
 Sequence numbers wrap around at 32 bits. All comparisons must use the functions in this module,
 which follow `sq_lt_compare` in Corosync's include/corosync/sq.h.
@@ -6,9 +6,6 @@ which follow `sq_lt_compare` in Corosync's include/corosync/sq.h.
 
 from datetime import timedelta
 from typing import Final, NamedTuple, NewType, TypeAlias, TypeVar
-
-# -- Ids -------------------------------------------------------------------------------------------
-
 
 NodeId = NewType("NodeId", int)
 """A 32-bit node ID. Zero is reserved: in a header, it marks a leave message."""
@@ -21,7 +18,8 @@ Nanos = NewType("Nanos", int)
 """A monotonic timestamp or a duration, in nanoseconds."""
 ClientId = NewType("ClientId", int)
 """The ID of a local IPC connection, unique for the lifetime of the daemon."""
-
+Buffer: TypeAlias = bytes | bytearray | memoryview
+T = TypeVar("T")
 NO_NODE: Final = NodeId(0)
 SEQ_MASK: Final = 0xFFFF_FFFF
 SEQ_BEFORE_FIRST: Final = Seq(0xFFFF_FFFF)
@@ -35,11 +33,6 @@ _WRAP_SHIFT: Final = 0x1_0000
 MS: Final = 1_000_000
 """Number of nanoseconds in a millisecond."""
 SECOND: Final = 1_000 * MS
-
-
-def default_host_name(node: int) -> str:
-    """Return the name of a node that has none in the node list. Every host derives the same one."""
-    return f"node{node}"
 
 
 class RingId(NamedTuple):
@@ -71,6 +64,11 @@ class RingId(NamedTuple):
 NO_RING: Final = RingId(NO_NODE, RingSeq(0))
 
 
+def default_host_name(node: int) -> str:
+    """Return the name of a node that has none in the node list. Every host derives the same one."""
+    return f"node{node}"
+
+
 def seq_less(a: int, b: int) -> bool:
     """Return True if sequence number `a` precedes `b`, using Corosync's wrap-around rule."""
     if a > _WRAP_ZONE or b > _WRAP_ZONE:
@@ -98,16 +96,9 @@ def seq_distance(start: int, end: int) -> int:
     return (end - start) & SEQ_MASK
 
 
-Buffer: TypeAlias = bytes | bytearray | memoryview
-
-
-# -- Durations -------------------------------------------------------------------------------------
-# Durations in the public API, which are seconds or a `timedelta`.
-
-
-T = TypeVar("T")
-
-
 def to_seconds(duration: T | timedelta) -> T | float:
-    """Convert a `timedelta`. Return anything else unchanged, for the caller to validate."""
+    """Convert a duration of the public API, which is in seconds or a `timedelta`, to seconds.
+
+    Anything but a `timedelta` is returned unchanged, for the caller to validate.
+    """
     return duration.total_seconds() if isinstance(duration, timedelta) else duration

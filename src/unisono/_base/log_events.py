@@ -1,15 +1,18 @@
-"""Identifiers of the events that the daemon counts, logs and records in the blackbox.
+"""The events that the daemons count, log and record in the blackbox, and their messages.
 
 The numbers are stored in blackbox dumps, so a number must never change its meaning. Append new
 events to the range of their subsystem.
+
+`LOG_MESSAGES` gives the level, subsystem and template of each event. Where Corosync logs the same
+event, the line follows its wording, so that existing log searches keep working (see the log_printf
+calls in exec/totemsrp.c, totemudpu.c, cpg.c and main.c). Events without an entry are counted but
+not logged.
 """
 
 from enum import IntEnum, unique
 from typing import Final, NamedTuple
 
 from unisono._base.event import event
-
-# -- Log events ------------------------------------------------------------------------------------
 
 
 @unique
@@ -200,14 +203,6 @@ class Log:
     text: str = ""
 
 
-# -- Log messages ----------------------------------------------------------------------------------
-# The level, subsystem and message template of each log event.
-#
-# Where Corosync logs the same event, the line follows its wording, so that existing log searches keep
-# working (see the log_printf calls in exec/totemsrp.c, totemudpu.c, cpg.c and main.c). Events without
-# an entry here are counted but not logged.
-
-
 class Level(IntEnum):
     """Corosync's nine log levels, numbered to match the `logging` module."""
 
@@ -236,7 +231,6 @@ class LogMessage(NamedTuple):
 
 _TRACE = Level.TRACE
 _DEBUG, _NOTICE, _WARNING, _ERROR = Level.DEBUG, Level.NOTICE, Level.WARNING, Level.ERROR
-
 LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
     LogEvent.DATAGRAM_MALFORMED: LogMessage(
         _WARNING, "TOTEM", "Dropped malformed datagram: {text}"

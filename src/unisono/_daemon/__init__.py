@@ -1,4 +1,4 @@
-"""What every daemon needs: its life cycle, its log, and HTTP for probes and metrics.
+"""What every daemon needs: the life cycle of its process, logging, disk writes and HTTP.
 
 Nothing here depends on a particular daemon. The Corosync counterparts are in exec/main.c and
 exec/logsys.c.

@@ -11,6 +11,8 @@ them.
 This corresponds to Corosync's exec/main.c. Exit statuses follow its exec/util.h where applicable.
 """
 
+from __future__ import annotations
+
 import asyncio
 import gc
 import os
@@ -53,123 +55,6 @@ from unisono._os.trusted_path import Role, check_path, errno_hint, explain_distr
 from unisono.blackbox.control import BlackboxControl
 from unisono.blackbox.dump_directory import DUMP_SIGNAL, dump_subdirectory
 
-# -- Gc policy -------------------------------------------------------------------------------------
-# Garbage collection that is scheduled for idle periods, so that it does not delay the token.
-#
-# Objects created during start-up are frozen. Later reference cycles are collected when the daemon is
-# idle, or regardless of load once more than COLLECT_OBJECTS_MAX new containers exist.
-
-
-CHECK_SECONDS: Final = 10.0
-IDLE_DATAGRAMS_PER_CHECK: Final = 2_000
-"""The daemon is idle if it performs fewer reads than this within CHECK_SECONDS."""
-COLLECT_OBJECTS_MAX: Final = 500_000
-"""Number of new containers that forces a collection even under load."""
-COLLECT_OBJECTS_MIN: Final = 500
-"""Number of new containers below which an idle collection is skipped."""
-
-
-class IdleGarbageCollector:
-    """A timer that runs the garbage collector. `work` returns the total number of reads so far."""
-
-    __slots__ = ("_loop", "_timer", "_work", "_previous_work")
-
-    def __init__(self, loop: asyncio.AbstractEventLoop, work: Callable[[], int]) -> None:
-        self._loop = loop
-        self._work = work
-        self._previous_work = 0
-        self._timer: asyncio.TimerHandle | None = None
-
-    def start(self) -> None:
-        """Freeze existing objects, disable automatic collection and start the timer."""
-        gc.collect()
-        gc.freeze()
-        gc.disable()
-        self._arm()
-
-    def stop(self) -> None:
-        """Stop the timer and restore automatic collection."""
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-            gc.unfreeze()
-            gc.enable()
-
-    def check(self) -> bool:
-        """Run a collection if one is due, and return True if it ran."""
-        work = self._work()
-        idle = work - self._previous_work < IDLE_DATAGRAMS_PER_CHECK
-        self._previous_work = work
-        new_objects = gc.get_count()[0]
-        due = new_objects > COLLECT_OBJECTS_MAX or (idle and new_objects > COLLECT_OBJECTS_MIN)
-        if due:
-            gc.collect()
-        return due
-
-    def _arm(self) -> None:
-        self._timer = self._loop.call_later(CHECK_SECONDS, self._on_timer)
-
-    def _on_timer(self) -> None:
-        self.check()
-        self._arm()
-
-
-# -- Config wait -----------------------------------------------------------------------------------
-# Waiting at start-up until the host can satisfy the configuration.
-#
-# During boot, addresses and name resolution may become available after the daemon starts. The daemon
-# then reports once what it is waiting for and retries instead of exiting, much as Corosync with knet
-# joins once its address appears. Each attempt rereads the file, so edits take effect too.
-#
-# `report_errors` and `await_configuration` run before the event loop starts.
-
-
-RETRY_INTERVAL_SECONDS: Final = 1.0
-ConfigT = TypeVar("ConfigT")
-
-
-def report_errors(name: str, error: ConfigErrors, notifier: Notifier) -> str:
-    """Report the temporary errors to stderr and the service manager, and return the message."""
-    text = f"Waiting until this host is ready: {'; '.join(error.errors)}"
-    sys.stderr.write(f"{name}: {text}\n")
-    sys.stderr.flush()
-    notifier.status(text)
-    return text
-
-
-def await_configuration(
-    name: str, read: Callable[[], ConfigT], text: str, ready: ReadyPipe | None
-) -> tuple[ConfigT, list[str]]:
-    """Retry `read` until it succeeds, and return its result with a warning about the wait.
-
-    Args:
-        name: The program name, used in messages.
-        read: Loads the configuration.
-        text: The message returned by `report_errors`.
-        ready: The pipe to the invoking process, which is released after READY_TIMEOUT_SECONDS. None
-            in the foreground.
-
-    Raises:
-        ConfigErrors: If the configuration has an error that is not temporary.
-    """
-    start_time = time.monotonic()
-    while True:
-        time.sleep(RETRY_INTERVAL_SECONDS)
-        waited = time.monotonic() - start_time
-        try:
-            config = read()
-        except ConfigErrors as error:
-            if not error.is_temporary:
-                raise
-        else:
-            return config, [f"Waited {waited:.0f} s for this host. {text}"]
-        if ready is not None and waited >= READY_TIMEOUT_SECONDS:
-            ready.report_status(0, f"{name}: running in the background. {text}")
-
-
-# -- Daemon ----------------------------------------------------------------------------------------
-
-
 STATUS_FAILURE: Final = 1
 STATUS_TRY_AGAIN: Final = os.EX_TEMPFAIL
 """Exit status for a transient failure, after which a service manager should restart the daemon."""
@@ -182,10 +67,21 @@ STATUS_RUNNING: Final = 18
 STATUS_NULL_DEVICE: Final = 19
 STATE_DIR_MODE: Final = 0o755
 DUMP_DIR_MODE: Final = 0o700
+CONFIG_RETRY_SECONDS: Final = 1.0
+GC_CHECK_SECONDS: Final = 10.0
+IDLE_DATAGRAMS_PER_CHECK: Final = 2_000
+"""The daemon is idle if it performs fewer reads than this within GC_CHECK_SECONDS."""
+COLLECT_OBJECTS_MAX: Final = 500_000
+"""Number of new containers that forces a collection even under load."""
+COLLECT_OBJECTS_MIN: Final = 500
+"""Number of new containers below which an idle collection is skipped."""
 _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
 _IGNORED_SIGNALS: Final = (signal.SIGUSR1, signal.SIGUSR2)
 """Signals that are ignored unless the daemon handles them, as their default action is fatal."""
 _BLOCKED_SIGNALS: Final = (*_STOP_SIGNALS, signal.SIGHUP, *_IGNORED_SIGNALS)
+ConfigT = TypeVar("ConfigT")
+ServeFunction: TypeAlias = Callable[["RunningDaemon"], Coroutine[Any, Any, int]]
+"""A daemon's main coroutine function, which returns the exit status."""
 
 
 class StartupError(UnisonoError):
@@ -201,93 +97,6 @@ class StopCallback(Protocol):
 
     def __call__(self, reason: str, *, status: int = 0, clean: bool = True) -> None:
         """Log `reason` and stop with `status`. Skip the graceful shutdown if `clean` is False."""
-
-
-class RunningDaemon:
-    """Logging, signal handling and readiness notification for a daemon in its event loop."""
-
-    def __init__(self, log: DaemonLog, readiness: Readiness) -> None:
-        self.log = log
-        self.write_dump: Callable[[], None] | None = None
-        """Called on `DUMP_SIGNAL`, if it is set before `handle_signals` is entered."""
-        self.readiness = readiness
-        self._collector: IdleGarbageCollector | None = None
-
-    @contextmanager
-    def handle_signals(self, stop: StopCallback, on_sighup: Callable[[], None]) -> Iterator[None]:
-        """Handle signals and uncaught event loop errors for the duration of the block.
-
-        Signals are blocked again on exit.
-
-        Args:
-            stop: Called on SIGTERM, SIGINT, SIGQUIT or an uncaught exception.
-            on_sighup: Called on SIGHUP.
-        """
-        loop = asyncio.get_running_loop()
-
-        def on_stop() -> None:
-            reason = "Node was shut down by a signal"
-            self.readiness.stopping(reason)
-            stop(reason)
-
-        def on_error(_loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-            error = context.get("exception") or RuntimeError(context["message"])
-            self.log.log_exception("MAIN", error)
-            stop(f"Stopping: {failure_text(error)}", status=EXIT_FATAL_ERROR, clean=False)
-
-        loop.set_exception_handler(on_error)
-        for signum in _STOP_SIGNALS:
-            loop.add_signal_handler(signum, on_stop)
-        loop.add_signal_handler(signal.SIGHUP, on_sighup)
-        for signum in _IGNORED_SIGNALS:
-            signal.signal(signum, signal.SIG_IGN)
-        if self.write_dump is not None:
-            loop.add_signal_handler(DUMP_SIGNAL, self.write_dump)
-        unblock_signals(_BLOCKED_SIGNALS)
-        try:
-            yield
-        finally:
-            block_signals(_BLOCKED_SIGNALS)  # closing the loop restores the fatal default actions
-            if self._collector is not None:
-                self._collector.stop()
-
-    def serve_status(self, endpoint: Endpoint, status: Callable[[], Response]) -> ControlServer:
-        """Send `status()` to any local user until the result is closed. Failure is only logged."""
-        server = ControlServer(endpoint, EVERYONE, status=status)
-        try:
-            assert endpoint.path is not None
-            endpoint.path.parent.mkdir(mode=STATE_DIR_MODE, exist_ok=True)
-            server.start()
-        except (OSError, ListenError) as error:
-            text = f"Failed to open the status socket; metrics are unavailable: {error}"
-            self.log.write(Level.WARNING, "MAIN", text)
-        return server
-
-    def report_lost_sockets(self, stop: StopCallback | None = None) -> None:
-        """Log the loss of any socket that is opened later, and `stop` if it cannot be restored."""
-
-        def report(text: str, is_restored: bool) -> None:
-            self.log.write(Level.WARNING if is_restored else Level.ERROR, "MAIN", text)
-            self.readiness.update(text)
-            if stop is not None and not is_restored:
-                stop(text, status=STATUS_TRY_AGAIN)
-
-        on_socket_lost.set(report)
-
-    def started(self, ready: "asyncio.Future[str]", work: Callable[[], int] = lambda: 0) -> None:
-        """Start readiness notification and idle garbage collection.
-
-        Args:
-            ready: Resolves to a human-readable status line when the daemon is ready.
-            work: Returns a running count of work done, which is used to detect idle periods.
-        """
-        self.readiness.watch(ready)
-        self._collector = IdleGarbageCollector(asyncio.get_running_loop(), work)
-        self._collector.start()
-
-
-ServeFunction: TypeAlias = Callable[[RunningDaemon], Coroutine[Any, Any, int]]
-"""A daemon's main coroutine function, which returns the exit status."""
 
 
 class Daemon:
@@ -328,7 +137,7 @@ class Daemon:
         self._ready_pipe: ReadyPipe | None = None
         self._pid_file: PidFile | None = None
 
-    def run(self, start: Callable[["Daemon"], int]) -> int:
+    def run(self, start: Callable[[Daemon], int]) -> int:
         """Call `start`, report any start-up error, and return the exit status for the process."""
         open_standard_streams()
         for signum in _STOP_SIGNALS:  # until the event loop installs its handlers
@@ -379,7 +188,7 @@ class Daemon:
                 raise
             temporary = error
         try:
-            wait_message = report_errors(self.name, temporary, self._notifier)
+            wait_message = _report_wait(self.name, temporary, self._notifier)
             self._become_daemon(
                 str(self.start_directory)
             )  # write the PID file so that it can be stopped
@@ -516,6 +325,133 @@ class Daemon:
         return status
 
 
+class RunningDaemon:
+    """Logging, signal handling and readiness notification for a daemon in its event loop."""
+
+    def __init__(self, log: DaemonLog, readiness: Readiness) -> None:
+        self.log = log
+        self.write_dump: Callable[[], None] | None = None
+        """Called on `DUMP_SIGNAL`, if it is set before `handle_signals` is entered."""
+        self.readiness = readiness
+        self._collector: IdleGarbageCollector | None = None
+
+    @contextmanager
+    def handle_signals(self, stop: StopCallback, on_sighup: Callable[[], None]) -> Iterator[None]:
+        """Handle signals and uncaught event loop errors for the duration of the block.
+
+        Signals are blocked again on exit.
+
+        Args:
+            stop: Called on SIGTERM, SIGINT, SIGQUIT or an uncaught exception.
+            on_sighup: Called on SIGHUP.
+        """
+        loop = asyncio.get_running_loop()
+
+        def on_stop() -> None:
+            reason = "Node was shut down by a signal"
+            self.readiness.stopping(reason)
+            stop(reason)
+
+        def on_error(_loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+            error = context.get("exception") or RuntimeError(context["message"])
+            self.log.log_exception("MAIN", error)
+            stop(f"Stopping: {failure_text(error)}", status=EXIT_FATAL_ERROR, clean=False)
+
+        loop.set_exception_handler(on_error)
+        for signum in _STOP_SIGNALS:
+            loop.add_signal_handler(signum, on_stop)
+        loop.add_signal_handler(signal.SIGHUP, on_sighup)
+        for signum in _IGNORED_SIGNALS:
+            signal.signal(signum, signal.SIG_IGN)
+        if self.write_dump is not None:
+            loop.add_signal_handler(DUMP_SIGNAL, self.write_dump)
+        unblock_signals(_BLOCKED_SIGNALS)
+        try:
+            yield
+        finally:
+            block_signals(_BLOCKED_SIGNALS)  # closing the loop restores the fatal default actions
+            if self._collector is not None:
+                self._collector.stop()
+
+    def serve_status(self, endpoint: Endpoint, status: Callable[[], Response]) -> ControlServer:
+        """Send `status()` to any local user until the result is closed. Failure is only logged."""
+        server = ControlServer(endpoint, EVERYONE, status=status)
+        try:
+            assert endpoint.path is not None
+            endpoint.path.parent.mkdir(mode=STATE_DIR_MODE, exist_ok=True)
+            server.start()
+        except (OSError, ListenError) as error:
+            text = f"Failed to open the status socket; metrics are unavailable: {error}"
+            self.log.write(Level.WARNING, "MAIN", text)
+        return server
+
+    def report_lost_sockets(self, stop: StopCallback | None = None) -> None:
+        """Log the loss of any socket that is opened later, and `stop` if it cannot be restored."""
+
+        def report(text: str, is_restored: bool) -> None:
+            self.log.write(Level.WARNING if is_restored else Level.ERROR, "MAIN", text)
+            self.readiness.update(text)
+            if stop is not None and not is_restored:
+                stop(text, status=STATUS_TRY_AGAIN)
+
+        on_socket_lost.set(report)
+
+    def started(self, ready: asyncio.Future[str], work: Callable[[], int] = lambda: 0) -> None:
+        """Start readiness notification and idle garbage collection.
+
+        Args:
+            ready: Resolves to a human-readable status line when the daemon is ready.
+            work: Returns a running count of work done, which is used to detect idle periods.
+        """
+        self.readiness.watch(ready)
+        self._collector = IdleGarbageCollector(asyncio.get_running_loop(), work)
+        self._collector.start()
+
+
+def _report_wait(name: str, error: ConfigErrors, notifier: Notifier) -> str:
+    """Report the temporary errors to stderr and the service manager, and return the message."""
+    text = f"Waiting until this host is ready: {'; '.join(error.errors)}"
+    sys.stderr.write(f"{name}: {text}\n")
+    sys.stderr.flush()
+    notifier.status(text)
+    return text
+
+
+def await_configuration(
+    name: str, read: Callable[[], ConfigT], text: str, ready: ReadyPipe | None
+) -> tuple[ConfigT, list[str]]:
+    """Retry `read` until it succeeds, and return its result with a warning about the wait.
+
+    During boot, addresses and name resolution may become available after the daemon starts. The
+    daemon then reports once what it is waiting for and retries instead of exiting, much as Corosync
+    with knet joins once its address appears. Each attempt rereads the file, so edits take effect
+    too. This runs before the event loop starts.
+
+    Args:
+        name: The program name, used in messages.
+        read: Loads the configuration.
+        text: The message returned by `_report_wait`.
+        ready: The pipe to the invoking process, which is released after READY_TIMEOUT_SECONDS. None
+            in the foreground.
+
+    Raises:
+        ConfigErrors: If the configuration has an error that is not temporary.
+    """
+    start_time = time.monotonic()
+    while True:
+        time.sleep(CONFIG_RETRY_SECONDS)
+        waited = time.monotonic() - start_time
+        try:
+            config = read()
+        except ConfigErrors as error:
+            if not error.is_temporary:
+                raise
+        else:
+            return config, [f"Waited {waited:.0f} s for this host. {text}"]
+        if ready is not None and waited >= READY_TIMEOUT_SECONDS:
+            ready.report_status(0, f"{name}: running in the background. {text}")
+
+
 async def _serve_with_blackbox(
     serve: ServeFunction, settings: LoggingSettings, directory: Path, running: RunningDaemon
 ) -> int:
@@ -555,3 +491,53 @@ def request_priority(on_log: Callable[[Log], None], *, real_time: bool, priority
         on_log(Log(LogEvent.PRIORITY_REFUSED, text="; ".join(refused + fallback)))
     if error_text := lock_memory():
         on_log(Log(LogEvent.MEMORY_LOCK_REFUSED, text=error_text))
+
+
+class IdleGarbageCollector:
+    """A timer that runs the garbage collector. `work` returns the total number of reads so far.
+
+    It schedules collections for idle periods, so that they do not delay the token. Objects created
+    during start-up are frozen. Later reference cycles are collected when the daemon is idle, or
+    regardless of load once more than COLLECT_OBJECTS_MAX new containers exist.
+    """
+
+    __slots__ = ("_loop", "_timer", "_work", "_previous_work")
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, work: Callable[[], int]) -> None:
+        self._loop = loop
+        self._work = work
+        self._previous_work = 0
+        self._timer: asyncio.TimerHandle | None = None
+
+    def start(self) -> None:
+        """Freeze existing objects, disable automatic collection and start the timer."""
+        gc.collect()
+        gc.freeze()
+        gc.disable()
+        self._arm()
+
+    def stop(self) -> None:
+        """Stop the timer and restore automatic collection."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+            gc.unfreeze()
+            gc.enable()
+
+    def check(self) -> bool:
+        """Run a collection if one is due, and return True if it ran."""
+        work = self._work()
+        idle = work - self._previous_work < IDLE_DATAGRAMS_PER_CHECK
+        self._previous_work = work
+        new_objects = gc.get_count()[0]
+        due = new_objects > COLLECT_OBJECTS_MAX or (idle and new_objects > COLLECT_OBJECTS_MIN)
+        if due:
+            gc.collect()
+        return due
+
+    def _arm(self) -> None:
+        self._timer = self._loop.call_later(GC_CHECK_SECONDS, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self.check()
+        self._arm()

@@ -1,11 +1,17 @@
-"""Daemon logging and event counters.
+"""A daemon's log, which routes events and free-form messages to stderr, files and syslog.
 
-Lines are written to standard error, files or syslog, in Corosync's format (exec/logsys.c) or as
-JSON. Everything that network traffic can trigger is rate-limited. Each target has its own thread
-and a bounded queue, so a slow target never delays the ring.
+`DaemonLog` looks up the targets of a line's subsystem in `routes`, and passes the line to each
+`Target`, which has its own thread and a bounded queue. Logging therefore never blocks, and a slow
+target delays neither the ring nor the other targets. Everything that network traffic can trigger
+goes through `RateLimit`, events that no target accepts create no record, and reconfiguration loses
+no lines. State machines do not call this module; they emit log events instead.
 
-State machines do not call this package; they emit log events instead.
+Lines are JSON, or text in Corosync's format. A record always produces exactly one line, because
+control characters are replaced. See Corosync's exec/logsys.c, libqb's format strings, and the
+logging section of corosync.conf(5).
 """
+
+from __future__ import annotations
 
 import atexit
 import contextlib
@@ -44,15 +50,24 @@ from unisono._os.linux.notify import is_stderr_the_journal
 if TYPE_CHECKING:
     from unisono._base.control import DiskWriteStatus
 
-
-# -- Formats ---------------------------------------------------------------------------------------
-# Log formatters for standard error, files, syslog and JSON lines.
-#
-# The text formats match Corosync's (exec/logsys.c and libqb's format strings). A record always
-# produces exactly one line, because control characters are replaced.
-
-
+STANDARD_ERROR: Final = "standard error"
+SYSLOG: Final = "syslog"
+"""Names of the two non-file targets. A file target is named by its absolute path."""
+SYSLOG_SOCKET: Final = "/dev/log"
+FRAMES_MAX: Final = 20
+FILE_MODE: Final = 0o640
+DIRECTORY_MODE: Final = 0o755
 LEVEL_NAMES: Final[dict[int, str]] = {level: level.name.lower() for level in Level}
+_DEBUG_LEVELS: Final = {"on": Level.DEBUG, "trace": Level.TRACE}
+_DISABLED_LEVEL: Final = max(Level) + 1
+_DISK_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EIO)
+_OPEN_FLAGS: Final = (
+    os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOCTTY | os.O_CLOEXEC | os.O_NONBLOCK
+)
+"""O_NONBLOCK keeps `open` from hanging on a FIFO that has no reader."""
+_PER_SUBJECT_EVENTS: Final = frozenset(
+    event for event, line in LOG_MESSAGES.items() if line.per_subject
+)
 _LINE_BREAKS: Final = (0x2028, 0x2029)
 _BIDI_CONTROLS: Final = (0x061C, 0x200E, 0x200F, *range(0x202A, 0x202F), *range(0x2066, 0x206A))
 """Bidirectional control characters, which could make a line display misleading text."""
@@ -60,529 +75,6 @@ _UNPRINTABLE: Final = dict.fromkeys(
     (*range(32), *range(127, 160), *_LINE_BREAKS, *_BIDI_CONTROLS, *range(0xD800, 0xE000)), "?"
 )
 _TIME_FORMATS: Final = {"off": "", "on": "%(asctime)s ", "hires": "%(asctime)s.%(msecs)03d "}
-
-
-def stream_formatter(settings: LoggingSettings, node_id: int) -> Formatter:
-    """Return the formatter for standard error."""
-    if settings.format == "json":
-        return _JsonFormatter(settings, node_id)
-    return _TextFormatter(f"{_TIME_FORMATS[settings.timestamp]}%(levelname)-7s ", settings)
-
-
-def file_formatter(settings: LoggingSettings, node_id: int, daemon: str) -> Formatter:
-    """Return the formatter for log files, whose lines include the PID, host and daemon name."""
-    if settings.format == "json":
-        return _JsonFormatter(settings, node_id)
-    origin = f"[%(process)d] {socket.gethostname().replace('%', '%%')} {daemon} "
-    return _TextFormatter(f"{_TIME_FORMATS[settings.timestamp]}{origin}%(levelname)-7s ", settings)
-
-
-def syslog_formatter(settings: LoggingSettings, daemon: str) -> Formatter:
-    """Return the formatter for syslog, which adds the time and host name itself."""
-    return _TextFormatter(f"{daemon}[%(process)d]:   ", settings)
-
-
-class _TextFormatter(Formatter):
-    """Formats lines like `Nov 21 01:23:31.114 notice  [TOTEM ] text`, with a custom prefix."""
-
-    def __init__(self, prefix: str, settings: LoggingSettings) -> None:
-        shown = {
-            "%(filename)s": settings.fileline,
-            "%(funcName)s": settings.function_name,
-            "%(lineno)d": settings.fileline,
-        }
-        location = ":".join(field for field, is_shown in shown.items() if is_shown)
-        body = f"{location} %(message)s" if location else "%(message)s"
-        super().__init__(f"{prefix}[%(name)-6.6s] {body}", "%b %d %H:%M:%S")
-
-    def format(self, record: LogRecord) -> str:
-        record.levelname = LEVEL_NAMES[record.levelno]
-        return super().format(record).translate(_UNPRINTABLE)
-
-
-class _JsonFormatter(Formatter):
-    def __init__(self, settings: LoggingSettings, node_id: int) -> None:
-        super().__init__()
-        self._node_id = node_id
-        self._has_location = settings.fileline or settings.function_name
-
-    def format(self, record: LogRecord) -> str:
-        entry = getattr(record, "entry", None)
-        seconds, microseconds = divmod(round(record.created * 1e6), 1_000_000)
-        timestamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(seconds))
-        fields: dict[str, object] = {
-            "time": f"{timestamp}.{microseconds:06}+00:00",
-            "level": LEVEL_NAMES[record.levelno],
-            "subsystem": record.name,
-            "event": entry.event.name.lower() if entry else None,
-            "a": entry.a if entry else None,
-            "b": entry.b if entry else None,
-            "text": record.getMessage().translate(_UNPRINTABLE),
-            "pid": record.process,
-            "node": self._node_id,
-        }
-        if self._has_location:
-            fields |= {
-                "file": record.filename, "function": record.funcName, "line": record.lineno,
-            }  # fmt: skip
-        return json.dumps(fields)
-
-
-# -- Routes ----------------------------------------------------------------------------------------
-# Mapping from subsystems to log targets and their minimum levels.
-#
-# This implements the logging and logger_subsys sections of corosync.conf(5). As in Corosync, standard
-# error follows logfile_priority, and debug overrides both priorities.
-
-
-STANDARD_ERROR: Final = "standard error"
-SYSLOG: Final = "syslog"
-"""Names of the two non-file targets. A file target is named by its absolute path."""
-_DEBUG_LEVELS: Final = {"on": Level.DEBUG, "trace": Level.TRACE}
-
-
-def routes(settings: LoggingSettings) -> dict[str, dict[str, Level]]:
-    """Return each subsystem's targets and their minimum levels. The key "" is the default."""
-    by_subsystem = {section.subsystem: _route(section) for section in settings.subsystems}
-    return {"": _route(settings), **by_subsystem}
-
-
-def log_files(settings: LoggingSettings) -> list[str]:
-    """Return the paths of all configured log files."""
-    names = {name: None for route in routes(settings).values() for name in route}
-    return [name for name in names if is_file(name)]
-
-
-def is_file(name: str) -> bool:
-    """Return True if the target `name` is a file."""
-    return name not in (STANDARD_ERROR, SYSLOG)
-
-
-def _route(settings: LogTargets) -> dict[str, Level]:
-    debug = _DEBUG_LEVELS.get(settings.debug)
-    file_level = debug or Level[settings.logfile_priority.upper()]
-    route = {}
-    if settings.to_stderr:
-        route[STANDARD_ERROR] = file_level
-    if settings.to_logfile and settings.logfile:
-        route[str(Path(settings.logfile).absolute())] = file_level
-    if settings.to_syslog:
-        route[SYSLOG] = debug or Level[settings.syslog_priority.upper()]
-    return route
-
-
-# -- Rate limit ------------------------------------------------------------------------------------
-# Rate limiting for log events.
-#
-# Each event is logged a few times per window and then only counted. The last suppressed occurrence is
-# logged when the window ends, so the log always ends with the current state.
-#
-# There is one window per event, plus up to LOG_SUBJECTS_MAX windows for events that are limited per
-# link, node or setting.
-
-
-_PER_SUBJECT_EVENTS: Final = frozenset(
-    event for event, line in LOG_MESSAGES.items() if line.per_subject
-)
-
-
-class _Window:
-    """The rate-limiting state of one event or subject."""
-
-    __slots__ = ("last", "suppressed", "logged", "expires_at")
-
-    def __init__(self) -> None:
-        self.expires_at = 0.0
-        self.logged = 0
-        self.suppressed = 0
-        self.last: Log | None = None
-        """The most recent suppressed event."""
-
-
-class RateLimit:
-    """A fixed-window rate limiter for log events."""
-
-    __slots__ = ("_clock", "_subjects", "_windows")
-
-    def __init__(self, clock: Callable[[], float]) -> None:
-        self._clock = clock
-        self._windows: dict[LogEvent, _Window] = {}
-        self._subjects: dict[Hashable, _Window] = {}
-        """Windows for events that are limited per subject."""
-
-    def admit(self, entry: Log) -> int | None:
-        """Return None to suppress `entry`, or else the number suppressed since the last line."""
-        now = self._clock()
-        window = self._window(entry, now)
-        if now >= window.expires_at:
-            window.expires_at = now + LOG_WINDOW_SECONDS
-            window.logged = 0
-        if window.logged >= LOG_LINES_PER_EVENT:
-            window.suppressed += 1
-            window.last = entry
-            return None
-        window.logged += 1
-        suppressed, window.suppressed = window.suppressed, 0
-        return suppressed
-
-    def wait_seconds(self, entry: Log) -> float | None:
-        """Return the time until the window ends if `entry` was its first suppressed event."""
-        now = self._clock()
-        window = self._window(entry, now)
-        return max(0.0, window.expires_at - now) if window.suppressed == 1 else None
-
-    def overdue(self, *, force: bool = False) -> Iterator[tuple[Log, int]]:
-        """Yield each expired window's last suppressed event and the number suppressed before it.
-
-        With `force`, windows that have not expired are included.
-        """
-        now = self._clock()
-        for window in (*self._windows.values(), *self._subjects.values()):
-            if (
-                window.last is not None
-                and window.suppressed
-                and (force or now >= window.expires_at)
-            ):
-                earlier, window.suppressed = window.suppressed - 1, 0
-                window.expires_at = now + LOG_WINDOW_SECONDS
-                window.logged = 1
-                yield window.last, earlier
-
-    def _window(self, entry: Log, now: float) -> _Window:
-        if entry.event in _PER_SUBJECT_EVENTS:
-            subject = entry.event, entry.a, entry.b, entry.text
-            if len(self._subjects) >= LOG_SUBJECTS_MAX and subject not in self._subjects:
-                self._prune_subjects(now)
-            if subject in self._subjects or len(self._subjects) < LOG_SUBJECTS_MAX:
-                return self._subjects.setdefault(subject, _Window())
-        return self._windows.setdefault(entry.event, _Window())
-
-    def _prune_subjects(self, now: float) -> None:
-        """Discard expired per-subject windows that have no suppressed events."""
-        self._subjects = {
-            subject: window
-            for subject, window in self._subjects.items()
-            if window.suppressed or now < window.expires_at
-        }
-
-
-# -- Targets ---------------------------------------------------------------------------------------
-# Log targets for standard error, files and syslog.
-#
-# Each `Target` has a bounded queue and a writer thread, so logging never blocks and a hung target
-# affects only its own thread. Dropped lines are counted, and the count is written at the position of
-# the gap.
-
-
-FILE_MODE: Final = 0o640
-DIRECTORY_MODE: Final = 0o755
-_FLAGS: Final = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOCTTY | os.O_CLOEXEC | os.O_NONBLOCK
-"""O_NONBLOCK keeps `open` from hanging on a FIFO that has no reader."""
-
-
-class LineStream:
-    """An unbuffered text stream over a file descriptor.
-
-    With a buffer, lines that failed on a full disk would be counted as lost and still be written
-    later. A stuck write would also hold the buffer's lock, which the interpreter waits for at exit.
-    """
-
-    __slots__ = ("_descriptor", "_is_torn")
-
-    def __init__(self, descriptor: int) -> None:
-        self._descriptor = descriptor
-        self._is_torn = False
-
-    def write(self, line: str) -> None:
-        """Write a complete line, first terminating any partial one. Raises OSError on failure."""
-        data = memoryview(b"\n" * self._is_torn + line.encode())
-        remaining = data
-        try:
-            while remaining:
-                try:
-                    remaining = remaining[os.write(self._descriptor, remaining) :]
-                except BlockingIOError:
-                    poll = select.poll()
-                    poll.register(self._descriptor, select.POLLOUT)
-                    poll.poll()
-        finally:
-            if len(remaining) < len(data):
-                self._is_torn = bool(remaining)
-
-    def fileno(self) -> int:
-        return self._descriptor
-
-    def flush(self) -> None:
-        """Do nothing, since the stream is unbuffered."""
-
-    def close(self) -> None:
-        """Close the descriptor, ignoring errors from a full or unavailable file system."""
-        with contextlib.suppress(OSError):
-            os.close(self._descriptor)
-
-
-class _RaisingHandler(logging.Handler):
-    """A handler mixin that propagates errors to `Target` instead of printing them."""
-
-    def handleError(self, record: LogRecord) -> None:  # noqa: N802  # overrides logging.Handler
-        raise  # noqa: PLE0704  # called from an except block
-
-
-class StandardError(_RaisingHandler, logging.StreamHandler[LineStream]):
-    """A handler that writes to file descriptor 2, following any redirection."""
-
-    def __init__(self) -> None:
-        # If stderr was closed at start-up, descriptor 2 may now belong to an unrelated file.
-        has_stderr = sys.__stderr__ is not None
-        super().__init__(LineStream(2 if has_stderr else os.open(os.devnull, os.O_WRONLY)))
-
-
-class LogFile(_RaisingHandler, logging.FileHandler):
-    """A file handler that detects rotation by checking the path before each line.
-
-    Unlike `WatchedFileHandler`, it keeps the old file open until the new one has been opened.
-    """
-
-    def _open(self) -> Any:
-        path = self.baseFilename
-        try:
-            descriptor = os.open(path, _FLAGS, FILE_MODE)
-        except FileNotFoundError:
-            with contextlib.suppress(OSError):  # the second open reports the error
-                Path(path).parent.mkdir(DIRECTORY_MODE)
-            descriptor = os.open(path, _FLAGS, FILE_MODE)
-        return LineStream(descriptor)
-
-    def reopen(self) -> None:
-        """Reopen the file if it was rotated. On OSError the previous file stays in use."""
-        previous = self.stream
-        if previous is None or not is_same_file(previous.fileno(), self.baseFilename):
-            self.stream = self._open()
-            if previous is not None:
-                previous.close()
-
-
-def is_same_file(descriptor: int, path: str) -> bool:
-    """Return True if `descriptor` and `path` refer to the same file."""
-    try:
-        return os.path.samestat(os.fstat(descriptor), Path(path).stat())
-    except OSError:
-        return False
-
-
-class Syslog(_RaisingHandler, SysLogHandler):
-    """A handler for the local syslog socket that reconnects after syslog restarts."""
-
-    append_nul = False
-    priority_map = {name: name for name in LEVEL_NAMES.values()} | {
-        "debug": "info",  # syslog daemons drop debug lines
-        "trace": "info",
-    }
-
-    def __init__(self, path: str) -> None:
-        super().__init__(path, socktype=SOCK_DGRAM)
-
-
-class _RecordQueue(Queue[Any]):
-    """A bounded queue that counts dropped records and remembers where they were dropped."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.dropped = 0
-        self.dropped_before = 0
-        """The value of `dropped` when the most recently dequeued item was enqueued."""
-
-    def put_nowait(self, item: LogRecord | None) -> None:
-        if item is None or self.qsize() < LOG_QUEUE_LINES_MAX:
-            self.put(item)
-        else:
-            with self.mutex:
-                self.dropped += 1
-
-    def _put(self, item: object) -> None:
-        self.queue.append((self.dropped, item))
-
-    def _get(self) -> object:
-        self.dropped_before, item = self.queue.popleft()
-        return item
-
-
-class Target(QueueListener):
-    """A log destination: a queue of records, and a thread that passes them to a handler."""
-
-    def __init__(
-        self, name: str, handler: logging.Handler, on_error: Callable[[str], None]
-    ) -> None:
-        """Create an idle target. `on_error` is called from its thread with error messages."""
-        self.lines = _RecordQueue()
-        super().__init__(self.lines, handler)
-        self.name = name
-        self.handler = handler
-        self._on_error = on_error
-        self._failed = 0
-        self._reported = 0
-        """The number of lost lines that have already been reported."""
-        self._last_error = ""
-        self._quiet_until = 0.0
-        self._writing_since: float | None = None
-        self._last_ms = 0
-
-    def start(self) -> None:
-        """Start the thread unless it is running. After a failure, the next line retries."""
-        if self._thread is None:
-            try:
-                super().start()
-            except RuntimeError:
-                self._thread = None
-
-    @property
-    def lost_lines(self) -> int:
-        """The number of lines lost to a full queue or a write error."""
-        return self._failed + self.lines.dropped
-
-    def status(self) -> "DiskWriteStatus":
-        """Return the target's entry in the status report."""
-        since = self._writing_since
-        return {
-            "path": self.name,
-            "pending_ms": 0 if since is None else _milliseconds_since(since),
-            "last_ms": self._last_ms,
-            "error": self._last_error,
-        }
-
-    def submit(self, command: Callable[[], object]) -> None:
-        """Queue a command to run in the writer thread. It is dropped if the queue is full."""
-        if self.lines.qsize() < LOG_QUEUE_LINES_MAX + LOG_COMMANDS_MAX:
-            self.lines.put(command)
-            self.start()
-
-    def reopen(self) -> None:
-        """Queue a check for rotation, which reports an error if the file cannot be opened."""
-        self.submit(self._reopen_and_report)
-
-    def wait_idle(self, seconds: float) -> bool:
-        """Wait up to `seconds` for the queue to drain. Return False on timeout."""
-        done = self.lines.all_tasks_done
-        with done:
-            return done.wait_for(lambda: not self.lines.unfinished_tasks, max(0.0, seconds))
-
-    def shutdown(self) -> None:
-        """Ask the thread to close the handler and exit after the queued lines, without waiting."""
-        self.lines.put(self.handler.close)
-        self.enqueue_sentinel()
-        self.start()
-
-    # -- writer thread -----------------------------------------------------------------------------
-
-    def handle(self, record: LogRecord | Callable[[], object]) -> None:
-        """Report any lost lines, then write a record or run a command."""
-        gap_reported = self._report_gap()
-        if not isinstance(record, LogRecord):
-            record()
-        elif not (gap_reported and self._write(record)):
-            self._failed += 1
-            return
-        if self.lines.empty():  # report a trailing gap even if no further line arrives
-            self.lines.dropped_before = self.lines.dropped
-            self._report_gap()
-
-    def _report_gap(self) -> bool:
-        lost = self._failed + self.lines.dropped_before
-        missing = lost - self._reported
-        if missing:
-            text = f"Lost {missing} log lines here: the queue was full or a write failed"
-            if not self._write(LogRecord("MAIN", Level.WARNING, __file__, 0, text, (), None)):
-                return False
-            self._reported = lost
-        return True
-
-    def _write(self, record: LogRecord) -> bool:
-        since = self._writing_since = time.monotonic()
-        try:
-            return self._emit(record)
-        finally:
-            self._writing_since, self._last_ms = None, _milliseconds_since(since)
-
-    def _emit(self, record: LogRecord) -> bool:
-        problem = self._try_reopen()
-        try:
-            self.handler.emit(record)
-        except Exception as error:  # noqa: BLE001  # the writer thread must survive
-            if not (isinstance(self.handler, Syslog) and isinstance(error, FileNotFoundError)):
-                # A missing syslog socket is not an error, since the other targets still work.
-                reason = getattr(error, "strerror", None) or repr(error)
-                problem = problem or f"is losing lines: {reason}"
-            self._report_error(problem)
-            return False
-        self._report_error(problem)
-        return True
-
-    def _reopen_and_report(self) -> None:
-        if problem := self._try_reopen():  # an explicit reopen always reports failure
-            self._last_error = problem
-            self._on_error(f"Log target {self.name} {problem}")
-
-    def _try_reopen(self) -> str:
-        """Reopen the file if it was rotated. Return an error message, or "" on success."""
-        if isinstance(self.handler, LogFile):
-            try:
-                self.handler.reopen()
-            except OSError as error:
-                fallback = "; still writing to the previous file" if self.handler.stream else ""
-                return f"cannot be opened: {error.strerror}{fallback}"
-        return ""
-
-    def _report_error(self, problem: str) -> None:
-        """Report an error when it first occurs, at most once per LOG_WINDOW_SECONDS."""
-        if problem != self._last_error:
-            self._last_error = problem
-            now = time.monotonic()
-            if problem and now >= self._quiet_until:
-                self._quiet_until = now + LOG_WINDOW_SECONDS
-                self._on_error(f"Log target {self.name} {problem}")
-
-
-def _milliseconds_since(start: float) -> int:
-    return round((time.monotonic() - start) * 1000)
-
-
-class TargetHandler(QueueHandler):
-    """A handler that queues unformatted records for a target's thread."""
-
-    def __init__(self, target: Target, level: int) -> None:
-        super().__init__(target.lines)
-        self.setLevel(level)
-        self._target = target
-
-    def prepare(self, record: LogRecord) -> LogRecord:
-        """Return the record unchanged, since it is never pickled or modified."""
-        return record
-
-    def enqueue(self, record: LogRecord) -> None:
-        """Queue the record without blocking, and make sure that the thread is running."""
-        super().enqueue(record)
-        self._target.start()
-
-
-# -- Daemon log ------------------------------------------------------------------------------------
-# The daemon's log, which routes events and free-form messages to stderr, files and syslog.
-#
-# Logging never blocks. Frequent events are rate-limited, events that no target accepts create no
-# record, and reconfiguration loses no lines. See Corosync's exec/logsys.c and the logging section of
-# corosync.conf(5).
-
-
-SYSLOG_SOCKET: Final = "/dev/log"
-FRAMES_MAX: Final = 20
-_DISABLED_LEVEL: Final = max(Level) + 1
-_DISK_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EIO)
-
-
-def failure_text(error: BaseException) -> str:
-    """Return a non-empty description of `error`, even if it has no message."""
-    if isinstance(error, MemoryError):
-        return "out of memory"
-    return str(error) or type(error).__name__
 
 
 class DaemonLog:
@@ -707,7 +199,7 @@ class DaemonLog:
         targets = [*self._targets.values(), *self._unused.values()]
         return all(target.wait_idle(deadline - time.monotonic()) for target in targets)
 
-    def disk_writes(self) -> "list[DiskWriteStatus]":
+    def disk_writes(self) -> list[DiskWriteStatus]:
         """Return the state of each target for the status report."""
         return [target.status() for target in self._targets.values()]
 
@@ -834,3 +326,493 @@ class DaemonLog:
         logger = self._logger("MAIN")
         if logger.level <= Level.WARNING:
             logger.handle(LogRecord("MAIN", Level.WARNING, __file__, 0, text, (), None))
+
+
+def failure_text(error: BaseException) -> str:
+    """Return a non-empty description of `error`, even if it has no message."""
+    if isinstance(error, MemoryError):
+        return "out of memory"
+    return str(error) or type(error).__name__
+
+
+# -- Which lines go where --------------------------------------------------------------------------
+
+
+def routes(settings: LoggingSettings) -> dict[str, dict[str, Level]]:
+    """Return each subsystem's targets and their minimum levels. The key "" is the default.
+
+    This implements the logging and logger_subsys sections of corosync.conf(5). As in Corosync,
+    standard error follows logfile_priority, and debug overrides both priorities.
+    """
+    by_subsystem = {section.subsystem: _route(section) for section in settings.subsystems}
+    return {"": _route(settings), **by_subsystem}
+
+
+def log_files(settings: LoggingSettings) -> list[str]:
+    """Return the paths of all configured log files."""
+    names = {name: None for route in routes(settings).values() for name in route}
+    return [name for name in names if is_file(name)]
+
+
+def is_file(name: str) -> bool:
+    """Return True if the target `name` is a file."""
+    return name not in (STANDARD_ERROR, SYSLOG)
+
+
+def _route(settings: LogTargets) -> dict[str, Level]:
+    debug = _DEBUG_LEVELS.get(settings.debug)
+    file_level = debug or Level[settings.logfile_priority.upper()]
+    route = {}
+    if settings.to_stderr:
+        route[STANDARD_ERROR] = file_level
+    if settings.to_logfile and settings.logfile:
+        route[str(Path(settings.logfile).absolute())] = file_level
+    if settings.to_syslog:
+        route[SYSLOG] = debug or Level[settings.syslog_priority.upper()]
+    return route
+
+
+class RateLimit:
+    """A fixed-window rate limiter for log events.
+
+    Each event is logged a few times per window and then only counted. The last suppressed
+    occurrence is logged when the window ends, so the log always ends with the current state.
+
+    There is one window per event, plus up to LOG_SUBJECTS_MAX windows for events that are limited
+    per link, node or setting.
+    """
+
+    __slots__ = ("_clock", "_subjects", "_windows")
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self._windows: dict[LogEvent, _Window] = {}
+        self._subjects: dict[Hashable, _Window] = {}
+        """Windows for events that are limited per subject."""
+
+    def admit(self, entry: Log) -> int | None:
+        """Return None to suppress `entry`, or else the number suppressed since the last line."""
+        now = self._clock()
+        window = self._window(entry, now)
+        if now >= window.expires_at:
+            window.expires_at = now + LOG_WINDOW_SECONDS
+            window.logged = 0
+        if window.logged >= LOG_LINES_PER_EVENT:
+            window.suppressed += 1
+            window.last = entry
+            return None
+        window.logged += 1
+        suppressed, window.suppressed = window.suppressed, 0
+        return suppressed
+
+    def wait_seconds(self, entry: Log) -> float | None:
+        """Return the time until the window ends if `entry` was its first suppressed event."""
+        now = self._clock()
+        window = self._window(entry, now)
+        return max(0.0, window.expires_at - now) if window.suppressed == 1 else None
+
+    def overdue(self, *, force: bool = False) -> Iterator[tuple[Log, int]]:
+        """Yield each expired window's last suppressed event and the number suppressed before it.
+
+        With `force`, windows that have not expired are included.
+        """
+        now = self._clock()
+        for window in (*self._windows.values(), *self._subjects.values()):
+            if (
+                window.last is not None
+                and window.suppressed
+                and (force or now >= window.expires_at)
+            ):
+                earlier, window.suppressed = window.suppressed - 1, 0
+                window.expires_at = now + LOG_WINDOW_SECONDS
+                window.logged = 1
+                yield window.last, earlier
+
+    def _window(self, entry: Log, now: float) -> _Window:
+        if entry.event in _PER_SUBJECT_EVENTS:
+            subject = entry.event, entry.a, entry.b, entry.text
+            if len(self._subjects) >= LOG_SUBJECTS_MAX and subject not in self._subjects:
+                self._prune_subjects(now)
+            if subject in self._subjects or len(self._subjects) < LOG_SUBJECTS_MAX:
+                return self._subjects.setdefault(subject, _Window())
+        return self._windows.setdefault(entry.event, _Window())
+
+    def _prune_subjects(self, now: float) -> None:
+        """Discard expired per-subject windows that have no suppressed events."""
+        self._subjects = {
+            subject: window
+            for subject, window in self._subjects.items()
+            if window.suppressed or now < window.expires_at
+        }
+
+
+class _Window:
+    """The rate-limiting state of one event or subject."""
+
+    __slots__ = ("last", "suppressed", "logged", "expires_at")
+
+    def __init__(self) -> None:
+        self.expires_at = 0.0
+        self.logged = 0
+        self.suppressed = 0
+        self.last: Log | None = None
+        """The most recent suppressed event."""
+
+
+# -- Writing without blocking ----------------------------------------------------------------------
+
+
+class Target(QueueListener):
+    """A log destination: a queue of records, and a thread that passes them to a handler.
+
+    Dropped lines are counted, and the count is written at the position of the gap.
+    """
+
+    def __init__(
+        self, name: str, handler: logging.Handler, on_error: Callable[[str], None]
+    ) -> None:
+        """Create an idle target. `on_error` is called from its thread with error messages."""
+        self.lines = _RecordQueue()
+        super().__init__(self.lines, handler)
+        self.name = name
+        self.handler = handler
+        self._on_error = on_error
+        self._failed = 0
+        self._reported = 0
+        """The number of lost lines that have already been reported."""
+        self._last_error = ""
+        self._quiet_until = 0.0
+        self._writing_since: float | None = None
+        self._last_ms = 0
+
+    def start(self) -> None:
+        """Start the thread unless it is running. After a failure, the next line retries."""
+        if self._thread is None:
+            try:
+                super().start()
+            except RuntimeError:
+                self._thread = None
+
+    @property
+    def lost_lines(self) -> int:
+        """The number of lines lost to a full queue or a write error."""
+        return self._failed + self.lines.dropped
+
+    def status(self) -> DiskWriteStatus:
+        """Return the target's entry in the status report."""
+        since = self._writing_since
+        return {
+            "path": self.name,
+            "pending_ms": 0 if since is None else _milliseconds_since(since),
+            "last_ms": self._last_ms,
+            "error": self._last_error,
+        }
+
+    def submit(self, command: Callable[[], object]) -> None:
+        """Queue a command to run in the writer thread. It is dropped if the queue is full."""
+        if self.lines.qsize() < LOG_QUEUE_LINES_MAX + LOG_COMMANDS_MAX:
+            self.lines.put(command)
+            self.start()
+
+    def reopen(self) -> None:
+        """Queue a check for rotation, which reports an error if the file cannot be opened."""
+        self.submit(self._reopen_and_report)
+
+    def wait_idle(self, seconds: float) -> bool:
+        """Wait up to `seconds` for the queue to drain. Return False on timeout."""
+        done = self.lines.all_tasks_done
+        with done:
+            return done.wait_for(lambda: not self.lines.unfinished_tasks, max(0.0, seconds))
+
+    def shutdown(self) -> None:
+        """Ask the thread to close the handler and exit after the queued lines, without waiting."""
+        self.lines.put(self.handler.close)
+        self.enqueue_sentinel()
+        self.start()
+
+    # -- writer thread -----------------------------------------------------------------------------
+
+    def handle(self, record: LogRecord | Callable[[], object]) -> None:
+        """Report any lost lines, then write a record or run a command."""
+        gap_reported = self._report_gap()
+        if not isinstance(record, LogRecord):
+            record()
+        elif not (gap_reported and self._write(record)):
+            self._failed += 1
+            return
+        if self.lines.empty():  # report a trailing gap even if no further line arrives
+            self.lines.dropped_before = self.lines.dropped
+            self._report_gap()
+
+    def _report_gap(self) -> bool:
+        lost = self._failed + self.lines.dropped_before
+        missing = lost - self._reported
+        if missing:
+            text = f"Lost {missing} log lines here: the queue was full or a write failed"
+            if not self._write(LogRecord("MAIN", Level.WARNING, __file__, 0, text, (), None)):
+                return False
+            self._reported = lost
+        return True
+
+    def _write(self, record: LogRecord) -> bool:
+        since = self._writing_since = time.monotonic()
+        try:
+            return self._emit(record)
+        finally:
+            self._writing_since, self._last_ms = None, _milliseconds_since(since)
+
+    def _emit(self, record: LogRecord) -> bool:
+        problem = self._try_reopen()
+        try:
+            self.handler.emit(record)
+        except Exception as error:  # noqa: BLE001  # the writer thread must survive
+            if not (isinstance(self.handler, Syslog) and isinstance(error, FileNotFoundError)):
+                # A missing syslog socket is not an error, since the other targets still work.
+                reason = getattr(error, "strerror", None) or repr(error)
+                problem = problem or f"is losing lines: {reason}"
+            self._report_error(problem)
+            return False
+        self._report_error(problem)
+        return True
+
+    def _reopen_and_report(self) -> None:
+        if problem := self._try_reopen():  # an explicit reopen always reports failure
+            self._last_error = problem
+            self._on_error(f"Log target {self.name} {problem}")
+
+    def _try_reopen(self) -> str:
+        """Reopen the file if it was rotated. Return an error message, or "" on success."""
+        if isinstance(self.handler, LogFile):
+            try:
+                self.handler.reopen()
+            except OSError as error:
+                fallback = "; still writing to the previous file" if self.handler.stream else ""
+                return f"cannot be opened: {error.strerror}{fallback}"
+        return ""
+
+    def _report_error(self, problem: str) -> None:
+        """Report an error when it first occurs, at most once per LOG_WINDOW_SECONDS."""
+        if problem != self._last_error:
+            self._last_error = problem
+            now = time.monotonic()
+            if problem and now >= self._quiet_until:
+                self._quiet_until = now + LOG_WINDOW_SECONDS
+                self._on_error(f"Log target {self.name} {problem}")
+
+
+class TargetHandler(QueueHandler):
+    """A handler that queues unformatted records for a target's thread."""
+
+    def __init__(self, target: Target, level: int) -> None:
+        super().__init__(target.lines)
+        self.setLevel(level)
+        self._target = target
+
+    def prepare(self, record: LogRecord) -> LogRecord:
+        """Return the record unchanged, since it is never pickled or modified."""
+        return record
+
+    def enqueue(self, record: LogRecord) -> None:
+        """Queue the record without blocking, and make sure that the thread is running."""
+        super().enqueue(record)
+        self._target.start()
+
+
+class _RecordQueue(Queue[Any]):
+    """A bounded queue that counts dropped records and remembers where they were dropped."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.dropped = 0
+        self.dropped_before = 0
+        """The value of `dropped` when the most recently dequeued item was enqueued."""
+
+    def put_nowait(self, item: LogRecord | None) -> None:
+        if item is None or self.qsize() < LOG_QUEUE_LINES_MAX:
+            self.put(item)
+        else:
+            with self.mutex:
+                self.dropped += 1
+
+    def _put(self, item: object) -> None:
+        self.queue.append((self.dropped, item))
+
+    def _get(self) -> object:
+        self.dropped_before, item = self.queue.popleft()
+        return item
+
+
+def _milliseconds_since(start: float) -> int:
+    return round((time.monotonic() - start) * 1000)
+
+
+class LineStream:
+    """An unbuffered text stream over a file descriptor.
+
+    With a buffer, lines that failed on a full disk would be counted as lost and still be written
+    later. A stuck write would also hold the buffer's lock, which the interpreter waits for at exit.
+    """
+
+    __slots__ = ("_descriptor", "_is_torn")
+
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor = descriptor
+        self._is_torn = False
+
+    def write(self, line: str) -> None:
+        """Write a complete line, first terminating any partial one. Raises OSError on failure."""
+        data = memoryview(b"\n" * self._is_torn + line.encode())
+        remaining = data
+        try:
+            while remaining:
+                try:
+                    remaining = remaining[os.write(self._descriptor, remaining) :]
+                except BlockingIOError:
+                    poll = select.poll()
+                    poll.register(self._descriptor, select.POLLOUT)
+                    poll.poll()
+        finally:
+            if len(remaining) < len(data):
+                self._is_torn = bool(remaining)
+
+    def fileno(self) -> int:
+        return self._descriptor
+
+    def flush(self) -> None:
+        """Do nothing, since the stream is unbuffered."""
+
+    def close(self) -> None:
+        """Close the descriptor, ignoring errors from a full or unavailable file system."""
+        with contextlib.suppress(OSError):
+            os.close(self._descriptor)
+
+
+class _RaisingHandler(logging.Handler):
+    """A handler mixin that propagates errors to `Target` instead of printing them."""
+
+    def handleError(self, record: LogRecord) -> None:  # noqa: N802  # overrides logging.Handler
+        raise  # noqa: PLE0704  # called from an except block
+
+
+class StandardError(_RaisingHandler, logging.StreamHandler[LineStream]):
+    """A handler that writes to file descriptor 2, following any redirection."""
+
+    def __init__(self) -> None:
+        # If stderr was closed at start-up, descriptor 2 may now belong to an unrelated file.
+        has_stderr = sys.__stderr__ is not None
+        super().__init__(LineStream(2 if has_stderr else os.open(os.devnull, os.O_WRONLY)))
+
+
+class LogFile(_RaisingHandler, logging.FileHandler):
+    """A file handler that detects rotation by checking the path before each line.
+
+    Unlike `WatchedFileHandler`, it keeps the old file open until the new one has been opened.
+    """
+
+    def _open(self) -> Any:
+        path = self.baseFilename
+        try:
+            descriptor = os.open(path, _OPEN_FLAGS, FILE_MODE)
+        except FileNotFoundError:
+            with contextlib.suppress(OSError):  # the second open reports the error
+                Path(path).parent.mkdir(DIRECTORY_MODE)
+            descriptor = os.open(path, _OPEN_FLAGS, FILE_MODE)
+        return LineStream(descriptor)
+
+    def reopen(self) -> None:
+        """Reopen the file if it was rotated. On OSError the previous file stays in use."""
+        previous = self.stream
+        if previous is None or not is_same_file(previous.fileno(), self.baseFilename):
+            self.stream = self._open()
+            if previous is not None:
+                previous.close()
+
+
+def is_same_file(descriptor: int, path: str) -> bool:
+    """Return True if `descriptor` and `path` refer to the same file."""
+    try:
+        return os.path.samestat(os.fstat(descriptor), Path(path).stat())
+    except OSError:
+        return False
+
+
+class Syslog(_RaisingHandler, SysLogHandler):
+    """A handler for the local syslog socket that reconnects after syslog restarts."""
+
+    append_nul = False
+    priority_map = {name: name for name in LEVEL_NAMES.values()} | {
+        "debug": "info",  # syslog daemons drop debug lines
+        "trace": "info",
+    }
+
+    def __init__(self, path: str) -> None:
+        super().__init__(path, socktype=SOCK_DGRAM)
+
+
+# -- The format of a line --------------------------------------------------------------------------
+
+
+def stream_formatter(settings: LoggingSettings, node_id: int) -> Formatter:
+    """Return the formatter for standard error."""
+    if settings.format == "json":
+        return _JsonFormatter(settings, node_id)
+    return _TextFormatter(f"{_TIME_FORMATS[settings.timestamp]}%(levelname)-7s ", settings)
+
+
+def file_formatter(settings: LoggingSettings, node_id: int, daemon: str) -> Formatter:
+    """Return the formatter for log files, whose lines include the PID, host and daemon name."""
+    if settings.format == "json":
+        return _JsonFormatter(settings, node_id)
+    origin = f"[%(process)d] {socket.gethostname().replace('%', '%%')} {daemon} "
+    return _TextFormatter(f"{_TIME_FORMATS[settings.timestamp]}{origin}%(levelname)-7s ", settings)
+
+
+def syslog_formatter(settings: LoggingSettings, daemon: str) -> Formatter:
+    """Return the formatter for syslog, which adds the time and host name itself."""
+    return _TextFormatter(f"{daemon}[%(process)d]:   ", settings)
+
+
+class _TextFormatter(Formatter):
+    """Formats lines like `Nov 21 01:23:31.114 notice  [TOTEM ] text`, with a custom prefix."""
+
+    def __init__(self, prefix: str, settings: LoggingSettings) -> None:
+        shown = {
+            "%(filename)s": settings.fileline,
+            "%(funcName)s": settings.function_name,
+            "%(lineno)d": settings.fileline,
+        }
+        location = ":".join(field for field, is_shown in shown.items() if is_shown)
+        body = f"{location} %(message)s" if location else "%(message)s"
+        super().__init__(f"{prefix}[%(name)-6.6s] {body}", "%b %d %H:%M:%S")
+
+    def format(self, record: LogRecord) -> str:
+        record.levelname = LEVEL_NAMES[record.levelno]
+        return super().format(record).translate(_UNPRINTABLE)
+
+
+class _JsonFormatter(Formatter):
+    def __init__(self, settings: LoggingSettings, node_id: int) -> None:
+        super().__init__()
+        self._node_id = node_id
+        self._has_location = settings.fileline or settings.function_name
+
+    def format(self, record: LogRecord) -> str:
+        entry = getattr(record, "entry", None)
+        seconds, microseconds = divmod(round(record.created * 1e6), 1_000_000)
+        timestamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(seconds))
+        fields: dict[str, object] = {
+            "time": f"{timestamp}.{microseconds:06}+00:00",
+            "level": LEVEL_NAMES[record.levelno],
+            "subsystem": record.name,
+            "event": entry.event.name.lower() if entry else None,
+            "a": entry.a if entry else None,
+            "b": entry.b if entry else None,
+            "text": record.getMessage().translate(_UNPRINTABLE),
+            "pid": record.process,
+            "node": self._node_id,
+        }
+        if self._has_location:
+            fields |= {
+                "file": record.filename, "function": record.funcName, "line": record.lineno,
+            }  # fmt: skip
+        return json.dumps(fields)

@@ -1,7 +1,8 @@
-"""Argument parsing and exit handling shared by the command-line programs.
+"""Argument parsing, output and exit handling shared by the command-line programs.
 
-Bad arguments, Ctrl-C, a full disk and a closed pipe produce at most a one-line message, never a
-traceback.
+Each command has a `CommandParser`, from which its `--help` output, its man page and shell
+completion are all generated. Under `run_command`, bad arguments, Ctrl-C, a full disk and a closed
+pipe produce at most a one-line message, never a traceback.
 """
 
 import argparse
@@ -13,92 +14,15 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final, NoReturn, TypeVar
 
-# -- Command ---------------------------------------------------------------------------------------
-
-
 EXIT_FAILED: Final = 1
-EXIT_INTERRUPTED: Final = 130
-EXIT_PIPE_CLOSED: Final = 141
-"""The exit status that a shell reports for a process killed by SIGPIPE."""
-Number = TypeVar("Number", int, float)
-
-
-def between(low: Number, high: Number, number_type: type[Number]) -> Callable[[str], Number]:
-    """Return an argparse `type` that accepts numbers from `low` to `high`, inclusive."""
-
-    def read(text: str) -> Number:
-        try:
-            value = number_type(text)
-            if low <= value <= high:
-                return value
-        except ValueError:
-            pass
-        raise argparse.ArgumentTypeError(f"expected a number from {low} to {high}, got {text!r}")
-
-    return read
-
-
-def run_command(name: str, run: Callable[[], int]) -> int:
-    """Call `run` and return its exit status, converting interrupts and I/O errors to a status."""
-    # Remote text may contain characters that the terminal's encoding lacks.
-    if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(errors="backslashreplace")
-    try:
-        status = run()
-        if sys.stdout is not None:  # None if the program was started with stdout closed
-            sys.stdout.flush()
-    except KeyboardInterrupt:
-        return EXIT_INTERRUPTED
-    except BrokenPipeError:
-        _discard_output()
-        return EXIT_PIPE_CLOSED
-    except OSError as error:
-        prefix = f"{error.filename}: " if error.filename else ""
-        if not prefix:  # without a file name, the error came from stdout
-            _discard_output()
-        sys.stderr.write(f"{name}: {prefix}{error.strerror or error}\n")
-        return EXIT_FAILED
-    return status
-
-
-def _discard_output() -> None:
-    """Redirect stdout to /dev/null, so that the final flush at exit does not fail again."""
-    if sys.stdout is not None:
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-
-
-def find_program(name: str) -> str | None:
-    """Find a program next to the current interpreter or on PATH. Return None if it is missing."""
-    import shutil  # slow to import: it loads all compression modules
-
-    sibling = Path(sys.executable).parent / name
-    return str(sibling) if sibling.exists() else shutil.which(name)
-
-
-# -- Cli arguments ---------------------------------------------------------------------------------
-# The argument parser base class and the options that the command-line tools share.
-#
-# The `--help` output, the man pages and shell completion are all generated from these parsers.
-
 EXIT_USAGE: Final = 2
 EXIT_REFUSED: Final = 3
 """A service has refused to run, and restarting it will not help."""
+EXIT_INTERRUPTED: Final = 130
+EXIT_PIPE_CLOSED: Final = 141
+"""The exit status that a shell reports for a process killed by SIGPIPE."""
 WIDTH: Final = 79
-
-
-def _fill(text: str, **indents: str) -> str:
-    """Wrap text without breaking hyphenated program names."""
-    return textwrap.fill(text, WIDTH, break_on_hyphens=False, **indents)  # type: ignore[arg-type]  # only string options are passed
-
-
-class _Formatter(argparse.RawDescriptionHelpFormatter):
-    """A fixed-width help formatter.
-
-    Querying the terminal width would import `shutil`, which is slow.
-    """
-
-    def __init__(self, prog: str) -> None:
-        super().__init__(prog, width=WIDTH)
+Number = TypeVar("Number", int, float)
 
 
 class CommandParser(argparse.ArgumentParser):
@@ -132,19 +56,19 @@ class CommandParser(argparse.ArgumentParser):
         self.exit(self._usage_status, f"{self.prog}: {message}\n")
 
 
-def as_bytes(argument: str) -> bytes:
-    """Encode a command-line argument as UTF-8, preserving any undecodable bytes."""
-    return argument.encode(errors="surrogateescape")
+class _Formatter(argparse.RawDescriptionHelpFormatter):
+    """A fixed-width help formatter.
+
+    Querying the terminal width would import `shutil`, which is slow.
+    """
+
+    def __init__(self, prog: str) -> None:
+        super().__init__(prog, width=WIDTH)
 
 
-def report_error(name: str, reason: object, *, as_json: bool = False) -> int:
-    """Print an error for the command `name`, additionally as JSON if requested, and return 1."""
-    if as_json:
-        import json  # imported late to keep the start-up of the Corosync tools fast
-
-        print(json.dumps({"error": str(reason)}, indent=2))
-    print(f"unisono {name}: {reason}", file=sys.stderr)
-    return EXIT_FAILED
+def _fill(text: str, **indents: str) -> str:
+    """Wrap text without breaking hyphenated program names."""
+    return textwrap.fill(text, WIDTH, break_on_hyphens=False, **indents)  # type: ignore[arg-type]  # only string options are passed
 
 
 def add_instance(parser: argparse._ActionsContainer) -> None:
@@ -158,10 +82,73 @@ def add_instance(parser: argparse._ActionsContainer) -> None:
     )
 
 
-# -- Printable -------------------------------------------------------------------------------------
-# Escaping of untrusted text, such as group names and messages, for output to a terminal.
+def between(low: Number, high: Number, number_type: type[Number]) -> Callable[[str], Number]:
+    """Return an argparse `type` that accepts numbers from `low` to `high`, inclusive."""
+
+    def read(text: str) -> Number:
+        try:
+            value = number_type(text)
+            if low <= value <= high:
+                return value
+        except ValueError:
+            pass
+        raise argparse.ArgumentTypeError(f"expected a number from {low} to {high}, got {text!r}")
+
+    return read
+
+
+def as_bytes(argument: str) -> bytes:
+    """Encode a command-line argument as UTF-8, preserving any undecodable bytes."""
+    return argument.encode(errors="surrogateescape")
+
+
+def run_command(name: str, run: Callable[[], int]) -> int:
+    """Call `run` and return its exit status, converting interrupts and I/O errors to a status."""
+    # Remote text may contain characters that the terminal's encoding lacks.
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(errors="backslashreplace")
+    try:
+        status = run()
+        if sys.stdout is not None:  # None if the program was started with stdout closed
+            sys.stdout.flush()
+    except KeyboardInterrupt:
+        return EXIT_INTERRUPTED
+    except BrokenPipeError:
+        _discard_output()
+        return EXIT_PIPE_CLOSED
+    except OSError as error:
+        prefix = f"{error.filename}: " if error.filename else ""
+        if not prefix:  # without a file name, the error came from stdout
+            _discard_output()
+        sys.stderr.write(f"{name}: {prefix}{error.strerror or error}\n")
+        return EXIT_FAILED
+    return status
+
+
+def _discard_output() -> None:
+    """Redirect stdout to /dev/null, so that the final flush at exit does not fail again."""
+    if sys.stdout is not None:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
+def report_error(name: str, reason: object, *, as_json: bool = False) -> int:
+    """Print an error for the command `name`, additionally as JSON if requested, and return 1."""
+    if as_json:
+        import json  # imported late to keep the start-up of the Corosync tools fast
+
+        print(json.dumps({"error": str(reason)}, indent=2))
+    print(f"unisono {name}: {reason}", file=sys.stderr)
+    return EXIT_FAILED
 
 
 def printable(text: str) -> str:
-    """Return `text` with non-printable characters replaced by backslash escapes."""
+    """Escape the non-printable characters of untrusted text, such as a name, for a terminal."""
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
+
+
+def find_program(name: str) -> str | None:
+    """Find a program next to the current interpreter or on PATH. Return None if it is missing."""
+    import shutil  # slow to import: it loads all compression modules
+
+    sibling = Path(sys.executable).parent / name
+    return str(sibling) if sibling.exists() else shutil.which(name)

@@ -3,6 +3,8 @@
 The path is resolved one component at a time, as in Kupsch and Miller, "How to Open a File and Not
 Get Hacked" (2008). Only trusted users can change a path that has passed, so the caller may then
 open it by name. docs/reference/trusted-paths.md lists the rules and the paths.
+
+An `UntrustedPath` error names its remedy, and `errno_hint` adds one to other file system errors.
 """
 
 import errno
@@ -20,9 +22,6 @@ from itertools import chain, count
 from pathlib import Path
 from typing import Final
 
-# -- Trusted path ----------------------------------------------------------------------------------
-
-
 LINKS_MAX: Final = 40
 _PUBLIC: Final = ("/tmp", "/var/tmp", "/dev/shm", "/run/lock")  # noqa: S108  # never volumes
 _ACL_USER: Final = 2
@@ -31,6 +30,15 @@ _SECRET_MOUNT_ADVICE: Final = (
     "it is mounted read-only, so use chmod 0400 on the original; for a Kubernetes Secret, set "
     "`defaultMode: 0400`, and `fsGroup` unless the container runs as root"
 )
+_REMEDIES: Final = {
+    errno.ENOENT: "create its directory",
+    errno.ENOTDIR: "create its directory",
+    errno.ENOSPC: "free up space on its file system",
+    errno.EDQUOT: "free up space on its file system",
+    errno.EROFS: "make its file system writable",
+    errno.EACCES: "grant the daemon's user write access",
+    errno.EPERM: "grant the daemon's user write access",
+}
 
 
 class Role(Enum):
@@ -96,6 +104,13 @@ def explain_distrust(path: str | os.PathLike[str], role: Role, entries: Iterable
     except OSError as error:
         return str(error) if isinstance(error, UntrustedPath) else ""
     return ""
+
+
+def errno_hint(error: OSError) -> str:
+    """Return the error's description, followed by a remedy if one is known."""
+    remedy = _REMEDIES.get(error.errno or 0)
+    text = error.strerror or str(error)
+    return f"{text}; {remedy}" if remedy and not isinstance(error, UntrustedPath) else text
 
 
 def is_trusted_server(uid: int, path: str | os.PathLike[str] | None = None) -> bool:
@@ -349,25 +364,3 @@ def _read_proc(name: str) -> str:
         return os.fsdecode(Path("/proc", name).read_bytes())
     except (FileNotFoundError, PermissionError):
         return ""
-
-
-# -- Errno hints -----------------------------------------------------------------------------------
-# Suggested remedies for common file system errors.
-
-
-_REMEDIES: Final = {
-    errno.ENOENT: "create its directory",
-    errno.ENOTDIR: "create its directory",
-    errno.ENOSPC: "free up space on its file system",
-    errno.EDQUOT: "free up space on its file system",
-    errno.EROFS: "make its file system writable",
-    errno.EACCES: "grant the daemon's user write access",
-    errno.EPERM: "grant the daemon's user write access",
-}
-
-
-def errno_hint(error: OSError) -> str:
-    """Return the error's description, followed by a remedy if one is known."""
-    remedy = _REMEDIES.get(error.errno or 0)
-    text = error.strerror or str(error)
-    return f"{text}; {remedy}" if remedy and not isinstance(error, UntrustedPath) else text

@@ -1,1 +1,1 @@
-"""The grammar of corosync.conf(5), which the files of all daemons share, and the logging section."""
+"""The grammar of corosync.conf(5), which all daemons' files share, and the logging section."""

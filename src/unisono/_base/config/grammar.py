@@ -1,11 +1,12 @@
-"""A parser for the syntax of corosync.conf(5).
+"""A parser for the syntax of corosync.conf(5), and the collection of a file's errors.
 
 Each line is at most 510 bytes long and has the form `NAME {`, `KEY: VALUE`, `}` or `# comment`.
 Lines are classified in the same order as by parse_section in Corosync's exec/coroparse.c. The
-parser recovers from errors where it can, so that all of them are reported.
+parser recovers from errors where it can, so that all of them are reported. `Diagnostics` does the
+same for the errors and warnings of later checks.
 
-It knows no section or key names, with one exception: a malformed line that sets `key` is never
-quoted in an error, because it may contain the cluster key.
+The parser knows no section or key names, with one exception: a malformed line that sets `key` is
+never quoted in an error, because it may contain the cluster key.
 """
 
 from collections.abc import Iterator, Sequence
@@ -20,9 +21,6 @@ from unisono._base.limits import (
     CONFIG_PATH_BYTES_MIN,
     CONFIG_WARNINGS_MAX,
 )
-
-# -- Grammar ---------------------------------------------------------------------------------------
-
 
 _BLANK: Final = b" \t"
 _NAME_TRAILER: Final = b" \t:{"
@@ -81,23 +79,6 @@ class ParsedFile:
     def entries(self) -> Iterator[Entry]:
         """The entries of all sections."""
         return (entry for section in self.sections for entry in section.entries)
-
-
-def printable(text: str) -> str:
-    """Truncate, escape and, if necessary, quote `text` for use in a one-line message."""
-    truncated = text if len(text) <= _PRINTABLE_LENGTH_MAX else text[:_PRINTABLE_LENGTH_MAX] + "..."
-    escaped = (
-        truncated.encode("unicode_escape").decode("ascii")
-        if not truncated.isprintable()
-        else truncated
-    )
-    return escaped if escaped and escaped == escaped.strip() else f'"{escaped}"'
-
-
-def join_truncated(texts: Sequence[str], limit: int) -> str:
-    """Join the first `limit` items with commas, and append a count of the rest."""
-    omitted = [f"{len(texts) - limit} more"] if len(texts) > limit else []
-    return ", ".join([*texts[:limit], *omitted])
 
 
 def parse(text: str | bytes, file: str) -> ParsedFile:
@@ -258,10 +239,7 @@ def _decode(raw: bytes) -> str:
     return raw.decode("utf-8", "surrogateescape")
 
 
-# -- Diagnostics -----------------------------------------------------------------------------------
-# Collection of configuration errors and warnings, so that they can be reported together.
-#
-# Each message is a single line, typically `file:line: section.key: found X; allowed: Y`.
+# -- Errors and warnings ---------------------------------------------------------------------------
 
 
 class ConfigErrors(ConfigError):
@@ -284,7 +262,10 @@ class ConfigErrors(ConfigError):
 
 
 class Diagnostics:
-    """A collector for the errors and warnings about one configuration file."""
+    """A collector for the errors and warnings about one file, which are reported together.
+
+    Each message is a single line, typically `file:line: section.key: found X; allowed: Y`.
+    """
 
     __slots__ = (
         "_warnings",
@@ -356,3 +337,20 @@ class Diagnostics:
             is_temporary=self._temporary_errors == len(self.errors) > 0,
             is_host_unlisted=self.is_host_unlisted and len(self.errors) == 1,
         )
+
+
+def printable(text: str) -> str:
+    """Truncate, escape and, if necessary, quote `text` for use in a one-line message."""
+    truncated = text if len(text) <= _PRINTABLE_LENGTH_MAX else text[:_PRINTABLE_LENGTH_MAX] + "..."
+    escaped = (
+        truncated.encode("unicode_escape").decode("ascii")
+        if not truncated.isprintable()
+        else truncated
+    )
+    return escaped if escaped and escaped == escaped.strip() else f'"{escaped}"'
+
+
+def join_truncated(texts: Sequence[str], limit: int) -> str:
+    """Join the first `limit` items with commas, and append a count of the rest."""
+    omitted = [f"{len(texts) - limit} more"] if len(texts) > limit else []
+    return ", ".join([*texts[:limit], *omitted])

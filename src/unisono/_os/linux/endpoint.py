@@ -1,8 +1,10 @@
-"""Socket addresses of local servers: libqb's abstract names, or paths in a run directory.
+"""The Unix sockets of local servers: their addresses, and the credentials of their peers.
 
-Abstract names are padded with NUL bytes to 108 bytes, as in libqb's lib/ipc_setup.c. A run
-directory that other users can write to is rejected, and a running server's socket is never
-replaced.
+An `Endpoint` is one of libqb's abstract names, or a path in a run directory. Abstract names are
+padded with NUL bytes to 108 bytes, as in libqb's lib/ipc_setup.c. A run directory that other users
+can write to is rejected, and a running server's socket is never replaced.
+
+Clients and servers identify each other by the credentials that the kernel reports; see unix(7).
 """
 
 import contextlib
@@ -23,74 +25,28 @@ from unisono._base.ids import Pid
 from unisono._os.linux.listen_socket import PathSocket
 from unisono._os.trusted_path import Role, check_path, is_trusted_server
 
-# -- Credentials -----------------------------------------------------------------------------------
-# Kernel-verified credentials of the peer of a Unix socket; see unix(7).
-
-
-_UCRED: Final = Struct("=iII")
-assert _UCRED.size == 12
-_ANCILLARY_BYTES: Final = socket.CMSG_SPACE(_UCRED.size)
-"""Room for exactly one SCM_CREDENTIALS message, so the kernel drops any descriptors passed to us.
-"""
-_SO_PEERGROUPS: Final = 59
-_OPTION_BYTES_MAX: Final = 1_024
-"""The most that Python's `getsockopt` can return, which is room for 256 groups."""
-
-
-def pass_credentials(sock: socket.socket, on: bool) -> None:
-    """Enable or disable SO_PASSCRED, which attaches the sender's credentials to each message."""
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, int(on))
-
-
-def peer_credentials(sock: socket.socket) -> Credentials:
-    """Return the credentials that the peer had when it called connect() or listen()."""
-    raw = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
-    pid, uid, gid = _UCRED.unpack(raw)
-    return Credentials(Pid(pid), uid, gid)
-
-
-def peer_groups(sock: socket.socket) -> list[int]:
-    """Return the peer's supplementary groups, or none if there are too many to read."""
-    try:
-        raw = sock.getsockopt(socket.SOL_SOCKET, _SO_PEERGROUPS, _OPTION_BYTES_MAX)
-    except OSError:
-        return []
-    return memoryview(raw).cast("I").tolist()
-
-
-def receive_with_credentials(
-    sock: socket.socket, buffer: bytearray | mmap
-) -> tuple[bytes, Credentials | None]:
-    """Receive one message and return its data and the sender's credentials, or None if absent.
-
-    The data is copied out of `buffer`, because shrinking a large allocation fragments the heap.
-    """
-    size, ancillary, _, _ = sock.recvmsg_into((buffer,), _ANCILLARY_BYTES)
-    data = bytes(memoryview(buffer)[:size])
-    for level, kind, value in ancillary:
-        if level == socket.SOL_SOCKET and kind == socket.SCM_CREDENTIALS and len(value) >= 12:
-            pid, uid, gid = _UCRED.unpack_from(value)
-            return data, Credentials(Pid(pid), uid, gid)
-    return data, None
-
-
-# -- Endpoint --------------------------------------------------------------------------------------
-
-
 BACKLOG: Final = 128
-_TIMEVAL: Final = Struct("@ll")
 ADDRESS_BYTES: Final = 108
 """The size of `sun_path` in `struct sockaddr_un`."""
 BUFFER_SLACK_BYTES: Final = 4_096
 """Extra socket buffer space for the kernel's per-datagram overhead."""
-_SO_SNDBUFFORCE: Final = 32
-_SO_RCVBUFFORCE: Final = 33
 SOCKET_MODE: Final = 0o666
 """Any user may connect. Access control uses the peer's credentials instead."""
 DIRECTORY_MODE: Final = 0o755
 FORCE_FILESYSTEM: Final = Path("/etc/libqb/force-filesystem-sockets")
 """If this file exists, libqb's clients (Debian's build) look for sockets in SOCKET_DIRECTORY."""
 SOCKET_DIRECTORY: Final = Path("/tmp")  # noqa: S108  the directory is libqb's choice
+_TIMEVAL: Final = Struct("@ll")
+_UCRED: Final = Struct("=iII")
+assert _UCRED.size == 12
+_ANCILLARY_BYTES: Final = socket.CMSG_SPACE(_UCRED.size)
+"""Room for exactly one SCM_CREDENTIALS message, so the kernel drops any descriptors passed to us.
+"""
+_SO_SNDBUFFORCE: Final = 32
+_SO_RCVBUFFORCE: Final = 33
+_SO_PEERGROUPS: Final = 59
+_OPTION_BYTES_MAX: Final = 1_024
+"""The most that Python's `getsockopt` can return, which is room for 256 groups."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,6 +148,33 @@ class Endpoint:
         raise OSError(errno.EADDRINUSE, "another daemon is listening on this socket")
 
 
+def default_endpoint(name: str) -> Endpoint:
+    """Return the endpoint at which unmodified libqb clients look for the service `name`."""
+    if FORCE_FILESYSTEM.exists():
+        return Endpoint(name, SOCKET_DIRECTORY / name)
+    return Endpoint(name)
+
+
+def instance_endpoint(directory: Path, name: str) -> Endpoint:
+    """Return the endpoint of the service `name` in an instance's run directory."""
+    return Endpoint(name, directory / name)
+
+
+def make_instance_directory(directory: Path) -> None:
+    """Create a run directory with mode 0755 if necessary, and check that it is safe to use."""
+    with contextlib.suppress(FileExistsError):
+        directory.mkdir(mode=DIRECTORY_MODE)
+    check_instance_directory(directory)
+
+
+def check_instance_directory(directory: Path) -> None:
+    """Raise OSError unless `directory` is a directory that no other user controls."""
+    status = directory.lstat()
+    if not stat.S_ISDIR(status.st_mode):
+        raise NotADirectoryError(errno.ENOTDIR, f"{directory} is not a directory")
+    check_path(directory, Role.PRIVATE)
+
+
 @contextlib.contextmanager
 def shorten_path(path: Path) -> Iterator[Path]:
     """Yield a path to the same file that fits into `sun_path`, even with a temporary suffix."""
@@ -237,28 +220,41 @@ def datagram_socket(message_bytes_max: int) -> socket.socket:
     return sock
 
 
-def default_endpoint(name: str) -> Endpoint:
-    """Return the endpoint at which unmodified libqb clients look for the service `name`."""
-    if FORCE_FILESYSTEM.exists():
-        return Endpoint(name, SOCKET_DIRECTORY / name)
-    return Endpoint(name)
+# -- Credentials of the peer -----------------------------------------------------------------------
 
 
-def instance_endpoint(directory: Path, name: str) -> Endpoint:
-    """Return the endpoint of the service `name` in an instance's run directory."""
-    return Endpoint(name, directory / name)
+def pass_credentials(sock: socket.socket, on: bool) -> None:
+    """Enable or disable SO_PASSCRED, which attaches the sender's credentials to each message."""
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, int(on))
 
 
-def make_instance_directory(directory: Path) -> None:
-    """Create a run directory with mode 0755 if necessary, and check that it is safe to use."""
-    with contextlib.suppress(FileExistsError):
-        directory.mkdir(mode=DIRECTORY_MODE)
-    check_instance_directory(directory)
+def peer_credentials(sock: socket.socket) -> Credentials:
+    """Return the credentials that the peer had when it called connect() or listen()."""
+    raw = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
+    pid, uid, gid = _UCRED.unpack(raw)
+    return Credentials(Pid(pid), uid, gid)
 
 
-def check_instance_directory(directory: Path) -> None:
-    """Raise OSError unless `directory` is a directory that no other user controls."""
-    status = directory.lstat()
-    if not stat.S_ISDIR(status.st_mode):
-        raise NotADirectoryError(errno.ENOTDIR, f"{directory} is not a directory")
-    check_path(directory, Role.PRIVATE)
+def peer_groups(sock: socket.socket) -> list[int]:
+    """Return the peer's supplementary groups, or none if there are too many to read."""
+    try:
+        raw = sock.getsockopt(socket.SOL_SOCKET, _SO_PEERGROUPS, _OPTION_BYTES_MAX)
+    except OSError:
+        return []
+    return memoryview(raw).cast("I").tolist()
+
+
+def receive_with_credentials(
+    sock: socket.socket, buffer: bytearray | mmap
+) -> tuple[bytes, Credentials | None]:
+    """Receive one message and return its data and the sender's credentials, or None if absent.
+
+    The data is copied out of `buffer`, because shrinking a large allocation fragments the heap.
+    """
+    size, ancillary, _, _ = sock.recvmsg_into((buffer,), _ANCILLARY_BYTES)
+    data = bytes(memoryview(buffer)[:size])
+    for level, kind, value in ancillary:
+        if level == socket.SOL_SOCKET and kind == socket.SCM_CREDENTIALS and len(value) >= 12:
+            pid, uid, gid = _UCRED.unpack_from(value)
+            return data, Credentials(Pid(pid), uid, gid)
+    return data, None

@@ -1,8 +1,12 @@
-"""Atomic, durable file replacement.
+"""Care of a daemon's files: atomic, durable replacement, and checks of their directory.
 
-Data is written to a temporary file in the same directory, synced and then renamed, so readers see
-either the old or the new content, even after a power failure. Symbolic links are never followed at
-either name, and at most one file descriptor is open at a time.
+`write_atomically` writes to a temporary file in the same directory, syncs it and then renames it,
+so readers see either the old or the new content, even after a power failure. Symbolic links are
+never followed at either name, and at most one file descriptor is open at a time.
+
+`is_open_at` and `protect_from_cleaning` serve files that must stay at their paths while they are
+open. `refuse_unknown_files` keeps a directory with an unknown layout from being taken for an empty
+one.
 """
 
 import errno
@@ -18,11 +22,10 @@ from typing import Final
 from unisono._base.errors import StorageError
 from unisono._base.version import VERSION
 
-# -- Atomic file -----------------------------------------------------------------------------------
-
-
 FULL_SYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
 """Exists on macOS, where `fsync` and O_DSYNC leave the data in the drive's volatile cache."""
+_NOT_DATA: Final = (".*", "lost+found", "*.blackbox", "*.key", "*.key.*")
+"""Temporary files, what file systems and volume managers create, the daemons' dumps, and keys."""
 
 
 def write_atomically(
@@ -107,10 +110,6 @@ def create_directory(directory: Path) -> None:
         sync_directory(directory.parent)
 
 
-# -- Open files ------------------------------------------------------------------------------------
-# Helpers for files that must stay at their paths while they are open.
-
-
 def is_open_at(descriptor: int, path: str | os.PathLike[str]) -> bool:
     """Return True if `path` still leads to the open file."""
     try:
@@ -132,14 +131,6 @@ def protect_from_cleaning(directory: str | os.PathLike[str]) -> Iterator[None]:
             if not os.fstat(descriptor).st_mode & stat.S_ISVTX:  # /tmp itself must be cleaned
                 fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
         yield
-
-
-# -- Unknown files ---------------------------------------------------------------------------------
-# The check that keeps a directory with an unknown layout from being taken for an empty one.
-
-
-_NOT_DATA: Final = (".*", "lost+found", "*.blackbox", "*.key", "*.key.*")
-"""Temporary files, what file systems and volume managers create, the daemons' dumps, and keys."""
 
 
 def refuse_unknown_files(directory: Path, known: Iterable[str]) -> None:

@@ -1,7 +1,11 @@
-"""Addresses and MTUs of the local network interfaces, from getifaddrs(3) and netdevice(7).
+"""The local network interfaces: their addresses and MTUs, and the UDP ports that are available.
 
-All of 127.0.0.0/8 counts as local, although the kernel lists only 127.0.0.1. Corosync's equivalent
-is `totemip_getifaddrs` in exec/totemip.c.
+Addresses and MTUs come from getifaddrs(3) and netdevice(7). All of 127.0.0.0/8 counts as local,
+although the kernel lists only 127.0.0.1. Corosync's equivalent is `totemip_getifaddrs` in
+exec/totemip.c.
+
+Ports are checked by reading /proc instead of binding a socket. If /proc cannot be read, the port is
+assumed to be available, and bind() reports any error later.
 """
 
 import ctypes
@@ -13,9 +17,6 @@ import sys
 from pathlib import Path
 from typing import Final, NamedTuple
 
-# -- Interfaces ------------------------------------------------------------------------------------
-
-
 ENTRIES_MAX: Final = 65_536
 """Maximum number of list entries to follow, as a guard against a corrupt list."""
 _FAMILY_LAYOUT_BYTES: Final = {socket.AF_INET: (4, 4), socket.AF_INET6: (8, 16)}
@@ -25,6 +26,14 @@ SIOCGIFMTU: Final = 0x8921
 _IFREQ_LAYOUT: Final = struct.Struct("=16si20x")
 """struct ifreq on 64-bit kernels: the interface name, followed by the MTU."""
 assert _IFREQ_LAYOUT.size == 40
+_UDP_TABLES: Final = {
+    socket.AF_INET: Path("/proc/net/udp"),
+    socket.AF_INET6: Path("/proc/net/udp6"),
+}
+_UNPRIVILEGED_START: Final = Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")
+_STATUS: Final = Path("/proc/self/status")
+_NET_BIND_SERVICE: Final = 1 << 10
+_WORD_BYTES: Final = 4
 
 
 class LocalAddress(NamedTuple):
@@ -133,19 +142,6 @@ def interface_mtu(sock: socket.socket, interface: str) -> int:
     return result[1]
 
 
-# -- Ports -----------------------------------------------------------------------------------------
-# Check whether a UDP port is available, by reading /proc instead of binding a socket.
-#
-# If /proc cannot be read, the port is assumed to be available, and bind() reports any error later.
-
-
-_TABLES: Final = {socket.AF_INET: Path("/proc/net/udp"), socket.AF_INET6: Path("/proc/net/udp6")}
-_UNPRIVILEGED_START: Final = Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")
-_STATUS: Final = Path("/proc/self/status")
-_NET_BIND_SERVICE: Final = 1 << 10
-_WORD_BYTES: Final = 4
-
-
 def needs_privileges(port: int) -> bool:
     """Return True if binding `port` requires CAP_NET_BIND_SERVICE and this process lacks it."""
     try:
@@ -162,18 +158,18 @@ def is_port_taken(address: str, port: int) -> bool:
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     packed = socket.inet_pton(family, address.partition("%")[0])
     try:
-        rows = _TABLES[family].read_text().splitlines()[1:]
+        rows = _UDP_TABLES[family].read_text().splitlines()[1:]
     except OSError:
         return False
     taken = {tuple(row.split()[1].split(":")) for row in rows}
     hexadecimal = f"{port:04X}"
     return any(
-        (_format_address(candidate), hexadecimal) in taken
+        (_format_for_proc(candidate), hexadecimal) in taken
         for candidate in (packed, bytes(len(packed)))
     )
 
 
-def _format_address(packed: bytes) -> str:
+def _format_for_proc(packed: bytes) -> str:
     """Format an address as /proc/net/udp does: as hexadecimal 32-bit words in host byte order."""
     words = range(0, len(packed), _WORD_BYTES)
     return "".join(

@@ -3,6 +3,9 @@
 Writes are atomic and never replace an existing key unless the caller asks for it. Reads reject a
 file that other users can open. Error messages never include key material. Compare corosync-keygen.c
 and `read_keyfile` in Corosync's exec/totemconfig.c.
+
+The members of a store take their cluster key from an argument, from the environment, or from a file
+that is created on first use.
 """
 
 import base64
@@ -18,74 +21,15 @@ from unisono._base.errors import ConfigError, UsageError
 from unisono._os.linux.files import sync_directory, write_atomically
 from unisono._os.trusted_path import Role, UntrustedPath, check_path, explain_distrust
 
-# -- Key file --------------------------------------------------------------------------------------
-
-
 KEY_FILE_MODE: Final = 0o400
+KEY_BYTES: Final = 256
+KEY_VARIABLE: Final = "UNISONO_KEY"
 _OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
 _OTHERS_READ: Final = stat.S_IRGRP | stat.S_IROTH
 
 
 class MissingKeyFile(ConfigError):
     """The key file does not exist."""
-
-
-def next_path(path: Path) -> Path:
-    """Return the path of the key that is staged to replace the one at `path`."""
-    return path.with_name(f"{path.name}.next")
-
-
-def previous_path(path: Path) -> Path:
-    """Return the path where the previous key is kept during a rotation."""
-    return path.with_name(f"{path.name}.previous")
-
-
-def retired_path(path: Path) -> Path:
-    """Return the path of the file that lists the fingerprints of removed keys."""
-    return path.with_name(f"{path.name}.retired")
-
-
-def remove_key_file(path: Path) -> None:
-    """Durably remove a key file if it exists. Raise OSError on failure."""
-    try:
-        path.unlink()
-    except FileNotFoundError:
-        return
-    sync_directory(path.parent)
-
-
-def write_key_file(path: Path, key: bytes, *, replace: bool) -> None:
-    """Atomically write a key file with mode 0400.
-
-    Raises:
-        FileExistsError: If the file exists and `replace` is false.
-        OSError: If the file cannot be written.
-    """
-    write_atomically(path, key, mode=KEY_FILE_MODE, replace=replace)
-
-
-def restrict_key_file(path: Path, *, dry_run: bool = False) -> int | None:
-    """Remove other users' access to a key file that the current user owns.
-
-    Return the previous mode, or None if nothing had to or could be changed. A symbolic link is not
-    followed if another user could have created it, because it could point to any file.
-    """
-    with suppress(OSError), ExitStack() as stack:
-        check_path(path.parent, Role.PARENT)
-        is_safe = not (
-            explain_distrust(path.parent, Role.PRIVATE) or explain_distrust(path, Role.FILE)
-        )
-        no_follow = 0 if is_safe else os.O_NOFOLLOW
-        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | no_follow)
-        stack.callback(os.close, descriptor)
-        status = os.fstat(descriptor)
-        if stat.S_ISREG(status.st_mode) and status.st_uid == os.geteuid():
-            mode = stat.S_IMODE(status.st_mode)
-            if mode & _OTHERS:
-                if not dry_run:
-                    os.fchmod(descriptor, mode & ~_OTHERS)
-                return mode
-    return None
 
 
 def read_key_file(path: Path, bytes_max: int, *, checks_access: bool = True) -> bytes:
@@ -115,6 +59,49 @@ def read_key_file(path: Path, bytes_max: int, *, checks_access: bool = True) -> 
         os.close(descriptor)
 
 
+def write_key_file(path: Path, key: bytes, *, replace: bool) -> None:
+    """Atomically write a key file with mode 0400.
+
+    Raises:
+        FileExistsError: If the file exists and `replace` is false.
+        OSError: If the file cannot be written.
+    """
+    write_atomically(path, key, mode=KEY_FILE_MODE, replace=replace)
+
+
+def remove_key_file(path: Path) -> None:
+    """Durably remove a key file if it exists. Raise OSError on failure."""
+    try:
+        path.unlink()
+    except FileNotFoundError:
+        return
+    sync_directory(path.parent)
+
+
+def restrict_key_file(path: Path, *, dry_run: bool = False) -> int | None:
+    """Remove other users' access to a key file that the current user owns.
+
+    Return the previous mode, or None if nothing had to or could be changed. A symbolic link is not
+    followed if another user could have created it, because it could point to any file.
+    """
+    with suppress(OSError), ExitStack() as stack:
+        check_path(path.parent, Role.PARENT)
+        is_safe = not (
+            explain_distrust(path.parent, Role.PRIVATE) or explain_distrust(path, Role.FILE)
+        )
+        no_follow = 0 if is_safe else os.O_NOFOLLOW
+        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK | no_follow)
+        stack.callback(os.close, descriptor)
+        status = os.fstat(descriptor)
+        if stat.S_ISREG(status.st_mode) and status.st_uid == os.geteuid():
+            mode = stat.S_IMODE(status.st_mode)
+            if mode & _OTHERS:
+                if not dry_run:
+                    os.fchmod(descriptor, mode & ~_OTHERS)
+                return mode
+    return None
+
+
 def check_config_file(path: Path) -> None:
     """Raise ConfigError if other users can read a configuration file that contains a key."""
     try:
@@ -130,15 +117,22 @@ def check_config_file(path: Path) -> None:
         raise ConfigError(f"cannot trust totem.key in {path}: {problem}")
 
 
-# -- Cluster key -----------------------------------------------------------------------------------
-# The key of a cluster of members, and the creation of its file on first use.
-#
-# If several processes start concurrently, one of them creates the key and all of them use it. Only
-# the owner can read the file.
+def next_path(path: Path) -> Path:
+    """Return the path of the key that is staged to replace the one at `path`."""
+    return path.with_name(f"{path.name}.next")
 
 
-KEY_BYTES: Final = 256
-KEY_VARIABLE: Final = "UNISONO_KEY"
+def previous_path(path: Path) -> Path:
+    """Return the path where the previous key is kept during a rotation."""
+    return path.with_name(f"{path.name}.previous")
+
+
+def retired_path(path: Path) -> Path:
+    """Return the path of the file that lists the fingerprints of removed keys."""
+    return path.with_name(f"{path.name}.retired")
+
+
+# -- The cluster key of a store --------------------------------------------------------------------
 
 
 def choose_key(key: bytes | str | None, key_file: object) -> bytes:
@@ -194,6 +188,8 @@ def read_cluster_keys(path: Path) -> dict[str, bytes]:
 
 def ensure_key_file(path: Path) -> bool:
     """Create a random key at `path` unless the file exists, and return True if it was created.
+
+    If several processes start concurrently, one of them creates the key and all of them use it.
 
     Raises:
         ConfigError: If the file cannot be written.

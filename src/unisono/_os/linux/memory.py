@@ -1,7 +1,8 @@
-"""Process memory settings: allocator thresholds, memory locking and core dumps.
+"""The memory of a process: allocator thresholds, locking, core dumps, and its limit and use.
 
-Failures are returned, not raised, because the daemon can run without these settings. Compare
-`corosync_mlockall` in Corosync's exec/main.c.
+A setting that fails is returned, not raised, because the daemon can run without it. Compare
+`corosync_mlockall` in Corosync's exec/main.c. The limit comes from the control groups of either
+version (cgroups(7)).
 """
 
 import ctypes
@@ -14,9 +15,6 @@ from typing import Final
 
 from unisono._base.limits import MIB
 
-# -- Memory ----------------------------------------------------------------------------------------
-
-
 _M_TRIM_THRESHOLD: Final = -1
 _M_TOP_PAD: Final = -2
 _M_MMAP_THRESHOLD: Final = -3
@@ -28,12 +26,14 @@ MALLOC_THRESHOLDS: Final = (
 """Options for mallopt(3). With glibc's defaults, every freed 64 kB buffer goes back to the kernel,
 and faulting its pages in again costs more than copying the data.
 """
-
 _CAP_IPC_LOCK: Final = 14
 _PR_SET_DUMPABLE: Final = 4
 _MCL_CURRENT: Final = 1
 _MCL_FUTURE: Final = 2
 _MCL_ONFAULT: Final = 4
+CGROUPS: Final = Path("/sys/fs/cgroup")
+_SELF: Final = Path("/proc/self")
+_MEMORY_LIMITS: Final = "memory.max", "memory.high", "memory.limit_in_bytes"
 
 
 def keep_freed_memory() -> bool:
@@ -49,16 +49,6 @@ def keep_freed_memory() -> bool:
 def leak_reference(value: object) -> None:
     """Leak a reference to `value`, so that it is not freed even at interpreter shutdown."""
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(value))
-
-
-def _has_ipc_lock() -> bool:
-    """Return True if the process has CAP_IPC_LOCK, which exempts it from RLIMIT_MEMLOCK."""
-    try:
-        status = Path("/proc/self/status").read_text()
-        capabilities = int(status.partition("CapEff:")[2].split()[0], 16)
-    except (OSError, ValueError, IndexError):
-        return False
-    return bool(capabilities >> _CAP_IPC_LOCK & 1)
 
 
 def disable_core_dumps() -> str:
@@ -95,13 +85,24 @@ def lock_memory() -> str:
     return ""
 
 
-# -- Cgroups ---------------------------------------------------------------------------------------
-# Control groups of both versions, and the memory that they allow a process (cgroups(7)).
+def _has_ipc_lock() -> bool:
+    """Return True if the process has CAP_IPC_LOCK, which exempts it from RLIMIT_MEMLOCK."""
+    try:
+        status = Path("/proc/self/status").read_text()
+        capabilities = int(status.partition("CapEff:")[2].split()[0], 16)
+    except (OSError, ValueError, IndexError):
+        return False
+    return bool(capabilities >> _CAP_IPC_LOCK & 1)
 
 
-CGROUPS: Final = Path("/sys/fs/cgroup")
-_SELF: Final = Path("/proc/self")
-_MEMORY_LIMITS: Final = "memory.max", "memory.high", "memory.limit_in_bytes"
+def read_memory_limit(process: Path = _SELF, mount: Path = CGROUPS) -> int:
+    """Return the lowest limit of a process's control groups in bytes, or else the host's memory."""
+    limit = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    for group in list_cgroups(process, mount):
+        for name in _MEMORY_LIMITS:
+            with suppress(OSError, ValueError):  # another version or controller, or "max"
+                limit = min(limit, int((group / name).read_bytes()))
+    return limit
 
 
 def list_cgroups(process: Path, mount: Path) -> Iterator[Path]:
@@ -116,16 +117,6 @@ def list_cgroups(process: Path, mount: Path) -> Iterator[Path]:
             if not controllers and not root.exists():
                 root = mount
             yield from (root / path for path in (group, *group.parents))
-
-
-def read_memory_limit(process: Path = _SELF, mount: Path = CGROUPS) -> int:
-    """Return the lowest limit of a process's control groups in bytes, or else the host's memory."""
-    limit = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    for group in list_cgroups(process, mount):
-        for name in _MEMORY_LIMITS:
-            with suppress(OSError, ValueError):  # another version or controller, or "max"
-                limit = min(limit, int((group / name).read_bytes()))
-    return limit
 
 
 def read_resident_bytes() -> int:
