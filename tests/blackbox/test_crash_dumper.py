@@ -21,8 +21,7 @@ from unisono._base.log_events import Log, LogEvent
 from unisono._os.linux.syscalls import pidfd_open
 from unisono.blackbox import crash_dumper, crash_dumper_process
 from unisono.blackbox.crash_dumper import CrashDumper, DumpFailed, DumpWritten
-from unisono.blackbox.dump import DIED, REQUESTED, Dump, decode_dump, encode_dump
-from unisono.blackbox.formatting import format_records
+from unisono.blackbox.dump import DIED, REQUESTED, Dump, decode_dump, encode_dump, format_records
 from unisono.blackbox.libqb import decode_libqb
 from unisono.blackbox.limits import BLACKBOX_CELLS
 from unisono.blackbox.recorder import Blackbox

@@ -9,7 +9,7 @@ import pytest
 from tests.support.cases import in_one_test
 from unisono._base.errors import WireError
 from unisono.blackbox.dump import Entry
-from unisono.blackbox.libqb import MARKER, decode_libqb, encode_libqb, is_libqb, render
+from unisono.blackbox.libqb import MARKER, decode_libqb, encode_libqb, is_libqb, render_printf
 from unisono.blackbox.limits import BLACKBOX_DEFECTS_MAX, LIBQB_MESSAGE_BYTES_MAX, PRINTF_WIDTH_MAX
 
 VECTORS = Path(__file__).parents[1] / "vectors" / "blackbox"
@@ -165,17 +165,17 @@ def test_bb14_mutated_dump_raises_only_wire_error(count: int) -> None:
     ],
 )
 def test_render_matches_printf(template: str, raw: bytes, text: str) -> None:
-    assert render(template, raw) == text
+    assert render_printf(template, raw) == text
 
 
 def test_huge_field_width_is_clamped() -> None:
     raw = struct.pack("<i", 1)
-    assert len(render("%2000000000d", raw)) == PRINTF_WIDTH_MAX
-    assert len(render("%" + "9" * 5000 + "d", raw)) == PRINTF_WIDTH_MAX
-    assert len(render("%*d", struct.pack("<ii", 2**31 - 1, 1))) == PRINTF_WIDTH_MAX
+    assert len(render_printf("%2000000000d", raw)) == PRINTF_WIDTH_MAX
+    assert len(render_printf("%" + "9" * 5000 + "d", raw)) == PRINTF_WIDTH_MAX
+    assert len(render_printf("%*d", struct.pack("<ii", 2**31 - 1, 1))) == PRINTF_WIDTH_MAX
 
 
 @pytest.mark.parametrize(("template", "raw"), [("%d", b"123"), ("%s", b"endless"), ("%c%c", b"x")])
 def test_missing_arguments_raise_wire_error(template: str, raw: bytes) -> None:
     with pytest.raises(WireError):
-        render(template, raw)
+        render_printf(template, raw)

@@ -19,8 +19,8 @@ from unisono.blackbox.dump import (
     Dump,
     decode_dump,
     encode_dump,
+    format_records,
 )
-from unisono.blackbox.formatting import format_records
 from unisono.blackbox.recorder import Blackbox
 
 CELLS = 64

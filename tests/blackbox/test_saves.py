@@ -14,9 +14,8 @@ from unisono._base.ids import MS, SECOND
 from unisono._base.log_events import Log, LogEvent
 from unisono._os.process_identity import boot_id
 from unisono.blackbox import crash_dumper
-from unisono.blackbox.control import BURST_MAX, NEVER, SaveSchedule
 from unisono.blackbox.crash_dumper_process import SaveWriter
-from unisono.blackbox.dump import HEADER_BYTES, DamageReport, Entry, decode_cells, read_newest
+from unisono.blackbox.dump import RING_HEADER_BYTES, DamageReport, Entry, decode_cells, read_newest
 from unisono.blackbox.dump_directory import (
     SUBDIRECTORY,
     Save,
@@ -27,6 +26,7 @@ from unisono.blackbox.dump_directory import (
 )
 from unisono.blackbox.libqb import decode_libqb, encode_libqb
 from unisono.blackbox.recorder import HISTORY_CELLS, Blackbox, History
+from unisono.blackbox.save_schedule import BURST_MAX, NEVER, SaveSchedule
 from unisono.cli.blackbox import newest_dump
 from unisono.cli.doctor import command
 from unisono.cli.doctor.command import format_last_minute, read_last_minutes
@@ -98,7 +98,7 @@ def test_newest_records_are_found_at_every_write_position():
     assert recorder.open()
     read = partial(os.pread, recorder.descriptor)
     for number in range(500):
-        expected = decode_cells(read(recorder.ring_bytes, HEADER_BYTES), 64, DamageReport())
+        expected = decode_cells(read(recorder.ring_bytes, RING_HEADER_BYTES), 64, DamageReport())
         assert read_newest(read, 100, 0) == expected
         newest = read_newest(read, 12, 0)
         assert newest == expected[-max(1, len(newest)) :]

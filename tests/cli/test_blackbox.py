@@ -17,6 +17,7 @@ from unisono.blackbox.dump import (
     CELL_LAYOUT,
     DIED,
     KIND_EVENT,
+    NO_SIGNAL_MESSAGE,
     PRIORITIES,
     REQUESTED,
     BlackboxRecord,
@@ -26,7 +27,6 @@ from unisono.blackbox.dump import (
     encode_header,
     encode_record,
 )
-from unisono.blackbox.formatting import NO_SIGNAL_MESSAGE
 from unisono.blackbox.libqb import decode_libqb, encode_libqb
 from unisono.blackbox.limits import FAULT_REPORT_BYTES
 from unisono.cli.blackbox import describe, newest_dump, request_dump, run

@@ -1,19 +1,24 @@
-"""Management of the daemon's blackbox recorder, its crash dumper and on-demand dumps.
+"""Management of the daemon's blackbox recorder, its crash dumper, and its dumps and saves.
+
+`BlackboxControl` writes dumps on demand. For a ring member it also runs a `SaveDriver`, which has
+the dumper save an excerpt whenever the node may be about to be fenced.
 
 Nothing is created until `open`, which must be called after daemonising and with the pid file
 locked. If the recorder or the crash dumper is unavailable, the daemon logs that and continues. See
 Corosync's exec/logsys.c (the blackbox) and exec/main.c (dumping on a signal).
 """
 
+from __future__ import annotations
+
 import asyncio
 import os
 import time
 from collections.abc import Callable, Container
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from unisono._base.config.log_settings import LoggingSettings
-from unisono._base.control import DumpReport, DumpRequested
+from unisono._base.control import DiskWriteStatus, DumpReport, DumpRequested, RecorderStatus
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, SECOND
 from unisono._base.limits import BLACKBOX_CELLS_MAX
@@ -21,245 +26,15 @@ from unisono._base.log_events import Level, Log, LogEvent
 from unisono.blackbox.crash_dumper import CrashDumper, DumpRendered, DumpWritten, SaveFinished
 from unisono.blackbox.dump import CELL_BYTES, TEXT_CELLS_MAX
 from unisono.blackbox.dump_directory import SUBDIRECTORY
-from unisono.blackbox.limits import BLACKBOX_INCIDENT_SECONDS, BLACKBOX_STALL_SECONDS
+from unisono.blackbox.limits import BLACKBOX_STALL_SECONDS
 from unisono.blackbox.recorder import NOTABLE_EVENTS, Blackbox, History
-
-if TYPE_CHECKING:
-    from unisono._base.control import DiskWriteStatus, RecorderStatus
-
-
-# -- Save schedule ---------------------------------------------------------------------------------
-# A sans-I/O state machine that decides when to save the blackbox.
-#
-# A *loss* is any sign that this node may be about to be fenced. It is saved immediately. For a minute
-# afterwards, other notable events are saved too. Only one save is in flight, and a token bucket
-# limits their rate. Half of the bucket is reserved for losses.
-
-
-NEVER: Final = 1 << 63
-SAVE_INTERVAL_NS: Final = 2 * SECOND
-"""The interval between saves once a burst has emptied the bucket."""
-BURST_MAX: Final = 8
-FOLLOW_UP_DELAY_NS: Final = 200 * MS
-"""How long an event other than a loss waits for those that accompany it."""
-RETRY_DELAY_NS: Final = 2 * SECOND
-GATHER_NS_MAX: Final = 500 * MS
-"""How long a ring change may take before it counts as a loss. A node that can receive but not send
-gets a join before its own token timeout, and then logs no failure until it is being fenced.
-"""
-_LOSSES: Final = frozenset(
-    (
-        LogEvent.EXCLUDED_BY_PEER,
-        LogEvent.FAILED_TO_RECEIVE,
-        LogEvent.MEMBER_SILENT,
-        LogEvent.NODE_KILLED,
-        LogEvent.RESOURCE_FAILED,
-        LogEvent.TOKEN_LOST,
-    )
-)
-_RESULTS: Final = (LogEvent.BLACKBOX_DUMPED, LogEvent.BLACKBOX_NOT_DUMPED)
-
-
-class SaveSchedule:
-    """The saves that one daemon owes. All times are monotonic nanoseconds."""
-
-    def __init__(self) -> None:
-        self.loss_at = 0
-        """The time of the latest loss."""
-        self.started_at = NEVER
-        """When the save in flight was started, if there is one."""
-        self.has_had_peers = False
-        self._loss_due = NEVER
-        self._follow_up_due = NEVER
-        self._gather_due = NEVER
-        self._incident_end = NEVER
-        self._bucket_full_at = 0
-        self._retry_at = 0
-        self._leaving: set[str] = set()
-        self._is_stopping = False
-
-    @property
-    def is_in_incident(self) -> bool:
-        """Whether the minute after the latest loss has yet to be saved completely."""
-        return min(self._incident_end, self._loss_due) != NEVER
-
-    def on_log(self, entry: Log, now: int) -> None:
-        """Process a notable event."""
-        if self._is_loss(entry):
-            self.on_loss(now)
-        elif self._incident_end != NEVER and entry.event not in _RESULTS:
-            self._follow_up_due = min(self._follow_up_due, now + FOLLOW_UP_DELAY_NS)
-        match entry.event:
-            case LogEvent.STATE_ENTERED if self.has_had_peers and entry.text.startswith("gather"):
-                self._gather_due = min(self._gather_due, now + GATHER_NS_MAX)
-            case LogEvent.NODE_LEAVING:
-                self._leaving.add(str(entry.a))
-            case LogEvent.VIEW_INSTALLED:
-                self._gather_due = NEVER
-                self._leaving.clear()
-            case LogEvent.MEMBERS_AGREED if not entry.text.startswith("Members[1]"):
-                self.has_had_peers = True
-            case LogEvent.STOPPING:
-                self._is_stopping = True
-
-    def _is_loss(self, entry: Log) -> bool:
-        match entry.event:
-            case LogEvent.QUORUM_CHANGED:
-                return not entry.a
-            case LogEvent.VIEW_INSTALLED:
-                return not self._leaving.issuperset(entry.text.partition(" left:")[2].split())
-            case LogEvent.MEMBER_SILENT if str(entry.a) in self._leaving:
-                return False
-        return entry.event in _LOSSES
-
-    def on_loss(self, now: int) -> None:
-        """Make a save due, unless the daemon is leaving the ring on purpose."""
-        if not self._is_stopping:
-            self.loss_at = now
-            self._loss_due = min(self._loss_due, now)
-            self._incident_end = now + BLACKBOX_INCIDENT_SECONDS * SECOND
-
-    def deadline(self) -> int:
-        """Return the time at which `start_if_due` must next be called, or NEVER."""
-        return min(self._gather_due, self._next_save_at())
-
-    def _next_save_at(self) -> int:
-        if self.started_at != NEVER:
-            return NEVER
-        loss = max(self._loss_due, self._bucket_full_at - (BURST_MAX - 1) * SAVE_INTERVAL_NS)
-        follow_up = max(
-            min(self._follow_up_due, self._incident_end),
-            self._bucket_full_at - (BURST_MAX // 2 - 1) * SAVE_INTERVAL_NS,
-        )
-        return max(min(loss, follow_up), self._retry_at)
-
-    def start_if_due(self, now: int) -> bool:
-        """Return True if the caller must start a save, and later call `on_finished`."""
-        if now >= self._gather_due:
-            self._gather_due = NEVER
-            self.on_loss(now)
-        if now < self._next_save_at():
-            return False
-        self.started_at = now
-        self._bucket_full_at = max(self._bucket_full_at, now) + SAVE_INTERVAL_NS
-        self._loss_due = self._follow_up_due = NEVER
-        if now >= self._incident_end:
-            self._incident_end = NEVER
-        return True
-
-    def on_finished(self, now: int, *, is_saved: bool) -> None:
-        """Process the result of the save in flight. A failed save is retried."""
-        self.started_at = NEVER
-        if not is_saved:
-            self._loss_due = self._retry_at = now + RETRY_DELAY_NS
-
-
-# -- Save driver -----------------------------------------------------------------------------------
-# The daemon's side of saving the blackbox: it sends commands, and never waits for the disk.
-
-
-HEARTBEAT_INTERVAL_NS: Final = BLACKBOX_STALL_SECONDS * SECOND // 2
-SAVE_SECONDS_MAX: Final = 10
-"""The time after which a save in flight is reported as an error."""
-_NO_DUMPER: Final = SaveFinished(error="the crash dumper is not available")
-
-
-class SaveDriver:
-    """The driver of a `SaveSchedule`. It also sends the heartbeats that the dumper monitors."""
-
-    def __init__(
-        self,
-        history: History,
-        dumper: CrashDumper,
-        state_dir: Path,
-        on_log: Callable[[Log], None],
-        loop: asyncio.AbstractEventLoop,
-    ) -> None:
-        self.history = history
-        self._dumper = dumper
-        self._directory = state_dir / SUBDIRECTORY
-        self._on_log = on_log
-        self._loop = loop
-        self._schedule = SaveSchedule()
-        self._timer: asyncio.TimerHandle | None = None
-        self._timer_due = NEVER
-        self._last_ms = 0
-        self._error = ""
-
-    def record(self, entry: Log) -> None:
-        """Add a notable event to the history, and schedule any save that it calls for."""
-        now, had_peers = time.monotonic_ns(), self._schedule.has_had_peers
-        self.history.record(entry)
-        self._schedule.on_log(entry, now)
-        if self._schedule.has_had_peers and not had_peers:
-            self._dumper.send_heartbeat()
-        self._arm(now)
-
-    def on_finished(self, result: SaveFinished = _NO_DUMPER) -> None:
-        """Process the result of the save in flight, if there is one."""
-        if self._schedule.started_at == NEVER:
-            return
-        now = time.monotonic_ns()
-        self._last_ms = (now - self._schedule.started_at) // MS
-        self._schedule.on_finished(now, is_saved=not result.error)
-        self._set_error(result.error)
-        if result.onset:
-            self._on_log(Log(LogEvent.BLACKBOX_DUMPED, text=str(self._directory / result.onset)))
-        self._arm(now)
-
-    def close(self) -> None:
-        """Request a last save if there has just been a loss, and stop recording."""
-        if self._timer is not None:
-            self._timer.cancel()
-        if self._schedule.is_in_incident:
-            self._dumper.save(self._schedule.loss_at)
-        self.history.recorder.close()
-
-    def status(self) -> "DiskWriteStatus":
-        """Return the state of the saves for the status report."""
-        return {
-            "path": str(self._directory),
-            "pending_ms": max(0, time.monotonic_ns() - self._schedule.started_at) // MS,
-            "last_ms": self._last_ms,
-            "error": self._error,
-        }
-
-    def _arm(self, now: int) -> None:
-        schedule = self._schedule
-        due = max(now, schedule.deadline())
-        if schedule.has_had_peers or schedule.started_at != NEVER:
-            due = min(due, now + HEARTBEAT_INTERVAL_NS)
-        if due < self._timer_due:
-            if self._timer is not None:
-                self._timer.cancel()
-            self._timer_due = due
-            self._timer = self._loop.call_later((due - now) / SECOND, self._on_timer)
-
-    def _on_timer(self) -> None:
-        now, schedule = time.monotonic_ns(), self._schedule
-        if schedule.has_had_peers and now - self._timer_due >= HEARTBEAT_INTERVAL_NS:
-            schedule.on_loss(now)  # the dumper has saved the stall; show that it ended
-        self._timer, self._timer_due = None, NEVER
-        if schedule.start_if_due(now):
-            if not self._dumper.save(schedule.loss_at):
-                self.on_finished()
-        elif now - schedule.started_at >= SAVE_SECONDS_MAX * SECOND:
-            self._set_error(f"a write has been pending for over {SAVE_SECONDS_MAX} s")
-        if schedule.has_had_peers and now - schedule.started_at < SAVE_SECONDS_MAX * SECOND:
-            self._dumper.send_heartbeat()  # but do not fill the socket of a hung dumper
-        self._arm(now)
-
-    def _set_error(self, error: str) -> None:
-        previous, self._error = self._error, error
-        if error not in ("", previous):
-            self._on_log(Log(LogEvent.BLACKBOX_NOT_DUMPED, text=f"{self._directory}: {error}"))
-
-
-# -- Control ---------------------------------------------------------------------------------------
-
+from unisono.blackbox.save_schedule import NEVER, SaveSchedule
 
 DUMPER_RESTART_SECONDS: Final = 10.0
 """Delay before a crash dumper that has exited is restarted."""
+HEARTBEAT_INTERVAL_NS: Final = BLACKBOX_STALL_SECONDS * SECOND // 2
+SAVE_SECONDS_MAX: Final = 10
+"""The time after which a save in flight is reported as an error."""
 PRIORITIES: Final = {
     Level.TRACE: 8,
     Level.DEBUG: 7,
@@ -270,6 +45,7 @@ PRIORITIES: Final = {
     Level.CRIT: 2,
 }
 """The syslog(3) priority of each log level, with trace below debug."""
+_NO_DUMPER: Final = SaveFinished(error="the crash dumper is not available")
 
 
 class BlackboxControl:
@@ -377,7 +153,7 @@ class BlackboxControl:
             self._dumper.finish()
         self._recorder.close()
 
-    def status(self) -> "RecorderStatus":
+    def status(self) -> RecorderStatus:
         """Return the recorder's state for the status report."""
         return {
             "on": self._recorder.descriptor >= 0,
@@ -386,7 +162,7 @@ class BlackboxControl:
             "dumper": self._dumper.pid,
         }
 
-    def disk_writes(self) -> "list[DiskWriteStatus]":
+    def disk_writes(self) -> list[DiskWriteStatus]:
         """Return the state of the saves for the status report."""
         return [self._saves.status()] if self._saves else []
 
@@ -458,3 +234,97 @@ class BlackboxControl:
     def _answer(self, requests: list[DumpRequested], text: bytes, error: CsError) -> None:
         for request in requests:
             self._report(DumpReport(request.client, request.request, error, text))
+
+
+class SaveDriver:
+    """The driver of a `SaveSchedule`. It also sends the heartbeats that the dumper monitors.
+
+    It only sends commands, and never waits for the disk.
+    """
+
+    def __init__(
+        self,
+        history: History,
+        dumper: CrashDumper,
+        state_dir: Path,
+        on_log: Callable[[Log], None],
+        loop: asyncio.AbstractEventLoop,
+    ) -> None:
+        self.history = history
+        self._dumper = dumper
+        self._directory = state_dir / SUBDIRECTORY
+        self._on_log = on_log
+        self._loop = loop
+        self._schedule = SaveSchedule()
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_due = NEVER
+        self._last_ms = 0
+        self._error = ""
+
+    def record(self, entry: Log) -> None:
+        """Add a notable event to the history, and schedule any save that it calls for."""
+        now, had_peers = time.monotonic_ns(), self._schedule.has_had_peers
+        self.history.record(entry)
+        self._schedule.on_log(entry, now)
+        if self._schedule.has_had_peers and not had_peers:
+            self._dumper.send_heartbeat()
+        self._arm(now)
+
+    def on_finished(self, result: SaveFinished = _NO_DUMPER) -> None:
+        """Process the result of the save in flight, if there is one."""
+        if self._schedule.started_at == NEVER:
+            return
+        now = time.monotonic_ns()
+        self._last_ms = (now - self._schedule.started_at) // MS
+        self._schedule.on_finished(now, is_saved=not result.error)
+        self._set_error(result.error)
+        if result.onset:
+            self._on_log(Log(LogEvent.BLACKBOX_DUMPED, text=str(self._directory / result.onset)))
+        self._arm(now)
+
+    def close(self) -> None:
+        """Request a last save if there has just been a loss, and stop recording."""
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._schedule.is_in_incident:
+            self._dumper.save(self._schedule.loss_at)
+        self.history.recorder.close()
+
+    def status(self) -> DiskWriteStatus:
+        """Return the state of the saves for the status report."""
+        return {
+            "path": str(self._directory),
+            "pending_ms": max(0, time.monotonic_ns() - self._schedule.started_at) // MS,
+            "last_ms": self._last_ms,
+            "error": self._error,
+        }
+
+    def _arm(self, now: int) -> None:
+        schedule = self._schedule
+        due = max(now, schedule.deadline())
+        if schedule.has_had_peers or schedule.started_at != NEVER:
+            due = min(due, now + HEARTBEAT_INTERVAL_NS)
+        if due < self._timer_due:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer_due = due
+            self._timer = self._loop.call_later((due - now) / SECOND, self._on_timer)
+
+    def _on_timer(self) -> None:
+        now, schedule = time.monotonic_ns(), self._schedule
+        if schedule.has_had_peers and now - self._timer_due >= HEARTBEAT_INTERVAL_NS:
+            schedule.on_loss(now)  # the dumper has saved the stall; show that it ended
+        self._timer, self._timer_due = None, NEVER
+        if schedule.start_if_due(now):
+            if not self._dumper.save(schedule.loss_at):
+                self.on_finished()
+        elif now - schedule.started_at >= SAVE_SECONDS_MAX * SECOND:
+            self._set_error(f"a write has been pending for over {SAVE_SECONDS_MAX} s")
+        if schedule.has_had_peers and now - schedule.started_at < SAVE_SECONDS_MAX * SECOND:
+            self._dumper.send_heartbeat()  # but do not fill the socket of a hung dumper
+        self._arm(now)
+
+    def _set_error(self, error: str) -> None:
+        previous, self._error = self._error, error
+        if error not in ("", previous):
+            self._on_log(Log(LogEvent.BLACKBOX_NOT_DUMPED, text=f"{self._directory}: {error}"))

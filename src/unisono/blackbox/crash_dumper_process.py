@@ -5,7 +5,7 @@ then `rendered NAME`, or with `failed REASON`. It watches the daemon through a p
 dump and exits if the daemon exits without sending `end`. Corosync instead writes its dump from
 inside the crashing process (corosync_segv_handler in exec/main.c).
 
-The dumper of unisonod also has the history, and writes saves (see save_writer.py). It responds to
+The dumper of unisonod also has the history, and writes saves (see `SaveWriter`). It responds to
 `save LOSS_TIME` with `saved [NAME]` or `unsaved REASON`. It saves without being asked if the daemon
 dies, or falls silent after its first `alive`.
 
@@ -13,6 +13,8 @@ The libqb version of a dump is written after the native one and never replaces i
 only the null device, the recorders, the socket, the pidfd and the dump directory open. It imports
 everything at the start, because an upgrade may replace the modules while it runs.
 """
+
+from __future__ import annotations
 
 import errno
 import os
@@ -28,7 +30,6 @@ from unisono._base.errors import WireError
 from unisono.blackbox.dump import (
     CELL_BYTES,
     DIED,
-    HEADER_BYTES,
     PRIORITIES,
     REQUESTED,
     RING_HEADER_BYTES,
@@ -38,6 +39,9 @@ from unisono.blackbox.dump import (
     decode_fault_report,
     decode_header,
     encode_dump,
+    format_crash,
+    format_record,
+    format_records,
     next_cell_number,
     read_newest,
 )
@@ -54,7 +58,6 @@ from unisono.blackbox.dump_directory import (
     write_file,
     write_libqb_copy,
 )
-from unisono.blackbox.formatting import format_crash, format_record, format_records
 from unisono.blackbox.libqb import encode_libqb
 from unisono.blackbox.limits import (
     BLACKBOX_FOR_LIBQB_BYTES_MAX,
@@ -63,119 +66,6 @@ from unisono.blackbox.limits import (
     BLACKBOX_STALL_SECONDS,
     FAULT_REPORT_BYTES,
 )
-
-# -- Save writer -----------------------------------------------------------------------------------
-# The crash dumper's side of saving the blackbox.
-#
-# A save holds the history from a minute before the loss, followed by the newest records of the main
-# recorder. It races against a fencing, so its cost must not depend on the size of that recorder.
-
-
-TRACE_CELLS: Final = 1_000
-"""The number of cells that are taken from the main recorder."""
-FREE_BYTES_MIN: Final = 256 * 1024
-"""The space that a save leaves for the daemon's state files."""
-_UNUSABLE_BYTES_MAX: Final = 16 * 1024 * 1024
-"""The free space that ext4 withholds even from root."""
-_INCIDENT_NS: Final = BLACKBOX_INCIDENT_SECONDS * 1_000_000_000
-_DIRECTORY_MODE: Final = 0o755
-
-
-def remark(priority: str, text: str) -> Entry:
-    """Return an entry in which the dumper states what it has just observed."""
-    return Entry(time.time_ns(), PRIORITIES.index(priority), "dumper", 0, 0, text)
-
-
-def _has_space(directory: int, size: int) -> bool:
-    space = os.statvfs(directory)
-    available = space.f_bavail * space.f_frsize
-    if os.geteuid() == 0:
-        available = max(available, space.f_bfree * space.f_frsize - _UNUSABLE_BYTES_MAX)
-    return available >= size or not space.f_blocks  # not every file system reports a size
-
-
-class SaveWriter:
-    """The writer of one daemon's saves, given descriptors of its recorders and state directory."""
-
-    def __init__(self, ring: int, history: int, state_dir: int) -> None:
-        self._read_ring = partial(os.pread, ring)
-        self._read_history = partial(os.pread, history)
-        self._state_dir = state_dir
-        header = decode_header(self._read_history(HEADER_BYTES, 0))
-        self._process = header.boot_id.hex(), incarnation_of(header.pid, header.start_ticks)
-        self._history_cells = header.cells
-        self._incident_end = 0
-
-    def save(self, loss_at: int, trailer: Sequence[Entry] = ()) -> Save:
-        """Durably write a save for the loss at the monotonic time `loss_at`, and prune older ones.
-
-        Raises:
-            OSError: If it cannot be written. No save is removed in that case.
-            WireError: If the header of a recorder has been overwritten.
-        """
-        if not trailer and time.monotonic_ns() >= loss_at + _INCIDENT_NS:
-            trailer = [remark("notice", "Still running a minute later; nothing further is saved")]
-        unix_ms = (trailer[-1].when_ns if trailer else time.time_ns()) // 1_000_000
-        entries = [*self._read_entries(loss_at - _INCIDENT_NS), *trailer]
-        while len(data := encode_libqb(entries)) > BLACKBOX_SAVE_BYTES_MAX:
-            del entries[: len(entries) // 4]
-        kind = SaveKind.UPDATE if loss_at < self._incident_end else SaveKind.ONSET
-        save = self._store(data, unix_ms, kind)
-        self._incident_end = max(self._incident_end, loss_at + _INCIDENT_NS)
-        return save
-
-    def mark_stopped(self) -> None:
-        """Record an orderly exit in the name of the daemon's last save, if there is one."""
-        with suppress(OSError), self._open_directory() as directory:
-            for save in [item for item in list_saves(directory) if self._is_ours(item)][-1:]:
-                name = save._replace(kind=SaveKind.STOPPED).name
-                os.rename(save.name, name, src_dir_fd=directory, dst_dir_fd=directory)
-
-    def _is_ours(self, save: Save) -> bool:
-        return save.process == self._process
-
-    def _read_entries(self, since: int) -> list[Entry]:
-        # An event is written to the main recorder first, so this split duplicates none.
-        trace = read_newest(self._read_ring, TRACE_CELLS, since)
-        history = read_newest(self._read_history, self._history_cells, since)
-        if trace:
-            history = [record for record in history if record.monotonic_ns < trace[0].monotonic_ns]
-        offset = time.time_ns() - time.monotonic_ns()
-        return [format_record(item, max(0, item.monotonic_ns + offset)) for item in history + trace]
-
-    def _store(self, data: bytes, unix_ms: int, kind: SaveKind) -> Save:
-        if not _has_space(self._state_dir, len(data) + FREE_BYTES_MIN):
-            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        with suppress(FileExistsError):
-            os.mkdir(SUBDIRECTORY, _DIRECTORY_MODE, dir_fd=self._state_dir)
-        with self._open_directory() as directory:
-            saves = list_saves(directory)
-            save = Save(saves[-1].number + 1 if saves else 1, unix_ms, *self._process, kind)
-            try:
-                write_file(directory, save.name, data)
-                os.fsync(self._state_dir)
-            except OSError:
-                with suppress(OSError):  # or else each retry after a failed sync would add a file
-                    os.unlink(save.name, dir_fd=directory)
-                raise
-            for outdated in set(saves).difference(select_retained([*saves, save])):
-                with suppress(OSError):
-                    os.unlink(outdated.name, dir_fd=directory)
-            remove_temporary_files(directory)
-        return save
-
-    @contextmanager
-    def _open_directory(self) -> Iterator[int]:
-        flags = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
-        directory = os.open(SUBDIRECTORY, flags, dir_fd=self._state_dir)
-        try:
-            yield directory
-        finally:
-            os.close(directory)
-
-
-# -- Crash dumper process --------------------------------------------------------------------------
-
 
 RING: Final = 3
 SOCKET: Final = 4
@@ -200,6 +90,14 @@ READ_ATTEMPTS_MAX: Final = 5
 NICE: Final = 10
 """The priority of conversions. Saves run at 0, because they race a fencing on a busy host."""
 NAME: Final = b"unisono-dumper"
+SAVE_TRACE_CELLS: Final = 1_000
+"""The number of cells that are taken from the main recorder."""
+FREE_BYTES_MIN: Final = 256 * 1024
+"""The space that a save leaves for the daemon's state files."""
+_UNUSABLE_BYTES_MAX: Final = 16 * 1024 * 1024
+"""The free space that ext4 withholds even from root."""
+_INCIDENT_NS: Final = BLACKBOX_INCIDENT_SECONDS * 1_000_000_000
+_DIRECTORY_MODE: Final = 0o755
 
 
 def main() -> None:
@@ -219,27 +117,6 @@ def main() -> None:
         saves.mark_stopped()
 
 
-def _open_saves() -> SaveWriter | None:
-    if not os.path.sameopenfile(RING, HISTORY):
-        with suppress(WireError):
-            return SaveWriter(RING, HISTORY, DIRECTORY)
-    os.close(HISTORY)
-    return None
-
-
-def _handle_death(ring: bytes, clocks: tuple[int, int], saves: SaveWriter | None) -> None:
-    """Write a dump and a save. The daemon is dead, so errors cannot be reported."""
-    written = None
-    with suppress(OSError):
-        written = _write(DIED, ring, clocks)
-    if saves:
-        fault_report = decode_fault_report(ring[-FAULT_REPORT_BYTES:])
-        with suppress(OSError, WireError):
-            saves.save(clocks[0], format_crash(fault_report, clocks[1]))
-    if written:
-        render(*written)
-
-
 def _lower_priority() -> None:
     """Leave the working directory, drop to normal priority and set the process name."""
     with suppress(OSError):
@@ -254,42 +131,12 @@ def _lower_priority() -> None:
         os.close(comm)
 
 
-class Renderer:
-    """A converter to libqb's format that forks, so that the dumper stays responsive."""
-
-    def __init__(self) -> None:
-        self._pid = 0
-
-    def start(self, name: str, dump: bytes) -> None:
-        """Start converting a dump, aborting any conversion in progress."""
-        self.stop()
-        with suppress(OSError):
-            self._pid = os.fork()
-            if self._pid == 0:
-                for descriptor in (RING, DAEMON):
-                    os.close(descriptor)
-                render(name, dump)
-                _respond(RESPONSE_RENDERED + name)
-                os._exit(0)
-
-    def stop(self) -> None:
-        """Kill and reap the conversion process, if there is one."""
-        if self._pid:
-            os.kill(self._pid, signal.SIGKILL)  # the PID cannot be reused until it is reaped
-            os.waitpid(self._pid, 0)
-            self._pid = 0
-
-
-def render(name: str, dump: bytes) -> None:
-    """Write a libqb version next to the dump. Oversized dumps and errors are ignored."""
-    if len(dump) > BLACKBOX_FOR_LIBQB_BYTES_MAX:
-        return
-    with suppress(OSError):
-        os.setpriority(os.PRIO_PROCESS, 0, NICE)
-    try:
-        write_libqb_copy(DIRECTORY, name, encode_libqb(format_records(decode_dump(dump))))
-    except Exception:  # noqa: BLE001  # best effort; the native dump already exists
-        return
+def _open_saves() -> SaveWriter | None:
+    if not os.path.sameopenfile(RING, HISTORY):
+        with suppress(WireError):
+            return SaveWriter(RING, HISTORY, DIRECTORY)
+    os.close(HISTORY)
+    return None
 
 
 def _serve(ring_bytes: int, renderer: Renderer, saves: SaveWriter | None) -> bool:
@@ -362,6 +209,19 @@ def _handle_stall(saves: SaveWriter) -> None:
         saves.save(time.monotonic_ns(), [remark("warning", text)])
 
 
+def _handle_death(ring: bytes, clocks: tuple[int, int], saves: SaveWriter | None) -> None:
+    """Write a dump and a save. The daemon is dead, so errors cannot be reported."""
+    written = None
+    with suppress(OSError):
+        written = _write(DIED, ring, clocks)
+    if saves:
+        fault_report = decode_fault_report(ring[-FAULT_REPORT_BYTES:])
+        with suppress(OSError, WireError):
+            saves.save(clocks[0], format_crash(fault_report, clocks[1]))
+    if written:
+        render(*written)
+
+
 def _respond(text: str) -> None:
     with suppress(OSError):
         os.write(SOCKET, text.encode()[:MESSAGE_BYTES_MAX])
@@ -369,6 +229,9 @@ def _respond(text: str) -> None:
 
 def _clocks() -> tuple[int, int]:
     return time.monotonic_ns(), time.time_ns()
+
+
+# -- Writing dumps ---------------------------------------------------------------------------------
 
 
 def _write(reason: int, ring: bytes, clocks: tuple[int, int]) -> tuple[str, bytes]:
@@ -421,3 +284,142 @@ def _take_snapshot(ring_bytes: int, count: int) -> tuple[bytes, int]:
         offset = RING_HEADER_BYTES + number % count * CELL_BYTES
         snapshot[offset : offset + CELL_BYTES] = bytes(CELL_BYTES)
     return bytes(snapshot), len(lost)
+
+
+class Renderer:
+    """A converter to libqb's format that forks, so that the dumper stays responsive."""
+
+    def __init__(self) -> None:
+        self._pid = 0
+
+    def start(self, name: str, dump: bytes) -> None:
+        """Start converting a dump, aborting any conversion in progress."""
+        self.stop()
+        with suppress(OSError):
+            self._pid = os.fork()
+            if self._pid == 0:
+                for descriptor in (RING, DAEMON):
+                    os.close(descriptor)
+                render(name, dump)
+                _respond(RESPONSE_RENDERED + name)
+                os._exit(0)
+
+    def stop(self) -> None:
+        """Kill and reap the conversion process, if there is one."""
+        if self._pid:
+            os.kill(self._pid, signal.SIGKILL)  # the PID cannot be reused until it is reaped
+            os.waitpid(self._pid, 0)
+            self._pid = 0
+
+
+def render(name: str, dump: bytes) -> None:
+    """Write a libqb version next to the dump. Oversized dumps and errors are ignored."""
+    if len(dump) > BLACKBOX_FOR_LIBQB_BYTES_MAX:
+        return
+    with suppress(OSError):
+        os.setpriority(os.PRIO_PROCESS, 0, NICE)
+    try:
+        write_libqb_copy(DIRECTORY, name, encode_libqb(format_records(decode_dump(dump))))
+    except Exception:  # noqa: BLE001  # best effort; the native dump already exists
+        return
+
+
+# -- Writing saves ---------------------------------------------------------------------------------
+
+
+class SaveWriter:
+    """The writer of one daemon's saves, given descriptors of its recorders and state directory.
+
+    A save holds the history from a minute before the loss, followed by the newest records of the
+    main recorder. It races against a fencing, so its cost must not depend on the size of that
+    recorder.
+    """
+
+    def __init__(self, ring: int, history: int, state_dir: int) -> None:
+        self._read_ring = partial(os.pread, ring)
+        self._read_history = partial(os.pread, history)
+        self._state_dir = state_dir
+        header = decode_header(self._read_history(RING_HEADER_BYTES, 0))
+        self._process = header.boot_id.hex(), incarnation_of(header.pid, header.start_ticks)
+        self._history_cells = header.cells
+        self._incident_end = 0
+
+    def save(self, loss_at: int, trailer: Sequence[Entry] = ()) -> Save:
+        """Durably write a save for the loss at the monotonic time `loss_at`, and prune older ones.
+
+        Raises:
+            OSError: If it cannot be written. No save is removed in that case.
+            WireError: If the header of a recorder has been overwritten.
+        """
+        if not trailer and time.monotonic_ns() >= loss_at + _INCIDENT_NS:
+            trailer = [remark("notice", "Still running a minute later; nothing further is saved")]
+        unix_ms = (trailer[-1].when_ns if trailer else time.time_ns()) // 1_000_000
+        entries = [*self._read_entries(loss_at - _INCIDENT_NS), *trailer]
+        while len(data := encode_libqb(entries)) > BLACKBOX_SAVE_BYTES_MAX:
+            del entries[: len(entries) // 4]
+        kind = SaveKind.UPDATE if loss_at < self._incident_end else SaveKind.ONSET
+        save = self._store(data, unix_ms, kind)
+        self._incident_end = max(self._incident_end, loss_at + _INCIDENT_NS)
+        return save
+
+    def mark_stopped(self) -> None:
+        """Record an orderly exit in the name of the daemon's last save, if there is one."""
+        with suppress(OSError), self._open_directory() as directory:
+            for save in [item for item in list_saves(directory) if self._is_ours(item)][-1:]:
+                name = save._replace(kind=SaveKind.STOPPED).name
+                os.rename(save.name, name, src_dir_fd=directory, dst_dir_fd=directory)
+
+    def _is_ours(self, save: Save) -> bool:
+        return save.process == self._process
+
+    def _read_entries(self, since: int) -> list[Entry]:
+        # An event is written to the main recorder first, so this split duplicates none.
+        trace = read_newest(self._read_ring, SAVE_TRACE_CELLS, since)
+        history = read_newest(self._read_history, self._history_cells, since)
+        if trace:
+            history = [record for record in history if record.monotonic_ns < trace[0].monotonic_ns]
+        offset = time.time_ns() - time.monotonic_ns()
+        return [format_record(item, max(0, item.monotonic_ns + offset)) for item in history + trace]
+
+    def _store(self, data: bytes, unix_ms: int, kind: SaveKind) -> Save:
+        if not _has_space(self._state_dir, len(data) + FREE_BYTES_MIN):
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        with suppress(FileExistsError):
+            os.mkdir(SUBDIRECTORY, _DIRECTORY_MODE, dir_fd=self._state_dir)
+        with self._open_directory() as directory:
+            saves = list_saves(directory)
+            save = Save(saves[-1].number + 1 if saves else 1, unix_ms, *self._process, kind)
+            try:
+                write_file(directory, save.name, data)
+                os.fsync(self._state_dir)
+            except OSError:
+                with suppress(OSError):  # or else each retry after a failed sync would add a file
+                    os.unlink(save.name, dir_fd=directory)
+                raise
+            for outdated in set(saves).difference(select_retained([*saves, save])):
+                with suppress(OSError):
+                    os.unlink(outdated.name, dir_fd=directory)
+            remove_temporary_files(directory)
+        return save
+
+    @contextmanager
+    def _open_directory(self) -> Iterator[int]:
+        flags = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+        directory = os.open(SUBDIRECTORY, flags, dir_fd=self._state_dir)
+        try:
+            yield directory
+        finally:
+            os.close(directory)
+
+
+def remark(priority: str, text: str) -> Entry:
+    """Return an entry in which the dumper states what it has just observed."""
+    return Entry(time.time_ns(), PRIORITIES.index(priority), "dumper", 0, 0, text)
+
+
+def _has_space(directory: int, size: int) -> bool:
+    space = os.statvfs(directory)
+    available = space.f_bavail * space.f_frsize
+    if os.geteuid() == 0:
+        available = max(available, space.f_bfree * space.f_frsize - _UNUSABLE_BYTES_MAX)
+    return available >= size or not space.f_blocks  # not every file system reports a size

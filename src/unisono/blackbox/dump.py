@@ -1,11 +1,21 @@
-"""Encoding and decoding of blackbox dumps.
+"""The formats of the recorder's ring buffer and of its dumps, both version 1 and little-endian.
 
-This covers version 1 of Unisono's ring buffer and dump formats, and libqb's dump format in version
-2 and its predecessor (lib/log_blackbox.c, lib/ringbuffer.c and lib/log_format.c).
+The ring buffer consists of a header, 40-byte cells and an area for a fault report. Unlike in
+libqb's lib/ringbuffer.c, the shared memory holds no indexes. Each cell instead stores its sequence
+number in its first and last field, and cell n is at index n modulo the number of cells. A torn,
+stale or misplaced cell is therefore detectable.
+
+A dump file consists of a preamble, a copy of the ring buffer, and checksums. Each block of 128
+cells has its own CRC32, so corruption loses only that block. libqb's qb_log_blackbox_write_to_file
+writes no checksums; the module `libqb` handles its format, and shares `Entry` and `DamageReport`.
 
 Decoders never trust an index or length found in a dump. They return the valid parts along with a
 report of the damage, and raise WireError only if the dump is unreadable as a whole.
+
+Keep the imports minimal: the crash dumper loads this module and then idles for months.
 """
+
+from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
@@ -16,6 +26,7 @@ from zlib import crc32
 from unisono._base.errors import WireError
 from unisono._base.event import event
 from unisono._base.limits import BLACKBOX_CELLS_MAX
+from unisono._base.log_events import LOG_MESSAGES, Level, LogEvent
 from unisono.blackbox.limits import (
     BLACKBOX_DEFECTS_MAX,
     BLACKBOX_NAME_BYTES_MAX,
@@ -24,64 +35,154 @@ from unisono.blackbox.limits import (
     FAULT_REPORT_LINES_MAX,
 )
 
-# -- Dump file -------------------------------------------------------------------------------------
-# The layout of a dump file: a preamble, a copy of the ring buffer, and checksums.
-#
-# This is version 1, little-endian. Each block of 128 cells has its own CRC32, so corruption loses
-# only that block. libqb's qb_log_blackbox_write_to_file writes no checksums.
-#
-# Keep the imports minimal: the crash dumper loads this module and then idles for months.
-
-
-MAGIC: Final = b"UNIDMP\r\n"
 VERSION: Final = 1
+CRC_LAYOUT: Final = Struct("<I")
+RING_MAGIC: Final = b"UNIFLT\r\n"
+RING_HEADER_BYTES: Final = 80
+"""Size of the ring buffer's header, padded so that the cells start at a multiple of 8."""
+CELL_BYTES: Final = 40
+KIND_EVENT: Final = 1
+"""A single cell that holds a log event and its two integer fields."""
+KIND_TEXT: Final = 2
+"""A multi-cell record. The first cell holds the checksum and length of the body."""
+KIND_SKIP: Final = 3
+"""Padding to the end of the buffer, where a multi-cell record did not fit."""
+# The trailing number is written last and is zero until then, so a process that dies mid-write
+# leaves an invalid cell. This check is free, whereas a CRC would make recording 50% slower.
+CELL_LAYOUT: Final = Struct("<QQQIHBBQ")
+"""Sequence number, monotonic time (ns), b, a, log event, kind, cell count, sequence number."""
+EVENT_LAYOUT: Final = Struct("<QQQIHHQ")
+"""CELL_LAYOUT with kind and cell count merged into EVENT_CELL, to pack one argument fewer."""
+EVENT_CELL: Final = KIND_EVENT | 1 << 8
+CONTINUATION_LAYOUT: Final = Struct("<Q32s")
+"""A continuation cell: its sequence number with CONTINUED set, and a chunk of the body. Text never
+occupies the start of a cell, so it cannot be crafted to look like a record.
+"""
+CHUNK_BYTES: Final = 32
+CONTINUED: Final = 1 << 63
+HEADER_LAYOUT: Final = Struct("<8sIIII16sIIQqqI")
+"""Magic, version, cell count, cell size, fault report size, boot ID, PID, node ID, process start
+time (ticks since boot), monotonic and real time (ns), and a CRC32 of the preceding fields.
+"""
+RECORD_LAYOUT: Final = Struct("<16s16sIIBB")
+"""The fields a and b (signed, 128 bits), line, tag, priority and length of the function name. The
+name and the text follow.
+"""
+assert CELL_LAYOUT.size == EVENT_LAYOUT.size == CONTINUATION_LAYOUT.size == CELL_BYTES
+assert HEADER_LAYOUT.size == 76
+assert RECORD_LAYOUT.size == 42
+_WIDE_BYTES: Final = 16
+_WIDE_MAX: Final = (1 << 127) - 1
+TEXT_CELLS_MAX: Final = 1 + -(
+    -(RECORD_LAYOUT.size + BLACKBOX_NAME_BYTES_MAX + BLACKBOX_TEXT_BYTES_MAX) // CHUNK_BYTES
+)
+"""The number of cells that the largest record occupies."""
+assert TEXT_CELLS_MAX < 256
+EVENT_PRIORITY: Final = 255
+"""The priority value that marks a record as a log event, whose level comes from LOG_MESSAGES."""
+DUMP_MAGIC: Final = b"UNIDMP\r\n"
 PREAMBLE_LAYOUT: Final = Struct("<8sIIqqI")
 """Magic, version, reason, monotonic and real time (ns), and a CRC32 of the preceding fields. The
 times are those of the dump request, or of the moment when the crash was detected.
 """
 assert PREAMBLE_LAYOUT.size == 36
 PREAMBLE_BYTES: Final = 40
-RING_HEADER_BYTES: Final = 80
-"""Size of the ring buffer's header, padded so that the cells start at a multiple of 8."""
-CELL_BYTES: Final = 40
 BLOCK_CELLS: Final = 128
 BLOCK_BYTES: Final = BLOCK_CELLS * CELL_BYTES
-CRC_LAYOUT: Final = Struct("<I")
-
 DIED: Final = 1
 """Dump reason: the process exited without notifying its crash dumper."""
 REQUESTED: Final = 2
 """Dump reason: the dump was requested while the process was running."""
-
-
-def encode_dump(ring: bytes, reason: int, monotonic_ns: int, realtime_ns: int) -> bytes:
-    """Return a dump file for the raw contents of a ring buffer, without validating them."""
-    fields = PREAMBLE_LAYOUT.pack(MAGIC, VERSION, reason, monotonic_ns, realtime_ns, 0)
-    fields = fields[: -CRC_LAYOUT.size]
-    preamble = (fields + CRC_LAYOUT.pack(crc32(fields))).ljust(PREAMBLE_BYTES, b"\0")
-    view = memoryview(ring)
-    checksums = (
-        CRC_LAYOUT.pack(crc32(view[offset : offset + BLOCK_BYTES]))
-        for offset in range(RING_HEADER_BYTES, len(ring), BLOCK_BYTES)
-    )
-    return b"".join((preamble, ring, *checksums))
-
-
-# -- Entry -----------------------------------------------------------------------------------------
-# The entry type and damage report shared by the Unisono and libqb dump formats.
-#
-# Entries mirror struct qb_log_callsite in libqb's include/qb/qblog.h.
-
-
 PRIORITIES: Final = (
     "emerg", "alert", "crit", "error", "warning", "notice", "info", "debug", "trace",
 )  # fmt: skip
 """libqb's priority names, indexed by priority."""
+TRACE: Final = 8
+CRIT: Final = 2
+_PRIORITY_OF_LEVEL: Final = {
+    Level.CRIT: 2,
+    Level.ERROR: 3,
+    Level.WARNING: 4,
+    Level.NOTICE: 5,
+    Level.INFO: 6,
+    Level.DEBUG: 7,
+}
+FATAL_SIGNAL: Final = "fatal_signal"
+ENDED: Final = "ended"
+NO_SIGNAL_MESSAGE: Final = (
+    "Process died without a recorded signal (probably SIGKILL or out of memory)"
+)
+_EVENTS_PER_TAG: Final = 100
+_EVENTS: Final = {int(event): event for event in LogEvent}
+_FAULT_PREFIX: Final = "Fatal Python error: "
+_FAULT_SIGNALS: Final = {
+    "Segmentation fault": "SIGSEGV",
+    "Bus error": "SIGBUS",
+    "Aborted": "SIGABRT",
+    "Illegal instruction": "SIGILL",
+    "Floating point exception": "SIGFPE",
+    "Floating-point exception": "SIGFPE",  # the spelling in newer Pythons
+}
+_Cell = tuple[int, int, int, int, int, int, int, int]
+
+
+@event
+class Dump:
+    """The decoded contents of a dump file."""
+
+    header: RingHeader
+    reason: int
+    monotonic_ns: int
+    realtime_ns: int
+    records: list[BlackboxRecord]
+    fault_report: list[str]
+    damage: DamageReport
+
+    @property
+    def signal(self) -> str:
+        """The name of the signal that killed the process, or "" if none was recorded."""
+        return fatal_signal(self.fault_report)
+
+    def when_ns(self, record: BlackboxRecord) -> int:
+        """Return a record's wall-clock time, using the clock offset at the time of the dump."""
+        return record.monotonic_ns - self.monotonic_ns + self.realtime_ns
+
+
+@event
+class RingHeader:
+    """The size of a ring buffer, the process that owns it, and reference times for its clock."""
+
+    cells: int
+    boot_id: bytes
+    pid: int
+    node_id: int
+    start_ticks: int
+    monotonic_ns: int
+    realtime_ns: int
+
+
+@event
+class BlackboxRecord:
+    """A log event or log line in the ring buffer. Only log lines have a priority and function."""
+
+    number: int
+    monotonic_ns: int
+    event: int
+    a: int
+    b: int
+    priority: int = EVENT_PRIORITY
+    function: str = ""
+    line: int = 0
+    tag: int = 0
+    text: str = ""
 
 
 @event
 class Entry:
-    """One line of a dump. `when_ns` is Unix time; `priority` is as in syslog(3), 8 for trace."""
+    """One line of a dump. `when_ns` is Unix time; `priority` is as in syslog(3), 8 for trace.
+
+    It mirrors struct qb_log_callsite in libqb's include/qb/qblog.h.
+    """
 
     when_ns: int
     priority: int
@@ -116,136 +217,88 @@ class DamageReport:
         return [*self.defects, *more]
 
 
-# -- Fault report ----------------------------------------------------------------------------------
-# Parsing of the report that faulthandler writes after the cells on a fatal signal.
-#
-# The report is ASCII text padded with zeros. It contains file and function names but never values.
-# Corosync only logs the signal number (corosync_segv_handler in exec/main.c).
+# -- Dump files ------------------------------------------------------------------------------------
 
 
-_PREFIX: Final = "Fatal Python error: "
-_SIGNALS: Final = {
-    "Segmentation fault": "SIGSEGV",
-    "Bus error": "SIGBUS",
-    "Aborted": "SIGABRT",
-    "Illegal instruction": "SIGILL",
-    "Floating point exception": "SIGFPE",
-    "Floating-point exception": "SIGFPE",  # the spelling in newer Pythons
-}
+def encode_dump(ring: bytes, reason: int, monotonic_ns: int, realtime_ns: int) -> bytes:
+    """Return a dump file for the raw contents of a ring buffer, without validating them."""
+    fields = PREAMBLE_LAYOUT.pack(DUMP_MAGIC, VERSION, reason, monotonic_ns, realtime_ns, 0)
+    fields = fields[: -CRC_LAYOUT.size]
+    preamble = (fields + CRC_LAYOUT.pack(crc32(fields))).ljust(PREAMBLE_BYTES, b"\0")
+    view = memoryview(ring)
+    checksums = (
+        CRC_LAYOUT.pack(crc32(view[offset : offset + BLOCK_BYTES]))
+        for offset in range(RING_HEADER_BYTES, len(ring), BLOCK_BYTES)
+    )
+    return b"".join((preamble, ring, *checksums))
 
 
-def decode_fault_report(area: bytes) -> list[str]:
-    """Return the non-blank lines of the fault report, up to a fixed maximum."""
-    text = area.partition(b"\0")[0].decode("ascii", errors="replace")
-    return [line for line in text.split("\n") if line.strip()][:FAULT_REPORT_LINES_MAX]
+def is_dump(data: bytes) -> bool:
+    """Return True if `data` starts with the magic bytes of a Unisono dump."""
+    return data.startswith(DUMP_MAGIC)
 
 
-def fatal_signal(lines: list[str]) -> str:
-    """Return the name of the signal in a fault report, or "" if it is not recognised."""
-    first = lines[0] if lines else ""
-    return _SIGNALS.get(first.removeprefix(_PREFIX), "") if first.startswith(_PREFIX) else ""
+def decode_dump(data: bytes) -> Dump:
+    """Decode the valid parts of a dump. Raises WireError if its 120 header bytes are invalid."""
+    if len(data) < PREAMBLE_BYTES or not is_dump(data):
+        raise WireError("not a blackbox dump: the header is missing or has the wrong magic bytes")
+    _, version, reason, monotonic_ns, realtime_ns, crc = PREAMBLE_LAYOUT.unpack_from(data)
+    if crc32(data[: PREAMBLE_LAYOUT.size - CRC_LAYOUT.size]) != crc:
+        raise WireError("the dump header is damaged (checksum mismatch)")
+    if version != VERSION or reason not in {DIED, REQUESTED}:
+        raise WireError(
+            f"unsupported dump version {version} or reason {reason}: expected version {VERSION} "
+            f"and reason {DIED} or {REQUESTED}"
+        )
+    header = decode_header(data[PREAMBLE_BYTES : PREAMBLE_BYTES + RING_HEADER_BYTES])
+    damage = DamageReport()
+    start = PREAMBLE_BYTES + RING_HEADER_BYTES
+    cells_bytes = header.cells * CELL_BYTES
+    content = _verify_blocks(data[start:], cells_bytes + FAULT_REPORT_BYTES, damage)
+    records = decode_cells(content[:cells_bytes], header.cells, damage)
+    fault_report = decode_fault_report(content[cells_bytes:])
+    return Dump(header, reason, monotonic_ns, realtime_ns, records, fault_report, damage)
 
 
-# -- Ring ------------------------------------------------------------------------------------------
-# The layout of the recorder's ring buffer: a header, 40-byte cells and a fault report area.
-#
-# This is version 1, little-endian. Unlike in libqb's lib/ringbuffer.c, the shared memory holds no
-# indexes. Each cell instead stores its sequence number in its first and last field, and cell n is at
-# index n modulo the number of cells. A torn, stale or misplaced cell is therefore detectable.
+def _verify_blocks(data: bytes, content_bytes: int, damage: DamageReport) -> bytes:
+    """Return the cells and the fault report, with blocks that fail their checksum zeroed."""
+    blocks = -(-content_bytes // BLOCK_BYTES)
+    expected = content_bytes + blocks * CRC_LAYOUT.size
+    if len(data) != expected:
+        damage.add(f"expected {expected} bytes of content and checksums, got {len(data)}")
+    content = bytearray(data[:content_bytes].ljust(content_bytes, b"\0"))
+    for block in range(blocks):
+        start = block * BLOCK_BYTES
+        end = min(start + BLOCK_BYTES, content_bytes)
+        crc_offset = content_bytes + block * CRC_LAYOUT.size
+        if data[crc_offset : crc_offset + CRC_LAYOUT.size] != CRC_LAYOUT.pack(
+            crc32(content[start:end])
+        ):
+            damage.add(f"block {block} of {blocks} is damaged")
+            content[start:end] = bytes(end - start)
+    return bytes(content)
 
 
-RING_MAGIC: Final = b"UNIFLT\r\n"
-KIND_EVENT: Final = 1
-"""A single cell that holds a log event and its two integer fields."""
-KIND_TEXT: Final = 2
-"""A multi-cell record. The first cell holds the checksum and length of the body."""
-KIND_SKIP: Final = 3
-"""Padding to the end of the buffer, where a multi-cell record did not fit."""
-
-# The trailing number is written last and is zero until then, so a process that dies mid-write
-# leaves an invalid cell. This check is free, whereas a CRC would make recording 50% slower.
-CELL_LAYOUT: Final = Struct("<QQQIHBBQ")
-"""Sequence number, monotonic time (ns), b, a, log event, kind, cell count, sequence number."""
-EVENT_LAYOUT: Final = Struct("<QQQIHHQ")
-"""CELL_LAYOUT with kind and cell count merged into EVENT_CELL, to pack one argument fewer."""
-EVENT_CELL: Final = KIND_EVENT | 1 << 8
-CONTINUATION_LAYOUT: Final = Struct("<Q32s")
-"""A continuation cell: its sequence number with CONTINUED set, and a chunk of the body. Text never
-occupies the start of a cell, so it cannot be crafted to look like a record.
-"""
-CHUNK_BYTES: Final = 32
-CONTINUED: Final = 1 << 63
-HEADER_LAYOUT: Final = Struct("<8sIIII16sIIQqqI")
-"""Magic, version, cell count, cell size, fault report size, boot ID, PID, node ID, process start
-time (ticks since boot), monotonic and real time (ns), and a CRC32 of the preceding fields.
-"""
-RECORD_LAYOUT: Final = Struct("<16s16sIIBB")
-"""The fields a and b (signed, 128 bits), line, tag, priority and length of the function name. The
-name and the text follow.
-"""
-assert CELL_LAYOUT.size == EVENT_LAYOUT.size == CONTINUATION_LAYOUT.size == CELL_BYTES
-assert HEADER_LAYOUT.size == 76
-assert RECORD_LAYOUT.size == 42
-
-HEADER_BYTES: Final = RING_HEADER_BYTES
-_CRC: Final = Struct("<I")
-_WIDE_BYTES: Final = 16
-_WIDE_MAX: Final = (1 << 127) - 1
-TEXT_CELLS_MAX: Final = 1 + -(
-    -(RECORD_LAYOUT.size + BLACKBOX_NAME_BYTES_MAX + BLACKBOX_TEXT_BYTES_MAX) // CHUNK_BYTES
-)
-"""The number of cells that the largest record occupies."""
-assert TEXT_CELLS_MAX < 256
-EVENT_PRIORITY: Final = 255
-"""The priority value that marks a record as a log event, whose level comes from LOG_MESSAGES."""
-
-
-@event
-class RingHeader:
-    """The size of a ring buffer, the process that owns it, and reference times for its clock."""
-
-    cells: int
-    boot_id: bytes
-    pid: int
-    node_id: int
-    start_ticks: int
-    monotonic_ns: int
-    realtime_ns: int
-
-
-@event
-class BlackboxRecord:
-    """A log event or log line in the ring buffer. Only log lines have a priority and function."""
-
-    number: int
-    monotonic_ns: int
-    event: int
-    a: int
-    b: int
-    priority: int = EVENT_PRIORITY
-    function: str = ""
-    line: int = 0
-    tag: int = 0
-    text: str = ""
+# -- The ring buffer -------------------------------------------------------------------------------
 
 
 def encode_header(header: RingHeader) -> bytes:
-    """Encode the ring buffer header, padded to HEADER_BYTES."""
+    """Encode the ring buffer header, padded to RING_HEADER_BYTES."""
     fields = (
         RING_MAGIC, VERSION, header.cells, CELL_BYTES, FAULT_REPORT_BYTES,
         header.boot_id, header.pid, header.node_id,
         header.start_ticks, header.monotonic_ns, header.realtime_ns,
     )  # fmt: skip
-    body = HEADER_LAYOUT.pack(*fields, 0)[: -_CRC.size]
-    return (body + _CRC.pack(crc32(body))).ljust(HEADER_BYTES, b"\0")
+    body = HEADER_LAYOUT.pack(*fields, 0)[: -CRC_LAYOUT.size]
+    return (body + CRC_LAYOUT.pack(crc32(body))).ljust(RING_HEADER_BYTES, b"\0")
 
 
 def decode_header(data: bytes) -> RingHeader:
     """Decode the ring buffer header. Raises WireError if it is damaged or unsupported."""
-    if len(data) < HEADER_BYTES or not data.startswith(RING_MAGIC):
+    if len(data) < RING_HEADER_BYTES or not data.startswith(RING_MAGIC):
         raise WireError("not a blackbox ring: the header is missing or has the wrong magic bytes")
     _, version, cells, cell_bytes, report_bytes, *rest, crc = HEADER_LAYOUT.unpack_from(data)
-    if crc32(data[: HEADER_LAYOUT.size - _CRC.size]) != crc:
+    if crc32(data[: HEADER_LAYOUT.size - CRC_LAYOUT.size]) != crc:
         raise WireError("the ring header is damaged (checksum mismatch)")
     if (version, cell_bytes) != (VERSION, CELL_BYTES):
         raise WireError(
@@ -306,9 +359,6 @@ def _truncate(text: str, bytes_max: int) -> bytes:
     return raw if len(raw) <= bytes_max else raw[:bytes_max].decode(errors="ignore").encode()
 
 
-_Cell = tuple[int, int, int, int, int, int, int, int]
-
-
 def next_cell_number(cells: bytes, count: int) -> int:
     """Return the sequence number that follows the newest record in a ring of `count` cells."""
     return max((cell[0] + cell[6] for cell in _first_cells(cells, count)), default=0)
@@ -345,10 +395,10 @@ def read_newest(
     `read(size, offset)` returns part of the ring. The cells of the current lap precede all others,
     so a binary search finds the write position. A record that is being written is left out.
     """
-    count = decode_header(read(HEADER_BYTES, 0)).cells
+    count = decode_header(read(RING_HEADER_BYTES, 0)).cells
 
     def read_cells(index: int, length: int) -> bytes:
-        return read(length * CELL_BYTES, HEADER_BYTES + index * CELL_BYTES)
+        return read(length * CELL_BYTES, RING_HEADER_BYTES + index * CELL_BYTES)
 
     def lap_at(index: int) -> int:
         number: int = CELL_LAYOUT.unpack(read_cells(index, 1))[0] & ~CONTINUED
@@ -415,75 +465,70 @@ def _decode_record(cell: _Cell, cells: bytes, index: int) -> BlackboxRecord | No
     )  # fmt: skip
 
 
-# -- Dump ------------------------------------------------------------------------------------------
-# Decoding of Unisono's dump files, whose layout is defined in dump_file.py.
-#
-# Corruption loses only the affected block of cells; the other blocks are still decoded.
+def decode_fault_report(area: bytes) -> list[str]:
+    """Return the non-blank lines of the fault report, up to a fixed maximum.
+
+    faulthandler writes the report after the cells on a fatal signal. The report is ASCII text
+    padded with zeros. It contains file and function names but never values. Corosync only logs the
+    signal number (corosync_segv_handler in exec/main.c).
+    """
+    text = area.partition(b"\0")[0].decode("ascii", errors="replace")
+    return [line for line in text.split("\n") if line.strip()][:FAULT_REPORT_LINES_MAX]
 
 
-@event
-class Dump:
-    """The decoded contents of a dump file."""
-
-    header: RingHeader
-    reason: int
-    monotonic_ns: int
-    realtime_ns: int
-    records: list[BlackboxRecord]
-    fault_report: list[str]
-    damage: DamageReport
-
-    @property
-    def signal(self) -> str:
-        """The name of the signal that killed the process, or "" if none was recorded."""
-        return fatal_signal(self.fault_report)
-
-    def when_ns(self, record: BlackboxRecord) -> int:
-        """Return a record's wall-clock time, using the clock offset at the time of the dump."""
-        return record.monotonic_ns - self.monotonic_ns + self.realtime_ns
+def fatal_signal(lines: list[str]) -> str:
+    """Return the name of the signal in a fault report, or "" if it is not recognised."""
+    first = lines[0] if lines else ""
+    return (
+        _FAULT_SIGNALS.get(first.removeprefix(_FAULT_PREFIX), "")
+        if first.startswith(_FAULT_PREFIX)
+        else ""
+    )
 
 
-def is_dump(data: bytes) -> bool:
-    """Return True if `data` starts with the magic bytes of a Unisono dump."""
-    return data.startswith(MAGIC)
+# -- Entries for a human reader --------------------------------------------------------------------
 
 
-def decode_dump(data: bytes) -> Dump:
-    """Decode the valid parts of a dump. Raises WireError if its 120 header bytes are invalid."""
-    if len(data) < PREAMBLE_BYTES or not is_dump(data):
-        raise WireError("not a blackbox dump: the header is missing or has the wrong magic bytes")
-    _, version, reason, monotonic_ns, realtime_ns, crc = PREAMBLE_LAYOUT.unpack_from(data)
-    if crc32(data[: PREAMBLE_LAYOUT.size - CRC_LAYOUT.size]) != crc:
-        raise WireError("the dump header is damaged (checksum mismatch)")
-    if version != VERSION or reason not in {DIED, REQUESTED}:
-        raise WireError(
-            f"unsupported dump version {version} or reason {reason}: expected version {VERSION} "
-            f"and reason {DIED} or {REQUESTED}"
-        )
-    header = decode_header(data[PREAMBLE_BYTES : PREAMBLE_BYTES + HEADER_BYTES])
-    damage = DamageReport()
-    start = PREAMBLE_BYTES + HEADER_BYTES
-    cells_bytes = header.cells * CELL_BYTES
-    content = _verify_blocks(data[start:], cells_bytes + FAULT_REPORT_BYTES, damage)
-    records = decode_cells(content[:cells_bytes], header.cells, damage)
-    fault_report = decode_fault_report(content[cells_bytes:])
-    return Dump(header, reason, monotonic_ns, realtime_ns, records, fault_report, damage)
+def format_records(dump: Dump) -> list[Entry]:
+    """Return a readable entry for each record, oldest first, followed by the cause of any crash.
+
+    Events use the same text as in the log, or show their raw fields if they have no log message. A
+    crash dump ends with the fault report, or with a note that there was none.
+    """
+    entries = [format_record(record, dump.when_ns(record)) for record in dump.records]
+    if dump.reason == DIED:
+        entries += format_crash(dump.fault_report, dump.realtime_ns)
+    return entries
 
 
-def _verify_blocks(data: bytes, content_bytes: int, damage: DamageReport) -> bytes:
-    """Return the cells and the fault report, with blocks that fail their checksum zeroed."""
-    blocks = -(-content_bytes // BLOCK_BYTES)
-    expected = content_bytes + blocks * CRC_LAYOUT.size
-    if len(data) != expected:
-        damage.add(f"expected {expected} bytes of content and checksums, got {len(data)}")
-    content = bytearray(data[:content_bytes].ljust(content_bytes, b"\0"))
-    for block in range(blocks):
-        start = block * BLOCK_BYTES
-        end = min(start + BLOCK_BYTES, content_bytes)
-        crc_offset = content_bytes + block * CRC_LAYOUT.size
-        if data[crc_offset : crc_offset + CRC_LAYOUT.size] != CRC_LAYOUT.pack(
-            crc32(content[start:end])
-        ):
-            damage.add(f"block {block} of {blocks} is damaged")
-            content[start:end] = bytes(end - start)
-    return bytes(content)
+def format_crash(fault_report: list[str], when_ns: int) -> list[Entry]:
+    """Return entries describing the crash, timestamped when the dumper detected it."""
+    if not fault_report:
+        return [Entry(when_ns, CRIT, ENDED, 0, 0, NO_SIGNAL_MESSAGE)]
+    return [Entry(when_ns, CRIT, FATAL_SIGNAL, 0, 0, items) for items in fault_report]
+
+
+def format_record(record: BlackboxRecord, when_ns: int) -> Entry:
+    """Return the entry for a record that was made at the Unix time `when_ns`."""
+    if record.priority != EVENT_PRIORITY:
+        priority = min(record.priority, len(PRIORITIES) - 1)
+        return Entry(when_ns, priority, record.function, record.line, record.tag, record.text)
+    number = record.event
+    event = _EVENTS.get(number)
+    name = f"mark_{number}" if event is None else event.name.lower()
+    line = None if event is None else LOG_MESSAGES.get(event)
+    if line is None:
+        text = f"a={record.a} b={record.b}{' ' if record.text else ''}{record.text}"
+        return Entry(when_ns, TRACE, name, number, number // _EVENTS_PER_TAG, text)
+    text = line.text.format(a=record.a, b=record.b, text=record.text) + _omitted_fields(
+        record, line.text
+    )
+    priority = _PRIORITY_OF_LEVEL.get(line.level, TRACE)
+    return Entry(when_ns, priority, name, number, number // _EVENTS_PER_TAG, text)
+
+
+def _omitted_fields(record: BlackboxRecord, template: str) -> str:
+    """Format the non-empty fields that `template` omits, since they may help with debugging."""
+    parts = (("a", record.a), ("b", record.b), ("text", record.text))
+    items = [f"{name}={value}" for name, value in parts if value and f"{{{name}" not in template]
+    return f" ({' '.join(items)})" if items else ""

@@ -1,9 +1,13 @@
-"""Atomic creation and pruning of dump files.
+"""The files that the crash dumper writes: atomic creation, names and retention of dumps and saves.
 
 Each dump is written under a new name, using O_TMPFILE and link(2) where possible, and is readable
 only by its owner. It may have a companion file in libqb's format, which takes the place of
 Corosync's fdata files (libqb's lib/log_blackbox.c) and is removed together with the dump. Unrelated
 files in the directory are never touched.
+
+A save is an excerpt of the blackbox that survives a power cut, in libqb's format. That has no
+header for metadata, so the name carries it. Saves are ordered by a sequence number, because a host
+that was reset often boots with a wrong clock.
 """
 
 import errno
@@ -21,19 +25,25 @@ from zlib import crc32
 
 from unisono.blackbox.limits import BLACKBOX_DUMPS_BYTES_MAX, BLACKBOX_DUMPS_MAX
 
-# -- Dump directory --------------------------------------------------------------------------------
-
-
 MODE: Final = 0o600
 DUMP_SIGNAL: Final = signal.SIGUSR2
 """Makes unisono-fenced or unisono-aisd write a dump."""
-_NAME: Final = re.compile(r"blackbox-\d{8}T\d{6}\.\d{6}Z-[0-9a-f]{16}\.dump")
-_SUFFIX: Final = ".dump"
+SUBDIRECTORY: Final = "unisonod.blackbox"
+BOOTS_MAX: Final = 6
+PROCESSES_PER_BOOT_MAX: Final = 4
+SAVES_PER_PROCESS_MAX: Final = 4
+RELEVANT_SECONDS: Final = 7 * 24 * 3600
+"""How long a save is assumed to be waiting for an administrator."""
+_DUMP_NAME: Final = re.compile(r"blackbox-\d{8}T\d{6}\.\d{6}Z-[0-9a-f]{16}\.dump")
+_DUMP_SUFFIX: Final = ".dump"
 _LIBQB_SUFFIX: Final = ".qb"
 _NEWEST_LINK: Final = "fdata"
 _TEMPORARY_NAME: Final = re.compile(r"\.blackbox-[0-9a-f]{32}\.draft")
 _NANOS: Final = 1_000_000_000
 _DISK_FULL_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT)
+
+
+# -- Dumps -----------------------------------------------------------------------------------------
 
 
 def dump_subdirectory(state_dir: Path, daemon: str) -> Path:
@@ -60,7 +70,7 @@ def write_dump(directory: int, data: bytes) -> str:
     Raises:
         OSError: If the dump cannot be written.
     """
-    name = f"{dump_prefix(time.time_ns())}-{os.urandom(8).hex()}{_SUFFIX}"
+    name = f"{dump_prefix(time.time_ns())}-{os.urandom(8).hex()}{_DUMP_SUFFIX}"
     freed = 0
     while True:
         try:
@@ -95,51 +105,8 @@ def _link_newest(directory: int, name: str) -> None:
     os.rename(temporary, _NEWEST_LINK, src_dir_fd=directory, dst_dir_fd=directory)
 
 
-def _temporary_name() -> str:
-    """Return a temporary file name that `prune_dumps` cleans up if the writer is killed."""
-    return f".blackbox-{os.urandom(16).hex()}.draft"
-
-
 def _libqb_name(dump: str) -> str:
-    return dump.removesuffix(_SUFFIX) + _LIBQB_SUFFIX
-
-
-def write_file(directory: int, name: str, data: bytes) -> None:
-    """Create a file atomically, and sync it and its directory. Raises OSError on failure."""
-    try:
-        temporary = os.open(".", os.O_WRONLY | os.O_TMPFILE | os.O_CLOEXEC, MODE, dir_fd=directory)
-    except OSError:  # not every file system supports O_TMPFILE
-        _write_named(directory, name, data)
-    else:
-        try:
-            _write_and_sync(temporary, data)
-            source = f"/proc/self/fd/{temporary}"
-            os.link(source, name, dst_dir_fd=directory, follow_symlinks=True)
-        except OSError:  # /proc is not mounted
-            _write_named(directory, name, data)
-        finally:
-            os.close(temporary)
-    os.fsync(directory)
-
-
-def _write_named(directory: int, name: str, data: bytes) -> None:
-    temporary = _temporary_name()
-    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
-    descriptor = os.open(temporary, flags, MODE, dir_fd=directory)
-    try:
-        _write_and_sync(descriptor, data)
-        os.link(temporary, name, src_dir_fd=directory, dst_dir_fd=directory)
-    finally:
-        os.close(descriptor)
-        os.unlink(temporary, dir_fd=directory)
-
-
-def _write_and_sync(descriptor: int, data: bytes) -> None:
-    os.fchmod(descriptor, MODE)
-    remaining = memoryview(data)
-    while remaining:
-        remaining = remaining[os.write(descriptor, remaining) :]
-    os.fsync(descriptor)
+    return dump.removesuffix(_DUMP_SUFFIX) + _LIBQB_SUFFIX
 
 
 def list_dumps(directory: int) -> list[tuple[str, int]]:
@@ -151,7 +118,7 @@ def list_dumps(directory: int) -> list[tuple[str, int]]:
     return sorted(
         (name, size + (_size(directory, _libqb_name(name)) or 0))
         for name, size in sizes
-        if size is not None and _NAME.fullmatch(name)
+        if size is not None and _DUMP_NAME.fullmatch(name)
     )
 
 
@@ -194,30 +161,7 @@ def prune_dumps(
     return removed
 
 
-def remove_temporary_files(directory: int) -> None:
-    """Remove what a writer has left behind when it was killed."""
-    for name in os.listdir(directory):
-        if _TEMPORARY_NAME.fullmatch(name):  # only one dumper writes here, so this file is orphaned
-            with suppress(FileNotFoundError):
-                os.unlink(name, dir_fd=directory)
-
-
-# -- Save directory --------------------------------------------------------------------------------
-# The names and retention of saves, the excerpts of the blackbox that survive a power cut.
-#
-# A save is a file in libqb's format. That has no header for metadata, so the name carries it. Saves
-# are ordered by a sequence number, because a host that was reset often boots with a wrong clock.
-#
-# Each boot, and each daemon process within it, has a quota of its own. No number of saves by one
-# process can therefore evict those of another, and no number of restarts those of an earlier boot.
-
-
-SUBDIRECTORY: Final = "unisonod.blackbox"
-BOOTS_MAX: Final = 6
-PROCESSES_PER_BOOT_MAX: Final = 4
-SAVES_PER_PROCESS_MAX: Final = 4
-RELEVANT_SECONDS: Final = 7 * 24 * 3600
-"""How long a save is assumed to be waiting for an administrator."""
+# -- Saves -----------------------------------------------------------------------------------------
 
 
 class SaveKind(StrEnum):
@@ -231,7 +175,7 @@ class SaveKind(StrEnum):
     """The last save of a process that went on to exit in an orderly way."""
 
 
-_SAVE_DIRECTORY_NAME: Final = re.compile(
+_SAVE_NAME: Final = re.compile(
     rf"(\d+)-(\d+)-([0-9a-f]{{32}})-([0-9a-f]{{8}})-({'|'.join(SaveKind)})\.qb"
 )
 
@@ -265,14 +209,19 @@ def list_saves(directory: int | Path) -> list[Save]:
     """Return the saves in a directory, oldest first. Raises OSError if it cannot be listed."""
     saves = []
     names = os.listdir(directory)  # noqa: PTH208  # it may be a descriptor
-    for match in filter(None, map(_SAVE_DIRECTORY_NAME.fullmatch, names)):
+    for match in filter(None, map(_SAVE_NAME.fullmatch, names)):
         number, unix_ms, boot_id, incarnation, kind = match.groups()
         saves.append(Save(int(number), int(unix_ms), boot_id, incarnation, SaveKind(kind)))
     return sorted(saves)
 
 
 def select_retained(saves: Sequence[Save]) -> Iterator[Save]:
-    """Yield the saves to keep, given all of them, oldest first."""
+    """Yield the saves to keep, given all of them, oldest first.
+
+    Each boot, and each daemon process within it, has a quota of its own. No number of saves by one
+    process can therefore evict those of another, and no number of restarts those of an earlier
+    boot.
+    """
     now_ms = max(save.unix_ms for save in saves)  # the clock may be behind after a reset
     for boot in _thin(_group(saves, lambda save: save.boot_id), BOOTS_MAX, now_ms):
         processes = _group(boot, lambda save: save.process)
@@ -305,3 +254,57 @@ def _thin(groups: list[list[Save]], count_max: int, now_ms: int) -> list[list[Sa
         victims += [group for group in older if group[-1].kind is SaveKind.STOPPED]
         groups.remove(victims[0] if victims else older[-1])
     return groups
+
+
+# -- Creating a file atomically --------------------------------------------------------------------
+
+
+def write_file(directory: int, name: str, data: bytes) -> None:
+    """Create a file atomically, and sync it and its directory. Raises OSError on failure."""
+    try:
+        temporary = os.open(".", os.O_WRONLY | os.O_TMPFILE | os.O_CLOEXEC, MODE, dir_fd=directory)
+    except OSError:  # not every file system supports O_TMPFILE
+        _write_named(directory, name, data)
+    else:
+        try:
+            _write_and_sync(temporary, data)
+            source = f"/proc/self/fd/{temporary}"
+            os.link(source, name, dst_dir_fd=directory, follow_symlinks=True)
+        except OSError:  # /proc is not mounted
+            _write_named(directory, name, data)
+        finally:
+            os.close(temporary)
+    os.fsync(directory)
+
+
+def _write_named(directory: int, name: str, data: bytes) -> None:
+    temporary = _temporary_name()
+    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
+    descriptor = os.open(temporary, flags, MODE, dir_fd=directory)
+    try:
+        _write_and_sync(descriptor, data)
+        os.link(temporary, name, src_dir_fd=directory, dst_dir_fd=directory)
+    finally:
+        os.close(descriptor)
+        os.unlink(temporary, dir_fd=directory)
+
+
+def _write_and_sync(descriptor: int, data: bytes) -> None:
+    os.fchmod(descriptor, MODE)
+    remaining = memoryview(data)
+    while remaining:
+        remaining = remaining[os.write(descriptor, remaining) :]
+    os.fsync(descriptor)
+
+
+def _temporary_name() -> str:
+    """Return a temporary file name that `prune_dumps` cleans up if the writer is killed."""
+    return f".blackbox-{os.urandom(16).hex()}.draft"
+
+
+def remove_temporary_files(directory: int) -> None:
+    """Remove what a writer has left behind when it was killed."""
+    for name in os.listdir(directory):
+        if _TEMPORARY_NAME.fullmatch(name):  # only one dumper writes here, so this file is orphaned
+            with suppress(FileNotFoundError):
+                os.unlink(name, dir_fd=directory)

@@ -1,13 +1,9 @@
-"""Resource limits of the daemon runtime, logging and the blackbox."""
+"""Resource limits of the blackbox. Compare libqb's lib/log_blackbox.c and lib/ringbuffer.c."""
 
 from typing import Final
 
-from unisono._base.limits import (
-    KIB,
-    MIB,
-)
+from unisono._base.limits import KIB, MIB
 
-# -- blackbox (compare libqb's lib/log_blackbox.c and lib/ringbuffer.c) ---------------------------
 BLACKBOX_CELLS: Final = 104_448
 """Default number of 40-byte cells in the ring buffer (4 MiB). An event without text takes one."""
 BLACKBOX_TEXT_BYTES_MAX: Final = 1_024

@@ -4,8 +4,14 @@ The recorder never reads the shared memory and keeps the write position private.
 raises or blocks. On a fatal signal no Python code can run, so faulthandler writes its report into
 the space after the cells. See libqb's lib/log_blackbox.c for the original.
 
+A busy ring overwrites the main recorder within seconds. `History`, a second, small recorder for the
+events that explain an outage, omits routine events and rate-limits each of the others, so that it
+still covers the last minute.
+
 Never record payloads or keys: only log events and text that may appear in the log.
 """
+
+from __future__ import annotations
 
 import faulthandler
 import fcntl
@@ -36,8 +42,8 @@ from unisono.blackbox.dump import (
     CELL_LAYOUT,
     EVENT_CELL,
     EVENT_LAYOUT,
-    HEADER_BYTES,
     KIND_SKIP,
+    RING_HEADER_BYTES,
     TEXT_CELLS_MAX,
     BlackboxRecord,
     RingHeader,
@@ -46,130 +52,25 @@ from unisono.blackbox.dump import (
 )
 from unisono.blackbox.limits import BLACKBOX_CELLS, FAULT_REPORT_BYTES
 
-# -- Sealed memory ---------------------------------------------------------------------------------
-# Anonymous shared memory that cannot be resized, based on memfd_create(2) and file seals.
-#
-# Unlike libqb's files in /dev/shm, the memory has no name that could collide. All pages are allocated
-# up front, so a later write cannot raise SIGBUS.
-
-
 SEALS: Final = F_SEAL_SHRINK | F_SEAL_GROW | F_SEAL_SEAL
-
-
-class SealedMemory:
-    """A sealed memfd and its mapping."""
-
-    __slots__ = ("_mapping", "descriptor", "view")
-
-    def __init__(self, label: str, size: int) -> None:
-        """Allocate `size` bytes, or raise OSError. `label` appears only in /proc/PID/fd."""
-        self.descriptor = memfd_create(label, MFD_CLOEXEC | MFD_ALLOW_SEALING)
-        try:
-            os.posix_fallocate(self.descriptor, 0, size)
-            fcntl.fcntl(self.descriptor, F_ADD_SEALS, SEALS)
-            self._mapping = mmap.mmap(self.descriptor, size, flags=mmap.MAP_SHARED)
-        except BaseException:
-            os.close(self.descriptor)
-            raise
-        self.view = memoryview(self._mapping)
-
-    def close(self) -> None:
-        """Unmap and close the memory. It persists while other processes have it open."""
-        self.view.release()
-        self._mapping.close()
-        os.close(self.descriptor)
-
-
-# -- Recorder --------------------------------------------------------------------------------------
-
-
-Listener: TypeAlias = Callable[[Log], None]
+HISTORY_CELLS: Final = 8_192
+HISTORY_BURST_MAX: Final = 64
+"""The number of events of one kind after which only one per second is recorded."""
+NOTABLE_EVENTS: Final = frozenset(
+    (
+        *(event for event, message in LOG_MESSAGES.items() if message.level >= Level.INFO),
+        LogEvent.CONSENSUS_TIMEOUT,
+        LogEvent.NODE_LEAVING,
+        LogEvent.PEER_GONE,
+        LogEvent.STATE_ENTERED,
+        LogEvent.TIMER_LATE,
+    )
+)
+"""The events that belong in the history, whatever the log level is."""
+_EMPTY_CELL: Final = bytes(CELL_BYTES)
 _CLOSED_BUFFER: Final = memoryview(bytearray())
 """An empty buffer that makes every write fail while the recorder is closed."""
-
-
-class BlackboxWriter(Protocol):
-    """The fast path for recording an event."""
-
-    def __call__(self, event: int, a: int = 0, b: int = 0, /) -> None:
-        """Record a log event that has no text."""
-        ...
-
-
-class _RingWriter(NamedTuple):
-    """Closures that share the ring buffer's write position."""
-
-    on_log: BlackboxWriter
-    fast_listener: Callable[
-        [dict[LogEvent, int], Container[LogEvent], Listener, Container[LogEvent]], Listener
-    ]
-    reset: Callable[[memoryview], None]
-    """Switches to a new buffer and restarts at its first cell."""
-    position: Callable[[], tuple[int, int]]
-    """Returns the offset and sequence number of the next cell."""
-    seek: Callable[[int, int], None]
-    """Sets the offset and sequence number of the next cell, wrapping at the end of the buffer."""
-
-
-def _make_ring_writer(end: int, write: Callable[[BlackboxRecord], None]) -> _RingWriter:
-    """Create a ring writer that falls back to `write` for events that do not fit in one cell.
-
-    The closures and the duplicated lines are deliberate. Attribute lookups and an extra call would
-    make each event 50% slower, and the daemon records one on every token visit.
-    """
-    pack, now, pack_error = EVENT_LAYOUT.pack_into, time.monotonic_ns, struct.error
-    last, is_checked = end - CELL_BYTES, forks.IS_CHECKED
-    view, offset, number = _CLOSED_BUFFER, HEADER_BYTES, 0
-
-    def on_log(event: int, a: int = 0, b: int = 0, /) -> None:
-        nonlocal offset, number
-        if not is_checked[0]:
-            forks.check()
-        try:
-            pack(view, offset, number, now(), b, a, event, EVENT_CELL, number)
-        except pack_error:  # the recorder is closed, or a value is out of range
-            write(BlackboxRecord(0, 0, event, a, b))
-            return
-        number += 1
-        offset = offset + CELL_BYTES if offset < last else HEADER_BYTES
-
-    def fast_listener(
-        counts: dict[LogEvent, int],
-        logged: Container[LogEvent],
-        slow_path: Listener,
-        notable: Container[LogEvent],
-    ) -> Listener:
-        def listener(entry: Log) -> None:
-            nonlocal offset, number
-            event_id = entry.event
-            counts[event_id] += 1
-            if entry.text or event_id in logged or event_id in notable:
-                slow_path(entry)
-                return
-            if not is_checked[0]:
-                forks.check()
-            try:
-                pack(view, offset, number, now(), entry.b, entry.a, event_id, EVENT_CELL, number)
-            except pack_error:
-                write(BlackboxRecord(0, 0, event_id, entry.a, entry.b))
-                return
-            number += 1
-            offset = offset + CELL_BYTES if offset < last else HEADER_BYTES
-
-        return listener
-
-    def reset(buffer: memoryview) -> None:
-        nonlocal view, offset, number
-        view, offset, number = buffer, HEADER_BYTES, 0
-
-    def position() -> tuple[int, int]:
-        return offset, number
-
-    def seek(next_offset: int, next_number: int) -> None:
-        nonlocal offset, number
-        offset, number = HEADER_BYTES if next_offset == end else next_offset, next_number
-
-    return _RingWriter(on_log, fast_listener, reset, position, seek)
+Listener: TypeAlias = Callable[[Log], None]
 
 
 class Blackbox:
@@ -195,7 +96,7 @@ class Blackbox:
             )
         self._node_id = node_id
         self._cells = cells
-        self._end = HEADER_BYTES + cells * CELL_BYTES
+        self._end = RING_HEADER_BYTES + cells * CELL_BYTES
         self._report = report
         self._memory: SealedMemory | None = None
         self._view: memoryview | None = None
@@ -228,7 +129,7 @@ class Blackbox:
 
     def record_into(self, view: memoryview) -> None:
         """Start recording in `ring_bytes` of the caller's memory, which needs no `open`."""
-        view[:HEADER_BYTES] = encode_header(self._header())
+        view[:RING_HEADER_BYTES] = encode_header(self._header())
         self._writer.reset(view)
         self._view = view
 
@@ -320,7 +221,7 @@ class Blackbox:
         remaining = (self._end - offset) // CELL_BYTES
         fields = (number, now, 0, 0, 0, KIND_SKIP, remaining, number)
         CELL_LAYOUT.pack_into(self._view, offset, *fields)
-        return HEADER_BYTES, number + remaining
+        return RING_HEADER_BYTES, number + remaining
 
     def _header(self) -> RingHeader:
         pid = os.getpid()
@@ -333,32 +234,6 @@ class Blackbox:
             monotonic_ns=time.monotonic_ns(),
             realtime_ns=time.time_ns(),
         )
-
-
-_EMPTY_CELL: Final = bytes(CELL_BYTES)
-
-
-# -- History ---------------------------------------------------------------------------------------
-# The history: a second, small recorder for the events that explain an outage.
-#
-# A busy ring overwrites the main recorder within seconds. The history omits routine events and
-# rate-limits each of the others, so that it still covers the last minute.
-
-
-HISTORY_CELLS: Final = 8_192
-BURST_MAX: Final = 64
-"""The number of events of one kind after which only one per second is recorded."""
-NOTABLE_EVENTS: Final = frozenset(
-    (
-        *(event for event, message in LOG_MESSAGES.items() if message.level >= Level.INFO),
-        LogEvent.CONSENSUS_TIMEOUT,
-        LogEvent.NODE_LEAVING,
-        LogEvent.PEER_GONE,
-        LogEvent.STATE_ENTERED,
-        LogEvent.TIMER_LATE,
-    )
-)
-"""The events that belong in the history, whatever the log level is."""
 
 
 class History:
@@ -383,7 +258,119 @@ class History:
     def _admit(self, kind: LogEvent | None) -> bool:
         now = time.monotonic_ns()
         full_at = max(self._full_at.get(kind, now), now) + SECOND
-        if full_at > now + BURST_MAX * SECOND:
+        if full_at > now + HISTORY_BURST_MAX * SECOND:
             return False
         self._full_at[kind] = full_at
         return True
+
+
+class BlackboxWriter(Protocol):
+    """The fast path for recording an event."""
+
+    def __call__(self, event: int, a: int = 0, b: int = 0, /) -> None:
+        """Record a log event that has no text."""
+        ...
+
+
+class _RingWriter(NamedTuple):
+    """Closures that share the ring buffer's write position."""
+
+    on_log: BlackboxWriter
+    fast_listener: Callable[
+        [dict[LogEvent, int], Container[LogEvent], Listener, Container[LogEvent]], Listener
+    ]
+    reset: Callable[[memoryview], None]
+    """Switches to a new buffer and restarts at its first cell."""
+    position: Callable[[], tuple[int, int]]
+    """Returns the offset and sequence number of the next cell."""
+    seek: Callable[[int, int], None]
+    """Sets the offset and sequence number of the next cell, wrapping at the end of the buffer."""
+
+
+def _make_ring_writer(end: int, write: Callable[[BlackboxRecord], None]) -> _RingWriter:
+    """Create a ring writer that falls back to `write` for events that do not fit in one cell.
+
+    The closures and the duplicated lines are deliberate. Attribute lookups and an extra call would
+    make each event 50% slower, and the daemon records one on every token visit.
+    """
+    pack, now, pack_error = EVENT_LAYOUT.pack_into, time.monotonic_ns, struct.error
+    last, is_checked = end - CELL_BYTES, forks.IS_CHECKED
+    view, offset, number = _CLOSED_BUFFER, RING_HEADER_BYTES, 0
+
+    def on_log(event: int, a: int = 0, b: int = 0, /) -> None:
+        nonlocal offset, number
+        if not is_checked[0]:
+            forks.check()
+        try:
+            pack(view, offset, number, now(), b, a, event, EVENT_CELL, number)
+        except pack_error:  # the recorder is closed, or a value is out of range
+            write(BlackboxRecord(0, 0, event, a, b))
+            return
+        number += 1
+        offset = offset + CELL_BYTES if offset < last else RING_HEADER_BYTES
+
+    def fast_listener(
+        counts: dict[LogEvent, int],
+        logged: Container[LogEvent],
+        slow_path: Listener,
+        notable: Container[LogEvent],
+    ) -> Listener:
+        def listener(entry: Log) -> None:
+            nonlocal offset, number
+            event_id = entry.event
+            counts[event_id] += 1
+            if entry.text or event_id in logged or event_id in notable:
+                slow_path(entry)
+                return
+            if not is_checked[0]:
+                forks.check()
+            try:
+                pack(view, offset, number, now(), entry.b, entry.a, event_id, EVENT_CELL, number)
+            except pack_error:
+                write(BlackboxRecord(0, 0, event_id, entry.a, entry.b))
+                return
+            number += 1
+            offset = offset + CELL_BYTES if offset < last else RING_HEADER_BYTES
+
+        return listener
+
+    def reset(buffer: memoryview) -> None:
+        nonlocal view, offset, number
+        view, offset, number = buffer, RING_HEADER_BYTES, 0
+
+    def position() -> tuple[int, int]:
+        return offset, number
+
+    def seek(next_offset: int, next_number: int) -> None:
+        nonlocal offset, number
+        offset, number = RING_HEADER_BYTES if next_offset == end else next_offset, next_number
+
+    return _RingWriter(on_log, fast_listener, reset, position, seek)
+
+
+class SealedMemory:
+    """Anonymous shared memory that cannot be resized: a sealed memfd_create(2) file, mapped.
+
+    Unlike libqb's files in /dev/shm, the memory has no name that could collide. All pages are
+    allocated up front, so a later write cannot raise SIGBUS.
+    """
+
+    __slots__ = ("_mapping", "descriptor", "view")
+
+    def __init__(self, label: str, size: int) -> None:
+        """Allocate `size` bytes, or raise OSError. `label` appears only in /proc/PID/fd."""
+        self.descriptor = memfd_create(label, MFD_CLOEXEC | MFD_ALLOW_SEALING)
+        try:
+            os.posix_fallocate(self.descriptor, 0, size)
+            fcntl.fcntl(self.descriptor, F_ADD_SEALS, SEALS)
+            self._mapping = mmap.mmap(self.descriptor, size, flags=mmap.MAP_SHARED)
+        except BaseException:
+            os.close(self.descriptor)
+            raise
+        self.view = memoryview(self._mapping)
+
+    def close(self) -> None:
+        """Unmap and close the memory. It persists while other processes have it open."""
+        self.view.release()
+        self._mapping.close()
+        os.close(self.descriptor)

@@ -21,7 +21,16 @@ from unisono._base.event import event
 from unisono._os.command import EXIT_FAILED, CommandParser, report_error
 from unisono._os.process_identity import boot_id, start_ticks
 from unisono.ais.paths import ais_status_endpoint
-from unisono.blackbox.dump import DIED, PRIORITIES, REQUESTED, Dump, Entry, decode_dump, is_dump
+from unisono.blackbox.dump import (
+    DIED,
+    PRIORITIES,
+    REQUESTED,
+    Dump,
+    Entry,
+    decode_dump,
+    format_records,
+    is_dump,
+)
 from unisono.blackbox.dump_directory import (
     DUMP_SIGNAL,
     SUBDIRECTORY,
@@ -31,7 +40,6 @@ from unisono.blackbox.dump_directory import (
     list_saves,
 )
 from unisono.blackbox.file_blackbox import CURRENT, PREVIOUS, to_dump
-from unisono.blackbox.formatting import format_records
 from unisono.blackbox.libqb import decode_libqb, encode_libqb, is_libqb
 from unisono.blackbox.limits import LIBQB_DUMP_BYTES_MAX
 from unisono.engine.client.core import cs_error

@@ -7,18 +7,14 @@ machine reads no clock and sends no signals; `driver` executes its effects.
 See sam_parent_handler and sam_register in Corosync's lib/sam.c.
 """
 
+from __future__ import annotations
+
 from enum import Enum
 from signal import SIGKILL, SIGTERM
-from struct import Struct
 from typing import Final, NamedTuple, TypeAlias, assert_never
 
 from unisono._base.event import event
 from unisono._base.ids import MS, SECOND, Nanos
-from unisono._base.limits import KIB
-
-# -- Limits ----------------------------------------------------------------------------------------
-# Resource limits of process supervision.
-
 
 SAM_RESTART_DELAY_NS_MIN: Final = 100 * MS
 """Initial restart delay. It doubles after each short-lived run."""
@@ -27,91 +23,6 @@ SAM_STABLE_UPTIME_NS: Final = 10 * SECOND
 """Uptime after which the restart delay is reset to its minimum."""
 SAM_FIRST_REPORT_SECONDS: Final = 30.0
 """Default time allowed for the first heartbeat."""
-SAM_DATA_BYTES_MAX: Final = 64 * KIB
-"""Maximum size of the data stored for the next run. It must fit in a single datagram within the
-kernel's default socket buffer.
-"""
-SAM_MESSAGES_PER_READ_MAX: Final = 1_024
-"""Maximum number of messages read per wakeup. This exceeds the socket's capacity."""
-
-
-# -- Messages --------------------------------------------------------------------------------------
-# The datagram protocol between a supervisor and its process.
-#
-# The supervisor sends one handshake at start-up; all other messages come from the process. Any
-# message that is not a known request counts as a heartbeat, so that a shell script can send one with
-# `echo >&3`.
-
-
-DESCRIPTOR: Final = 3
-"""The file descriptor of the supervisor socket in the supervised process."""
-DESCRIPTOR_VARIABLE: Final = "UNISONO_SAM_FD"
-"""The environment variable that holds that descriptor's number."""
-HEARTBEAT: Final = b"alive"
-_HANDSHAKE: Final = Struct("<Id")
-_STORE: Final = b"\0store "
-_SIGNAL: Final = b"\0signal "
-_GIVE_UP: Final = b"\0give up"
-_SIGNAL_MAX: Final = 64
-
-
-class Handshake(NamedTuple):
-    """The message that the supervisor sends to a new process."""
-
-    run: int
-    interval: float
-    data: bytes
-
-
-class Store(NamedTuple):
-    """A request to keep `data` for the next run."""
-
-    data: bytes
-
-
-class SetWarningSignal(NamedTuple):
-    """A request to use signal `number` as the warning signal."""
-
-    number: int
-
-
-class GiveUp(NamedTuple):
-    """A request to be killed and not restarted."""
-
-
-def encode_handshake(run: int, interval: float, data: bytes) -> bytes:
-    """Encode a handshake. `interval` is in seconds; 0 means that no heartbeats are expected."""
-    return _HANDSHAKE.pack(run, interval) + data
-
-
-def decode_handshake(message: bytes) -> Handshake:
-    """Decode the supervisor's handshake."""
-    run, interval = _HANDSHAKE.unpack_from(message)
-    return Handshake(run, interval, message[_HANDSHAKE.size :])
-
-
-def encode(request: Store | SetWarningSignal | GiveUp) -> bytes:
-    """Encode a request to the supervisor."""
-    match request:
-        case Store(data):
-            return _STORE + data
-        case SetWarningSignal(number):
-            return _SIGNAL + str(number).encode()
-        case GiveUp():
-            return _GIVE_UP
-
-
-def decode(message: bytes) -> Store | SetWarningSignal | GiveUp | None:
-    """Decode a request, or return None if the message is a heartbeat."""
-    if message.startswith(_STORE):
-        return Store(message[len(_STORE) :])
-    number = message.removeprefix(_SIGNAL)
-    if number != message and len(number) <= 2 and number.isdigit():
-        return SetWarningSignal(min(int(number), _SIGNAL_MAX))
-    return GiveUp() if message == _GIVE_UP else None
-
-
-# -- Machine ---------------------------------------------------------------------------------------
 
 
 class Restart(Enum):
@@ -142,6 +53,9 @@ class Reason(Enum):
     """The process called `Worker.give_up`."""
     STOPPED = "stopped"
     """`Supervisor.stop` was called."""
+
+
+_FAILURES: Final = (Reason.SILENT, Reason.NO_QUORUM)
 
 
 class Outcome(NamedTuple):
@@ -195,7 +109,7 @@ class Policy:
     grace_ns: int = 0
 
 
-# -- events ----------------------------------------------------------------------------------------
+# -- Events ----------------------------------------------------------------------------------------
 
 
 @event
@@ -257,7 +171,8 @@ Event: TypeAlias = (
     | StopRequested
 )
 
-# -- effects ---------------------------------------------------------------------------------------
+
+# -- Effects ---------------------------------------------------------------------------------------
 
 
 @event
@@ -289,20 +204,9 @@ class Finish:
 
 
 Effect: TypeAlias = Start | Signal | Publish | Finish
-_FAILURES: Final = (Reason.SILENT, Reason.NO_QUORUM)
 
 
-class RestartBackoff:
-    """The delay before a restart, which doubles while runs keep ending early."""
-
-    def __init__(self) -> None:
-        self._delay_ns = SAM_RESTART_DELAY_NS_MIN
-
-    def next_delay(self, uptime_ns: int) -> int:
-        """Return the delay in nanoseconds after a run that lasted `uptime_ns`."""
-        delay_ns = SAM_RESTART_DELAY_NS_MIN if uptime_ns >= SAM_STABLE_UPTIME_NS else self._delay_ns
-        self._delay_ns = min(2 * delay_ns, SAM_RESTART_DELAY_NS_MAX)
-        return delay_ns
+# -- The state machine -----------------------------------------------------------------------------
 
 
 class Machine:
@@ -456,3 +360,16 @@ class Machine:
             Publish(None if is_clean_exit else PublishedState.FAILED),
             Finish(outcome),
         ]
+
+
+class RestartBackoff:
+    """The delay before a restart, which doubles while runs keep ending early."""
+
+    def __init__(self) -> None:
+        self._delay_ns = SAM_RESTART_DELAY_NS_MIN
+
+    def next_delay(self, uptime_ns: int) -> int:
+        """Return the delay in nanoseconds after a run that lasted `uptime_ns`."""
+        delay_ns = SAM_RESTART_DELAY_NS_MIN if uptime_ns >= SAM_STABLE_UPTIME_NS else self._delay_ns
+        self._delay_ns = min(2 * delay_ns, SAM_RESTART_DELAY_NS_MAX)
+        return delay_ns

@@ -16,12 +16,12 @@ from unisono.sam import call
 from unisono.sam.driver import Driver, Program
 from unisono.sam.lease import Lease
 from unisono.sam.machine import (
-    SAM_DATA_BYTES_MAX,
     SAM_FIRST_REPORT_SECONDS,
     Outcome,
     Policy,
     Restart,
 )
+from unisono.sam.messages import SAM_DATA_BYTES_MAX
 
 if TYPE_CHECKING:
     from unisono.sam.worker import Worker

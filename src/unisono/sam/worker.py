@@ -17,8 +17,8 @@ from typing import Final, NoReturn
 
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
 from unisono._os import forks
-from unisono.sam import machine
-from unisono.sam.machine import SAM_DATA_BYTES_MAX
+from unisono.sam import messages
+from unisono.sam.messages import SAM_DATA_BYTES_MAX
 
 REPORTS_PER_INTERVAL: Final = 4
 """How often `Worker.check` calls its health check per interval, as in libsam."""
@@ -34,7 +34,7 @@ def attach() -> "Worker":
     Raises:
         UsageError: If the process was not started by a `Supervisor`.
     """
-    descriptor = os.environ.pop(machine.DESCRIPTOR_VARIABLE, "")
+    descriptor = os.environ.pop(messages.DESCRIPTOR_VARIABLE, "")
     if not descriptor.isdigit():
         text = "this process is not supervised: start it with unisono.sam.Supervisor([...]).run()"
         raise UsageError(text)
@@ -60,7 +60,7 @@ class Worker:
     def __init__(self, supervisor: socket.socket) -> None:
         os.set_inheritable(supervisor.fileno(), False)
         self._socket, self._process = supervisor, forks.current()
-        handshake = machine.decode_handshake(supervisor.recv(2 * SAM_DATA_BYTES_MAX))
+        handshake = messages.decode_handshake(supervisor.recv(2 * SAM_DATA_BYTES_MAX))
         self.run: int = handshake.run
         """The number of this run, which is 1 at first and increases with each restart."""
         self.interval: float = handshake.interval
@@ -77,7 +77,7 @@ class Worker:
             ConnectionLost: If the supervisor has exited.
         """
         with suppress(BlockingIOError):
-            self._send(machine.HEARTBEAT, socket.MSG_DONTWAIT)
+            self._send(messages.HEARTBEAT, socket.MSG_DONTWAIT)
 
     def check(self, is_healthy: Callable[[], object]) -> None:
         """Start a daemon thread that sends heartbeats for as long as a health check passes.
@@ -113,7 +113,7 @@ class Worker:
                 "it to a file and store the path"
             )
             raise ClusterError(CsError.TOO_BIG, text)
-        self._send(machine.encode(machine.Store(data)))
+        self._send(messages.encode(messages.Store(data)))
         self.data = data
 
     def set_warning_signal(self, signal: int) -> None:
@@ -125,7 +125,7 @@ class Worker:
         Raises:
             ConnectionLost: If the supervisor has exited.
         """
-        self._send(machine.encode(machine.SetWarningSignal(signal)))
+        self._send(messages.encode(messages.SetWarningSignal(signal)))
 
     def give_up(self) -> NoReturn:
         """Ask the supervisor to kill this process and not restart it. Never returns.
@@ -133,7 +133,7 @@ class Worker:
         Raises:
             ConnectionLost: If the supervisor has exited.
         """
-        self._send(machine.encode(machine.GiveUp()))
+        self._send(messages.encode(messages.GiveUp()))
         while True:  # wait for SIGKILL
             time.sleep(1)
 
