@@ -23,7 +23,7 @@ from tests.simulation.workload import ClientAction, Message, plan_clients, plan_
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono._base.limits import KNET_FRAME_BYTES_MAX, SECURE_FRAME_BYTES_MAX
 from unisono.engine.config.settings import UST, QuorumSettings, RingSettings
-from unisono.engine.config.timers import TIMEOUT_NS_MIN
+from unisono.engine.config.timers import FAILOVER_NS_MIN
 from unisono.engine.net.knet.wire import HOST_MAX
 from unisono.engine.net.ust.sender_keys import CIPHERS
 from unisono.testing.simulator.cluster import ring_settings
@@ -195,7 +195,7 @@ def _draw_gray_plan(random: Random, request: Request) -> Plan:
         token_ms=token_ms,
     )
     if request.failover_ms is not None:
-        failover_ms = request.failover_ms and max(request.failover_ms, TIMEOUT_NS_MIN // MS)
+        failover_ms = request.failover_ms and max(request.failover_ms, FAILOVER_NS_MIN // MS)
         deployment = replace(deployment, failover_ms=min(failover_ms, token_ms))
     return Plan(
         seed=request.seed,

@@ -1,9 +1,9 @@
-"""Comparison of the running settings with a reloaded configuration.
+"""Reloading the configuration: what has changed, what may be applied, and the events involved.
 
-Each settings field names the directive that sets it, and that directive determines whether a
-change is applied, awaits a restart or is refused. Only a change that endangers quorum or
-communication is refused (see `Hazard`), because a refusal also blocks the rest of the file, which
-may add a node. Secret values never appear in a reported change.
+Each settings field names the directive that sets it, and that directive determines whether a change
+is applied, awaits a restart or is refused. Only a change that endangers quorum or communication is
+refused (see `Hazard`), because a refusal also blocks the rest of the file, which may add a node.
+Secret values never appear in a reported change.
 
 Compare totemconfig_reload in Corosync's exec/totemconfig.c.
 """
@@ -19,9 +19,6 @@ from unisono._base.event import event
 from unisono._base.ids import MS
 from unisono.engine.config.schema import SECTIONS, find
 from unisono.engine.config.settings import KNET, UST, KnetSettings, NodeSettings, Settings
-
-# -- Changes ---------------------------------------------------------------------------------------
-
 
 _ADDRESS_DIRECTIVE: Final = "nodelist.node.ringN_addr"
 FINGERPRINTED: Final = {
@@ -80,21 +77,6 @@ class Changes:
     def configured(self) -> Settings:
         """The settings with which a daemon would start from the file."""
         return self.after_restart or self.settings
-
-
-def schema_name(name: str) -> str:
-    """Remove the link number, node ID or position from a `Change.directive` or a CMAP name."""
-    return ".".join(part for part in name.replace(" ", ".").split(".") if not part.isdecimal())
-
-
-def unknown_directives(settings: Settings) -> list[str]:
-    """Return the keys in the configuration that this release ignores because it lacks them."""
-    names = {schema_name(name).rpartition(".") for name in settings.keys}
-    return sorted(
-        section + dot + key
-        for section, dot, key in names
-        if section not in SECTIONS or find(section, key) is None
-    )
 
 
 def compare(running: Settings, reloaded: Settings) -> Changes:
@@ -157,40 +139,6 @@ def _keys_in_force(
     kept = {name: value for name, value in running.keys.items() if schema_name(name) in directives}
     new = reloaded.keys.items()
     return {name: value for name, value in new if schema_name(name) not in directives} | kept
-
-
-def quorum_rules(settings: Settings) -> tuple[object, ...]:
-    """Return the settings on which members must agree in order to agree on quorum.
-
-    Their order and their repr are part of the ring level.
-    """
-    quorum = settings.quorum
-    return (
-        sorted((node.node_id, node.votes) for node in settings.nodes),
-        quorum.expected_votes,
-        quorum.two_node,
-        quorum.device_votes,
-        quorum.wait_for_all,
-        quorum.auto_tie_breaker and quorum.auto_tie_breaker_node,
-        quorum.last_man_standing and (quorum.last_man_standing_window_ns,),
-    )
-
-
-def fingerprint(settings: Settings) -> int:
-    """Return a non-zero checksum of the settings that all members should share.
-
-    It covers each node's votes and those `FINGERPRINTED` fields that differ from their defaults.
-    After a reload, pass `Changes.configured`. Otherwise a node that has already restarted would
-    seem to have another file than those that still await their restart.
-    """
-    shared: list[object] = [sorted((node.node_id, node.votes) for node in settings.nodes)]
-    for section, names in FINGERPRINTED.items():
-        part = getattr(settings, section)
-        defaults = {member.name: member.default for member in fields(part)}
-        shared += [
-            (name, value) for name in names if (value := getattr(part, name)) != defaults[name]
-        ]
-    return crc32(repr(shared).encode()) or 1
 
 
 def _row(directive: str) -> Directive | None:
@@ -270,12 +218,63 @@ def _format_value(name: str, value: object) -> str:
             return str(value)
 
 
-# -- Reload interface ------------------------------------------------------------------------------
-# The events that services and the daemon exchange during a reload.
-#
-# Services emit the effects `ReadConfiguration`, `CryptoProposed`, `SettingsChanged`, `CryptoReloaded`
-# and `CryptoStepDue`, and receive the requests `ConfigurationRead`, `ReloadRequested` and
-# `NamesResolvable`. Services make all decisions about a reload, and the daemon does all file I/O.
+def schema_name(name: str) -> str:
+    """Remove the link number, node ID or position from a `Change.directive` or a CMAP name."""
+    return ".".join(part for part in name.replace(" ", ".").split(".") if not part.isdecimal())
+
+
+def unknown_directives(settings: Settings) -> list[str]:
+    """Return the keys in the configuration that this release ignores because it lacks them."""
+    names = {schema_name(name).rpartition(".") for name in settings.keys}
+    return sorted(
+        section + dot + key
+        for section, dot, key in names
+        if section not in SECTIONS or find(section, key) is None
+    )
+
+
+# -- Settings that members must share --------------------------------------------------------------
+
+
+def quorum_rules(settings: Settings) -> tuple[object, ...]:
+    """Return the settings on which members must agree in order to agree on quorum.
+
+    Their order and their repr are part of the ring level.
+    """
+    quorum = settings.quorum
+    return (
+        sorted((node.node_id, node.votes) for node in settings.nodes),
+        quorum.expected_votes,
+        quorum.two_node,
+        quorum.device_votes,
+        quorum.wait_for_all,
+        quorum.auto_tie_breaker and quorum.auto_tie_breaker_node,
+        quorum.last_man_standing and (quorum.last_man_standing_window_ns,),
+    )
+
+
+def fingerprint(settings: Settings) -> int:
+    """Return a non-zero checksum of the settings that all members should share.
+
+    It covers each node's votes and those `FINGERPRINTED` fields that differ from their defaults.
+    After a reload, pass `Changes.configured`. Otherwise a node that has already restarted would
+    seem to have another file than those that still await their restart.
+    """
+    shared: list[object] = [sorted((node.node_id, node.votes) for node in settings.nodes)]
+    for section, names in FINGERPRINTED.items():
+        part = getattr(settings, section)
+        defaults = {member.name: member.default for member in fields(part)}
+        shared += [
+            (name, value) for name in names if (value := getattr(part, name)) != defaults[name]
+        ]
+    return crc32(repr(shared).encode()) or 1
+
+
+# -- Events of a reload ----------------------------------------------------------------------------
+# Services emit the effects `ReadConfiguration`, `CryptoProposed`, `SettingsChanged`,
+# `CryptoReloaded` and `CryptoStepDue`, and receive the requests `ConfigurationRead`,
+# `ReloadRequested` and `NamesResolvable`. Services make all decisions about a reload, and the
+# daemon does all file I/O.
 
 
 @event

@@ -8,6 +8,8 @@ config.nodes and config.network.
 Compare main_config_parser_cb in Corosync's exec/coroparse.c, and exec/icmap.c.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterable
 from dataclasses import fields
 from typing import Any, Final, TypeVar
@@ -26,50 +28,11 @@ from unisono._base.config.grammar import (
 from unisono.engine.config.schema import SECTIONS, find
 from unisono.engine.wire.ipc.cmap import KEY_BYTES_MAX
 
-# -- Repeated keys ---------------------------------------------------------------------------------
-# Warnings about keys that are set more than once in a section.
-#
-# As in Corosync, the last value wins. Corosync does not report this, so an edit of the first line
-# appears to have no effect.
-
-
-_ACCUMULATING: Final = frozenset(("uidgid", "totem.interface.member"))
-"""The sections in which each line adds an item."""
-_SELECTORS: Final = frozenset(("linknumber", "subsys"))
-"""Keys that say which instance a section describes, and so appear in each of its occurrences."""
-
-
-class RepeatedKeys:
-    """The keys that a file has set so far, by section."""
-
-    __slots__ = ("_entries", "_report")
-
-    def __init__(self, report: Diagnostics) -> None:
-        self._report = report
-        self._entries: dict[tuple[str, str], Entry] = {}
-
-    def check(self, section: Section, merged_name: str) -> None:
-        """Warn about each key of `section` that overrides an earlier line.
-
-        Occurrences of a section that have the same `merged_name` count as one section.
-        """
-        if section.path in _ACCUMULATING:
-            return
-        for entry in section.entries:
-            scope = str(section.location) if entry.key in _SELECTORS else merged_name
-            earlier = self._entries.get((scope, entry.key))
-            self._entries[scope, entry.key] = entry
-            if earlier is not None:
-                row = find(entry.path, entry.key)
-                value = None if row is None or row.is_secret else entry.value
-                reason = describe_repeat(earlier.location, entry.location, value)
-                self._report.warning(entry.location, f"{entry.path}.{printable(entry.key)}", reason)
-
-
-# -- Key map ---------------------------------------------------------------------------------------
-
-
 _Settings = TypeVar("_Settings")
+_ACCUMULATING_SECTIONS: Final = frozenset(("uidgid", "totem.interface.member"))
+"""The sections in which each line adds an item."""
+_SELECTOR_KEYS: Final = frozenset(("linknumber", "subsys"))
+"""Keys that say which instance a section describes, and so appear in each of its occurrences."""
 _COMMENT_HINT: Final = "a comment must be on a line of its own"
 _LOG_NAME_BYTES_MAX: Final = 63
 _OWN_DAEMON_NAME: Final = "corosync"
@@ -82,72 +45,6 @@ CMAP: Final = Location("CMAP", 0)
 """The pseudo-location of values that clients set at run time."""
 _LISTED_KEYS_MAX: Final = 50
 _SYNONYMS: Final = {"on": "yes", "off": "no"}
-
-
-class Block:
-    """The validated keys of a section, merged over its occurrences."""
-
-    __slots__ = ("explicit", "path", "location", "locations", "invalid", "report", "unknown")
-
-    def __init__(self, path: str, report: Diagnostics, location: Location | None = None) -> None:
-        self.report = report
-        self.path = path
-        self.location = location
-        self.explicit: dict[str, int | str] = {}
-        """The explicitly configured values, including any 0 that selects the default."""
-        self.locations: dict[str, Location] = {}
-        self.invalid: set[str] = set()
-        """Keys that were reported as invalid and must not also be reported as missing."""
-        self.unknown: dict[str, str] = {}
-
-    def row(self, name: str) -> Directive:
-        """Return the schema definition of a key, which must exist."""
-        row = find(self.path, name)
-        assert row is not None, f"{self.path}.{name} is not in the schema"
-        return row
-
-    def value(self, name: str) -> int | str | None:
-        """Return the configured value, or else the default, or None if there is neither."""
-        return self.explicit[name] if self.has(name) else self.row(name).default
-
-    def number(self, name: str) -> int:
-        """Return the effective value of an integer key, which must be set or have a default."""
-        value = self.value(name)
-        assert isinstance(value, int), f"{self.path}.{name} has no default"
-        return value
-
-    def text(self, name: str) -> str:
-        """Return the effective value as a string, or "" if there is none."""
-        value = self.value(name)
-        return "" if value is None else str(value)
-
-    def explicit_text(self, name: str) -> str:
-        """Return the configured value as a string, or "" if the key is not set."""
-        return str(self.explicit.get(name, ""))
-
-    def is_enabled(self, name: str) -> bool:
-        """Return True if the effective value is set and is not `no`, `off` or 0."""
-        return self.text(name) not in {"no", "off", "0", ""}
-
-    def has(self, name: str) -> bool:
-        """Return True if the key is set explicitly, not counting a 0 that selects the default."""
-        value = self.explicit.get(name)
-        return value is not None and not (value == 0 and self.row(name).zero_is_default)
-
-    def location_of(self, name: str) -> Location | None:
-        """Return the location of a key, or of the section if the key is not set."""
-        return self.locations.get(name, self.location)
-
-    def error(self, name: str, reason: str, *, is_temporary: bool = False) -> None:
-        """Report an error for a key, or for the whole section if `name` is empty."""
-        subject = f"{self.path}.{name}" if name else self.path
-        self.report.error(self.location_of(name), subject, reason, is_temporary=is_temporary)
-
-    def warning(self, name: str, reason: str) -> None:
-        """Report a warning for a key, or for the whole section if `name` is empty."""
-        self.report.warning(
-            self.location_of(name), f"{self.path}.{name}" if name else self.path, reason
-        )
 
 
 class KeyMap:
@@ -258,7 +155,73 @@ class KeyMap:
         self.unknown |= {f"{unknown_prefix}.{name}": value for name, value in block.unknown.items()}
 
 
-# -- validation ------------------------------------------------------------------------------------
+class Block:
+    """The validated keys of a section, merged over its occurrences."""
+
+    __slots__ = ("explicit", "path", "location", "locations", "invalid", "report", "unknown")
+
+    def __init__(self, path: str, report: Diagnostics, location: Location | None = None) -> None:
+        self.report = report
+        self.path = path
+        self.location = location
+        self.explicit: dict[str, int | str] = {}
+        """The explicitly configured values, including any 0 that selects the default."""
+        self.locations: dict[str, Location] = {}
+        self.invalid: set[str] = set()
+        """Keys that were reported as invalid and must not also be reported as missing."""
+        self.unknown: dict[str, str] = {}
+
+    def row(self, name: str) -> Directive:
+        """Return the schema definition of a key, which must exist."""
+        row = find(self.path, name)
+        assert row is not None, f"{self.path}.{name} is not in the schema"
+        return row
+
+    def value(self, name: str) -> int | str | None:
+        """Return the configured value, or else the default, or None if there is neither."""
+        return self.explicit[name] if self.has(name) else self.row(name).default
+
+    def number(self, name: str) -> int:
+        """Return the effective value of an integer key, which must be set or have a default."""
+        value = self.value(name)
+        assert isinstance(value, int), f"{self.path}.{name} has no default"
+        return value
+
+    def text(self, name: str) -> str:
+        """Return the effective value as a string, or "" if there is none."""
+        value = self.value(name)
+        return "" if value is None else str(value)
+
+    def explicit_text(self, name: str) -> str:
+        """Return the configured value as a string, or "" if the key is not set."""
+        return str(self.explicit.get(name, ""))
+
+    def is_enabled(self, name: str) -> bool:
+        """Return True if the effective value is set and is not `no`, `off` or 0."""
+        return self.text(name) not in {"no", "off", "0", ""}
+
+    def has(self, name: str) -> bool:
+        """Return True if the key is set explicitly, not counting a 0 that selects the default."""
+        value = self.explicit.get(name)
+        return value is not None and not (value == 0 and self.row(name).zero_is_default)
+
+    def location_of(self, name: str) -> Location | None:
+        """Return the location of a key, or of the section if the key is not set."""
+        return self.locations.get(name, self.location)
+
+    def error(self, name: str, reason: str, *, is_temporary: bool = False) -> None:
+        """Report an error for a key, or for the whole section if `name` is empty."""
+        subject = f"{self.path}.{name}" if name else self.path
+        self.report.error(self.location_of(name), subject, reason, is_temporary=is_temporary)
+
+    def warning(self, name: str, reason: str) -> None:
+        """Report a warning for a key, or for the whole section if `name` is empty."""
+        self.report.warning(
+            self.location_of(name), f"{self.path}.{name}" if name else self.path, reason
+        )
+
+
+# -- Validation ------------------------------------------------------------------------------------
 
 
 def read_key_map(parsed: ParsedFile, report: Diagnostics) -> KeyMap:
@@ -303,6 +266,37 @@ def read_key_map(parsed: ParsedFile, report: Diagnostics) -> KeyMap:
             case _:
                 keys.add(path, block)
     return keys
+
+
+class RepeatedKeys:
+    """The keys that a file has set so far, by section.
+
+    As in Corosync, the last value wins. Corosync does not report this, so an edit of the first line
+    appears to have no effect.
+    """
+
+    __slots__ = ("_entries", "_report")
+
+    def __init__(self, report: Diagnostics) -> None:
+        self._report = report
+        self._entries: dict[tuple[str, str], Entry] = {}
+
+    def check(self, section: Section, merged_name: str) -> None:
+        """Warn about each key of `section` that overrides an earlier line.
+
+        Occurrences of a section that have the same `merged_name` count as one section.
+        """
+        if section.path in _ACCUMULATING_SECTIONS:
+            return
+        for entry in section.entries:
+            scope = str(section.location) if entry.key in _SELECTOR_KEYS else merged_name
+            earlier = self._entries.get((scope, entry.key))
+            self._entries[scope, entry.key] = entry
+            if earlier is not None:
+                row = find(entry.path, entry.key)
+                value = None if row is None or row.is_secret else entry.value
+                reason = describe_repeat(earlier.location, entry.location, value)
+                self._report.warning(entry.location, f"{entry.path}.{printable(entry.key)}", reason)
 
 
 def _merged_name(section: Section, block: Block) -> str:
@@ -425,7 +419,7 @@ def _add_logging_block(keys: KeyMap, block: Block) -> None:
         keys.add(f"{block.path}.{instance_name}", block)
 
 
-# -- unknown keys and sections ---------------------------------------------------------------------
+# -- Unknown and ignored keys ----------------------------------------------------------------------
 
 
 def _store_unknown_section(section: Section, keys: KeyMap, reported: set[str]) -> None:

@@ -1,8 +1,10 @@
 """The entry point that turns a configuration file into the settings of a daemon.
 
-`load` raises only `ConfigErrors`, whatever the input. It does not access files, name services or
-the process environment directly. The corresponding Corosync code is in exec/main.c,
-exec/totemconfig.c and exec/votequorum.c.
+`load` reads the file into a `KeyMap` and builds the settings from it. Those for the nodes,
+transport, timers and logs come from the neighbouring modules, and those for access, the watchdog
+and quorum from here. It raises only `ConfigErrors`, whatever the input, and does not access files,
+name services or the process environment directly. The corresponding Corosync code is in exec/main.c
+and exec/totemconfig.c.
 """
 
 import re
@@ -39,14 +41,178 @@ from unisono.engine.config.settings import (
 )
 from unisono.engine.config.timers import failover_settings, ring_settings
 
-# -- Watchdog --------------------------------------------------------------------------------------
-# Conversion of the resources section to watchdog settings.
-#
-# See corosync.conf(5), and Corosync's exec/wd.c and exec/mon.c.
-
-
 _PERCENT_MAX: Final = 100
-_LOAD_MAX: Final = 1_000_000
+_LOAD_AVERAGE_MAX: Final = 1_000_000
+_TWO_NODES: Final = 2
+_NODE_VOTES_MIN: Final = 2
+"""The minimum number of expected votes that must come from nodes if there is a quorum device."""
+_INCOMPATIBLE_WITH_DEVICE: Final = (
+    "two_node",
+    "last_man_standing",
+    "auto_tie_breaker",
+    "allow_downscale",
+)
+_ID_DIGITS_MAX: Final = 10
+DEFAULT_CLUSTER_NAMES: Final = ("debian", "hacluster")
+"""The default cluster names of Debian's corosync.conf and `crm cluster init`.
+
+An arbiter identifies clusters by name. It treats two clusters with the same name as one, and may
+then withhold its vote from a node that needs it.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class LoadedConfig:
+    """Valid settings, with one-line warnings for the log and for `unisonod -t`."""
+
+    settings: Settings
+    warnings: list[str]
+    paths: tuple[ResolvedPath, ...] = ()
+    """The selected state directory and, if one is needed, key file, each with its source."""
+
+
+def load(
+    text: str | bytes,
+    file: str,
+    extra: Sequence[tuple[str, str | bytes]],
+    resolver: Resolver,
+    local: LocalHost,
+    *,
+    environ: Mapping[str, str] | None = None,
+    written: Mapping[str, str | None] | None = None,
+    as_corosync: bool = False,
+) -> LoadedConfig:
+    """Parse and validate a configuration.
+
+    Args:
+        text: The contents of the main file, as bytes or decoded with `surrogateescape`.
+        file: The name of the main file, for messages.
+        extra: The name and contents of each file in uidgid.d.
+        resolver: Looks up host, user and group names.
+        local: The host on which the daemon runs.
+        environ: Environment variables, which can select the state directory and the key file if the
+            configuration does not.
+        written: Keys that clients have set at run time, or deleted (None).
+        as_corosync: Whether the daemon was started under the name `corosync`.
+
+    Raises:
+        ConfigErrors: If the configuration is invalid.
+    """
+    report = Diagnostics(file)
+    parsed = parse(text, file)
+    keys = read_key_map(parsed, report)
+    for name, content in extra:
+        read_uidgid_entries(parse(content, name), keys)
+    for name, value in (written or {}).items():
+        keys.write(name, value)
+    if parsed.unbalanced:  # keys that appear to be missing may just be in the wrong section
+        report.raise_errors()
+    state_dir, key_file = (
+        resolve_path(subject, environ or {}, configured=keys.section(section).explicit_text(name))
+        for subject, section, name in (
+            (PathSetting.STATE_DIR, "system", "state_dir"),
+            (PathSetting.KEY_FILE, "totem", "keyfile"),
+        )
+    )
+    settings = _build_settings(
+        keys, state_dir.path, key_file.path, resolver, local, as_corosync=as_corosync
+    )
+    warn_about_ignored_keys(keys)
+    if settings is None or report.errors:
+        report.raise_errors()
+    has_key_file = _reads_key_file(settings.transport)
+    settings = replace(settings, texts=ConfigTexts(text, tuple(extra)))
+    return LoadedConfig(
+        settings, report.warnings, (state_dir, *([key_file] if has_key_file else []))
+    )
+
+
+def _reads_key_file(transport: TransportSettings) -> bool:
+    knet, linked = transport.knet, transport.linked
+    return linked is not None and not linked.key and (knet is None or knet.needs_key)
+
+
+def _build_settings(
+    keys: KeyMap,
+    state_dir: str,
+    key_file: str,
+    resolver: Resolver,
+    local: LocalHost,
+    *,
+    as_corosync: bool,
+) -> Settings | None:
+    totem = keys.section("totem")
+    if "version" not in totem.explicit and "version" not in totem.invalid:
+        keys.report.error(None, "totem.version", "required key is missing; add `version: 2`")
+    choice = choose_transport(keys, as_corosync=as_corosync)
+    kind = choice.kind
+    check_transport(keys, kind)
+    node_list = read_nodes(keys, kind, resolver, local)
+    own_address = node_list.local.addresses[0] if node_list else ""
+    if kind in LINKED:
+        transport = linked_settings(keys, choice, node_list, key_file)
+    else:
+        transport = transport_settings(keys, choice, own_address, resolver)
+    ring = ring_settings(keys, kind, is_ipv6=":" in own_address)
+    access = _access_settings(keys, resolver)
+    logging = logging_settings(keys)
+    watchdog = watchdog_settings(keys)
+    quorum = quorum_settings(keys, node_list)
+    device_ns = quorum.device_sync_timeout_ns if quorum.device_model else 0
+    ring = replace(ring, device_sync_timeout_ns=device_ns)
+    failover = failover_settings(keys, kind, token_ns=ring.token_timeout_ns, quorum=quorum)
+    if node_list is None:
+        return None
+    system = keys.section("system")
+    return keys.settings(
+        Settings,
+        node_id=node_list.local.node_id,
+        nodes=node_list.nodes,
+        transport=transport,
+        ring=ring,
+        failover=failover,
+        quorum=quorum,
+        access=access,
+        logging=logging,
+        watchdog=watchdog,
+        ipc_type="socket" if system.text("qb_ipc_type") == "socket" else "shm",
+        sched_rr=system.is_enabled("sched_rr") if system.has("sched_rr") else as_corosync,
+        priority=system.text("priority") or ("0" if as_corosync else ""),
+        state_dir=state_dir,
+        keys=keys.to_cmap(),
+    )
+
+
+def _access_settings(keys: KeyMap, resolver: Resolver) -> AccessSettings:
+    ids: dict[str, set[int]] = {"uid": set(), "gid": set()}
+    for grant in keys.grants:
+        digits = grant.value.removeprefix("+")
+        is_number = digits.isascii() and digits.isdigit() and len(digits) <= _ID_DIGITS_MAX
+        if is_number and int(digits) < U32_MAX:  # (uid_t) -1 is reserved
+            ids[grant.key].add(int(digits))
+            continue
+        resolved_id = _look_up_id(grant.key, grant.value, resolver)
+        if resolved_id is None:
+            account_type = "user" if grant.key == "uid" else "group"
+            reason = (
+                f"unknown {account_type} {printable(grant.value)}; expected a local "
+                f"{account_type} name or a numeric ID"
+            )
+            keys.report.error(grant.location, f"uidgid.{grant.key}", reason)
+        else:
+            ids[grant.key].add(resolved_id)
+    return AccessSettings(uids=frozenset(ids["uid"]), gids=frozenset(ids["gid"]))
+
+
+def _look_up_id(key: str, name: str, resolver: Resolver) -> int | None:
+    try:
+        return resolver.user(name) if key == "uid" else resolver.group(name)
+    except (OSError, ValueError, LookupError):  # pwd and grp raise these for unknown or bad names
+        return None
+
+
+# -- The watchdog ----------------------------------------------------------------------------------
+# See the resources section in corosync.conf(5), and Corosync's exec/wd.c and exec/mon.c.
 
 
 def watchdog_settings(keys: KeyMap) -> WatchdogSettings:
@@ -68,12 +234,12 @@ def watchdog_settings(keys: KeyMap) -> WatchdogSettings:
     return keys.settings(
         WatchdogSettings,
         device=device,
-        memory_max_percent=_parse_limit(memory, _PERCENT_MAX),
-        load_max=_parse_limit(load, _LOAD_MAX),
+        memory_max_percent=_parse_resource_limit(memory, _PERCENT_MAX),
+        load_max=_parse_resource_limit(load, _LOAD_AVERAGE_MAX),
     )
 
 
-def _parse_limit(limit: Block, highest: float) -> float:
+def _parse_resource_limit(limit: Block, highest: float) -> float:
     """Parse the `max` key of a resource. Return 0 if it is not set or invalid."""
     text = limit.explicit_text("max")
     if not text:
@@ -89,28 +255,9 @@ def _parse_limit(limit: Block, highest: float) -> float:
 
 
 # -- Quorum ----------------------------------------------------------------------------------------
-# Validation of the votequorum(5) options against each other and the node list.
-#
-# Incompatible options are errors, and an option that is disabled by another produces a warning.
-# Compare votequorum_readconfig in Corosync's exec/votequorum.c.
-
-
-_TWO_NODES: Final = 2
-_NODE_VOTES_MIN: Final = 2
-"""The minimum number of expected votes that must come from nodes if there is a quorum device."""
-_INCOMPATIBLE_WITH_DEVICE: Final = (
-    "two_node",
-    "last_man_standing",
-    "auto_tie_breaker",
-    "allow_downscale",
-)
-_ID_DIGITS_MAX: Final = 10
-DEFAULT_CLUSTER_NAMES: Final = ("debian", "hacluster")
-"""The default cluster names of Debian's corosync.conf and `crm cluster init`.
-
-An arbiter identifies clusters by name. It treats two clusters with the same name as one, and may
-then withhold its vote from a node that needs it.
-"""
+# The votequorum(5) options are validated against each other and the node list. Incompatible options
+# are errors, and an option that is disabled by another produces a warning. Compare
+# votequorum_readconfig in Corosync's exec/votequorum.c.
 
 
 def quorum_settings(keys: KeyMap, node_list: NodeList | None) -> QuorumSettings:
@@ -272,156 +419,3 @@ def _tie_breaker_nodes(quorum: Block, nodes: tuple[NodeSettings, ...]) -> str | 
 def _is_node_id(word: str) -> bool:
     is_number = word.isascii() and word.isdigit() and len(word) <= _ID_DIGITS_MAX
     return is_number and 0 < int(word) <= U32_MAX
-
-
-# -- Load ------------------------------------------------------------------------------------------
-
-
-@dataclass(frozen=True, slots=True)
-class LoadedConfig:
-    """Valid settings, with one-line warnings for the log and for `unisonod -t`."""
-
-    settings: Settings
-    warnings: list[str]
-    paths: tuple[ResolvedPath, ...] = ()
-    """The selected state directory and, if one is needed, key file, each with its source."""
-
-
-def load(
-    text: str | bytes,
-    file: str,
-    extra: Sequence[tuple[str, str | bytes]],
-    resolver: Resolver,
-    local: LocalHost,
-    *,
-    environ: Mapping[str, str] | None = None,
-    written: Mapping[str, str | None] | None = None,
-    as_corosync: bool = False,
-) -> LoadedConfig:
-    """Parse and validate a configuration.
-
-    Args:
-        text: The contents of the main file, as bytes or decoded with `surrogateescape`.
-        file: The name of the main file, for messages.
-        extra: The name and contents of each file in uidgid.d.
-        resolver: Looks up host, user and group names.
-        local: The host on which the daemon runs.
-        environ: Environment variables, which can select the state directory and the key file if the
-            configuration does not.
-        written: Keys that clients have set at run time, or deleted (None).
-        as_corosync: Whether the daemon was started under the name `corosync`.
-
-    Raises:
-        ConfigErrors: If the configuration is invalid.
-    """
-    report = Diagnostics(file)
-    parsed = parse(text, file)
-    keys = read_key_map(parsed, report)
-    for name, content in extra:
-        read_uidgid_entries(parse(content, name), keys)
-    for name, value in (written or {}).items():
-        keys.write(name, value)
-    if parsed.unbalanced:  # keys that appear to be missing may just be in the wrong section
-        report.raise_errors()
-    state_dir, key_file = (
-        resolve_path(subject, environ or {}, configured=keys.section(section).explicit_text(name))
-        for subject, section, name in (
-            (PathSetting.STATE_DIR, "system", "state_dir"),
-            (PathSetting.KEY_FILE, "totem", "keyfile"),
-        )
-    )
-    settings = _build_settings(
-        keys, state_dir.path, key_file.path, resolver, local, as_corosync=as_corosync
-    )
-    warn_about_ignored_keys(keys)
-    if settings is None or report.errors:
-        report.raise_errors()
-    has_key_file = _reads_key_file(settings.transport)
-    settings = replace(settings, texts=ConfigTexts(text, tuple(extra)))
-    return LoadedConfig(
-        settings, report.warnings, (state_dir, *([key_file] if has_key_file else []))
-    )
-
-
-def _reads_key_file(transport: TransportSettings) -> bool:
-    knet, linked = transport.knet, transport.linked
-    return linked is not None and not linked.key and (knet is None or knet.needs_key)
-
-
-def _build_settings(
-    keys: KeyMap,
-    state_dir: str,
-    key_file: str,
-    resolver: Resolver,
-    local: LocalHost,
-    *,
-    as_corosync: bool,
-) -> Settings | None:
-    totem = keys.section("totem")
-    if "version" not in totem.explicit and "version" not in totem.invalid:
-        keys.report.error(None, "totem.version", "required key is missing; add `version: 2`")
-    choice = choose_transport(keys, as_corosync=as_corosync)
-    kind = choice.kind
-    check_transport(keys, kind)
-    node_list = read_nodes(keys, kind, resolver, local)
-    own_address = node_list.local.addresses[0] if node_list else ""
-    if kind in LINKED:
-        transport = linked_settings(keys, choice, node_list, key_file)
-    else:
-        transport = transport_settings(keys, choice, own_address, resolver)
-    ring = ring_settings(keys, kind, is_ipv6=":" in own_address)
-    access = _access_settings(keys, resolver)
-    logging = logging_settings(keys)
-    watchdog = watchdog_settings(keys)
-    quorum = quorum_settings(keys, node_list)
-    device_ns = quorum.device_sync_timeout_ns if quorum.device_model else 0
-    ring = replace(ring, device_sync_timeout_ns=device_ns)
-    failover = failover_settings(keys, kind, token_ns=ring.token_timeout_ns, quorum=quorum)
-    if node_list is None:
-        return None
-    system = keys.section("system")
-    return keys.settings(
-        Settings,
-        node_id=node_list.local.node_id,
-        nodes=node_list.nodes,
-        transport=transport,
-        ring=ring,
-        failover=failover,
-        quorum=quorum,
-        access=access,
-        logging=logging,
-        watchdog=watchdog,
-        ipc_type="socket" if system.text("qb_ipc_type") == "socket" else "shm",
-        sched_rr=system.is_enabled("sched_rr") if system.has("sched_rr") else as_corosync,
-        priority=system.text("priority") or ("0" if as_corosync else ""),
-        state_dir=state_dir,
-        keys=keys.to_cmap(),
-    )
-
-
-def _access_settings(keys: KeyMap, resolver: Resolver) -> AccessSettings:
-    ids: dict[str, set[int]] = {"uid": set(), "gid": set()}
-    for grant in keys.grants:
-        digits = grant.value.removeprefix("+")
-        is_number = digits.isascii() and digits.isdigit() and len(digits) <= _ID_DIGITS_MAX
-        if is_number and int(digits) < U32_MAX:  # (uid_t) -1 is reserved
-            ids[grant.key].add(int(digits))
-            continue
-        resolved_id = _look_up_id(grant.key, grant.value, resolver)
-        if resolved_id is None:
-            account_type = "user" if grant.key == "uid" else "group"
-            reason = (
-                f"unknown {account_type} {printable(grant.value)}; expected a local "
-                f"{account_type} name or a numeric ID"
-            )
-            keys.report.error(grant.location, f"uidgid.{grant.key}", reason)
-        else:
-            ids[grant.key].add(resolved_id)
-    return AccessSettings(uids=frozenset(ids["uid"]), gids=frozenset(ids["gid"]))
-
-
-def _look_up_id(key: str, name: str, resolver: Resolver) -> int | None:
-    try:
-        return resolver.user(name) if key == "uid" else resolver.group(name)
-    except (OSError, ValueError, LookupError):  # pwd and grp raise these for unknown or bad names
-        return None

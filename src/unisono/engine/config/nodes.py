@@ -1,9 +1,10 @@
-"""Resolution and validation of the node list.
+"""Resolution and validation of the node list, at start-up and at a reload.
 
+`read_nodes` resolves the addresses, finds the local node and checks the nodes against each other.
 Node IDs must be unique, and all addresses on a link must be in the same family. With ust and knet,
 no two endpoints may share an address and port. With ust, every pair of nodes needs a common link.
-With knet, all nodes need the same links and 16-bit node IDs. The search for the local node is in
-config.local.
+With knet, all nodes need the same links and 16-bit node IDs. `find_conflicts` checks that a
+reloaded list suits the nodes that are running.
 
 Compare put_nodelist_members_to_config in Corosync's exec/totemconfig.c.
 """
@@ -34,16 +35,24 @@ from unisono.engine.config.schema import parse_link_number
 from unisono.engine.config.security import public_keys
 from unisono.engine.config.settings import KNET, LINKED, UDP, UST, NodeSettings, Settings
 
-# -- Local -----------------------------------------------------------------------------------------
-# Identification of the local node in the node list.
-#
-# The search order is the one described under nodelist in corosync.conf(5); see find_local_node and
-# generate_nodeid in Corosync's exec/totemconfig.c. The configuration is rejected unless at least one
-# of the local node's addresses can be bound on this host.
-
-
 _HIGH_BIT_CLEARED: Final = 0x7FFF_FFFF
 _LISTED_ADDRESSES_MAX: Final = 16
+_KNET_NODE_ID_MAX: Final = 0xFFFF
+"""The highest node ID that fits in the 16-bit field of a knet packet."""
+_NO_NODES_MESSAGE: Final = (
+    "no nodes are configured. Since Corosync 3, nodes are no longer discovered through "
+    "`bindnetaddr` or `member`. Add a `nodelist` section that contains a `node` section for each "
+    "node, with `ring0_addr: ADDRESS`, `name: HOSTNAME` and `nodeid: NUMBER`"
+)
+
+
+class NodeList(NamedTuple):
+    """The validated nodes in file order, and the local node."""
+
+    nodes: tuple[NodeSettings, ...]
+    local: NodeSettings
+    private_key_file: str = ""
+    """The path of the local node's private key, or "" if the nodes have no key pairs."""
 
 
 class Candidate:
@@ -95,20 +104,127 @@ class Candidate:
         return self.block.text(f"ring{link}_addr")
 
 
+def read_nodes(keys: KeyMap, kind: str, resolver: Resolver, local: LocalHost) -> NodeList | None:
+    """Resolve and validate the node list. Return None if it has errors, after reporting them."""
+    report = keys.report
+    error_count = len(report.errors)
+    ip_version = effective_ip_version(keys, kind)
+    candidates = [Candidate(block) for block in keys.nodes]
+    if not 0 < len(candidates) <= NODES_MAX:
+        problem = f"found {len(candidates)} nodes; allowed: 1..{NODES_MAX}"
+        report.error(None, "nodelist.node", problem if candidates else _NO_NODES_MESSAGE)
+        return None
+    for candidate in candidates:
+        _resolve(candidate, _allowed_links(candidate, kind), ip_version, resolver)
+    local_node = find_local(keys, kind, candidates, resolver, local)
+    if local_node is not None:
+        add_zones(local_node, candidates, local)
+    for candidate in candidates:
+        candidate.node_id = _node_id(keys, candidate, kind)
+    _check_families(candidates)
+    _check_duplicates(candidates)
+    public: Sequence[bytes] = [b""] * len(candidates)
+    private_key_file = ""
+    if kind in LINKED:
+        _check_sockets(keys, candidates)
+    if kind == KNET:
+        _check_equal_links(candidates)
+    if kind == UST:
+        _check_shared_links(candidates)
+        public, private_key_file = public_keys(keys.section("totem"), keys.nodes)
+    if len(report.errors) > error_count or local_node is None:
+        return None
+    nodes = _node_settings(keys, candidates, public)
+    return NodeList(nodes, nodes[candidates.index(local_node)], private_key_file)
+
+
+def _node_settings(
+    keys: KeyMap, candidates: list[Candidate], public: Sequence[bytes]
+) -> tuple[NodeSettings, ...]:
+    links = range(1 + max(link for node in candidates for link in (*node.links, *node.addresses)))
+    return tuple(
+        keys.settings(
+            NodeSettings,
+            candidate.block,
+            node_id=NodeId(candidate.node_id),
+            name=candidate.block.text("name"),
+            addresses=tuple(candidate.addresses.get(link, "") for link in links),
+            names=tuple(candidate.configured_address(link) for link in links),
+            public_key=key,
+        )
+        for candidate, key in zip(candidates, public, strict=True)
+    )
+
+
+# -- Addresses -------------------------------------------------------------------------------------
+
+
 def effective_ip_version(keys: KeyMap, kind: str) -> str:
     """Return the effective `totem.ip_version`. The default is ipv4 for udp, otherwise ipv6-4."""
     return keys.section("totem").text("ip_version") or ("ipv4" if kind == UDP else "ipv6-4")
 
 
-def effective_node_id(keys: KeyMap, candidate: Candidate) -> int:
-    """Return the configured node ID, or else the IPv4 address as an integer, or else 0."""
-    if candidate.block.has("nodeid"):
-        return candidate.block.number("nodeid")
-    address = parse_address(candidate.address) if candidate.address else None
-    if address is None or address.version != 4:
-        return 0
-    clear = keys.section("totem").is_enabled("clear_node_high_bit")
-    return int(address) & (_HIGH_BIT_CLEARED if clear else U32_MAX)
+def _allowed_links(candidate: Candidate, kind: str) -> list[int]:
+    """Return the node's links that the transport supports, and report the others as errors."""
+    count = LINKS_MAX if kind in LINKED else 1
+    for link in candidate.links:
+        if link >= count:
+            key = f"ring{link}_addr"
+            is_out_of_range = kind in LINKED or link >= LINKS_MAX
+            allowed = (
+                f"ring0_addr..ring{LINKS_MAX - 1}_addr"
+                if is_out_of_range
+                else "one link (ring0_addr)"
+            )
+            candidate.block.error(key, f"found link {link}; allowed: {allowed}")
+    return [link for link in candidate.links if link < count]
+
+
+def _resolve(candidate: Candidate, links: list[int], ip_version: str, resolver: Resolver) -> None:
+    """Resolve a node's addresses. An unknown host name is no error if another link works."""
+    for link in links:
+        address = resolve_address(candidate.configured_address(link), ip_version, resolver)
+        if address is not None:
+            candidate.addresses[link] = address
+    for link in links:
+        if link in candidate.addresses:
+            continue
+        key, configured = f"ring{link}_addr", candidate.configured_address(link)
+        problem = f"cannot resolve {printable(configured)} with ip_version {ip_version}"
+        if is_host_name(configured) and candidate.is_resolved:
+            candidate.block.warning(key, f"{problem}; link {link} is down until the name resolves")
+        else:
+            reason = f"{problem}; expected an IP address or a resolvable host name"
+            candidate.block.error(key, reason, is_temporary=is_host_name(configured))
+
+
+def add_zones(local_node: Candidate, candidates: list[Candidate], local: LocalHost) -> None:
+    """Append the local interface (`%eth0`) to IPv6 link-local addresses, as sockets require.
+
+    If that interface is missing, the link's addresses count as unresolved.
+    """
+    for link, address in list(local_node.addresses.items()):
+        zones = local_zones(address, local)
+        if needs_zone(address) and not zones and len(local_node.addresses) > 1:
+            for candidate in candidates:
+                candidate.addresses.pop(link, None)
+            continue
+        if needs_zone(address) and len(zones) > 1:
+            allowed = " or ".join(f"{address}%{zone}" for zone in sorted(zones))
+            reason = f"{address} is assigned to several interfaces; use {allowed}"
+            local_node.block.error(f"ring{link}_addr", reason)
+            continue
+        zone = address.partition("%")[2] or "".join(zones)
+        for candidate in candidates if zone else ():
+            other = candidate.addresses.get(link, "")
+            if needs_zone(other):
+                candidate.addresses[link] = f"{other}%{zone}"
+
+
+# -- The local node --------------------------------------------------------------------------------
+# The search order is the one described under nodelist in corosync.conf(5); see find_local_node and
+# generate_nodeid in Corosync's exec/totemconfig.c. The configuration is rejected unless at least
+# one of the local node's addresses can be bound on this host.
 
 
 def find_local(
@@ -173,29 +289,6 @@ def _check_local(local_node: Candidate, candidates: list[Candidate], local: Loca
                 f"{resolution}{address}, a loopback address that the other nodes cannot reach; "
                 f"{remedy}use a reachable address",
             )
-
-
-def add_zones(local_node: Candidate, candidates: list[Candidate], local: LocalHost) -> None:
-    """Append the local interface (`%eth0`) to IPv6 link-local addresses, as sockets require.
-
-    If that interface is missing, the link's addresses count as unresolved.
-    """
-    for link, address in list(local_node.addresses.items()):
-        zones = local_zones(address, local)
-        if needs_zone(address) and not zones and len(local_node.addresses) > 1:
-            for candidate in candidates:
-                candidate.addresses.pop(link, None)
-            continue
-        if needs_zone(address) and len(zones) > 1:
-            allowed = " or ".join(f"{address}%{zone}" for zone in sorted(zones))
-            reason = f"{address} is assigned to several interfaces; use {allowed}"
-            local_node.block.error(f"ring{link}_addr", reason)
-            continue
-        zone = address.partition("%")[2] or "".join(zones)
-        for candidate in candidates if zone else ():
-            other = candidate.addresses.get(link, "")
-            if needs_zone(other):
-                candidate.addresses[link] = f"{other}%{zone}"
 
 
 def _find_by_node_id(keys: KeyMap, candidates: list[Candidate], node_id: int) -> Candidate | None:
@@ -305,208 +398,18 @@ def _format_addresses(addresses: Sequence[str]) -> str:
     return join_truncated(texts, _LISTED_ADDRESSES_MAX) or "none"
 
 
-# -- Running nodes ---------------------------------------------------------------------------------
-# Checks that a reloaded node list is compatible with the nodes that are running.
-#
-# A daemon keeps its node ID and addresses until it restarts. A list that changes them for a running
-# node would take effect on only some nodes and split the ring. With knet, no address on any link may
-# change, because Corosync members keep the old one.
-#
-# Corosync itself ignores a changed nodeid until a restart (exec/totemconfig.c).
+# -- Node IDs and checks across nodes --------------------------------------------------------------
 
 
-def find_conflicts(
-    running: Settings, reloaded: Settings, members: Collection[NodeId]
-) -> tuple[str, ...]:
-    """Return an error message, with a remedy, for each running node that `reloaded` would break."""
-    others = set(members) - {running.node_id}
-    errors = []
-    for node in running.nodes:
-        if node.node_id != running.node_id and node.node_id not in others:
-            continue
-        if renumbered := next(_renumbered_entries(node, reloaded), None):
-            errors.append(_renumber_error(node, renumbered))
-        elif (new_entry := _find_node(reloaded, node.node_id)) is None:
-            continue
-        elif running.transport.kind == KNET and (link := _moved_link(node, new_entry)) is not None:
-            errors.append(_knet_move_error(node, link))
-        elif others and not _stays_reachable(node, new_entry):
-            errors.append(_move_error(node, new_entry))
-    return tuple(errors)
-
-
-def _renumbered_entries(node: NodeSettings, reloaded: Settings) -> Iterator[NodeSettings]:
-    """Yield entries with another ID that have an address of `node`, unless it stays reachable."""
-    same_id_entry = _find_node(reloaded, node.node_id)
-    if same_id_entry is None or not _stays_reachable(node, same_id_entry):
-        yield from (
-            entry
-            for entry in reloaded.nodes
-            if entry is not same_id_entry and _shares_address(node, entry)
-        )
-
-
-def _find_node(settings: Settings, node_id: NodeId) -> NodeSettings | None:
-    return next((node for node in settings.nodes if node.node_id == node_id), None)
-
-
-def _shares_address(entry: NodeSettings, other: NodeSettings) -> bool:
-    return any(a == b != "" for a, b in zip(entry.addresses, other.addresses, strict=False))
-
-
-def _stays_reachable(before: NodeSettings, after: NodeSettings) -> bool:
-    """Return True if the node keeps an address, or a host name (whose address is tracked)."""
-    same_name = any(
-        a == b != "" and parse_address(a) is None
-        for a, b in zip(before.names, after.names, strict=False)
-    )
-    return same_name or _shares_address(before, after)
-
-
-def _moved_link(before: NodeSettings, after: NodeSettings) -> int | None:
-    """Return the first link on which the node's address would change, or None."""
-    for link, (old, new) in enumerate(zip(before.addresses, after.addresses, strict=False)):
-        is_same_name = before.names[link : link + 1] == after.names[link : link + 1] != ()
-        if old and new and old != new and not is_same_name:
-            return link
-    return None
-
-
-def _knet_move_error(node: NodeSettings, link: int) -> str:
-    return (
-        f"nodelist.node.ring{link}_addr: knet cannot change the address of running node "
-        f"{node.node_id} on link {link}; remove ring{link}_addr from all nodes, reload, add the "
-        "new addresses, and reload again"
-    )
-
-
-def _renumber_error(node: NodeSettings, renumbered: NodeSettings) -> str:
-    return (
-        f"nodelist.node.nodeid: node {node.node_id} ({node.address_summary}) is running and would "
-        f"become node {renumbered.node_id}; set `nodeid: {node.node_id}` for it, or stop unisonod "
-        "on all nodes and then start it with this file"
-    )
-
-
-def _move_error(node: NodeSettings, new_entry: NodeSettings) -> str:
-    return (
-        f"nodelist.node.ringN_addr: node {node.node_id} is running at {node.address_summary} and "
-        f"would move to {new_entry.address_summary}; stop unisonod on node {node.node_id}, reload "
-        "on another node, then start it again"
-    )
-
-
-# -- Nodes -----------------------------------------------------------------------------------------
-
-
-_KNET_NODE_ID_MAX: Final = 0xFFFF
-"""The highest node ID that fits in the 16-bit field of a knet packet."""
-_NO_NODES_MESSAGE: Final = (
-    "no nodes are configured. Since Corosync 3, nodes are no longer discovered through "
-    "`bindnetaddr` or `member`. Add a `nodelist` section that contains a `node` section for each "
-    "node, with `ring0_addr: ADDRESS`, `name: HOSTNAME` and `nodeid: NUMBER`"
-)
-
-
-class NodeList(NamedTuple):
-    """The validated nodes in file order, and the local node."""
-
-    nodes: tuple[NodeSettings, ...]
-    local: NodeSettings
-    private_key_file: str = ""
-    """The path of the local node's private key, or "" if the nodes have no key pairs."""
-
-
-def read_nodes(keys: KeyMap, kind: str, resolver: Resolver, local: LocalHost) -> NodeList | None:
-    """Resolve and validate the node list. Return None if it has errors, after reporting them."""
-    report = keys.report
-    error_count = len(report.errors)
-    ip_version = effective_ip_version(keys, kind)
-    candidates = [Candidate(block) for block in keys.nodes]
-    if not 0 < len(candidates) <= NODES_MAX:
-        problem = f"found {len(candidates)} nodes; allowed: 1..{NODES_MAX}"
-        report.error(None, "nodelist.node", problem if candidates else _NO_NODES_MESSAGE)
-        return None
-    for candidate in candidates:
-        _resolve(candidate, _allowed_links(candidate, kind), ip_version, resolver)
-    local_node = find_local(keys, kind, candidates, resolver, local)
-    if local_node is not None:
-        add_zones(local_node, candidates, local)
-    for candidate in candidates:
-        candidate.node_id = _node_id(keys, candidate, kind)
-    _check_families(candidates)
-    _check_duplicates(candidates)
-    public: Sequence[bytes] = [b""] * len(candidates)
-    private_key_file = ""
-    if kind in LINKED:
-        _check_sockets(keys, candidates)
-    if kind == KNET:
-        _check_equal_links(candidates)
-    if kind == UST:
-        _check_shared_links(candidates)
-        public, private_key_file = public_keys(keys.section("totem"), keys.nodes)
-    if len(report.errors) > error_count or local_node is None:
-        return None
-    nodes = _node_settings(keys, candidates, public)
-    return NodeList(nodes, nodes[candidates.index(local_node)], private_key_file)
-
-
-def _node_settings(
-    keys: KeyMap, candidates: list[Candidate], public: Sequence[bytes]
-) -> tuple[NodeSettings, ...]:
-    links = range(1 + max(link for node in candidates for link in (*node.links, *node.addresses)))
-    return tuple(
-        keys.settings(
-            NodeSettings,
-            candidate.block,
-            node_id=NodeId(candidate.node_id),
-            name=candidate.block.text("name"),
-            addresses=tuple(candidate.addresses.get(link, "") for link in links),
-            names=tuple(candidate.configured_address(link) for link in links),
-            public_key=key,
-        )
-        for candidate, key in zip(candidates, public, strict=True)
-    )
-
-
-# -- addresses -------------------------------------------------------------------------------------
-
-
-def _allowed_links(candidate: Candidate, kind: str) -> list[int]:
-    """Return the node's links that the transport supports, and report the others as errors."""
-    count = LINKS_MAX if kind in LINKED else 1
-    for link in candidate.links:
-        if link >= count:
-            key = f"ring{link}_addr"
-            is_out_of_range = kind in LINKED or link >= LINKS_MAX
-            allowed = (
-                f"ring0_addr..ring{LINKS_MAX - 1}_addr"
-                if is_out_of_range
-                else "one link (ring0_addr)"
-            )
-            candidate.block.error(key, f"found link {link}; allowed: {allowed}")
-    return [link for link in candidate.links if link < count]
-
-
-def _resolve(candidate: Candidate, links: list[int], ip_version: str, resolver: Resolver) -> None:
-    """Resolve a node's addresses. An unknown host name is no error if another link works."""
-    for link in links:
-        address = resolve_address(candidate.configured_address(link), ip_version, resolver)
-        if address is not None:
-            candidate.addresses[link] = address
-    for link in links:
-        if link in candidate.addresses:
-            continue
-        key, configured = f"ring{link}_addr", candidate.configured_address(link)
-        problem = f"cannot resolve {printable(configured)} with ip_version {ip_version}"
-        if is_host_name(configured) and candidate.is_resolved:
-            candidate.block.warning(key, f"{problem}; link {link} is down until the name resolves")
-        else:
-            reason = f"{problem}; expected an IP address or a resolvable host name"
-            candidate.block.error(key, reason, is_temporary=is_host_name(configured))
-
-
-# -- node IDs and cross-node checks ----------------------------------------------------------------
+def effective_node_id(keys: KeyMap, candidate: Candidate) -> int:
+    """Return the configured node ID, or else the IPv4 address as an integer, or else 0."""
+    if candidate.block.has("nodeid"):
+        return candidate.block.number("nodeid")
+    address = parse_address(candidate.address) if candidate.address else None
+    if address is None or address.version != 4:
+        return 0
+    clear = keys.section("totem").is_enabled("clear_node_high_bit")
+    return int(address) & (_HIGH_BIT_CLEARED if clear else U32_MAX)
 
 
 def _node_id(keys: KeyMap, candidate: Candidate, kind: str) -> int:
@@ -608,3 +511,92 @@ def _check_duplicates(candidates: list[Candidate]) -> None:
                     key, f"duplicate value {printable(text)} (first used at {first})"
                 )
             seen_values.setdefault((key, text), candidate)
+
+
+# -- Compatibility with the running nodes ----------------------------------------------------------
+# A daemon keeps its node ID and addresses until it restarts. A list that changes them for a running
+# node would take effect on only some nodes and split the ring. With knet, no address on any link
+# may change, because Corosync members keep the old one.
+#
+# Corosync itself ignores a changed nodeid until a restart (exec/totemconfig.c).
+
+
+def find_conflicts(
+    running: Settings, reloaded: Settings, members: Collection[NodeId]
+) -> tuple[str, ...]:
+    """Return an error message, with a remedy, for each running node that `reloaded` would break."""
+    others = set(members) - {running.node_id}
+    errors = []
+    for node in running.nodes:
+        if node.node_id != running.node_id and node.node_id not in others:
+            continue
+        if renumbered := next(_renumbered_entries(node, reloaded), None):
+            errors.append(_renumber_error(node, renumbered))
+        elif (new_entry := _find_node(reloaded, node.node_id)) is None:
+            continue
+        elif running.transport.kind == KNET and (link := _moved_link(node, new_entry)) is not None:
+            errors.append(_knet_move_error(node, link))
+        elif others and not _stays_reachable(node, new_entry):
+            errors.append(_move_error(node, new_entry))
+    return tuple(errors)
+
+
+def _renumbered_entries(node: NodeSettings, reloaded: Settings) -> Iterator[NodeSettings]:
+    """Yield entries with another ID that have an address of `node`, unless it stays reachable."""
+    same_id_entry = _find_node(reloaded, node.node_id)
+    if same_id_entry is None or not _stays_reachable(node, same_id_entry):
+        yield from (
+            entry
+            for entry in reloaded.nodes
+            if entry is not same_id_entry and _shares_address(node, entry)
+        )
+
+
+def _find_node(settings: Settings, node_id: NodeId) -> NodeSettings | None:
+    return next((node for node in settings.nodes if node.node_id == node_id), None)
+
+
+def _shares_address(entry: NodeSettings, other: NodeSettings) -> bool:
+    return any(a == b != "" for a, b in zip(entry.addresses, other.addresses, strict=False))
+
+
+def _stays_reachable(before: NodeSettings, after: NodeSettings) -> bool:
+    """Return True if the node keeps an address, or a host name (whose address is tracked)."""
+    same_name = any(
+        a == b != "" and parse_address(a) is None
+        for a, b in zip(before.names, after.names, strict=False)
+    )
+    return same_name or _shares_address(before, after)
+
+
+def _moved_link(before: NodeSettings, after: NodeSettings) -> int | None:
+    """Return the first link on which the node's address would change, or None."""
+    for link, (old, new) in enumerate(zip(before.addresses, after.addresses, strict=False)):
+        is_same_name = before.names[link : link + 1] == after.names[link : link + 1] != ()
+        if old and new and old != new and not is_same_name:
+            return link
+    return None
+
+
+def _knet_move_error(node: NodeSettings, link: int) -> str:
+    return (
+        f"nodelist.node.ring{link}_addr: knet cannot change the address of running node "
+        f"{node.node_id} on link {link}; remove ring{link}_addr from all nodes, reload, add the "
+        "new addresses, and reload again"
+    )
+
+
+def _renumber_error(node: NodeSettings, renumbered: NodeSettings) -> str:
+    return (
+        f"nodelist.node.nodeid: node {node.node_id} ({node.address_summary}) is running and would "
+        f"become node {renumbered.node_id}; set `nodeid: {node.node_id}` for it, or stop unisonod "
+        "on all nodes and then start it with this file"
+    )
+
+
+def _move_error(node: NodeSettings, new_entry: NodeSettings) -> str:
+    return (
+        f"nodelist.node.ringN_addr: node {node.node_id} is running at {node.address_summary} and "
+        f"would move to {new_entry.address_summary}; stop unisonod on node {node.node_id}, reload "
+        "on another node, then start it again"
+    )

@@ -1,8 +1,12 @@
-"""Derivation of the Totem timeouts and constants from the configuration.
+"""Derivation of the Totem timeouts and of the failover timeout from the configuration.
 
 Timeouts are configured in milliseconds and returned in nanoseconds. Derived values are truncated in
 the same order and with the same precision as in Corosync, so that all members of a mixed ring
 agree. See totem_volatile_config_read and totem_volatile_config_validate in exec/totemconfig.c.
+
+A silent member is excluded after the failover timeout. The daemon keeps Corosync's timers unless
+the administrator sets one. A cluster manager fences an excluded node, and the timeouts of sbd and
+qdevice are derived from the token timeout.
 """
 
 from struct import Struct
@@ -25,9 +29,6 @@ from unisono.engine.config.settings import (
 )
 from unisono.engine.limits import extra_nodes, stretch
 
-# -- Timers ----------------------------------------------------------------------------------------
-
-
 _FLOAT_LAYOUT: Final = Struct("=f")
 assert _FLOAT_LAYOUT.size == 4
 _RETRANSMIT_SLACK: Final = 0.2
@@ -40,13 +41,16 @@ _SESSION_SETUP_NS: Final = 100 * MS
 """The start delay that lets sessions be established, so a node does not first form a ring alone."""
 _BASE_NODE_COUNT: Final = 2
 """The cluster size above which each node adds `token_coefficient` to the token timeout."""
-
-
-def token_ms(keys: KeyMap) -> int:
-    """Return the effective token timeout. Even an explicit value scales with the cluster size."""
-    totem = keys.section("totem")
-    extra = max(0, len(keys.nodes) - _BASE_NODE_COUNT) * totem.number("token_coefficient")
-    return totem.number("token") + extra
+FAILOVER_RECOMMENDED_NS: Final = 400 * MS
+FAILOVER_PER_NODE_NS: Final = 70 * MS
+"""What each node beyond five adds, which keeps a node's ping rate constant."""
+FAILOVER_NS_MIN: Final = 200 * MS
+"""Two heartbeat intervals. With less, one lost heartbeat could exclude a healthy node."""
+_FAILOVER_KEY: Final = "failover_timeout"
+_IGNORED_WITH_DEVICE: Final = (
+    "ignored, because a quorum device grants no leases, so even the side that it votes for would "
+    "lose quorum in a split; remove the key, and lower totem.token for faster failover"
+)
 
 
 def ring_settings(keys: KeyMap, kind: str, *, is_ipv6: bool) -> RingSettings:
@@ -92,6 +96,13 @@ def ring_settings(keys: KeyMap, kind: str, *, is_ipv6: bool) -> RingSettings:
     )
 
 
+def token_ms(keys: KeyMap) -> int:
+    """Return the effective token timeout. Even an explicit value scales with the cluster size."""
+    totem = keys.section("totem")
+    extra = max(0, len(keys.nodes) - _BASE_NODE_COUNT) * totem.number("token_coefficient")
+    return totem.number("token") + extra
+
+
 def _net_mtu_bytes(totem: Block, kind: str, *, is_ipv6: bool) -> int:
     """Return the maximum datagram size. It is large for ust and knet, which fragment datagrams."""
     if kind == UST:
@@ -132,61 +143,48 @@ def _check_bounds(totem: Block, timeouts: dict[str, int]) -> None:
             totem.report.error(totem.location_of("token"), f"totem.{name}", reason)
 
 
-# -- Failover --------------------------------------------------------------------------------------
-# The failover timeout, after which a silent member is excluded.
-#
-# The daemon keeps Corosync's timers unless the administrator sets one. A cluster manager fences an
-# excluded node, and the timeouts of sbd and qdevice are derived from the token timeout.
-
-
-RECOMMENDED_NS: Final = 400 * MS
-PER_NODE_NS: Final = 70 * MS
-"""What each node beyond five adds, which keeps a node's ping rate constant."""
-TIMEOUT_NS_MIN: Final = 200 * MS
-"""Two heartbeat intervals. With less, one lost heartbeat could exclude a healthy node."""
-_KEY: Final = "failover_timeout"
-_IGNORED_WITH_DEVICE: Final = (
-    "ignored, because a quorum device grants no leases, so even the side that it votes for would "
-    "lose quorum in a split; remove the key, and lower totem.token for faster failover"
-)
-
-
-def recommended_timeout_ns(node_count: int) -> int:
-    """Return the failover timeout that suits `node_count` nodes. It is the store's default."""
-    heartbeat_ns = stretch(RECOMMENDED_NS // MS // 4, node_count) * MS  # longer from 28 nodes
-    return max(RECOMMENDED_NS + extra_nodes(node_count) * PER_NODE_NS, heartbeat_ns)
-
-
 def failover_settings(
     keys: KeyMap, kind: str, *, token_ns: int, quorum: QuorumSettings
 ) -> Failover:
     """Return the failover timeout and the reason for it, and report an unusable value."""
     totem = keys.section("totem")
-    timeout_ns = totem.number(_KEY) * MS
+    timeout_ns = totem.number(_FAILOVER_KEY) * MS
     if not timeout_ns:
-        return Failover(0, f"totem.{_KEY} is {'0' if _KEY in totem.explicit else 'not set'}")
+        return Failover(
+            0, f"totem.{_FAILOVER_KEY} is {'0' if _FAILOVER_KEY in totem.explicit else 'not set'}"
+        )
     count = len(keys.nodes)
     recommended_ns = min(recommended_timeout_ns(count), token_ns)
-    if problem := _problem_with(timeout_ns, kind, token_ns):
-        totem.error(_KEY, problem)
+    if problem := _find_failover_problem(timeout_ns, kind, token_ns):
+        totem.error(_FAILOVER_KEY, problem)
     elif quorum.device_model:
-        totem.warning(_KEY, _IGNORED_WITH_DEVICE)
+        totem.warning(_FAILOVER_KEY, _IGNORED_WITH_DEVICE)
         return Failover(0, "a quorum device is configured")
     elif extra_nodes(count) and timeout_ns < recommended_ns:
         totem.warning(
-            _KEY,
+            _FAILOVER_KEY,
             f"{timeout_ns // MS} ms may exclude healthy nodes from a cluster of {count}; "
             f"set it to at least {recommended_ns // MS}",
         )
-    return Failover(timeout_ns, f"totem.{_KEY} is set")
+    return Failover(timeout_ns, f"totem.{_FAILOVER_KEY} is set")
 
 
-def _problem_with(timeout_ns: int, kind: str, token_ns: int) -> str:
+def recommended_timeout_ns(node_count: int) -> int:
+    """Return the failover timeout that suits `node_count` nodes. It is the store's default."""
+    heartbeat_ns = (
+        stretch(FAILOVER_RECOMMENDED_NS // MS // 4, node_count) * MS
+    )  # longer from 28 nodes
+    return max(
+        FAILOVER_RECOMMENDED_NS + extra_nodes(node_count) * FAILOVER_PER_NODE_NS, heartbeat_ns
+    )
+
+
+def _find_failover_problem(timeout_ns: int, kind: str, token_ns: int) -> str:
     found = f"found {timeout_ns // MS} ms"
     if kind not in LINKED:
         return f"{found}, but transport {kind} has no heartbeats; remove it, or use ust or knet"
-    if timeout_ns < TIMEOUT_NS_MIN:
-        return f"{found}; allowed: 0, or at least {TIMEOUT_NS_MIN // MS} ms"
+    if timeout_ns < FAILOVER_NS_MIN:
+        return f"{found}; allowed: 0, or at least {FAILOVER_NS_MIN // MS} ms"
     if timeout_ns > token_ns:
         return (
             f"{found}, which exceeds the token timeout of {token_ns // MS} ms; to tolerate longer "

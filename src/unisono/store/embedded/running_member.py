@@ -38,7 +38,7 @@ from unisono._os.linux.key_file import (
 from unisono.engine.client.aio.backend import Connection
 from unisono.engine.config.load import load
 from unisono.engine.config.settings import Failover, RingSettings, SecureSettings, Settings
-from unisono.engine.config.timers import TIMEOUT_NS_MIN, recommended_timeout_ns
+from unisono.engine.config.timers import FAILOVER_NS_MIN, recommended_timeout_ns
 from unisono.engine.driver.key_files import load_authkeys
 from unisono.engine.driver.keyring_driver import write_keys
 from unisono.engine.limits import extra_nodes
@@ -276,7 +276,7 @@ def parse_failover(seconds: float | None, member_count: int) -> Failover:
     """Convert the `failover_timeout` argument. Raises UsageError if it is out of range."""
     if seconds is None:
         return Failover(recommended_timeout_ns(member_count), "the default")
-    low, high = TIMEOUT_NS_MIN / SECOND, _token_ns(member_count) / SECOND
+    low, high = FAILOVER_NS_MIN / SECOND, _token_ns(member_count) / SECOND
     if seconds != 0 and not low <= seconds <= high:
         raise UsageError(
             f"failover_timeout must be 0, or between {low:g} and {high:g} seconds, got {seconds}"
