@@ -34,13 +34,9 @@ from unisono.engine.diagnosis.history import Incident, Subject
 from unisono.engine.net.health import reports as health
 from unisono.engine.net.knet import wire as knet
 from unisono.engine.net.links.events import Topic
-from unisono.engine.net.ust import wire as fragments
-from unisono.engine.net.ust import wire as handshake
-from unisono.engine.net.ust import wire as header
-from unisono.engine.net.ust import wire as records
+from unisono.engine.net.ust import wire as ust
 from unisono.engine.services.reload import make_report
-from unisono.engine.totem import wire as lease
-from unisono.engine.totem import wire as srp
+from unisono.engine.totem import wire as totem
 from unisono.engine.totem.joins import Refusal, make_refusal, make_relay
 from unisono.engine.totem.leases import TERM_TICKS, TICKS_PER_TIMEOUT
 from unisono.engine.totem.wire import encode_join
@@ -118,23 +114,23 @@ def _ring_messages() -> dict[str, bytes]:
 
 
 def _transport_packets() -> dict[str, bytes]:
-    head = header.Header(header.PacketType.HELLO, 0, 3, TWO, 4, 5)
-    payload = handshake.Payload(b"b" * 16, 1, 2, 3, 4)
+    head = ust.Header(ust.PacketType.HELLO, 0, 3, TWO, 4, 5)
+    payload = ust.Payload(b"b" * 16, 1, 2, 3, 4)
     keys = derive(bytes(128), "cluster")
     clock = knet.encode_clock(3_000_000_007, b"once", RELEASE.levels)
-    every_record: list[records.Record] = [
-        records.Pad(2), records.Key(1, b"k" * 32, 2, 3), records.KeyAck(4), records.NeedKey(5),
-        records.Rotate(True, KID, 9, 1, b"chunk"), records.Ping(1, 6), records.Pong(1, 7),
-        records.Bye(), records.Corrupted(8), records.Peers(((b"\xc0\0\2\1", 5405),)),
-        records.Control(1, b"control"),
+    every_record: list[ust.Record] = [
+        ust.Pad(2), ust.Key(1, b"k" * 32, 2, 3), ust.KeyAck(4), ust.NeedKey(5),
+        ust.Rotate(True, KID, 9, 1, b"chunk"), ust.Ping(1, 6), ust.Pong(1, 7),
+        ust.Bye(), ust.Corrupted(8), ust.Peers(((b"\xc0\0\2\1", 5405),)),
+        ust.Control(1, b"control"),
     ]  # fmt: skip
     return {
-        "ust hello": handshake.encode_hello(head, ONE, b"noise", RELEASE),
-        "ust answer": handshake.encode_answer(head, ONE, 6, b"noise"),
-        "ust cookie": handshake.encode_cookie(head, b"n" * 12, b"s" * 32),
-        "ust payload": handshake.encode_payload(payload, handshake.KeyGrant(5, b"k" * 32, 6)),
-        "ust group header": header.encode_group_header(1, 3, TWO, 4, 5),
-        "ust records": records.encode_records(every_record),
+        "ust hello": ust.encode_hello(head, ONE, b"noise", RELEASE),
+        "ust answer": ust.encode_answer(head, ONE, 6, b"noise"),
+        "ust cookie": ust.encode_cookie(head, b"n" * 12, b"s" * 32),
+        "ust payload": ust.encode_payload(payload, ust.KeyGrant(5, b"k" * 32, 6)),
+        "ust group header": ust.encode_group_header(1, 3, TWO, 4, 5),
+        "ust records": ust.encode_records(every_record),
         "ust keys": keys.kid + keys.psk + keys.mac1 + keys.cookie + group_key(bytes(32), 1, 2),
         "knet clock": clock,
         "knet control": knet.encode_packet(knet.Control(TWO, 1, clock, b"mine", 3, 4, b"control")),
@@ -174,15 +170,17 @@ def describe_ring_protocol() -> Iterator[str]:
         "ust handshake": handshake, "ust records": records, "ust fragments": fragments,
     }  # fmt: skip
     yield from (_definitions(name, module) for name, module in modules.items())
-    message = srp.Mcast(ONE, ONE, 5, 6, RING, 0, False, b"datagram")
-    token = srp.Token(ONE, RING, 5, 7, 4, THREE, 8, 9, 0, [], TWO, [message, message])
-    (part,) = srp.encode_slices(message, TWO)
-    yield from _hex({"loaded token": srp.encode_token(token), "slice": part})
-    yield f"slice bytes: {srp.SLICE_BYTES}"
-    commit = srp.CommitToken(ONE, 2, RING, 0, 1, [ONE], [srp.CommitEntry(RING, 3, 4, 1)], TWO, 400)
-    grant = lease.encode_lease(lease.Lease(lease.Kind.GRANT, 1, 2, 3))
-    yield from _hex({"commit token with leases": srp.encode_commit(commit), "lease": grant})
-    yield f"lease types: {_numbers(lease.Kind)}; term in ticks: {TERM_TICKS}/{TICKS_PER_TIMEOUT}"
+    message = totem.Mcast(ONE, ONE, 5, 6, RING, 0, False, b"datagram")
+    token = totem.Token(ONE, RING, 5, 7, 4, THREE, 8, 9, 0, [], TWO, [message, message])
+    (part,) = totem.encode_slices(message, TWO)
+    yield from _hex({"loaded token": totem.encode_token(token), "slice": part})
+    yield f"slice bytes: {totem.SLICE_BYTES}"
+    commit = totem.CommitToken(
+        ONE, 2, RING, 0, 1, [ONE], [totem.CommitEntry(RING, 3, 4, 1)], TWO, 400
+    )
+    grant = totem.encode_lease(totem.Lease(totem.LeaseKind.GRANT, 1, 2, 3))
+    yield from _hex({"commit token with leases": totem.encode_commit(commit), "lease": grant})
+    yield f"lease types: {_numbers(totem.LeaseKind)}; term in ticks: {TERM_TICKS}/{TICKS_PER_TIMEOUT}"
     yield f"topics: {_numbers(Topic)}"
     yield _definitions("relay", stream_protocol)
     yield f"relay types: {stream_protocol.OFFER!r} {stream_protocol.DATAGRAM} {stream_protocol.DATA} {stream_protocol.POLL} {stream_protocol.CREDIT}"

@@ -15,7 +15,7 @@ from unisono.engine.net.links.events import Reconfigure
 from unisono.engine.ring_interface import LeaseReceived, NodeDown
 from unisono.engine.totem import ring
 from unisono.engine.totem.context import State
-from unisono.engine.totem.wire import Kind, Lease, decode_lease, encode_commit, encode_lease
+from unisono.engine.totem.wire import Lease, LeaseKind, decode_lease, encode_commit, encode_lease
 from unisono.testing.simulator import trace
 
 
@@ -76,7 +76,7 @@ def test_false_report_of_an_exit_is_no_shortcut(deployment: Deployment) -> None:
     """Nor is a delayed acknowledgement from before the node joined."""
     cluster = watched(3, deployment)
     play(cluster, 2, "cut 3")
-    stale = encode_lease(Lease(Kind.RELEASE, host(cluster, 3).totem.ring.seq - 1))
+    stale = encode_lease(Lease(LeaseKind.RELEASE, host(cluster, 3).totem.ring.seq - 1))
     for node in (1, 2):
         host(cluster, node).submit(NodeDown(NodeId(3)))
         host(cluster, node).submit(LeaseReceived(NodeId(3), stale))
@@ -256,7 +256,7 @@ def test_bad_line_between_equal_sites_removes_no_node(transport: str) -> None:
 
 
 def test_malformed_lease_message_is_rejected() -> None:
-    message = Lease(Kind.GRANT, 1, 2, 3)
+    message = Lease(LeaseKind.GRANT, 1, 2, 3)
     data = encode_lease(message)
     assert decode_lease(data) == message
     for invalid in (b"", data[:-1], b"\5" + data[1:]):

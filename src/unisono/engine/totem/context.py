@@ -1,7 +1,11 @@
-"""State shared by all parts of one Totem state machine.
+"""The states, inputs and timers of the Totem state machine, and the context that its parts share.
 
-The effect list and the deadline list are mutated but never replaced, so the parts may keep direct
-references to them.
+A node is OPERATIONAL while it has a ring. Token loss, a foreign message or a join moves it to
+GATHER, where joins are exchanged until all candidates propose the same set. The candidate with the
+lowest ID then sends a commit token. A node enters COMMIT on the token's first rotation and RECOVERY
+on the second, in which the old ring's messages are exchanged over the new ring. Once every member
+has them, each becomes OPERATIONAL and delivers the missing messages, the transitional configuration
+and the regular configuration. See Corosync's exec/totemsrp.c. `ring.TABLE` holds the transitions.
 """
 
 from collections import deque
@@ -12,15 +16,7 @@ from unisono._base.ids import NodeId
 from unisono.engine.config.settings import RingSettings
 from unisono.engine.totem.wire import RingMessage
 
-# -- States ----------------------------------------------------------------------------------------
-# The states and inputs of the membership protocol; `ring.TABLE` holds the transitions.
-#
-# A node is OPERATIONAL while it has a ring. Token loss, a foreign message or a join moves it to
-# GATHER, where joins are exchanged until all candidates propose the same set. The candidate with the
-# lowest ID then sends a commit token. A node enters COMMIT on the token's first rotation and RECOVERY
-# on the second, in which the old ring's messages are exchanged over the new ring. Once every member
-# has them, each becomes OPERATIONAL and delivers the missing messages, the transitional configuration
-# and the regular configuration. See Corosync's exec/totemsrp.c.
+NEVER: Final = 1 << 62
 
 
 class State(Enum):
@@ -57,13 +53,6 @@ class Input(Enum):
     GATHER_ORDERED = "gather requested"
 
 
-# -- Timers ----------------------------------------------------------------------------------------
-# The ring's timers, kept as a list with one deadline per timer; `NEVER` means unset.
-
-
-NEVER: Final = 1 << 62
-
-
 @unique
 class Timer(IntEnum):
     """A timer's index in the deadline list, which also breaks ties between equal deadlines."""
@@ -85,32 +74,6 @@ class Timer(IntEnum):
     GATE = 14
     NEW_TERMS = 15
     PROGRESS = 16
-
-
-class Timers:
-    """The deadlines of all timers, in nanoseconds on the caller's clock."""
-
-    __slots__ = ("deadlines",)
-
-    def __init__(self) -> None:
-        self.deadlines: list[int] = [NEVER] * len(Timer)
-
-    def deadline(self) -> int | None:
-        """Return the earliest deadline, or None if no timer is set."""
-        earliest = min(self.deadlines)
-        return None if earliest == NEVER else earliest
-
-    def take_expired(self, now: int) -> Timer | None:
-        """Clear and return the earliest timer that is due at `now`, or return None."""
-        earliest = min(self.deadlines)
-        if earliest > now:
-            return None
-        index = self.deadlines.index(earliest)
-        self.deadlines[index] = NEVER
-        return Timer(index)
-
-
-# -- Context ---------------------------------------------------------------------------------------
 
 
 COUNTERS: Final = (
@@ -135,7 +98,11 @@ COUNTERS: Final = (
 
 
 class Context:
-    """The settings, node ID, timers, counters and pending effects of one state machine."""
+    """The settings, node ID, timers, counters and pending effects of one state machine.
+
+    The effect list and the deadline list are mutated but never replaced, so the parts may keep
+    direct references to them.
+    """
 
     __slots__ = ("counters", "effects", "hold_ns_max", "me", "settings", "timers", "to_self")
 
@@ -149,3 +116,29 @@ class Context:
         self.to_self: deque[RingMessage] = deque()
         """Tokens that a single-node ring passes to itself without using the network."""
         self.counters: dict[str, int] = dict.fromkeys(COUNTERS, 0)
+
+
+class Timers:
+    """The deadlines of all timers, in nanoseconds on the caller's clock.
+
+    There is one deadline per `Timer`, which is `NEVER` while the timer is unset.
+    """
+
+    __slots__ = ("deadlines",)
+
+    def __init__(self) -> None:
+        self.deadlines: list[int] = [NEVER] * len(Timer)
+
+    def deadline(self) -> int | None:
+        """Return the earliest deadline, or None if no timer is set."""
+        earliest = min(self.deadlines)
+        return None if earliest == NEVER else earliest
+
+    def take_expired(self, now: int) -> Timer | None:
+        """Clear and return the earliest timer that is due at `now`, or return None."""
+        earliest = min(self.deadlines)
+        if earliest > now:
+            return None
+        index = self.deadlines.index(earliest)
+        self.deadlines[index] = NEVER
+        return Timer(index)

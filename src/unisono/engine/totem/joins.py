@@ -1,4 +1,4 @@
-"""Exponential back-off for nodes that repeatedly fail to join the ring.
+"""Protection of a working ring from nodes that cannot join it: back-off and refusals.
 
 Corosync reacts to every join (exec/totemsrp.c), so such a node keeps breaking the ring. We allow a
 few attempts without penalty. After that the node is ignored for a period that doubles each time,
@@ -7,9 +7,11 @@ back-off. When the ring loses a member, the waiting periods end, because those n
 for quorum.
 
 A difference between nodelists needs no attempts to be recognised. A node that cannot accept a
-proposal says so (see `refusals`), and both sides stop disturbing each other until a probe
-shows that they agree. The probe serves the same purpose as Raft's Pre-Vote (Ongaro's thesis, 9.6).
+proposal answers with a `Refusal`, and both sides stop disturbing each other until a probe shows
+that they agree. The probe serves the same purpose as Raft's Pre-Vote (Ongaro's thesis, 9.6).
 """
+
+from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
@@ -19,26 +21,10 @@ from unisono._base.ids import Nanos, NodeId, RingSeq
 from unisono._base.limits import NODES_MAX
 from unisono.engine.totem.wire import Join
 
-# -- Join backoff ----------------------------------------------------------------------------------
-
-
 FREE_ATTEMPTS: Final = 3
 """Failed attempts allowed before back-off starts; a ring may simply have formed too quickly."""
 DOUBLINGS_MAX: Final = 4
 """The delay grows from one token plus consensus timeout to at most 16 times that."""
-
-
-@dataclass(slots=True)
-class _BackoffEntry:
-    attempts: int
-    until: Nanos
-    """The time until which the node is ignored."""
-    probed_at: Nanos | None = None
-    """When the node was last probed for agreement with this ring."""
-    is_logged: bool = False
-    """Whether the node's disagreement has been logged."""
-    is_unacceptable: bool = False
-    """Whether the node's last proposal included a node that is not in our nodelist."""
 
 
 class JoinBackoff:
@@ -187,18 +173,28 @@ class JoinBackoff:
         return max((entry.until for entry in self._entries.values()), default=Nanos(0))
 
 
-# -- Refusals --------------------------------------------------------------------------------------
-# Refusals of membership proposals, encoded as joins so that every transport can carry them.
-#
-# A node refuses a proposal that includes nodes which are missing from its nodelist. It has no address
-# for those nodes, so the proposer relays the refusal to them.
-#
-# Unlike any other join except a leave, these joins do not list their sender. Corosync treats a
-# refusal as an ordinary join that declares it failed, and so gives up on the sender too.
+@dataclass(slots=True)
+class _BackoffEntry:
+    attempts: int
+    until: Nanos
+    """The time until which the node is ignored."""
+    probed_at: Nanos | None = None
+    """When the node was last probed for agreement with this ring."""
+    is_logged: bool = False
+    """Whether the node's disagreement has been logged."""
+    is_unacceptable: bool = False
+    """Whether the node's last proposal included a node that is not in our nodelist."""
 
 
 class Refusal(NamedTuple):
-    """A node that cannot share a ring with `unknown`, because its nodelist lacks them."""
+    """A node that cannot share a ring with `unknown`, because its nodelist lacks them.
+
+    The refusing node has no address for those nodes, so the proposer relays the refusal to them.
+
+    Refusals and relays are encoded as joins, so that every transport can carry them. Unlike any
+    other join except a leave, these joins do not list their sender. Corosync treats a refusal as an
+    ordinary join that declares it failed, and so gives up on the sender too.
+    """
 
     node: NodeId
     unknown: Sequence[NodeId]

@@ -22,72 +22,7 @@ from unisono.engine.limits import extra_nodes, stretch
 from unisono.engine.quorum import Electorate
 from unisono.engine.ring_interface import LeasesRefused, SendLease
 from unisono.engine.totem.context import NEVER, Context, Timer
-from unisono.engine.totem.wire import CommitToken, Join, Kind, Lease, encode_lease
-
-# -- Gate ------------------------------------------------------------------------------------------
-# The one rule for moving on without a node, whatever caused its exclusion.
-#
-# By passing the token or granting a lease, a node promises the others not to join a quorate ring
-# without them for a while. A promise ends when its time is up, when the node announces that it is
-# leaving, or when it reports that it has given up quorum. No other evidence ends it.
-
-
-@dataclass(slots=True)
-class _Promise:
-    ring_seq: int
-    """The newest ring on which the node may rely on the promise."""
-    until: int
-
-
-class Gate:
-    """The promises that this node has made, on its own clock."""
-
-    __slots__ = ("_promises",)
-
-    def __init__(self) -> None:
-        self._promises: dict[NodeId, _Promise] = {}
-
-    def promise(self, node: NodeId, ring_seq: int, until: int) -> None:
-        """Promise to wait for `node`, without shortening an earlier promise."""
-        old = self._promises.get(node, _Promise(ring_seq, until))
-        self._promises[node] = _Promise(max(old.ring_seq, ring_seq), max(old.until, until))
-
-    def extend(self, nodes: Collection[NodeId], until: int) -> None:
-        """Extend the promises to those of `nodes` that have not released them."""
-        for node in self._promises.keys() & nodes:
-            self.promise(node, 0, until)
-
-    def shorten(self, nodes: Collection[NodeId], until: int) -> None:
-        """Cut short the promises on which `nodes` no longer rely. They can still be extended."""
-        for node in self._promises.keys() & nodes:
-            self._promises[node].until = until
-
-    def release(self, node: NodeId, ring_seq: int) -> bool:
-        """End the promise to a node that claims no quorum on any ring up to `ring_seq`.
-
-        Return False if there is none, or if the message is delayed or replayed and therefore names
-        an older ring than the promise.
-        """
-        if node in self._promises and self._promises[node].ring_seq <= ring_seq:
-            del self._promises[node]
-            return True
-        return False
-
-    def awaited(self, members: Collection[NodeId], now: int) -> dict[NodeId, int]:
-        """Return the nodes that a ring of `members` must wait for, and until when."""
-        return {
-            node: promise.until
-            for node, promise in self._promises.items()
-            if node not in members and promise.until > now
-        }
-
-    def prune(self, now: int) -> None:
-        """Discard the promises that have expired."""
-        self._promises = {node: each for node, each in self._promises.items() if each.until > now}
-
-
-# -- Leases ----------------------------------------------------------------------------------------
-
+from unisono.engine.totem.wire import CommitToken, Join, Lease, LeaseKind, encode_lease
 
 TICKS_PER_TIMEOUT: Final = 8
 """The intervals below are in eighths of the failover timeout. Requests repeat once per tick."""
@@ -353,7 +288,7 @@ class Leases:
         self._schedule()
         for node in self._latest[1]:
             if node not in self._members:
-                self._send(node, Lease(Kind.RELEASE, self._resigned_seq))
+                self._send(node, Lease(LeaseKind.RELEASE, self._resigned_seq))
 
     def on_token_stopped(self, forwarded_at: int) -> None:
         """Record the promises that the token's last visit implies."""
@@ -401,7 +336,7 @@ class Leases:
         """Ask the nodes that delay a ring of `members` whether they have given up quorum."""
         if (awaited := self.gate.awaited(members, now)) and self.may_be_quorate(members):
             for node in awaited:
-                self._send(node, Lease(Kind.RECALL))
+                self._send(node, Lease(LeaseKind.RECALL))
 
     # -- messages ----------------------------------------------------------------------------------
 
@@ -410,15 +345,17 @@ class Leases:
     ) -> None:
         """Handle a message from `node`. `candidates` is our current or proposed ring."""
         match message.kind:
-            case Kind.REQUEST if self._may_grant(node, message.ring_seq, candidates):
+            case LeaseKind.REQUEST if self._may_grant(node, message.ring_seq, candidates):
                 term_ns = min(message.term_ns, 2 * self._timers_ns)
                 self.gate.promise(node, message.ring_seq, now + term_ns)
-                self._send(node, message._replace(kind=Kind.GRANT, term_ns=term_ns))
-            case Kind.GRANT if self._is_needed and self._resigned_at < message.requested_at <= now:
+                self._send(node, message._replace(kind=LeaseKind.GRANT, term_ns=term_ns))
+            case LeaseKind.GRANT if (
+                self._is_needed and self._resigned_at < message.requested_at <= now
+            ):
                 self._on_grant(node, message, now)
-            case Kind.RECALL if self._resigned_seq:
-                self._send(node, Lease(Kind.RELEASE, self._resigned_seq))
-            case Kind.RELEASE:
+            case LeaseKind.RECALL if self._resigned_seq:
+                self._send(node, Lease(LeaseKind.RELEASE, self._resigned_seq))
+            case LeaseKind.RELEASE:
                 self.gate.release(node, message.ring_seq - 1)
             case _:
                 pass
@@ -451,7 +388,7 @@ class Leases:
     def expire(self, now: Nanos) -> None:
         """Ask all nodes for a lease, and wake up again no later than the current one ends."""
         term_ns = TERM_TICKS * self._request_tick_ns + self._round_trip_ns
-        self._send(NO_NODE, Lease(Kind.REQUEST, self._installed[0], now, term_ns))
+        self._send(NO_NODE, Lease(LeaseKind.REQUEST, self._installed[0], now, term_ns))
         if self._trusts_joins:
             self._joins_due = self._vouched_until(self._joins)
             self._ring_due = max(self._ring_due, self._joins_due)
@@ -474,6 +411,66 @@ class Leases:
 
     def _send(self, node: NodeId, message: Lease) -> None:
         self._context.effects.append(SendLease(node, encode_lease(message)))
+
+
+class Gate:
+    """The promises that this node has made, on its own clock.
+
+    This is the one rule for moving on without a node, whatever caused its exclusion. By passing the
+    token or granting a lease, a node promises the others not to join a quorate ring without them
+    for a while. A promise ends when its time is up, when the node announces that it is leaving, or
+    when it reports that it has given up quorum. No other evidence ends it.
+    """
+
+    __slots__ = ("_promises",)
+
+    def __init__(self) -> None:
+        self._promises: dict[NodeId, _Promise] = {}
+
+    def promise(self, node: NodeId, ring_seq: int, until: int) -> None:
+        """Promise to wait for `node`, without shortening an earlier promise."""
+        old = self._promises.get(node, _Promise(ring_seq, until))
+        self._promises[node] = _Promise(max(old.ring_seq, ring_seq), max(old.until, until))
+
+    def extend(self, nodes: Collection[NodeId], until: int) -> None:
+        """Extend the promises to those of `nodes` that have not released them."""
+        for node in self._promises.keys() & nodes:
+            self.promise(node, 0, until)
+
+    def shorten(self, nodes: Collection[NodeId], until: int) -> None:
+        """Cut short the promises on which `nodes` no longer rely. They can still be extended."""
+        for node in self._promises.keys() & nodes:
+            self._promises[node].until = until
+
+    def release(self, node: NodeId, ring_seq: int) -> bool:
+        """End the promise to a node that claims no quorum on any ring up to `ring_seq`.
+
+        Return False if there is none, or if the message is delayed or replayed and therefore names
+        an older ring than the promise.
+        """
+        if node in self._promises and self._promises[node].ring_seq <= ring_seq:
+            del self._promises[node]
+            return True
+        return False
+
+    def awaited(self, members: Collection[NodeId], now: int) -> dict[NodeId, int]:
+        """Return the nodes that a ring of `members` must wait for, and until when."""
+        return {
+            node: promise.until
+            for node, promise in self._promises.items()
+            if node not in members and promise.until > now
+        }
+
+    def prune(self, now: int) -> None:
+        """Discard the promises that have expired."""
+        self._promises = {node: each for node, each in self._promises.items() if each.until > now}
+
+
+@dataclass(slots=True)
+class _Promise:
+    ring_seq: int
+    """The newest ring on which the node may rely on the promise."""
+    until: int
 
 
 def _usable_ns(term_ns: int) -> int:

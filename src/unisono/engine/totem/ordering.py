@@ -1,8 +1,10 @@
-"""The total ordering protocol of the Totem paper.
+"""The total ordering protocol of the Totem paper, with its flow control and retransmission.
 
 The member that has the token answers retransmit requests, adds its own, assigns sequence numbers to
 its queued messages and updates the token's aru and flow control fields. Only the next token of the
-current ring may have any of these effects.
+current ring may have any of these effects. `Ordering` performs such a visit. `FlowControl` limits
+how much it may send, `Retransmission` handles the rtr list, and `Slices` repairs frames that no
+longer get through whole.
 
 This module decides neither when the token moves on nor when the membership changes; see
 `token_visit` and `ring`. It follows message_handler_orf_token and message_handler_mcast in
@@ -44,146 +46,7 @@ from unisono.engine.totem.wire import (
     encode_slices,
 )
 
-# -- Flow control ----------------------------------------------------------------------------------
-# Flow control: how many messages a member may send on each token visit.
-#
-# Each member replaces only its own share of the token's fcc and backlog; any unexplained remainder is
-# dropped once the ring is idle. The names my_trc and my_pbl are from the paper. See fcc_calculate,
-# fcc_rtr_limit and fcc_token_update in Corosync's exec/totemsrp.c.
-
-
 U32: Final = 0xFFFF_FFFF
-
-
-class FlowControl:
-    """This node's share of the flow control window."""
-
-    __slots__ = ("_all_unisono", "_effects", "_visit_max", "my_pbl", "my_trc", "window")
-
-    def __init__(self, settings: RingSettings, effects: list[object]) -> None:
-        self._effects = effects
-        self.my_trc = 0
-        """Our share of the token's fcc: the messages sent on the last visit."""
-        self.my_pbl = 0
-        """Our share of the token's backlog: the packets that were queued after the last visit."""
-        self.set_window(settings, all_unisono=False)
-
-    def set_window(self, settings: RingSettings, *, all_unisono: bool) -> None:
-        """Choose the window size according to the kind of members on the ring.
-
-        Unisono members request receive buffers large enough for a wider window, which needs fewer
-        rotations. A Corosync member's buffers may be too small for it.
-        """
-        self._all_unisono = all_unisono
-        if all_unisono:
-            self.window = settings.all_unisono_window_size
-            self._visit_max = settings.all_unisono_max_messages
-        else:
-            self.window = settings.window_size
-            self._visit_max = settings.max_messages
-
-    def allowance(self, token: Token, backlog: int) -> int:
-        """Return how many messages this visit may send, given `backlog` queued packets."""
-        in_flight = token.fcc
-        is_only_sender = token.fcc <= self.my_trc and token.backlog <= self.my_pbl
-        if self._all_unisono and is_only_sender and token.aru == token.seq:
-            in_flight = 0  # a window that was used up during a hold has been received by all
-        allowed = min(self._visit_max, max(0, self.window - in_flight))
-        total_backlog = token.backlog + backlog - self.my_pbl
-        if total_backlog > 0:
-            share = self.window * self.my_pbl // total_backlog
-            if 0 < share < allowed:
-                allowed = share
-        return allowed
-
-    def limit_to_store(self, token: Token, store: SortQueue, allowed: int) -> int:
-        """Return `allowed`, or 0 if that many messages could overflow a member's store."""
-        margin = max(0, allowed) + self.window
-        if seq_distance(store.released, token.seq) > STORED_MESSAGES_MAX - margin:
-            return 0
-        return max(0, allowed)
-
-    def remaining_during_hold(self, token: Token, sent: int) -> int:
-        """Return the window left during a hold, after other members' messages."""
-        return self.window - sent - max(0, token.fcc - self.my_trc)
-
-    def count(self, token: Token, sent: int, backlog: int) -> None:
-        """Replace our shares of the token's fcc and backlog (fcc_token_update in Corosync)."""
-        token.fcc = min(U32, max(0, token.fcc + sent - self.my_trc))
-        token.backlog = min(U32, max(0, token.backlog + backlog - self.my_pbl))
-        if backlog and not self.my_pbl:
-            self._effects.append(Log(LogEvent.FLOW_LIMITED, sent, backlog))
-        self.my_trc = sent
-        self.my_pbl = backlog
-
-
-# -- Slices ----------------------------------------------------------------------------------------
-# Retransmission of a frame that has become larger than the congestion window.
-#
-# If a path deteriorates after large frames have been sequenced, they may never again get through in
-# one piece. They are then sent as single packets, over several visits. The receiver keeps the slices
-# of all attempts, so it completes the frame even if every attempt loses some.
-
-
-class Slices:
-    """The slices that this node has yet to send, and those that it has received."""
-
-    __slots__ = ("received", "unsent")
-
-    def __init__(self) -> None:
-        self.unsent: dict[int, deque[bytes]] = {}
-        self.received: dict[int, dict[int, bytes]] = {}
-
-    def try_queue(self, message: Mcast, me: NodeId) -> bool:
-        """Queue the slices of `message`, unless it is queued already or the queue is full."""
-        if message.seq in self.unsent or len(self.unsent) >= RTR_ENTRIES_MAX:
-            return False
-        self.unsent[message.seq] = deque(encode_slices(message, me))
-        return True
-
-    def take(self, store: SortQueue, budget_bytes: int) -> list[bytes]:
-        """Remove and return the next slices that a member may still need."""
-        datagrams = []
-        for seq, slices in list(self.unsent.items()):
-            if not seq_less(store.safe_point, seq):
-                slices.clear()
-            while slices and budget_bytes > 0:
-                budget_bytes -= len(slices[0])
-                datagrams.append(slices.popleft())
-            if not slices:
-                del self.unsent[seq]
-        return datagrams
-
-    def receive(self, part: Slice, store: SortQueue) -> bytes | None:
-        """Add a slice of a missing frame, and return the frame if it is complete."""
-        if part.seq not in self.received:
-            # Keep the earliest gaps only, which bounds the memory and always allows progress.
-            wanted = store.missing(part.seq, RTR_ENTRIES_MAX)
-            if part.seq not in wanted:
-                return None
-            self.received[part.seq] = {}
-        parts = self.received[part.seq]
-        parts[part.index] = part.data
-        if not all(index in parts for index in range(part.count)):
-            return None
-        del self.received[part.seq]
-        return b"".join(parts[index] for index in range(part.count))
-
-    def prune(self, store: SortQueue) -> None:
-        """Drop the slices of the frames that have arrived in one piece."""
-        for seq in list(self.received):
-            if seq in store.messages or not store.fits(seq):
-                del self.received[seq]
-
-
-# -- Retransmission --------------------------------------------------------------------------------
-# Requesting and answering retransmissions through the token's rtr list.
-#
-# A member that is missing a message holds the aru down until it receives the message or concludes
-# that it cannot receive at all. See orf_token_rtr, messages_free and miss_count in Corosync's
-# exec/totemsrp.c.
-
-
 GAPS_SCANNED_MAX: Final = 256
 """The most gaps examined per visit; the earliest ones have to be repaired first anyway."""
 REQUEST_BACKOFF_NS_MIN: Final = 5 * MS
@@ -192,141 +55,6 @@ REQUEST_BACKOFF_NS_MIN: Final = 5 * MS
 The token can rotate a thousand times while a single retransmission is in flight.
 """
 REQUEST_BACKOFF_NS_MAX: Final = 80 * MS
-
-
-class Retransmission:
-    """Tracks the messages that this node is missing, and serves other members' requests."""
-
-    __slots__ = (
-        "_congestion", "_context", "_fail_count", "_fail_since", "_last_requests", "_miss_counts",
-        "_may_slice", "slices",
-    )  # fmt: skip
-
-    def __init__(self, context: Context, congestion: Congestion) -> None:
-        self._context = context
-        self._congestion = congestion
-        self._miss_counts: dict[int, int] = {}
-        self._last_requests: dict[int, tuple[int, int]] = {}
-        """The time of the last request for each missing message, and the delay until the next."""
-        self._fail_count = 0
-        self._fail_since = 0
-        self.slices = Slices()
-        self._may_slice = False
-
-    def begin(self, now: Nanos, *, may_slice: bool) -> None:
-        """Reset the state for a new ring. `may_slice` means that all members accept slices."""
-        self.slices = Slices()
-        self._may_slice = may_slice
-        self._miss_counts = {}
-        self._last_requests = {}
-        self._fail_count = 0
-        self._fail_since = now
-
-    def answer(self, token: Token, store: SortQueue, allowed: int, *, is_silent: bool) -> int:
-        """Retransmit the requested messages that we have, and return how many were sent.
-
-        Served and impossible requests are removed from the token. `is_silent` means that the ring
-        has been idle for long enough to trust the token's aru.
-        """
-        congestion, size = self._congestion, 0
-        datagrams: list[bytes] = []
-        unanswered: list[Rtr] = []
-        for request in token.rtr:
-            if request.ring != store.ring or seq_less(token.seq, request.seq):
-                continue  # no member will ever have it
-            if is_silent and not seq_less(token.aru, request.seq):
-                continue  # all members have it
-            message = store.messages.get(request.seq)
-            if message is None:
-                unanswered.append(request)
-            elif self._needs_slices(message):
-                if self.slices.try_queue(message, self._context.me):
-                    self._context.effects.append(Log(LogEvent.MESSAGE_SLICED, message.seq))
-                    congestion.on_retransmission(message, store)
-            elif len(datagrams) >= allowed or size >= congestion.window_bytes:
-                unanswered.append(request)
-            else:
-                datagrams.append(bytes(message.datagram))
-                size += len(message.datagram)
-                congestion.on_retransmission(message, store)
-        token.rtr = unanswered
-        slices = self.slices.take(store, congestion.window_bytes - size)
-        size += sum(map(len, slices))
-        congestion.budget_bytes = min(congestion.budget_bytes, congestion.window_bytes - size)
-        if slices:
-            self._context.counters["retransmitted"] += len(slices)
-            self._context.effects.append(SendAll(slices))
-        if datagrams:
-            self._context.counters["retransmitted"] += len(datagrams)
-            effects = self._context.effects
-            effects.append(Log(LogEvent.MESSAGE_RETRANSMITTED, len(datagrams)))
-            effects.append(SendAll(datagrams))
-        return len(datagrams)
-
-    def _needs_slices(self, message: Mcast) -> bool:
-        is_too_large = len(message.datagram) > self._congestion.window_bytes
-        return self._may_slice and (is_too_large or message.seq in self.slices.unsent)
-
-    def request(self, token: Token, store: SortQueue, now: Nanos) -> None:
-        """Request the messages that have been missing for miss_count_const visits.
-
-        Requests are repeated with exponential back-off rather than on every rotation, which would
-        flood a slow link with duplicates.
-        """
-        miss, last_requests = self._miss_counts, self._last_requests
-        if self.slices.received:
-            self.slices.prune(store)
-        if store.aru == token.seq:
-            miss.clear()
-            last_requests.clear()
-            return
-        context = self._context
-        listed = {request.seq for request in token.rtr if request.ring == store.ring}
-        seen: dict[int, int] = {}
-        for seq in store.missing(token.seq, GAPS_SCANNED_MAX):
-            count = seen[seq] = miss.get(seq, 0) + 1
-            due = count >= context.settings.miss_count_const
-            if due and seq not in listed and len(token.rtr) < RTR_ENTRIES_MAX:
-                last, delay = last_requests.get(seq, (0, 0))
-                if now < last + delay:
-                    continue
-                last_requests[seq] = (
-                    now,
-                    min(2 * delay, REQUEST_BACKOFF_NS_MAX) or REQUEST_BACKOFF_NS_MIN,
-                )
-                token.rtr.append(Rtr(store.ring, seq))
-                context.counters["requested"] += 1
-                context.effects.append(Log(LogEvent.RETRANSMIT_REQUESTED, seq))
-        self._miss_counts = seen
-        if len(last_requests) > 2 * GAPS_SCANNED_MAX:
-            self._last_requests = {seq: due for seq, due in last_requests.items() if seq in seen}
-
-    def has_failed(self, token: Token, last_aru: int, now: Nanos, *, is_alone: bool) -> bool:
-        """Return True if this node has held the aru down for too long ("failed to receive").
-
-        The limit is both a number of visits and a token timeout, since a fast token can complete
-        thousands of rotations before a retransmission arrives. As in Corosync, the node detects
-        this itself; in the paper, the other members do.
-        """
-        if token.aru == last_aru and token.aru_addr != 0:
-            self._fail_count += 1
-        else:
-            self._fail_count = 0
-            self._fail_since = now
-        context = self._context
-        if (
-            self._fail_count <= context.settings.fail_recv_const
-            or token.aru_addr != context.me
-            or (now - self._fail_since < context.settings.token_timeout_ns and not is_alone)
-        ):
-            return False
-        context.effects.append(Log(LogEvent.FAILED_TO_RECEIVE, context.me))
-        return True
-
-
-# -- Ordering --------------------------------------------------------------------------------------
-
-
 FLOW_SETTLED_VISITS: Final = 3
 """Number of idle visits after which other members' flow control shares must have drained."""
 
@@ -694,3 +422,262 @@ class Ordering:
         if self.queue or self.queue_in_use() or store is None:
             return False
         return not store.fits(self.own_high) or not seq_less(store.safe_point, self.own_high)
+
+
+class FlowControl:
+    """This node's share of the flow control window.
+
+    Each member replaces only its own share of the token's fcc and backlog; any unexplained
+    remainder is dropped once the ring is idle. The names my_trc and my_pbl are from the paper. See
+    fcc_calculate, fcc_rtr_limit and fcc_token_update in Corosync's exec/totemsrp.c.
+    """
+
+    __slots__ = ("_all_unisono", "_effects", "_visit_max", "my_pbl", "my_trc", "window")
+
+    def __init__(self, settings: RingSettings, effects: list[object]) -> None:
+        self._effects = effects
+        self.my_trc = 0
+        """Our share of the token's fcc: the messages sent on the last visit."""
+        self.my_pbl = 0
+        """Our share of the token's backlog: the packets that were queued after the last visit."""
+        self.set_window(settings, all_unisono=False)
+
+    def set_window(self, settings: RingSettings, *, all_unisono: bool) -> None:
+        """Choose the window size according to the kind of members on the ring.
+
+        Unisono members request receive buffers large enough for a wider window, which needs fewer
+        rotations. A Corosync member's buffers may be too small for it.
+        """
+        self._all_unisono = all_unisono
+        if all_unisono:
+            self.window = settings.all_unisono_window_size
+            self._visit_max = settings.all_unisono_max_messages
+        else:
+            self.window = settings.window_size
+            self._visit_max = settings.max_messages
+
+    def allowance(self, token: Token, backlog: int) -> int:
+        """Return how many messages this visit may send, given `backlog` queued packets."""
+        in_flight = token.fcc
+        is_only_sender = token.fcc <= self.my_trc and token.backlog <= self.my_pbl
+        if self._all_unisono and is_only_sender and token.aru == token.seq:
+            in_flight = 0  # a window that was used up during a hold has been received by all
+        allowed = min(self._visit_max, max(0, self.window - in_flight))
+        total_backlog = token.backlog + backlog - self.my_pbl
+        if total_backlog > 0:
+            share = self.window * self.my_pbl // total_backlog
+            if 0 < share < allowed:
+                allowed = share
+        return allowed
+
+    def limit_to_store(self, token: Token, store: SortQueue, allowed: int) -> int:
+        """Return `allowed`, or 0 if that many messages could overflow a member's store."""
+        margin = max(0, allowed) + self.window
+        if seq_distance(store.released, token.seq) > STORED_MESSAGES_MAX - margin:
+            return 0
+        return max(0, allowed)
+
+    def remaining_during_hold(self, token: Token, sent: int) -> int:
+        """Return the window left during a hold, after other members' messages."""
+        return self.window - sent - max(0, token.fcc - self.my_trc)
+
+    def count(self, token: Token, sent: int, backlog: int) -> None:
+        """Replace our shares of the token's fcc and backlog (fcc_token_update in Corosync)."""
+        token.fcc = min(U32, max(0, token.fcc + sent - self.my_trc))
+        token.backlog = min(U32, max(0, token.backlog + backlog - self.my_pbl))
+        if backlog and not self.my_pbl:
+            self._effects.append(Log(LogEvent.FLOW_LIMITED, sent, backlog))
+        self.my_trc = sent
+        self.my_pbl = backlog
+
+
+class Retransmission:
+    """Tracks the messages that this node is missing, and serves other members' requests.
+
+    A member that is missing a message holds the aru down until it receives the message or concludes
+    that it cannot receive at all. See orf_token_rtr, messages_free and miss_count in Corosync's
+    exec/totemsrp.c.
+    """
+
+    __slots__ = (
+        "_congestion", "_context", "_fail_count", "_fail_since", "_last_requests", "_miss_counts",
+        "_may_slice", "slices",
+    )  # fmt: skip
+
+    def __init__(self, context: Context, congestion: Congestion) -> None:
+        self._context = context
+        self._congestion = congestion
+        self._miss_counts: dict[int, int] = {}
+        self._last_requests: dict[int, tuple[int, int]] = {}
+        """The time of the last request for each missing message, and the delay until the next."""
+        self._fail_count = 0
+        self._fail_since = 0
+        self.slices = Slices()
+        self._may_slice = False
+
+    def begin(self, now: Nanos, *, may_slice: bool) -> None:
+        """Reset the state for a new ring. `may_slice` means that all members accept slices."""
+        self.slices = Slices()
+        self._may_slice = may_slice
+        self._miss_counts = {}
+        self._last_requests = {}
+        self._fail_count = 0
+        self._fail_since = now
+
+    def answer(self, token: Token, store: SortQueue, allowed: int, *, is_silent: bool) -> int:
+        """Retransmit the requested messages that we have, and return how many were sent.
+
+        Served and impossible requests are removed from the token. `is_silent` means that the ring
+        has been idle for long enough to trust the token's aru.
+        """
+        congestion, size = self._congestion, 0
+        datagrams: list[bytes] = []
+        unanswered: list[Rtr] = []
+        for request in token.rtr:
+            if request.ring != store.ring or seq_less(token.seq, request.seq):
+                continue  # no member will ever have it
+            if is_silent and not seq_less(token.aru, request.seq):
+                continue  # all members have it
+            message = store.messages.get(request.seq)
+            if message is None:
+                unanswered.append(request)
+            elif self._needs_slices(message):
+                if self.slices.try_queue(message, self._context.me):
+                    self._context.effects.append(Log(LogEvent.MESSAGE_SLICED, message.seq))
+                    congestion.on_retransmission(message, store)
+            elif len(datagrams) >= allowed or size >= congestion.window_bytes:
+                unanswered.append(request)
+            else:
+                datagrams.append(bytes(message.datagram))
+                size += len(message.datagram)
+                congestion.on_retransmission(message, store)
+        token.rtr = unanswered
+        slices = self.slices.take(store, congestion.window_bytes - size)
+        size += sum(map(len, slices))
+        congestion.budget_bytes = min(congestion.budget_bytes, congestion.window_bytes - size)
+        if slices:
+            self._context.counters["retransmitted"] += len(slices)
+            self._context.effects.append(SendAll(slices))
+        if datagrams:
+            self._context.counters["retransmitted"] += len(datagrams)
+            effects = self._context.effects
+            effects.append(Log(LogEvent.MESSAGE_RETRANSMITTED, len(datagrams)))
+            effects.append(SendAll(datagrams))
+        return len(datagrams)
+
+    def _needs_slices(self, message: Mcast) -> bool:
+        is_too_large = len(message.datagram) > self._congestion.window_bytes
+        return self._may_slice and (is_too_large or message.seq in self.slices.unsent)
+
+    def request(self, token: Token, store: SortQueue, now: Nanos) -> None:
+        """Request the messages that have been missing for miss_count_const visits.
+
+        Requests are repeated with exponential back-off rather than on every rotation, which would
+        flood a slow link with duplicates.
+        """
+        miss, last_requests = self._miss_counts, self._last_requests
+        if self.slices.received:
+            self.slices.prune(store)
+        if store.aru == token.seq:
+            miss.clear()
+            last_requests.clear()
+            return
+        context = self._context
+        listed = {request.seq for request in token.rtr if request.ring == store.ring}
+        seen: dict[int, int] = {}
+        for seq in store.missing(token.seq, GAPS_SCANNED_MAX):
+            count = seen[seq] = miss.get(seq, 0) + 1
+            due = count >= context.settings.miss_count_const
+            if due and seq not in listed and len(token.rtr) < RTR_ENTRIES_MAX:
+                last, delay = last_requests.get(seq, (0, 0))
+                if now < last + delay:
+                    continue
+                last_requests[seq] = (
+                    now,
+                    min(2 * delay, REQUEST_BACKOFF_NS_MAX) or REQUEST_BACKOFF_NS_MIN,
+                )
+                token.rtr.append(Rtr(store.ring, seq))
+                context.counters["requested"] += 1
+                context.effects.append(Log(LogEvent.RETRANSMIT_REQUESTED, seq))
+        self._miss_counts = seen
+        if len(last_requests) > 2 * GAPS_SCANNED_MAX:
+            self._last_requests = {seq: due for seq, due in last_requests.items() if seq in seen}
+
+    def has_failed(self, token: Token, last_aru: int, now: Nanos, *, is_alone: bool) -> bool:
+        """Return True if this node has held the aru down for too long ("failed to receive").
+
+        The limit is both a number of visits and a token timeout, since a fast token can complete
+        thousands of rotations before a retransmission arrives. As in Corosync, the node detects
+        this itself; in the paper, the other members do.
+        """
+        if token.aru == last_aru and token.aru_addr != 0:
+            self._fail_count += 1
+        else:
+            self._fail_count = 0
+            self._fail_since = now
+        context = self._context
+        if (
+            self._fail_count <= context.settings.fail_recv_const
+            or token.aru_addr != context.me
+            or (now - self._fail_since < context.settings.token_timeout_ns and not is_alone)
+        ):
+            return False
+        context.effects.append(Log(LogEvent.FAILED_TO_RECEIVE, context.me))
+        return True
+
+
+class Slices:
+    """The slices that this node has yet to send, and those that it has received.
+
+    If a path deteriorates after large frames have been sequenced, they may never again get through
+    in one piece. A frame that exceeds the congestion window is therefore retransmitted as single
+    packets, over several visits. The receiver keeps the slices of all attempts, so it completes the
+    frame even if every attempt loses some.
+    """
+
+    __slots__ = ("received", "unsent")
+
+    def __init__(self) -> None:
+        self.unsent: dict[int, deque[bytes]] = {}
+        self.received: dict[int, dict[int, bytes]] = {}
+
+    def try_queue(self, message: Mcast, me: NodeId) -> bool:
+        """Queue the slices of `message`, unless it is queued already or the queue is full."""
+        if message.seq in self.unsent or len(self.unsent) >= RTR_ENTRIES_MAX:
+            return False
+        self.unsent[message.seq] = deque(encode_slices(message, me))
+        return True
+
+    def take(self, store: SortQueue, budget_bytes: int) -> list[bytes]:
+        """Remove and return the next slices that a member may still need."""
+        datagrams = []
+        for seq, slices in list(self.unsent.items()):
+            if not seq_less(store.safe_point, seq):
+                slices.clear()
+            while slices and budget_bytes > 0:
+                budget_bytes -= len(slices[0])
+                datagrams.append(slices.popleft())
+            if not slices:
+                del self.unsent[seq]
+        return datagrams
+
+    def receive(self, part: Slice, store: SortQueue) -> bytes | None:
+        """Add a slice of a missing frame, and return the frame if it is complete."""
+        if part.seq not in self.received:
+            # Keep the earliest gaps only, which bounds the memory and always allows progress.
+            wanted = store.missing(part.seq, RTR_ENTRIES_MAX)
+            if part.seq not in wanted:
+                return None
+            self.received[part.seq] = {}
+        parts = self.received[part.seq]
+        parts[part.index] = part.data
+        if not all(index in parts for index in range(part.count)):
+            return None
+        del self.received[part.seq]
+        return b"".join(parts[index] for index in range(part.count))
+
+    def prune(self, store: SortQueue) -> None:
+        """Drop the slices of the frames that have arrived in one piece."""
+        for seq in list(self.received):
+            if seq in store.messages or not store.fits(seq):
+                del self.received[seq]

@@ -1,9 +1,10 @@
-"""The send queue, which packs and fragments messages when the token arrives.
+"""Packing, fragmentation and reassembly of messages, as in Corosync's exec/totempg.c.
 
-Corosync packs at submission instead (mcast_msg in exec/totempg.c). Here a message stays queued
-until its last fragment is packed, so that it can be resent in full on the next ring. This module
-knows nothing about rings or sequence numbers.
+`SendQueue` turns messages into packets when the token arrives, and `Assembler` turns packets back
+into messages. Neither knows about rings or sequence numbers.
 """
+
+from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
@@ -21,9 +22,6 @@ from unisono.engine.totem.wire import (
     encode_prefix,
 )
 
-# -- Totempg send ----------------------------------------------------------------------------------
-
-
 FRAGMENT_NUMBER_MAX: Final = 255
 FRAGMENT_BYTES_MIN: Final = 512
 """A first fragment smaller than this is not worth the cost of reassembly."""
@@ -40,42 +38,12 @@ def packet_capacity(net_mtu_bytes: int) -> int:
     return net_mtu_bytes - 2 * MCAST_HEADER_BYTES - PACKET_HEADER_BYTES
 
 
-class Packet:
-    """A packet to send, as buffers to concatenate, with the messages that it completes."""
-
-    __slots__ = ("complete", "buffers", "safe")
-
-    def __init__(
-        self, buffers: list[Buffer], *, safe: bool, complete: list[tuple[bytes, Buffer]]
-    ) -> None:
-        self.buffers = buffers
-        self.safe = safe
-        self.complete = complete
-
-
-class _QueuedMessage:
-    __slots__ = ("group", "length", "payload", "prefix", "safe")
-
-    def __init__(self, group: bytes, prefix: bytes, payload: Buffer, safe: bool) -> None:
-        self.group = group
-        self.prefix = prefix
-        self.payload = payload
-        self.length = len(prefix) + len(payload)
-        self.safe = safe
-
-    def slice(self, start: int, end: int) -> list[Buffer]:
-        """Return the buffers that make up bytes `start` to `end` of prefix plus payload."""
-        prefix_length = len(self.prefix)
-        payload = self.payload
-        if start >= prefix_length:
-            if start == prefix_length and end == self.length:
-                return [payload]
-            return [memoryview(payload)[start - prefix_length : end - prefix_length]]
-        return [self.prefix[start:end], memoryview(payload)[: max(0, end - prefix_length)]]
-
-
 class SendQueue:
-    """A FIFO queue of messages that are waiting for the token, bounded in bytes."""
+    """A FIFO queue of messages that are waiting for the token, bounded in bytes.
+
+    Corosync packs at submission (mcast_msg). Here a message stays queued until its last fragment is
+    packed, so that it can be resent in full on the next ring.
+    """
 
     __slots__ = (
         "_capacity", "_fragment", "_messages", "_must_resend", "_offset", "_prefixes",
@@ -142,7 +110,7 @@ class SendQueue:
         """
         self._must_resend = self._offset > 0
 
-    def append_from(self, other: "SendQueue") -> None:
+    def append_from(self, other: SendQueue) -> None:
         """Move all messages from `other` to the end of this queue, restarting a partial one."""
         self._messages += other._messages
         self.bytes_waiting += other.bytes_waiting
@@ -206,24 +174,46 @@ class SendQueue:
         return remaining + LENGTH_BYTES <= self._capacity or space <= LENGTH_BYTES
 
 
-# -- Totempg assembly ------------------------------------------------------------------------------
-# Reassembly of fragmented totempg messages.
-#
-# Each origin has at most one incomplete message, of bounded size. See assembly and throw_away_mode in
-# Corosync's exec/totempg.c.
+class Packet:
+    """A packet to send, as buffers to concatenate, with the messages that it completes."""
+
+    __slots__ = ("complete", "buffers", "safe")
+
+    def __init__(
+        self, buffers: list[Buffer], *, safe: bool, complete: list[tuple[bytes, Buffer]]
+    ) -> None:
+        self.buffers = buffers
+        self.safe = safe
+        self.complete = complete
 
 
-class _PartialMessage:
-    __slots__ = ("bytes_held", "fragment", "fragments")
+class _QueuedMessage:
+    __slots__ = ("group", "length", "payload", "prefix", "safe")
 
-    def __init__(self) -> None:
-        self.fragment = 0
-        self.fragments: list[memoryview] = []
-        self.bytes_held = 0
+    def __init__(self, group: bytes, prefix: bytes, payload: Buffer, safe: bool) -> None:
+        self.group = group
+        self.prefix = prefix
+        self.payload = payload
+        self.length = len(prefix) + len(payload)
+        self.safe = safe
+
+    def slice(self, start: int, end: int) -> list[Buffer]:
+        """Return the buffers that make up bytes `start` to `end` of prefix plus payload."""
+        prefix_length = len(self.prefix)
+        payload = self.payload
+        if start >= prefix_length:
+            if start == prefix_length and end == self.length:
+                return [payload]
+            return [memoryview(payload)[start - prefix_length : end - prefix_length]]
+        return [self.prefix[start:end], memoryview(payload)[: max(0, end - prefix_length)]]
 
 
 class Assembler:
-    """Reassembly buffers for all origins. Sync and regular traffic use separate instances."""
+    """Reassembly buffers for all origins. Sync and regular traffic use separate instances.
+
+    Each origin has at most one incomplete message, of bounded size. See assembly and
+    throw_away_mode in Corosync's exec/totempg.c.
+    """
 
     __slots__ = ("orphans", "partial")
 
@@ -280,3 +270,12 @@ class Assembler:
     def clear(self) -> None:
         """Discard all incomplete messages."""
         self.partial.clear()
+
+
+class _PartialMessage:
+    __slots__ = ("bytes_held", "fragment", "fragments")
+
+    def __init__(self) -> None:
+        self.fragment = 0
+        self.fragments: list[memoryview] = []
+        self.bytes_held = 0

@@ -1,6 +1,6 @@
-"""Wire formats of the single ring protocol and of the totempg packets inside it.
+"""Wire formats of the single ring protocol, of the totempg packets inside it, and of leases.
 
-This is version 3 as Corosync 3 sends it over udp and udpu, little-endian only (exec/totemsrp.c,
+The first two are version 3 as Corosync 3 sends it over udp and udpu (exec/totemsrp.c, exec/totem.h,
 exec/totempg.c). Every count is checked against the datagram's length before it is used.
 """
 
@@ -15,152 +15,14 @@ from unisono._base.ids import NO_RING, Buffer, NodeId, RingId, RingSeq
 from unisono._base.limits import NODES_MAX
 from unisono.engine.limits import DATAGRAM_BYTES_MAX, RTR_ENTRIES_MAX, TOKEN_BYTES_MAX
 
-# -- Lease -----------------------------------------------------------------------------------------
-# The messages that renew and end quorum leases. They travel outside the ring.
-
-
-_LAYOUT: Final = Struct(">BQqQ")
-
-
-class Kind(IntEnum):
-    """The type of a lease message. The values are part of the wire format."""
-
-    REQUEST = 1
-    GRANT = 2
-    RECALL = 3
-    """The sender is waiting for the receiver to give up quorum."""
-    RELEASE = 4
-    """The sender has told its clients that ring `ring_seq` has no quorum."""
-
-
-class Lease(NamedTuple):
-    """A lease message. A grant repeats the fields of the request, but may shorten the term."""
-
-    kind: Kind
-    ring_seq: int = 0
-    requested_at: int = 0
-    """The time of the request, on the requester's clock."""
-    term_ns: int = 0
-
-
-def encode_lease(message: Lease) -> bytes:
-    return _LAYOUT.pack(*message)
-
-
-def decode_lease(payload: bytes) -> Lease:
-    """Decode a lease message, or raise `WireError`."""
-    if len(payload) != _LAYOUT.size or not min(Kind) <= payload[0] <= max(Kind):
-        raise WireError(
-            f"invalid lease message of {len(payload)} bytes: expected {_LAYOUT.size} bytes and a "
-            "known type"
-        )
-    kind, *fields = _LAYOUT.unpack(payload)
-    return Lease(Kind(kind), *fields)
-
-
-# -- Pg --------------------------------------------------------------------------------------------
-# The totempg packet in an mcast body, and the group prefix of each message.
-#
-# The header is struct totempg_mcast from Corosync's exec/totempg.c: version, type, fragmented,
-# continuation, msg_count and msg_len[]. A packet is rejected unless its parts add up exactly to its
-# length.
-
-
-PACKET_LAYOUT: Final = Struct("<HHBBH")
-assert PACKET_LAYOUT.size == 8
-PACKET_HEADER_BYTES: Final = PACKET_LAYOUT.size
-LENGTH_BYTES: Final = 2
-PART_BYTES_MAX: Final = 0xFFFF
-_U16: Final = Struct("<H")
-_PREFIX_ONE: Final = Struct("<HH")
-_LENGTHS: Final = [Struct(f"<{n}H") for n in range(64)]
-
-
-def encode_packet_header(fragmented: int, continuation: int, lengths: list[int]) -> bytes:
-    """Encode the 8-byte packet header followed by the length of each part."""
-    count = len(lengths)
-    table = _LENGTHS[count] if count < len(_LENGTHS) else Struct(f"<{count}H")
-    return PACKET_LAYOUT.pack(0, 0, fragmented, continuation, count) + table.pack(*lengths)
-
-
-def decode_packet(body: memoryview) -> tuple[int, int, list[memoryview]]:
-    """Decode an mcast body into (fragmented, continuation, parts), or raise `WireError`."""
-    size = len(body)
-    if size < PACKET_HEADER_BYTES:
-        raise WireError(f"packet too short: {size} bytes, expected at least {PACKET_HEADER_BYTES}")
-    version, message_type, fragmented, continuation, count = PACKET_LAYOUT.unpack_from(body)
-    if version != 0 or message_type != 0:
-        raise WireError(
-            f"unsupported packet version {version} or type {message_type}: expected 0 for both"
-        )
-    start = PACKET_HEADER_BYTES + LENGTH_BYTES * count
-    if start > size:
-        raise WireError(
-            f"packet too short for {count} part lengths: {size} bytes, expected at least {start}"
-        )
-    if count == 1:
-        if _U16.unpack_from(body, PACKET_HEADER_BYTES)[0] != size - start:
-            raise WireError(
-                f"part length does not match the {size - start} bytes remaining in the packet"
-            )
-        return fragmented, continuation, [body[start:]]
-    table = _LENGTHS[count] if count < len(_LENGTHS) else Struct(f"<{count}H")
-    parts = []
-    for length in table.unpack_from(body, PACKET_HEADER_BYTES):
-        end = start + length
-        parts.append(body[start:end])
-        start = end
-    if start != size or not count:
-        raise WireError(
-            f"invalid packet: {count} parts end at byte {start}, expected at least one part "
-            f"ending at byte {size}"
-        )
-    return fragmented, continuation, parts
-
-
-def encode_prefix(group: bytes) -> bytes:
-    """Encode the prefix of a message for one group: the count 1, the name's length and the name."""
-    return _PREFIX_ONE.pack(1, len(group)) + group
-
-
-def decode_prefix(message: Buffer) -> tuple[list[bytes], int]:
-    """Return a message's destination groups and payload offset, or raise `WireError`."""
-    size = len(message)
-    if size < LENGTH_BYTES:
-        raise WireError(
-            f"message too short for a group prefix: {size} bytes, expected at least {LENGTH_BYTES}"
-        )
-    count = _U16.unpack_from(message)[0]
-    start = LENGTH_BYTES + LENGTH_BYTES * count
-    if start > size:
-        raise WireError(
-            f"message too short for {count} group names: {size} bytes, expected at least {start}"
-        )
-    groups = []
-    table_offset = LENGTH_BYTES
-    for _ in range(count):
-        end = start + _U16.unpack_from(message, table_offset)[0]
-        if end > size:
-            raise WireError(f"group name ends at byte {end}, beyond the {size}-byte message")
-        groups.append(bytes(message[start:end]))
-        start = end
-        table_offset += LENGTH_BYTES
-    return groups, start
-
-
-# -- Srp -------------------------------------------------------------------------------------------
-# Encoding and decoding of the Totem single ring protocol's messages.
-#
+# -- Ring messages ---------------------------------------------------------------------------------
 # Corosync defines orf_token, mcast, memb_merge_detect, memb_join, memb_commit_token and
-# token_hold_cancel (exec/totemsrp.c, exec/totem.h); acknowledgements, slices and cargo are our
-# extensions. All are packed and little-endian. Big-endian senders are rejected, since mixed rings
-# never worked.
-
+# token_hold_cancel; acknowledgements, slices and cargo are our extensions. All are packed and
+# little-endian. Big-endian senders are rejected, since mixed rings never worked.
 
 MAGIC: Final = 0xC070
 MAGIC_SWAPPED: Final = 0x70C0
 VERSION: Final = 3
-
 TYPE_OFFSET: Final = 3
 TYPE_TOKEN: Final = 0
 TYPE_MCAST: Final = 1
@@ -173,17 +35,14 @@ TYPE_ACK: Final = 6
 TYPE_SLICE: Final = 7
 SLICE_BYTES: Final = 1_300
 SLICES_MAX: Final = DATAGRAM_BYTES_MAX // SLICE_BYTES + 1
-
 SAFE_WITH_ACKS: Final = 2
 """The guarantee value of a safe message whose sender requests acknowledgements."""
-
 ENCAPSULATED: Final = 1
 PLAIN: Final = 2
 LOADED: Final = 3
 """The encapsulation value of a token that is followed by mcasts, each preceded by its length."""
 _LOADED_TOKEN: Final = bytes((TYPE_TOKEN, LOADED))
 CARGO_LENGTH_LAYOUT: Final = Struct("<H")
-
 _HEADER_FORMAT: Final = "<HBBBII"
 HEADER_LAYOUT: Final = Struct(_HEADER_FORMAT)
 assert HEADER_LAYOUT.size == 13
@@ -716,12 +575,98 @@ def encode_commit(commit: CommitToken) -> bytes:
     return head + Struct(f"<{count}I").pack(*commit.addr) + entries
 
 
-# -- Single ----------------------------------------------------------------------------------------
-# A combined layout for a datagram that holds one complete message for one group.
+# -- Totempg packets -------------------------------------------------------------------------------
+# The totempg packet in an mcast body, and the group prefix of each message.
 #
-# Most datagrams on a lightly loaded ring have this form. The bytes are identical to those that `srp`
-# and `pg` produce together.
+# The header is struct totempg_mcast from Corosync's exec/totempg.c: version, type, fragmented,
+# continuation, msg_count and msg_len[]. A packet is rejected unless its parts add up exactly to its
+# length.
 
+PACKET_LAYOUT: Final = Struct("<HHBBH")
+assert PACKET_LAYOUT.size == 8
+PACKET_HEADER_BYTES: Final = PACKET_LAYOUT.size
+LENGTH_BYTES: Final = 2
+PART_BYTES_MAX: Final = 0xFFFF
+_U16: Final = Struct("<H")
+_PREFIX_ONE: Final = Struct("<HH")
+_LENGTHS: Final = [Struct(f"<{n}H") for n in range(64)]
+
+
+def encode_packet_header(fragmented: int, continuation: int, lengths: list[int]) -> bytes:
+    """Encode the 8-byte packet header followed by the length of each part."""
+    count = len(lengths)
+    table = _LENGTHS[count] if count < len(_LENGTHS) else Struct(f"<{count}H")
+    return PACKET_LAYOUT.pack(0, 0, fragmented, continuation, count) + table.pack(*lengths)
+
+
+def decode_packet(body: memoryview) -> tuple[int, int, list[memoryview]]:
+    """Decode an mcast body into (fragmented, continuation, parts), or raise `WireError`."""
+    size = len(body)
+    if size < PACKET_HEADER_BYTES:
+        raise WireError(f"packet too short: {size} bytes, expected at least {PACKET_HEADER_BYTES}")
+    version, message_type, fragmented, continuation, count = PACKET_LAYOUT.unpack_from(body)
+    if version != 0 or message_type != 0:
+        raise WireError(
+            f"unsupported packet version {version} or type {message_type}: expected 0 for both"
+        )
+    start = PACKET_HEADER_BYTES + LENGTH_BYTES * count
+    if start > size:
+        raise WireError(
+            f"packet too short for {count} part lengths: {size} bytes, expected at least {start}"
+        )
+    if count == 1:
+        if _U16.unpack_from(body, PACKET_HEADER_BYTES)[0] != size - start:
+            raise WireError(
+                f"part length does not match the {size - start} bytes remaining in the packet"
+            )
+        return fragmented, continuation, [body[start:]]
+    table = _LENGTHS[count] if count < len(_LENGTHS) else Struct(f"<{count}H")
+    parts = []
+    for length in table.unpack_from(body, PACKET_HEADER_BYTES):
+        end = start + length
+        parts.append(body[start:end])
+        start = end
+    if start != size or not count:
+        raise WireError(
+            f"invalid packet: {count} parts end at byte {start}, expected at least one part "
+            f"ending at byte {size}"
+        )
+    return fragmented, continuation, parts
+
+
+def encode_prefix(group: bytes) -> bytes:
+    """Encode the prefix of a message for one group: the count 1, the name's length and the name."""
+    return _PREFIX_ONE.pack(1, len(group)) + group
+
+
+def decode_prefix(message: Buffer) -> tuple[list[bytes], int]:
+    """Return a message's destination groups and payload offset, or raise `WireError`."""
+    size = len(message)
+    if size < LENGTH_BYTES:
+        raise WireError(
+            f"message too short for a group prefix: {size} bytes, expected at least {LENGTH_BYTES}"
+        )
+    count = _U16.unpack_from(message)[0]
+    start = LENGTH_BYTES + LENGTH_BYTES * count
+    if start > size:
+        raise WireError(
+            f"message too short for {count} group names: {size} bytes, expected at least {start}"
+        )
+    groups = []
+    table_offset = LENGTH_BYTES
+    for _ in range(count):
+        end = start + _U16.unpack_from(message, table_offset)[0]
+        if end > size:
+            raise WireError(f"group name ends at byte {end}, beyond the {size}-byte message")
+        groups.append(bytes(message[start:end]))
+        start = end
+        table_offset += LENGTH_BYTES
+    return groups, start
+
+
+# -- Datagrams with a single message ---------------------------------------------------------------
+# Most datagrams on a lightly loaded ring hold one complete message for one group. This combined
+# layout has the same bytes as an mcast header, a packet header and a group prefix together.
 
 SINGLE_LAYOUT: Final = Struct("<5sIIIIIIQII8sHHH")
 """The header, which is followed by the group name and the payload.
@@ -734,10 +679,9 @@ SINGLE_HEADER_BYTES: Final = SINGLE_LAYOUT.size
 PART_START: Final = MCAST_HEADER_BYTES + PACKET_LAYOUT.size + LENGTH_BYTES
 assert SINGLE_HEADER_BYTES == PART_START + 2 * LENGTH_BYTES
 PREFIX_BYTES: Final = SINGLE_HEADER_BYTES - PART_START
-
 MCAST_START: Final = Struct("<HBBB").pack(MAGIC, VERSION, TYPE_MCAST, PLAIN)
 ONE_PART: Final = PACKET_LAYOUT.pack(0, 0, 0, 0, 1)
-_BODY_LAYOUT: Final = Struct("<8sHHH")
+_SINGLE_BODY_LAYOUT: Final = Struct("<8sHHH")
 
 
 def decode_single(datagram: Buffer) -> tuple[bytes, memoryview] | None:
@@ -745,8 +689,52 @@ def decode_single(datagram: Buffer) -> tuple[bytes, memoryview] | None:
     size = len(datagram)
     if size < SINGLE_HEADER_BYTES:
         return None
-    packet, length, groups, name_bytes = _BODY_LAYOUT.unpack_from(datagram, MCAST_HEADER_BYTES)
+    packet, length, groups, name_bytes = _SINGLE_BODY_LAYOUT.unpack_from(
+        datagram, MCAST_HEADER_BYTES
+    )
     name_end = SINGLE_HEADER_BYTES + name_bytes
     if packet != ONE_PART or groups != 1 or length != size - PART_START or name_end > size:
         return None
     return bytes(datagram[SINGLE_HEADER_BYTES:name_end]), memoryview(datagram)[name_end:]
+
+
+# -- Leases ----------------------------------------------------------------------------------------
+# The messages that renew and end quorum leases. They travel outside the ring.
+
+_LEASE_LAYOUT: Final = Struct(">BQqQ")
+
+
+class LeaseKind(IntEnum):
+    """The type of a lease message. The values are part of the wire format."""
+
+    REQUEST = 1
+    GRANT = 2
+    RECALL = 3
+    """The sender is waiting for the receiver to give up quorum."""
+    RELEASE = 4
+    """The sender has told its clients that ring `ring_seq` has no quorum."""
+
+
+class Lease(NamedTuple):
+    """A lease message. A grant repeats the fields of the request, but may shorten the term."""
+
+    kind: LeaseKind
+    ring_seq: int = 0
+    requested_at: int = 0
+    """The time of the request, on the requester's clock."""
+    term_ns: int = 0
+
+
+def encode_lease(message: Lease) -> bytes:
+    return _LEASE_LAYOUT.pack(*message)
+
+
+def decode_lease(payload: bytes) -> Lease:
+    """Decode a lease message, or raise `WireError`."""
+    if len(payload) != _LEASE_LAYOUT.size or not min(LeaseKind) <= payload[0] <= max(LeaseKind):
+        raise WireError(
+            f"invalid lease message of {len(payload)} bytes: expected {_LEASE_LAYOUT.size} "
+            "bytes and a known type"
+        )
+    kind, *fields = _LEASE_LAYOUT.unpack(payload)
+    return Lease(LeaseKind(kind), *fields)

@@ -12,7 +12,7 @@ from unisono._base.ids import SECOND, Buffer, Nanos, NodeId
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.limits import BAD_PACKET_LOG_LINES_MAX, BAD_PACKET_SOURCES_MAX
 from unisono.engine.net.ust import wire as ust
-from unisono.engine.totem import wire as srp
+from unisono.engine.totem import wire as totem
 from unisono.engine.wire.announcement import RING_PROTOCOL, Announcement
 
 if TYPE_CHECKING:
@@ -87,7 +87,10 @@ def classify(packet: Buffer) -> Reason:
     size = len(packet)
     if size >= 2 and packet[0] == ust.MAGIC and packet[1] >> 4 == ust.VERSION:
         return Reason.CORRUPT_OR_FORGED
-    if size >= srp.HEADER_LAYOUT.size and srp.HEADER_LAYOUT.unpack_from(packet)[0] == srp.MAGIC:
+    if (
+        size >= totem.HEADER_LAYOUT.size
+        and totem.HEADER_LAYOUT.unpack_from(packet)[0] == totem.MAGIC
+    ):
         return Reason.UNENCRYPTED_PEER
     return Reason.OTHER_TRANSPORT
 
