@@ -1,8 +1,20 @@
 """The sans-I/O core of a node: the ring, the services and back-pressure between them.
 
-The daemon, the simulator and the tests all drive the same `NodeCore`. It corresponds to Corosync's
-exec/main.c without the sockets.
+`NodeCore` connects one node's ring and services, and merges their effects into one ordered list.
+The daemon, the simulator and the tests all drive it. It corresponds to Corosync's exec/main.c
+without the sockets; see deliver_fn and corosync_totem_stats there, and the flow control in
+exec/ipc_glue.c.
+
+An accepted request is never lost. When the ring is busy, clients' messages wait in a fair queue and
+only the clients with many waiting messages are held. The daemon's own messages bypass that queue;
+if the ring refuses one, it is kept in order and all clients are paused.
+
+If this node's own message is deliverable immediately, its local delivery precedes its multicast. It
+is sent first if it travels in the token, or if delivery must wait, as for a safe message or after a
+gap. Clients can rely on neither order, and a crash between any two effects is safe.
 """
+
+from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Sequence
@@ -55,175 +67,11 @@ from unisono.engine.ring_interface import (
 from unisono.engine.services.readers import BOUNDS, Bounds, Queue, Reader, Readers
 from unisono.engine.wire.service.header import GROUP_SERVICES
 
-# -- Effects ---------------------------------------------------------------------------------------
-# The loop that executes a state machine's effects.
-#
-# Effects run one at a time and in order; those that they cause run after the ones already drained.
-
-
-ROUNDS_MAX: Final = 100_000
-"""The most `drain` calls per run; more indicates a livelock between machine and driver."""
-
-
-def run_effects(
-    drain: Callable[[], list[Any]],
-    handle: Callable[[Any], object],
-    is_running: Callable[[], bool] = lambda: True,
-) -> None:
-    """Pass each effect to `handle` until none remain or `is_running` returns False."""
-    rounds = 0
-    while effects := drain():
-        rounds += 1
-        assert rounds < ROUNDS_MAX, (
-            f"effects still pending after {ROUNDS_MAX} rounds; next is {effects[0]}"
-        )
-        for effect in effects:
-            handle(effect)
-            if not is_running():
-                return
-
-
-# -- Fair queue ------------------------------------------------------------------------------------
-# The queue in which clients' messages take turns when the ring is busy.
-#
-# It implements start-time fair queueing (Goyal, Vin and Cheng, SIGCOMM 1996) with one flow per
-# client. Busy clients get equal shares in bytes, and a client that sends little goes first. A
-# client's join, messages and leave belong to the same flow, so they stay in order.
-
-
+EFFECT_ROUNDS_MAX: Final = 100_000
+"""The most `drain` calls in `run_effects`; more indicates a livelock with the driver."""
 MESSAGE_OVERHEAD_BYTES: Final = 64
-"""The fixed charge per message, which also bounds the number of empty messages."""
+"""The fair queue's charge per message, which also bounds the number of empty messages."""
 _IDLE_FLOWS_MAX: Final = 1_024
-
-
-@dataclass(slots=True)
-class _Flow:
-    finish: int = 0
-    """The virtual time at which the client's latest message ends."""
-    bytes_waiting: int = 0
-    is_held: bool = False
-
-
-class FairQueue:
-    """The clients' unsent messages. A client is held while it has more than `client_bytes` here."""
-
-    __slots__ = (
-        "_arrivals", "_client_bytes", "_flows", "_heap", "_virtual_time", "bytes_waiting",
-        "effects",
-    )  # fmt: skip
-
-    def __init__(self, client_bytes: int) -> None:
-        self._client_bytes = client_bytes
-        self._flows: dict[int, _Flow] = {}
-        self._heap: list[tuple[int, int, Multicast]] = []
-        """The messages, ordered by virtual start time and then by arrival."""
-        self._arrivals = count()
-        self._virtual_time = 0
-        self.bytes_waiting = 0
-        self.effects: list[HoldClient | ReleaseClient] = []
-
-    def __len__(self) -> int:
-        return len(self._heap)
-
-    def push(self, request: Multicast) -> None:
-        """Queue a message behind the earlier ones of the same client."""
-        flow = self._flows.get(request.client) or self._add_flow(request.client)
-        size = len(request.payload) + MESSAGE_OVERHEAD_BYTES
-        start = max(flow.finish, self._virtual_time)
-        heappush(self._heap, (start, next(self._arrivals), request))
-        flow.finish = start + size
-        flow.bytes_waiting += size
-        self.bytes_waiting += size
-        if flow.bytes_waiting > self._client_bytes and not flow.is_held:
-            flow.is_held = True
-            self.effects.append(HoldClient(ClientId(request.client)))
-
-    def peek(self) -> Multicast:
-        """Return the message whose turn it is. The queue must not be empty."""
-        return self._heap[0][2]
-
-    def pop(self) -> Multicast:
-        """Remove and return the message whose turn it is."""
-        self._virtual_time, _, request = heappop(self._heap)
-        flow = self._flows[request.client]
-        size = len(request.payload) + MESSAGE_OVERHEAD_BYTES
-        flow.bytes_waiting -= size
-        self.bytes_waiting -= size
-        if flow.is_held and flow.bytes_waiting <= self._client_bytes // 2:
-            flow.is_held = False
-            self.effects.append(ReleaseClient(ClientId(request.client)))
-        if not self._heap:
-            self._flows.clear()
-        return request
-
-    def find_flooder(self) -> ClientId | None:
-        """Return the client with the most bytes waiting, if that is near its limit or above."""
-        flows = self._flows
-        client = max(flows, key=lambda key: flows[key].bytes_waiting, default=None)
-        if client is None or flows[client].bytes_waiting < self._client_bytes // 4:
-            return None
-        return ClientId(client)
-
-    def take_effects(self) -> list[HoldClient | ReleaseClient]:
-        """Remove and return the pending holds and releases, in order."""
-        effects, self.effects = self.effects, []
-        return effects
-
-    def _add_flow(self, client: int) -> _Flow:
-        # An empty flow remembers what its client has used, but clients come and go.
-        if len(self._flows) >= 2 * len(self._heap) + _IDLE_FLOWS_MAX:
-            self._flows = {key: flow for key, flow in self._flows.items() if flow.bytes_waiting}
-        flow = self._flows[client] = _Flow()
-        return flow
-
-
-# -- Membership log --------------------------------------------------------------------------------
-# Membership log lines, worded as in Corosync's memb_state_operational_enter (exec/totemsrp.c).
-
-
-def format_membership(event: ConfigurationChanged, left: Iterable[int]) -> str:
-    """Format a line such as `A new membership (1.c) was formed. Members joined: 2 left: 3`.
-
-    `event` is a regular configuration, and `left` comes from the transitional one before it.
-    """
-    joined, departed = _format_nodes(event.joined), _format_nodes(left)
-    text = f"A new membership ({event.ring}) was formed. Members"
-    return (
-        text + (f" joined:{joined}" if joined else "") + (f" left:{departed}" if departed else "")
-    )
-
-
-def parse_membership(text: str) -> tuple[tuple[int, ...], tuple[int, ...]]:
-    """Return the nodes that joined and those that left, given a line from `format_membership`."""
-    head, _, left = text.partition(" left:")
-    joined = head.partition(" joined:")[2]
-    return tuple(map(int, joined.split())), tuple(map(int, left.split()))
-
-
-def format_members(event: ConfigurationChanged) -> str:
-    """Format a line such as `Members[3]: 1 2 3`."""
-    return f"Members[{len(event.members)}]:{_format_nodes(event.members)}"
-
-
-def _format_nodes(nodes: Iterable[int]) -> str:
-    return "".join(f" {node}" for node in sorted(nodes))
-
-
-# -- Node core -------------------------------------------------------------------------------------
-# Connects one node's ring and services, and merges their effects into one ordered list.
-#
-# An accepted request is never lost. When the ring is busy, clients' messages wait in a fair queue and
-# only the clients with many waiting messages are held. The daemon's own messages bypass that queue;
-# if the ring refuses one, it is kept in order and all clients are paused.
-#
-# If this node's own message is deliverable immediately, its local delivery precedes its multicast.
-# It is sent first if it travels in the token, or if delivery must wait, as for a safe message or
-# after a gap. Clients can rely on neither order, and a crash between any two effects is safe.
-#
-# See deliver_fn and corosync_totem_stats in Corosync's exec/main.c, and the flow control in
-# exec/ipc_glue.c.
-
-
 QUEUE_CRITICAL: Final = 0.75
 """The send queue level at which clients are paused (totempg's critical q_level)."""
 QUEUE_RESUME: Final = 0.6
@@ -291,25 +139,6 @@ class Ring(Protocol):
         """Remove and return the pending effects, in order."""
 
 
-class FastPath:
-    """The policy for using the ring's fast paths; this default uses them whenever possible."""
-
-    def send(self, ring: Ring, request: Multicast, now: Nanos) -> list[Any] | None:
-        """Return the effects, local delivery first, or None if `request` must be submitted."""
-        return (
-            None if request.guarantee else ring.try_fast_send(request.group, request.payload, now)
-        )
-
-    def receive(
-        self, ring: Ring, datagram: Buffer, source: NodeId | None, now: Nanos
-    ) -> Delivered | None:
-        """Return the delivered message, or None if the datagram needs the general path."""
-        return ring.try_fast_receive(datagram, source, now)
-
-
-FAST_PATH: Final = FastPath()
-
-
 class Services(Protocol):
     """The layer above the ring as `NodeCore` uses it: `ServiceManager`, or a stub in tests."""
 
@@ -349,6 +178,25 @@ class Services(Protocol):
 
     def drain(self) -> list[Any]:
         """Remove and return the pending effects, in order."""
+
+
+class FastPath:
+    """The policy for using the ring's fast paths; this default uses them whenever possible."""
+
+    def send(self, ring: Ring, request: Multicast, now: Nanos) -> list[Any] | None:
+        """Return the effects, local delivery first, or None if `request` must be submitted."""
+        return (
+            None if request.guarantee else ring.try_fast_send(request.group, request.payload, now)
+        )
+
+    def receive(
+        self, ring: Ring, datagram: Buffer, source: NodeId | None, now: Nanos
+    ) -> Delivered | None:
+        """Return the delivered message, or None if the datagram needs the general path."""
+        return ring.try_fast_receive(datagram, source, now)
+
+
+FAST_PATH: Final = FastPath()
 
 
 class NodeCore:
@@ -797,3 +645,143 @@ class NodeCore:
             self._poll_at = Nanos(now + STALLED_CLIENT_POLL_NS)
         else:
             self._poll_at = None
+
+
+class FairQueue:
+    """The clients' unsent messages. A client is held while it has more than `client_bytes` here.
+
+    It implements start-time fair queueing (Goyal, Vin and Cheng, SIGCOMM 1996) with one flow per
+    client. Busy clients get equal shares in bytes, and a client that sends little goes first. A
+    client's join, messages and leave belong to the same flow, so they stay in order.
+    """
+
+    __slots__ = (
+        "_arrivals", "_client_bytes", "_flows", "_heap", "_virtual_time", "bytes_waiting",
+        "effects",
+    )  # fmt: skip
+
+    def __init__(self, client_bytes: int) -> None:
+        self._client_bytes = client_bytes
+        self._flows: dict[int, _Flow] = {}
+        self._heap: list[tuple[int, int, Multicast]] = []
+        """The messages, ordered by virtual start time and then by arrival."""
+        self._arrivals = count()
+        self._virtual_time = 0
+        self.bytes_waiting = 0
+        self.effects: list[HoldClient | ReleaseClient] = []
+
+    def __len__(self) -> int:
+        return len(self._heap)
+
+    def push(self, request: Multicast) -> None:
+        """Queue a message behind the earlier ones of the same client."""
+        flow = self._flows.get(request.client) or self._add_flow(request.client)
+        size = len(request.payload) + MESSAGE_OVERHEAD_BYTES
+        start = max(flow.finish, self._virtual_time)
+        heappush(self._heap, (start, next(self._arrivals), request))
+        flow.finish = start + size
+        flow.bytes_waiting += size
+        self.bytes_waiting += size
+        if flow.bytes_waiting > self._client_bytes and not flow.is_held:
+            flow.is_held = True
+            self.effects.append(HoldClient(ClientId(request.client)))
+
+    def peek(self) -> Multicast:
+        """Return the message whose turn it is. The queue must not be empty."""
+        return self._heap[0][2]
+
+    def pop(self) -> Multicast:
+        """Remove and return the message whose turn it is."""
+        self._virtual_time, _, request = heappop(self._heap)
+        flow = self._flows[request.client]
+        size = len(request.payload) + MESSAGE_OVERHEAD_BYTES
+        flow.bytes_waiting -= size
+        self.bytes_waiting -= size
+        if flow.is_held and flow.bytes_waiting <= self._client_bytes // 2:
+            flow.is_held = False
+            self.effects.append(ReleaseClient(ClientId(request.client)))
+        if not self._heap:
+            self._flows.clear()
+        return request
+
+    def find_flooder(self) -> ClientId | None:
+        """Return the client with the most bytes waiting, if that is near its limit or above."""
+        flows = self._flows
+        client = max(flows, key=lambda key: flows[key].bytes_waiting, default=None)
+        if client is None or flows[client].bytes_waiting < self._client_bytes // 4:
+            return None
+        return ClientId(client)
+
+    def take_effects(self) -> list[HoldClient | ReleaseClient]:
+        """Remove and return the pending holds and releases, in order."""
+        effects, self.effects = self.effects, []
+        return effects
+
+    def _add_flow(self, client: int) -> _Flow:
+        # An empty flow remembers what its client has used, but clients come and go.
+        if len(self._flows) >= 2 * len(self._heap) + _IDLE_FLOWS_MAX:
+            self._flows = {key: flow for key, flow in self._flows.items() if flow.bytes_waiting}
+        flow = self._flows[client] = _Flow()
+        return flow
+
+
+@dataclass(slots=True)
+class _Flow:
+    finish: int = 0
+    """The virtual time at which the client's latest message ends."""
+    bytes_waiting: int = 0
+    is_held: bool = False
+
+
+def run_effects(
+    drain: Callable[[], list[Any]],
+    handle: Callable[[Any], object],
+    is_running: Callable[[], bool] = lambda: True,
+) -> None:
+    """Pass each effect to `handle` until none remain or `is_running` returns False.
+
+    Effects run one at a time and in order; those that they cause run after the ones already
+    drained.
+    """
+    rounds = 0
+    while effects := drain():
+        rounds += 1
+        assert rounds < EFFECT_ROUNDS_MAX, (
+            f"effects still pending after {EFFECT_ROUNDS_MAX} rounds; next is {effects[0]}"
+        )
+        for effect in effects:
+            handle(effect)
+            if not is_running():
+                return
+
+
+# -- Membership log lines --------------------------------------------------------------------------
+# These are worded as in Corosync's memb_state_operational_enter (exec/totemsrp.c).
+
+
+def format_membership(event: ConfigurationChanged, left: Iterable[int]) -> str:
+    """Format a line such as `A new membership (1.c) was formed. Members joined: 2 left: 3`.
+
+    `event` is a regular configuration, and `left` comes from the transitional one before it.
+    """
+    joined, departed = _format_nodes(event.joined), _format_nodes(left)
+    text = f"A new membership ({event.ring}) was formed. Members"
+    return (
+        text + (f" joined:{joined}" if joined else "") + (f" left:{departed}" if departed else "")
+    )
+
+
+def parse_membership(text: str) -> tuple[tuple[int, ...], tuple[int, ...]]:
+    """Return the nodes that joined and those that left, given a line from `format_membership`."""
+    head, _, left = text.partition(" left:")
+    joined = head.partition(" joined:")[2]
+    return tuple(map(int, joined.split())), tuple(map(int, left.split()))
+
+
+def format_members(event: ConfigurationChanged) -> str:
+    """Format a line such as `Members[3]: 1 2 3`."""
+    return f"Members[{len(event.members)}]:{_format_nodes(event.members)}"
+
+
+def _format_nodes(nodes: Iterable[int]) -> str:
+    return "".join(f" {node}" for node in sorted(nodes))

@@ -1,4 +1,4 @@
-"""Resource limits of the cluster engine.
+"""Resource limits of the cluster engine, and the growth of its intervals with the cluster's size.
 
 Limits that are inherited from Corosync or Linux name their origin.
 """
@@ -6,9 +6,6 @@ Limits that are inherited from Corosync or Linux name their origin.
 from typing import Final
 
 from unisono._base.limits import KIB, MIB
-
-# -- Limits ----------------------------------------------------------------------------------------
-
 
 # -- Ring (Corosync's exec/totemsrp.c and exec/totem.h) --------------------------------------------
 RTR_ENTRIES_MAX: Final = 30
@@ -123,7 +120,6 @@ CLIENT_QUEUED_BYTES_MAX: Final = 512 * KIB
 CLIENTS_QUEUED_BYTES_MAX: Final = 128 * MIB
 """Size of the fair queue above which no group client's requests are read."""
 
-# -- In-process clients ----------------------------------------------------------------------------
 
 # -- Secure transport ------------------------------------------------------------------------------
 PAYLOAD_BYTES_BASE: Final = 1_200
@@ -179,13 +175,11 @@ SECURE_PARTIAL_BYTES_MAX: Final = 4 * MIB
 """Maximum total size of a peer's partially reassembled frames."""
 
 
-# -- Scaling ---------------------------------------------------------------------------------------
-# The growth of protocol intervals with the size of the cluster.
-#
+# -- Intervals in large clusters -------------------------------------------------------------------
 # A node that sends to every peer at a fixed interval has more work in a larger cluster, until it
 # cannot keep up and its retries add to the overload. Intervals that grow with the number of nodes
-# bound the load on each of them, as in RTCP (RFC 3550, section 6.2) and in SWIM's round-robin probes
-# (Das, Gupta and Motivala, 2002).
+# bound the load on each of them, as in RTCP (RFC 3550, section 6.2) and in SWIM's round-robin
+# probes (Das, Gupta and Motivala, 2002).
 
 
 SMALL_CLUSTER_NODES: Final = 5

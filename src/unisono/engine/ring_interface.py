@@ -1,8 +1,8 @@
-"""Requests, events and effects exchanged between the ordering layer and the services.
+"""Requests, events and effects exchanged between the services, the ring and the transport.
 
-Totem and the services both import this module, so neither has to import the other. It corresponds
-to totempg_groups_* in Corosync's exec/totempg.h. The semantics are those of section 2 of "The Totem
-Single-Ring Ordering and Membership Protocol".
+All three layers import this module, so none has to import another. Its messages and configurations
+correspond to totempg_groups_* in Corosync's exec/totempg.h, with the semantics of section 2 of "The
+Totem Single-Ring Ordering and Membership Protocol".
 """
 
 from collections.abc import Mapping
@@ -13,8 +13,6 @@ from typing import NamedTuple, TypeAlias
 from unisono._base.event import event
 from unisono._base.ids import Buffer, ClientId, NodeId, RingId, Seq
 from unisono.engine.quorum import Electorate
-
-# -- Ring interface --------------------------------------------------------------------------------
 
 
 class Guarantee(IntEnum):
@@ -229,10 +227,7 @@ class Discard:
     """A request to drop the datagrams that the sockets queued while the process was paused."""
 
 
-# -- Keyring interface -----------------------------------------------------------------------------
-# Events that the services pass to the authkey rotation, in delivery order.
-#
-# The services and the secure transport both import this module, so neither has to import the other.
+# -- Events from the services to the authkey rotation, in delivery order ---------------------------
 
 
 @event
@@ -269,8 +264,7 @@ class KeyringRequested:
         return f"KeyringRequested({self.client}, {self.verb}, {len(self.argument)} bytes)"
 
 
-# -- Link state ------------------------------------------------------------------------------------
-# The state of the links, as every transport reports it to the CFG and CMAP services.
+# -- Link states, as every transport reports them to the CFG and CMAP services ---------------------
 
 
 @dataclass(slots=True)
