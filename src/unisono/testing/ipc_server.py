@@ -328,7 +328,7 @@ class Connection:
         server, size = self._server, len(frame)
         if not server.is_open(self):
             return
-        if frame[stream_protocol.KIND_OFFSET] == stream_protocol.DATAGRAM:
+        if frame[stream_protocol.KIND_OFFSET] == stream_protocol.DATAGRAM_KIND:
             server.node.offer(PendingRequest(Bypass(self.number), partial(self._relay, frame)))
             return
         content = stream_protocol.decode_to_daemon(memoryview(frame))
@@ -369,9 +369,11 @@ class Connection:
         server.node.offer(PendingRequest(ClientRequest(self.number, memoryview(frame)), on_read))
 
     def _relay(self, frame: bytes) -> None:
-        size, kind, node, pid = stream_protocol.FRAME.unpack_from(frame)
+        size, kind, node, pid = stream_protocol.DATAGRAM_FRAME.unpack_from(frame)
         self.stream.release_space(size)
-        head = stream_protocol.FRAME.pack(size, kind, node, self._peers.get((node, pid), 0))
+        head = stream_protocol.DATAGRAM_FRAME.pack(
+            size, kind, node, self._peers.get((node, pid), 0)
+        )
         if self._server.relay is not None and self._server.is_open(self):
             self._server.relay.on_frame(self.number, memoryview(head + frame[len(head) :]))
 
@@ -505,8 +507,8 @@ class SimulatedIpcServer:
     def _deliver_datagram(self, client: ClientId, frame: bytes) -> None:
         connection = self._connections.get(client)
         if connection is not None and connection.stream.pending_read_bytes < UNREAD_BYTES_MAX:
-            size, kind, node, pid = stream_protocol.FRAME.unpack_from(frame)
-            head = stream_protocol.FRAME.pack(size, kind, node, visible_pid(pid))
+            size, kind, node, pid = stream_protocol.DATAGRAM_FRAME.unpack_from(frame)
+            head = stream_protocol.DATAGRAM_FRAME.pack(size, kind, node, visible_pid(pid))
             connection.stream.send(head + frame[len(head) :])
 
     def _offer_if_known(self, connection: Connection, waiting: PendingRequest) -> None:

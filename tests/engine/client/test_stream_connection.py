@@ -293,7 +293,7 @@ async def test_waiters_time_out() -> None:
         assert caught.value.code is CsError.TIMEOUT
 
 
-@pytest.mark.parametrize("answer", [b"", stream_protocol.OFFER])
+@pytest.mark.parametrize("answer", [b"", stream_protocol.RELAY_OFFER])
 async def test_datagrams_are_sent_only_to_a_daemon_that_relays(
     pair: SocketPair, answer: bytes
 ) -> None:
@@ -310,10 +310,14 @@ async def test_datagrams_bypass_the_inbox(pair: SocketPair) -> None:
     connection, peer = pair
     receiver = connection.receiver = Mock()
     frame = (
-        stream_protocol.FRAME.pack(stream_protocol.FRAME.size + 1, stream_protocol.DATAGRAM, 2, 7)
+        stream_protocol.DATAGRAM_FRAME.pack(
+            stream_protocol.DATAGRAM_FRAME.size + 1, stream_protocol.DATAGRAM_KIND, 2, 7
+        )
         + b"d"
     )
-    peer.send(stream_protocol.encode_answer(0, stream_protocol.OFFER) + frame + batch(b"x") + frame)
+    peer.send(
+        stream_protocol.encode_answer(0, stream_protocol.RELAY_OFFER) + frame + batch(b"x") + frame
+    )
     await connection.wait_for_change(connection.core.version, None)
     assert receiver.mock_calls == [*[call.on_datagram(b"d", (2, 7))] * 2, call.on_batch_end()]
     assert take_payloads(connection) == [b"x"]

@@ -28,7 +28,7 @@ from unisono.engine.ipc.server import Clients
 from unisono.engine.ipc.shm import ShmConnection
 from unisono.engine.ipc_interface import ClientConnected, ClientDisconnected, ClientRequest, Service
 from unisono.engine.wire.ipc import cfg, cpg, qb
-from unisono.engine.wire.ipc.qb import HEADER_BYTES
+from unisono.engine.wire.ipc.qb import RING_HEADER_BYTES
 
 NODE = NodeId(7)
 RING = RingId(NODE, RingSeq(4))
@@ -93,10 +93,10 @@ class LocalCpg:
             return
         ring = rng.choice(connection._rings)
         if rng.randrange(2):
-            os.ftruncate(ring.header_fd, rng.choice([0, 1, PAGE_BYTES, HEADER_BYTES]))
+            os.ftruncate(ring.header_fd, rng.choice([0, 1, PAGE_BYTES, RING_HEADER_BYTES]))
             os.ftruncate(ring.data_fd, rng.choice([0, PAGE_BYTES, 1 << 20]))
         else:
-            os.pwrite(ring.header_fd, rng.randbytes(4), rng.randrange(0, HEADER_BYTES, 4))
+            os.pwrite(ring.header_fd, rng.randbytes(4), rng.randrange(0, RING_HEADER_BYTES, 4))
         asyncio.get_running_loop().call_later(rng.random() / 1000, self.corrupt, client, rng)
 
     def serve(self, client: ClientId, message: memoryview) -> None:

@@ -24,14 +24,14 @@ from unisono.engine.ipc.shm_ring import (
     open_ring,
 )
 from unisono.engine.wire.ipc.qb import (
-    COMMITTED,
+    CHUNK_COMMITTED,
     FLOW_OFFSET,
-    HEADER_BYTES,
     READ_OFFSET,
     REFERENCE_COUNT_OFFSET,
+    RING_HEADER_BYTES,
     SEMAPHORE_OFFSET,
     WRITE_OFFSET,
-    data_bytes,
+    ring_data_bytes,
 )
 
 SMALL = 12_328
@@ -84,26 +84,26 @@ def write_word(ring: Ring, offset: int, value: int) -> None:
 
 def test_ring_header_matches_libqb(pair: Pair) -> None:
     recorded = json.loads(VECTOR.read_text())["header_file"]
-    assert recorded["size"] == HEADER_BYTES
-    raw = os.pread(pair.ours.header_fd, HEADER_BYTES, 0)
-    assert raw[:12] == struct.pack("<III", 0, 0, data_bytes(SMALL, PAGE) // 4)
+    assert recorded["size"] == RING_HEADER_BYTES
+    raw = os.pread(pair.ours.header_fd, RING_HEADER_BYTES, 0)
+    assert raw[:12] == struct.pack("<III", 0, 0, ring_data_bytes(SMALL, PAGE) // 4)
     assert raw[12:].startswith(f"{pair.base}-header\0".encode())
     assert raw[4_108:].startswith(f"{pair.base}-data\0".encode())
     tail = re.sub(r"\[z:(\d+)\]", lambda m: "00" * int(m[1]), recorded["from_8204"])
     assert (
         raw[REFERENCE_COUNT_OFFSET:]
-        == b"\1" + bytes.fromhex(tail)[1 : HEADER_BYTES - REFERENCE_COUNT_OFFSET]
+        == b"\1" + bytes.fromhex(tail)[1 : RING_HEADER_BYTES - REFERENCE_COUNT_OFFSET]
     )
 
 
 def test_data_size_for_one_mebibyte_matches_libqb() -> None:
-    assert data_bytes(1 << 20, 4_096) == 1_052_672
+    assert ring_data_bytes(1 << 20, 4_096) == 1_052_672
 
 
 def test_chunk_layout_matches_libqb(pair: Pair) -> None:
     pair.put(b"abcde")
     raw = os.pread(pair.ours.data_fd, 16, 0)
-    assert raw == struct.pack("<II", 5, COMMITTED) + b"abcde\0\0\0"
+    assert raw == struct.pack("<II", 5, CHUNK_COMMITTED) + b"abcde\0\0\0"
     assert (word(pair.ours, WRITE_OFFSET), word(pair.ours, SEMAPHORE_OFFSET)) == (4, 1)
     assert pair.take(1) == [b"abcde"]
     assert (word(pair.ours, READ_OFFSET), word(pair.ours, SEMAPHORE_OFFSET)) == (4, 0)
@@ -187,7 +187,13 @@ def test_flow_control_and_reference_count_use_libqb_offsets(
 
 @pytest.mark.parametrize(
     ("length", "magic"),
-    [(5, 0xD0D0D0D0), (5, 0xA110CED0), (5, 0), (SMALL + 1, COMMITTED), (0xFFFFFFFF, COMMITTED)],
+    [
+        (5, 0xD0D0D0D0),
+        (5, 0xA110CED0),
+        (5, 0),
+        (SMALL + 1, CHUNK_COMMITTED),
+        (0xFFFFFFFF, CHUNK_COMMITTED),
+    ],
 )
 def test_take_rejects_an_invalid_chunk_header(pair: Pair, length: int, magic: int) -> None:
     pair.put(b"abcde")
@@ -216,7 +222,7 @@ def test_take_ignores_an_overwritten_read_index(pair: Pair) -> None:
     assert pair.take(1) == [b"b" * 16]
 
 
-@pytest.mark.parametrize("bad_index", [0xFFFFFFFF, data_bytes(SMALL, PAGE) // 4, 4_000])
+@pytest.mark.parametrize("bad_index", [0xFFFFFFFF, ring_data_bytes(SMALL, PAGE) // 4, 4_000])
 def test_put_rejects_an_invalid_read_index(pair: Pair, bad_index: int) -> None:
     """Index 4000 is in unwritten space: the read index may only advance to the write index."""
     message = b"x" * 5_000
@@ -268,7 +274,7 @@ def test_futex_operations_fail_on_a_truncated_mapping(pair: Pair) -> None:
     assert not words.add(SEMAPHORE_OFFSET, 1, 1)
     assert not words.clear(READ_OFFSET)
     assert not words.equals(READ_OFFSET, 0)
-    os.ftruncate(pair.theirs.header_fd, HEADER_BYTES)
+    os.ftruncate(pair.theirs.header_fd, RING_HEADER_BYTES)
     assert words.add(SEMAPHORE_OFFSET, ADD_MAX)
     assert words.equals(SEMAPHORE_OFFSET, ADD_MAX)
 

@@ -11,17 +11,22 @@ from unisono._base.ids import ClientId, NodeId
 from unisono.engine.services.stream import POLL_INTERVAL_NS, WINDOW_BYTES
 from unisono.engine.wire import stream_protocol as stream
 from unisono.engine.wire.stream_protocol import (
-    DATA,
-    DATAGRAM,
-    FRAME,
-    OFFER,
-    PACKET,
-    PAYLOAD_BYTES_MAX,
+    DATAGRAM_FRAME,
+    DATAGRAM_KIND,
+    RELAY_DATA,
+    RELAY_OFFER,
+    RELAY_PACKET,
+    RELAY_PAYLOAD_BYTES_MAX,
 )
 
 
 def frame(other: StreamClient, data: bytes) -> bytes:
-    return FRAME.pack(FRAME.size + len(data), DATAGRAM, other.node.id, other.pid) + data
+    return (
+        DATAGRAM_FRAME.pack(
+            DATAGRAM_FRAME.size + len(data), DATAGRAM_KIND, other.node.id, other.pid
+        )
+        + data
+    )
 
 
 class Relays:
@@ -45,7 +50,9 @@ class Relays:
     def _deliver(self, node: NodeId, client: ClientId, data: bytes) -> None:
         self.delivered.append((self.bus.nodes[node].clients[client].pid, data))
 
-    def join(self, node: int, pid: int, name: bytes = b"g", offer: bytes = OFFER) -> StreamClient:
+    def join(
+        self, node: int, pid: int, name: bytes = b"g", offer: bytes = RELAY_OFFER
+    ) -> StreamClient:
         client = self.bus.stream_client(node, pid=pid)
         answer = client.ask(stream.encode_query(0, stream.QueryType.REPLICA, offer))
         assert answer == stream.encode_answer(0, offer)
@@ -96,12 +103,12 @@ def test_window_bounds_a_flood_and_reopens_after_total_loss() -> None:
 
 def test_invalid_input_is_refused_or_counted() -> None:
     net = Relays()
-    for data in (b"", bytes(PAYLOAD_BYTES_MAX + 1)):
+    for data in (b"", bytes(RELAY_PAYLOAD_BYTES_MAX + 1)):
         with pytest.raises(WireError, match="invalid datagram size"):
             net.send(net.ann, net.bob, data)
     with pytest.raises(WireError, match="has not asked"):
         net.send(net.join(1, 11, offer=b""), net.bob)
-    for packet in (b"", bytes(40), PACKET.pack(DATA, 200, 0, 10, 20) + b"gx"):
+    for packet in (b"", bytes(40), RELAY_PACKET.pack(RELAY_DATA, 200, 0, 10, 20) + b"gx"):
         net.relays[NodeId(2)].on_packet(memoryview(packet), NodeId(1))
     assert net.bob.node.engine.status()["relayed"]["malformed"] == 3
     assert not net.delivered

@@ -58,7 +58,7 @@ from unisono.engine.ipc.shm_ring import (
 )
 from unisono.engine.wire.ipc import qb
 from unisono.engine.wire.ipc.qb import (
-    CONTROL,
+    CONTROL_FILE,
     CONTROL_FLOW_OFFSET,
     FLOW_CLOSED,
     FLOW_OFFSET,
@@ -654,8 +654,8 @@ class SocketClient(QbClient):
     def flow_control(self) -> int:
         """The flow control state, read from the control file."""
         self._check_open()
-        raw = os.pread(self._control_fd, CONTROL.size, 0)
-        if len(raw) < CONTROL.size:
+        raw = os.pread(self._control_fd, CONTROL_FILE.size, 0)
+        if len(raw) < CONTROL_FILE.size:
             raise self._disconnect("the libqb control file is truncated")
         return int.from_bytes(raw[CONTROL_FLOW_OFFSET : CONTROL_FLOW_OFFSET + 4], "little")
 

@@ -18,15 +18,15 @@ from unisono.engine.client.core import AddResult, Core, MemberEntry, State, as_b
 from unisono.engine.client.receive_buffer import ReceiveBuffer
 from unisono.engine.values import GroupMember, Ring
 from unisono.engine.wire import stream_protocol
-from unisono.engine.wire.stream_protocol import BATCH_HEADER_BYTES as HEADER_BYTES
 from unisono.engine.wire.stream_protocol import (
-    WORD_BYTES,
+    BATCH_HEADER_BYTES,
+    BATCH_WORD_BYTES,
     count_batch,
     encode_batch,
     single_payload_header,
 )
 
-_BATCH_CAPACITY: Final = BATCH_BYTES_MAX - HEADER_BYTES
+_BATCH_CAPACITY: Final = BATCH_BYTES_MAX - BATCH_HEADER_BYTES
 """The space in a batch for payloads and their end offsets."""
 _BUFFERED: Final = AddResult.BUFFERED
 _ADD_MANY_MAX: Final = 8_192
@@ -74,7 +74,7 @@ class BatchingCore(Core):
         if safe is self._safe and type(data) is bytes:
             space = self._space - len(data)
             if space >= 0:
-                self._space = space - WORD_BYTES
+                self._space = space - BATCH_WORD_BYTES
                 self._append(data)
                 return _BUFFERED
         return self._open_batch(as_bytes(data), safe)
@@ -91,7 +91,7 @@ class BatchingCore(Core):
         self.finish()
         self._safe = safe
         self._append(data)
-        self._space = _BATCH_CAPACITY - len(data) - 2 * WORD_BYTES
+        self._space = _BATCH_CAPACITY - len(data) - 2 * BATCH_WORD_BYTES
         if self._space >= 0:
             return added
         self._close_batch()
@@ -112,23 +112,23 @@ class BatchingCore(Core):
         if safe is not self._safe:
             self._close_batch()
             self._safe = safe
-        space = self._space + WORD_BYTES if self._pending else _BATCH_CAPACITY
-        total = sum(sizes) + WORD_BYTES * len(sizes)
+        space = self._space + BATCH_WORD_BYTES if self._pending else _BATCH_CAPACITY
+        total = sum(sizes) + BATCH_WORD_BYTES * len(sizes)
         if 0 < total <= space and self.unsent_bytes < CLIENT_UNSENT_BYTES_MAX:
             # Common case: everything fits in the open batch, so no running totals are needed.
             self._pending += messages
-            self._space = space - total - WORD_BYTES
+            self._space = space - total - BATCH_WORD_BYTES
             return start + len(messages)
-        ends = list(accumulate(map(WORD_BYTES.__add__, sizes)))
+        ends = list(accumulate(map(BATCH_WORD_BYTES.__add__, sizes)))
         taken = previous = 0
         while taken < len(messages) and self.unsent_bytes < CLIENT_UNSENT_BYTES_MAX:
-            space = self._space + WORD_BYTES if self._pending else _BATCH_CAPACITY
+            space = self._space + BATCH_WORD_BYTES if self._pending else _BATCH_CAPACITY
             stop = bisect_right(ends, previous + space, lo=taken)
             if stop == taken and not self._pending:
                 stop = taken + 1
             if stop > taken:
                 self._pending += messages[taken:stop]
-                self._space = space - (ends[stop - 1] - previous) - WORD_BYTES
+                self._space = space - (ends[stop - 1] - previous) - BATCH_WORD_BYTES
                 taken, previous = stop, ends[stop - 1]
             if taken < len(messages):
                 self._close_batch()
@@ -143,7 +143,7 @@ class BatchingCore(Core):
         return self.commits.sent + len(self._pending)
 
     def _declare_replica(self) -> None:
-        self._queue_query(0, stream_protocol.QueryType.REPLICA, stream_protocol.OFFER)
+        self._queue_query(0, stream_protocol.QueryType.REPLICA, stream_protocol.RELAY_OFFER)
 
     def request_status(self, *, diagnosis: bool = False) -> int:
         """Queue a status query, whose response is JSON, and return its request ID."""
@@ -182,7 +182,7 @@ class BatchingCore(Core):
                 self._on_ring(Ring(ring, tuple(nodes)))
             case stream_protocol.Reply(_, error):
                 self._on_reply(error)
-            case stream_protocol.Answer(0, _, stream_protocol.OFFER):
+            case stream_protocol.Answer(0, _, stream_protocol.RELAY_OFFER):
                 self.has_relay = True
             case stream_protocol.Answer(request_id, error, body):
                 self._on_response(request_id, error, bytes(body))
@@ -271,10 +271,11 @@ class StreamCore(BatchingCore):
     def add_datagram(self, target: tuple[int, int], data: bytes) -> None:
         """Queue a datagram for a member, unless the daemon has no relay or is not reading."""
         if self.has_relay and self.unsent_bytes < _DATAGRAMS_UNSENT_BYTES_MAX:
-            length = stream_protocol.FRAME.size + len(data)
+            length = stream_protocol.DATAGRAM_FRAME.size + len(data)
             self.unsent_bytes += length
             self._output.append(
-                stream_protocol.FRAME.pack(length, stream_protocol.DATAGRAM, *target) + data
+                stream_protocol.DATAGRAM_FRAME.pack(length, stream_protocol.DATAGRAM_KIND, *target)
+                + data
             )
 
     def _queue_join(self) -> None:
@@ -315,7 +316,7 @@ class StreamCore(BatchingCore):
         pieces = islice(previous._output, 1 if previous._start else 0, None)
         unsent = b"".join(dropwhile(lambda piece: isinstance(piece, memoryview), pieces))
         for frame in stream_protocol.split_frames(memoryview(unsent))[0]:
-            if frame[stream_protocol.KIND_OFFSET] == stream_protocol.DATAGRAM:
+            if frame[stream_protocol.KIND_OFFSET] == stream_protocol.DATAGRAM_KIND:
                 continue
             sent = stream_protocol.decode_to_daemon(frame)
             if isinstance(sent, stream_protocol.Send):
@@ -349,7 +350,10 @@ class StreamCore(BatchingCore):
             return False
         handled = self._handled
         for frame in frames[handled:] if handled else frames:
-            if self.has_relay and frame[stream_protocol.KIND_OFFSET] == stream_protocol.DATAGRAM:
+            if (
+                self.has_relay
+                and frame[stream_protocol.KIND_OFFSET] == stream_protocol.DATAGRAM_KIND
+            ):
                 self._on_datagram(frame)
             elif (batch := stream_protocol.split_batch(frame)) is None:
                 self._on_record(stream_protocol.decode_to_client(frame))
@@ -362,7 +366,7 @@ class StreamCore(BatchingCore):
         return handled > len(self.datagrams)
 
     def _on_datagram(self, frame: memoryview) -> None:
-        if not (data := bytes(frame[stream_protocol.FRAME.size :])):
+        if not (data := bytes(frame[stream_protocol.DATAGRAM_FRAME.size :])):
             raise WireError(f"DATAGRAM frame of {len(frame)} bytes has no payload")
-        _, _, node, pid = stream_protocol.FRAME.unpack_from(frame)
+        _, _, node, pid = stream_protocol.DATAGRAM_FRAME.unpack_from(frame)
         self.datagrams.append((data, (node, pid)))

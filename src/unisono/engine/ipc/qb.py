@@ -39,7 +39,7 @@ from unisono.engine.ipc.shm import REQUESTS_PER_BATCH_MAX, ShmConnection
 from unisono.engine.ipc.shm_ring import create_file
 from unisono.engine.ipc_interface import Service
 from unisono.engine.wire.ipc import qb
-from unisono.engine.wire.ipc.qb import CONTROL, CONTROL_FLOW_OFFSET, FLOW_CRITICAL, FLOW_OPEN
+from unisono.engine.wire.ipc.qb import CONTROL_FILE, CONTROL_FLOW_OFFSET, FLOW_CRITICAL, FLOW_OPEN
 
 # -- Datagram --------------------------------------------------------------------------------------
 # The libqb socket transport, which sends each message as one datagram.
@@ -97,7 +97,7 @@ class DatagramConnection(QbConnection):
             self._request.bind(abstract_address(f"{self._base}-request"))
             self._transmit.bind(abstract_address(f"{self._base}-event-tx"))
             name = self._control_path.rpartition("/")[2]
-            self._control_fd = create_file(self._directory.fd, name, CONTROL.size, files_owner)
+            self._control_fd = create_file(self._directory.fd, name, CONTROL_FILE.size, files_owner)
             self._directory.hand_over(files_owner)
         except OSError:
             self._release()

@@ -19,18 +19,18 @@ from typing import Final, TypeAlias
 from unisono._base.errors import WireError
 from unisono._base.ids import Buffer
 from unisono.engine.wire.ipc.qb import (
-    CHUNK,
-    COMMITTED,
+    CHUNK_COMMITTED,
+    CHUNK_HEADER,
     FLOW_OFFSET,
-    HEADER,
-    HEADER_BYTES,
     READ_OFFSET,
     REFERENCE_COUNT_OFFSET,
+    RING_HEADER,
+    RING_HEADER_BYTES,
     SEMAPHORE_BYTES,
     SEMAPHORE_OFFSET,
     WORD,
     WRITE_OFFSET,
-    data_bytes,
+    ring_data_bytes,
 )
 
 # -- Futex -----------------------------------------------------------------------------------------
@@ -234,9 +234,9 @@ class Ring:
         self.header_fd = header_fd
         self.data_fd = data_fd
         self.message_bytes_max = message_bytes_max
-        self.word_size = data_bytes(message_bytes_max, _PAGE_BYTES) // 4
+        self.word_size = ring_data_bytes(message_bytes_max, _PAGE_BYTES) // 4
         try:
-            self.words = SharedWords(header_fd, HEADER_BYTES)
+            self.words = SharedWords(header_fd, RING_HEADER_BYTES)
         except OSError:
             os.close(header_fd)
             os.close(data_fd)
@@ -286,8 +286,8 @@ def create_ring(
         OSError: If any step fails. The files may be left behind.
     """
     name = base.rpartition("/")[2]
-    size = data_bytes(message_bytes_max, _PAGE_BYTES)
-    header = HEADER.pack(
+    size = ring_data_bytes(message_bytes_max, _PAGE_BYTES)
+    header = RING_HEADER.pack(
         0,
         0,
         size // 4,
@@ -299,7 +299,7 @@ def create_ring(
     )
     data_fd = create_file(directory_fd, f"{name}-data", size, owner)
     try:
-        header_fd = create_file(directory_fd, f"{name}-header", HEADER_BYTES, owner)
+        header_fd = create_file(directory_fd, f"{name}-header", RING_HEADER_BYTES, owner)
         os.pwrite(header_fd, header, 0)
     except OSError:
         os.close(data_fd)
@@ -325,12 +325,12 @@ def open_ring(base: str, message_bytes_max: int) -> Ring:
     """Open a ring that a server has created. Raise OSError, or RingBroken if it is malformed."""
     header_fd = os.open(f"{base}-header", os.O_RDWR | os.O_CLOEXEC)
     try:
-        raw = os.pread(header_fd, HEADER.size, 0)
-        if len(raw) < HEADER.size:
+        raw = os.pread(header_fd, RING_HEADER.size, 0)
+        if len(raw) < RING_HEADER.size:
             raise RingBroken(
-                f"{base}-header is truncated: {len(raw)} bytes, expected at least {HEADER.size}"
+                f"{base}-header is truncated: {len(raw)} bytes, expected at least {RING_HEADER.size}"
             )
-        fields = HEADER.unpack(raw)
+        fields = RING_HEADER.unpack(raw)
         data_path = fields[4].partition(b"\0")[0]
         data_fd = os.open(data_path, os.O_RDWR | os.O_CLOEXEC)
     except BaseException:
@@ -380,7 +380,7 @@ class Consumer:
         chunks, offset_in_window = self._parse(window, count)
         if not chunks:
             length = self._chunk_length(window)
-            window = self._window(CHUNK.size + length)
+            window = self._window(CHUNK_HEADER.size + length)
             chunks, offset_in_window = self._parse(window, 1)
             if not chunks:
                 raise RingBroken("ring data file is truncated")
@@ -391,15 +391,15 @@ class Consumer:
         chunks: list[memoryview] = []
         view = memoryview(window)
         offset_in_window = 0
-        end = len(window) - CHUNK.size
+        end = len(window) - CHUNK_HEADER.size
         longest = self._ring.message_bytes_max
-        unpack = CHUNK.unpack_from
+        unpack = CHUNK_HEADER.unpack_from
         while offset_in_window <= end and count:
             length, magic = unpack(window, offset_in_window)
-            if magic != COMMITTED or length > longest:
+            if magic != CHUNK_COMMITTED or length > longest:
                 raise RingBroken(
                     f"invalid chunk with length {length} and magic {magic:#x}: expected at "
-                    f"most {longest} bytes and magic {COMMITTED:#x}"
+                    f"most {longest} bytes and magic {CHUNK_COMMITTED:#x}"
                 )
             start = offset_in_window + 8
             if start + length > len(window):
@@ -410,9 +410,9 @@ class Consumer:
         return chunks, offset_in_window
 
     def _chunk_length(self, window: bytes) -> int:
-        if len(window) < CHUNK.size:
+        if len(window) < CHUNK_HEADER.size:
             raise RingBroken("ring data file is truncated")
-        return int(CHUNK.unpack_from(window)[0])
+        return int(CHUNK_HEADER.unpack_from(window)[0])
 
     def _estimate_read_size(self, count: int) -> int:
         """Estimate how many bytes to read for `count` chunks, based on the previous ones."""
@@ -477,7 +477,7 @@ class Producer:
                     self._refresh()
                 if words + need >= self._free:
                     break
-            buffers.append(CHUNK.pack(length, COMMITTED))
+            buffers.append(CHUNK_HEADER.pack(length, CHUNK_COMMITTED))
             buffers.extend(message)
             if length & 3:
                 buffers.append(bytes(-length & 3))

@@ -26,7 +26,7 @@ from unisono.engine.ipc.server import Handshake, Server
 from unisono.engine.ipc_interface import ClientRequest
 from unisono.engine.limits import BUSY_READ_BYTES
 from unisono.engine.wire import stream_protocol
-from unisono.engine.wire.stream_protocol import DATAGRAM, KIND_OFFSET
+from unisono.engine.wire.stream_protocol import DATAGRAM_KIND, KIND_OFFSET
 
 FRAME: Final = Struct("<IBBH")
 """Frame header: total length, kind, flags and a zero field."""
@@ -152,7 +152,7 @@ class StreamConnection(SocketConnection):
         if frame is None:
             self._decoder.feed(data)
             self._serve()
-        elif frame[KIND_OFFSET] == DATAGRAM and self._relay:
+        elif frame[KIND_OFFSET] == DATAGRAM_KIND and self._relay:
             self._relay(self.client, frame)
         else:
             self.owner.handler.submit(ClientRequest(self.client, frame))
@@ -167,7 +167,7 @@ class StreamConnection(SocketConnection):
                 if frame is None:
                     break
                 self._first = None
-                if frame[KIND_OFFSET] == DATAGRAM and self._relay:
+                if frame[KIND_OFFSET] == DATAGRAM_KIND and self._relay:
                     self._relay(self.client, frame)
                 else:
                     submit(ClientRequest(self.client, frame))

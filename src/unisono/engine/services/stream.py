@@ -41,17 +41,17 @@ from unisono.engine.wire.service import extension as ring
 from unisono.engine.wire.service.cpg import McastHeaders, PartialMcast
 from unisono.engine.wire.service.header import GROUP_EXTENSION
 from unisono.engine.wire.service.reload import body_to_wire
-from unisono.engine.wire.stream_protocol import BATCH_HEADER_BYTES as HEADER_BYTES
 from unisono.engine.wire.stream_protocol import (
-    CREDIT,
-    DATA,
-    DATAGRAM,
-    FRAME,
-    OFFER,
-    PACKET,
-    PAYLOAD_BYTES_MAX,
-    POLL,
-    WORD_BYTES,
+    BATCH_HEADER_BYTES,
+    BATCH_WORD_BYTES,
+    DATAGRAM_FRAME,
+    DATAGRAM_KIND,
+    RELAY_CREDIT,
+    RELAY_DATA,
+    RELAY_OFFER,
+    RELAY_PACKET,
+    RELAY_PAYLOAD_BYTES_MAX,
+    RELAY_POLL,
     count_batch,
     decode_batch,
 )
@@ -238,17 +238,17 @@ class Relay:
 
     def on_frame(self, client: ClientId, frame: memoryview) -> None:
         """Forward or drop a client's DATAGRAM frame. Raises WireError if it is invalid."""
-        sender, payload = self._cpg.members.get(client), frame[FRAME.size :]
+        sender, payload = self._cpg.members.get(client), frame[DATAGRAM_FRAME.size :]
         if sender is None:  # a daemon that is stopping has dismissed this replica
             self._counts["dropped"] += 1
             return
         if type(sender) is not StreamClient or not sender.uses_relay:
             raise WireError("unexpected DATAGRAM frame: the client has not asked for the relay")
-        if not 0 < (size := len(payload)) <= PAYLOAD_BYTES_MAX:
+        if not 0 < (size := len(payload)) <= RELAY_PAYLOAD_BYTES_MAX:
             raise WireError(
-                f"invalid datagram size {size}: expected 1 to {PAYLOAD_BYTES_MAX} bytes"
+                f"invalid datagram size {size}: expected 1 to {RELAY_PAYLOAD_BYTES_MAX} bytes"
             )
-        _, _, node, pid = FRAME.unpack_from(frame)
+        _, _, node, pid = DATAGRAM_FRAME.unpack_from(frame)
         context, group = self._context, sender.group
         if group is None or node not in group.nodes:
             self._counts["dropped"] += 1
@@ -264,7 +264,7 @@ class Relay:
         if window.in_flight + cost <= WINDOW_BYTES:
             window.in_flight += cost
             window.offset = window.offset + cost & _OFFSET_MASK
-            head = PACKET.pack(DATA, len(sender.name), window.offset, sender.pid, pid)
+            head = RELAY_PACKET.pack(RELAY_DATA, len(sender.name), window.offset, sender.pid, pid)
             self._transmit(node, head + sender.name + payload)
             self._counts["sent"] += 1
             must_poll = window.offset % POLL_BYTES < cost
@@ -273,21 +273,21 @@ class Relay:
             must_poll = self._clock() >= window.next_poll_ns
         if must_poll:
             window.next_poll_ns = self._clock() + POLL_INTERVAL_NS
-            self._transmit(node, PACKET.pack(POLL, 0, window.offset, 0, 0))
+            self._transmit(node, RELAY_PACKET.pack(RELAY_POLL, 0, window.offset, 0, 0))
 
     def on_packet(self, packet: memoryview, node: NodeId) -> None:
         """Process a packet from another node's relay."""
-        if len(packet) < PACKET.size:
+        if len(packet) < RELAY_PACKET.size:
             self._counts["malformed"] += 1
             return
-        kind, name_bytes, offset, sender, target = PACKET.unpack_from(packet)
-        start = PACKET.size + name_bytes
-        if kind == DATA and start < len(packet):
-            name = bytes(packet[PACKET.size : start])
+        kind, name_bytes, offset, sender, target = RELAY_PACKET.unpack_from(packet)
+        start = RELAY_PACKET.size + name_bytes
+        if kind == RELAY_DATA and start < len(packet):
+            name = bytes(packet[RELAY_PACKET.size : start])
             self._pass_to_client(name, target, node, sender, packet[start:])
-        elif kind == POLL:
-            self._transmit(node, PACKET.pack(CREDIT, 0, offset, 0, 0))
-        elif kind == CREDIT and (window := self._windows.get(node)):
+        elif kind == RELAY_POLL:
+            self._transmit(node, RELAY_PACKET.pack(RELAY_CREDIT, 0, offset, 0, 0))
+        elif kind == RELAY_CREDIT and (window := self._windows.get(node)):
             window.in_flight = min(window.in_flight, window.offset - offset & _OFFSET_MASK)
         else:
             self._counts["malformed"] += 1
@@ -301,7 +301,7 @@ class Relay:
             self._counts["dropped"] += 1
             return
         self._counts["received"] += 1
-        head = FRAME.pack(FRAME.size + len(payload), DATAGRAM, node, sender)
+        head = DATAGRAM_FRAME.pack(DATAGRAM_FRAME.size + len(payload), DATAGRAM_KIND, node, sender)
         self._deliver(target.client, head + payload)
 
 
@@ -315,7 +315,7 @@ class Relay:
 # The formats are defined in `wire.stream_protocol` and `wire.service.extension`.
 
 
-_BATCH_MESSAGES_MAX: Final = (BATCH_BYTES_MAX - HEADER_BYTES) // WORD_BYTES
+_BATCH_MESSAGES_MAX: Final = (BATCH_BYTES_MAX - BATCH_HEADER_BYTES) // BATCH_WORD_BYTES
 """The largest number of messages that fit in a batch, even if all are empty."""
 _KEYS_REFUSED: Final = b'{"text":"only root and the daemon\'s own user may change keys"}'
 _Query: TypeAlias = Callable[[StreamClient, stream.Query], bytes | None]
@@ -623,8 +623,8 @@ class Stream(Service):
 
     def _on_replica(self, client: StreamClient, query: stream.Query) -> bytes:
         client.is_replica = True
-        client.uses_relay = query.argument == OFFER and self.context.relayed is not None
-        return OFFER if client.uses_relay else b""
+        client.uses_relay = query.argument == RELAY_OFFER and self.context.relayed is not None
+        return RELAY_OFFER if client.uses_relay else b""
 
     def _on_vote(self, client: StreamClient, query: stream.Query) -> bytes | None:
         # A vote can take another node out of the ring, so the right to connect is not enough.

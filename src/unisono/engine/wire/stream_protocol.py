@@ -4,6 +4,9 @@ The protocol is specific to Unisono but has the semantics of CPG (Corosync's
 include/corosync/cpg.h). Each connection joins at most one group. A frame starts with an 8-byte
 header that holds its length, kind and flags. Decoders raise WireError for a wrong length or an
 unknown kind or flag.
+
+The SEND and BATCH frames carry their messages in the batch format, which daemons also use among
+themselves. Replicas can also exchange datagrams, which their daemons relay outside the ring.
 """
 
 from array import array
@@ -20,8 +23,7 @@ from unisono._base.levels import Levels
 from unisono._base.limits import GROUP_NAME_BYTES_MAX, NODES_MAX, STREAM_FRAME_BYTES_MAX
 from unisono.engine.wire.announcement import Announcement, decode_announcement, encode_announcement
 
-# -- Stream protocol -------------------------------------------------------------------------------
-
+_Bytes = TypeVar("_Bytes", bytes, memoryview)
 
 STREAM_LEVELS: Final = Levels(1, 1)
 """The levels of the frames, of the JSON documents in them, and of the status socket's document."""
@@ -243,6 +245,7 @@ _ANSWER: Final = Struct("<Ii")
 _PROGRESS: Final = Struct("<I")
 _BATCH_FRAME: Final = Struct("<IBBHII")
 HEADER_BYTES: Final = 8
+KIND_OFFSET: Final = 4
 KIND_HEADER: Final = Struct("<4xB3x")
 """The kind field alone, for dispatching without unpacking the whole header."""
 assert KIND_HEADER.size == HEADER_BYTES
@@ -579,6 +582,98 @@ def _decode_ring(body: memoryview) -> Ring:
     return Ring(RingId(NodeId(rep), RingSeq(seq)), members)
 
 
+# -- Batches ---------------------------------------------------------------------------------------
+# A batch packs many small messages into one, to avoid per-message work in transit. It consists of a
+# u32 count, one u32 end offset per payload (relative to the first payload), and the payloads. The
+# offsets never decrease, and the last one marks the end of the batch. Extension messages on the
+# ring carry batches too.
+
+
+_SINGLE_BATCH_HEADER: Final = Struct("<II")
+"""Header of a batch with a single payload: the count and one end offset."""
+BATCH_WORD_BYTES: Final = 4
+"""Size of the count and of each end offset."""
+BATCH_HEADER_BYTES: Final = BATCH_WORD_BYTES
+assert _LENGTH.size == BATCH_WORD_BYTES
+assert array("I").itemsize == BATCH_WORD_BYTES
+
+
+def encode_batch(payloads: Sequence[Buffer]) -> bytes:
+    """Pack `payloads` into a batch. Memoryviews must have an item size of one byte."""
+    words = array("I", [len(payloads), *accumulate(map(len, payloads))])
+    return b"".join([words, *payloads])
+
+
+def single_payload_header(payload_bytes: int) -> bytes:
+    """Return the header of a single-payload batch, for vectored writes."""
+    return _SINGLE_BATCH_HEADER.pack(1, payload_bytes)
+
+
+def single_payload(batch: memoryview) -> memoryview | None:
+    """Return a view of the payload of a well-formed single-payload batch, or None otherwise."""
+    if len(batch) >= _SINGLE_BATCH_HEADER.size and _SINGLE_BATCH_HEADER.unpack_from(batch) == (
+        1,
+        len(batch) - _SINGLE_BATCH_HEADER.size,
+    ):
+        return batch[_SINGLE_BATCH_HEADER.size :]
+    return None
+
+
+def batch_bytes(count: int, payload_bytes: int) -> int:
+    """Return the encoded size of a batch of `count` payloads that total `payload_bytes`."""
+    return BATCH_HEADER_BYTES + BATCH_WORD_BYTES * count + payload_bytes
+
+
+def count_batch(batch: Buffer) -> int:
+    """Return a batch's payload count. Raise WireError if the batch is too short for its offsets."""
+    if len(batch) < BATCH_HEADER_BYTES:
+        raise WireError(f"batch too short: {len(batch)} bytes (minimum {BATCH_HEADER_BYTES})")
+    count = int(_LENGTH.unpack_from(batch)[0])
+    if batch_bytes(count, 0) > len(batch):
+        raise WireError(f"batch of {len(batch)} bytes is too short for its {count} payloads")
+    return count
+
+
+def decode_batch(batch: _Bytes) -> list[_Bytes]:
+    """Return a batch's payloads: copies if `batch` is bytes, or views if it is a memoryview."""
+    area_start = batch_bytes(count_batch(batch), 0)
+    ends: list[int] = memoryview(batch)[BATCH_HEADER_BYTES:area_start].cast("I").tolist()
+    area = batch[area_start:]
+    # Sorting sorted data takes a single pass in C, which is the fastest monotonicity check.
+    if ends != sorted(ends) or (ends[-1] if ends else 0) != len(area):
+        raise WireError(
+            f"invalid batch offsets: they must not decrease and must end at {len(area)}"
+        )
+    return [area[start:end] for start, end in zip([0, *ends], ends, strict=False)]
+
+
+# -- Relayed datagrams -----------------------------------------------------------------------------
+# Daemons relay datagrams between the replicas in a process group. A client passes `RELAY_OFFER` as
+# the argument of its REPLICA query, and a daemon that relays repeats it in the answer. Only then
+# does either send a DATAGRAM frame, so older releases never see one.
+
+
+RELAY_OFFER: Final = b"relay"
+RELAY_PAYLOAD_BYTES_MAX: Final = 61_000
+
+DATAGRAM_KIND: Final = 128
+"""The kind of a DATAGRAM frame, which travels in both directions."""
+DATAGRAM_FRAME: Final = Struct("<IIII")
+"""The length, the kind with no flags, and the other process's node and PID. The payload follows."""
+
+RELAY_PACKET: Final = Struct("<BBIII")
+"""Between daemons: the type, the name's length, the offset, and the sender's and target's PIDs.
+
+The group's name and the payload follow. The offset is the cost of all data sent so far to this
+node, modulo 2**32.
+"""
+RELAY_DATA: Final = 0xF0
+RELAY_POLL: Final = 0xF1
+"""Asks for a `RELAY_CREDIT` with the same offset."""
+RELAY_CREDIT: Final = 0xF2
+"""States that nothing up to the offset is still waiting in the receiver's socket."""
+
+
 # -- Validation ------------------------------------------------------------------------------------
 
 
@@ -612,101 +707,3 @@ def _decode_name(field: memoryview) -> bytes:
 
 def _decode_members(entries: Iterable[tuple[int, ...]]) -> list[Member]:
     return [Member(NodeId(node), Pid(pid), reason) for node, pid, reason in entries]
-
-
-# -- Batch -----------------------------------------------------------------------------------------
-# The batch format, which packs many small messages into one to avoid per-message work in transit.
-#
-# A batch consists of a u32 count, one u32 end offset per payload (relative to the first payload), and
-# the payloads. The offsets never decrease, and the last one marks the end of the batch.
-#
-# The format is specific to Unisono. Stream protocol frames and extension messages carry it.
-
-
-_Bytes = TypeVar("_Bytes", bytes, memoryview)
-_WORD: Final = Struct("<I")
-_SINGLE_HEADER: Final = Struct("<II")
-"""Header of a batch with a single payload: the count and one end offset."""
-WORD_BYTES: Final = 4
-"""Size of the count and of each end offset."""
-BATCH_HEADER_BYTES: Final = WORD_BYTES
-assert _WORD.size == WORD_BYTES
-assert array("I").itemsize == WORD_BYTES
-
-
-def encode_batch(payloads: Sequence[Buffer]) -> bytes:
-    """Pack `payloads` into a batch. Memoryviews must have an item size of one byte."""
-    words = array("I", [len(payloads), *accumulate(map(len, payloads))])
-    return b"".join([words, *payloads])
-
-
-def single_payload_header(payload_bytes: int) -> bytes:
-    """Return the header of a single-payload batch, for vectored writes."""
-    return _SINGLE_HEADER.pack(1, payload_bytes)
-
-
-def single_payload(batch: memoryview) -> memoryview | None:
-    """Return a view of the payload of a well-formed single-payload batch, or None otherwise."""
-    if len(batch) >= _SINGLE_HEADER.size and _SINGLE_HEADER.unpack_from(batch) == (
-        1,
-        len(batch) - _SINGLE_HEADER.size,
-    ):
-        return batch[_SINGLE_HEADER.size :]
-    return None
-
-
-def batch_bytes(count: int, payload_bytes: int) -> int:
-    """Return the encoded size of a batch of `count` payloads that total `payload_bytes`."""
-    return BATCH_HEADER_BYTES + WORD_BYTES * count + payload_bytes
-
-
-def count_batch(batch: Buffer) -> int:
-    """Return a batch's payload count. Raise WireError if the batch is too short for its offsets."""
-    if len(batch) < BATCH_HEADER_BYTES:
-        raise WireError(f"batch too short: {len(batch)} bytes (minimum {BATCH_HEADER_BYTES})")
-    count = int(_WORD.unpack_from(batch)[0])
-    if batch_bytes(count, 0) > len(batch):
-        raise WireError(f"batch of {len(batch)} bytes is too short for its {count} payloads")
-    return count
-
-
-def decode_batch(batch: _Bytes) -> list[_Bytes]:
-    """Return a batch's payloads: copies if `batch` is bytes, or views if it is a memoryview."""
-    area_start = batch_bytes(count_batch(batch), 0)
-    ends: list[int] = memoryview(batch)[BATCH_HEADER_BYTES:area_start].cast("I").tolist()
-    area = batch[area_start:]
-    # Sorting sorted data takes a single pass in C, which is the fastest monotonicity check.
-    if ends != sorted(ends) or (ends[-1] if ends else 0) != len(area):
-        raise WireError(
-            f"invalid batch offsets: they must not decrease and must end at {len(area)}"
-        )
-    return [area[start:end] for start, end in zip([0, *ends], ends, strict=False)]
-
-
-# -- Relay -----------------------------------------------------------------------------------------
-# The formats of the datagrams that daemons relay between the replicas in a process group.
-#
-# A client passes `OFFER` as the argument of its REPLICA query, and a daemon that relays repeats it in
-# the answer. Only then does either send a DATAGRAM frame, so older releases never see one.
-
-
-OFFER: Final = b"relay"
-PAYLOAD_BYTES_MAX: Final = 61_000
-
-DATAGRAM: Final = 128
-"""The kind of the stream frame, which travels in both directions."""
-KIND_OFFSET: Final = 4
-FRAME: Final = Struct("<IIII")
-"""The length, the kind with no flags, and the other process's node and PID. The payload follows."""
-
-PACKET: Final = Struct("<BBIII")
-"""Between daemons: the type, the name's length, the offset, and the sender's and target's PIDs.
-
-The group's name and the payload follow. The offset is the cost of all data sent so far to this
-node, modulo 2**32.
-"""
-DATA: Final = 0xF0
-POLL: Final = 0xF1
-"""Asks for a CREDIT with the same offset."""
-CREDIT: Final = 0xF2
-"""States that nothing up to the offset is still waiting in the receiver's socket."""

@@ -1,7 +1,7 @@
 """IPC codecs for the configuration service (CFG).
 
-The layouts follow Corosync's include/corosync/ipc_cfg.h, lib/cfg.c and exec/cfg.c. Response IDs are
-numbered independently of request IDs.
+The layouts follow Corosync's include/corosync/ipc_cfg.h, lib/cfg.c and exec/cfg.c, and
+`corosync_cfg_node_status_v1` in cfg.h. Response IDs are numbered independently of request IDs.
 """
 
 from collections.abc import Sequence
@@ -13,8 +13,6 @@ from unisono._base.errors import CsError, WireError
 from unisono._base.event import event
 from unisono._base.ids import NodeId
 from unisono.engine.wire.ipc import qb
-
-# -- Cfg -------------------------------------------------------------------------------------------
 
 
 class Request(IntEnum):
@@ -67,13 +65,26 @@ ADDRESSES_MAX: Final = 8
 """Maximum number of addresses per node, one for each link (INTERFACE_MAX)."""
 REASON_BYTES_MAX: Final = 255
 _OK: Final = 1
-
 _KILLNODE: Final = Struct("<i4xi4xI4xH256s6x")
 _NODE_ADDRS: Final = Struct("<i4xi4xi4xII")
 _TRACKSTART: Final = Struct("<i4xi4xB7x")
 assert _KILLNODE.size == 288
 assert _NODE_ADDRS.size == 32
 assert _TRACKSTART.size == 24
+NODE_STATUS_VERSION: Final = 1
+RINGS_MAX: Final = 16
+_NAME_BYTES: Final = 128
+_STATUS_BYTES: Final = 512
+_RINGS: Final = Struct("<i4xi4xi4xI4x")
+_NODE_STATUS_GET: Final = Struct("<i4xi4xI4xI4x")
+_NODE_STATUS: Final = Struct("<i4xi4xi4xiIBBBBBB2x")
+_LINK: Final = Struct("<BBBxI256s256s")
+_REPLY_FAILED: Final = Struct("<i4xi4xi4x8x")
+assert _RINGS.size == 32
+assert _NODE_STATUS_GET.size == 32
+assert _NODE_STATUS.size == 40
+assert _LINK.size == 520
+assert _REPLY_FAILED.size == 32
 
 
 @event
@@ -91,6 +102,32 @@ class NodeAddrsReply:
     error: int
     family: int
     addresses: list[bytes]
+
+
+@event
+class Link:
+    """The status of one link to another node."""
+
+    connected: bool
+    mtu: int
+    source: str
+    destination: str
+    dynamic: bool = False
+    """Whether knet learned the peer's address from incoming packets (`dynconnected`)."""
+
+
+@event
+class NodeStatus:
+    """A node's status as seen by the queried daemon. `links` holds the enabled links by number."""
+
+    node_id: NodeId
+    reachable: bool
+    remote: bool
+    external: bool
+    links: dict[int, Link]
+
+
+# -- Shutdown, addresses and tracking --------------------------------------------------------------
 
 
 def encode_killnode(node_id: int, reason: bytes) -> bytes:
@@ -202,50 +239,7 @@ def decode_testshutdown(message: memoryview) -> tuple[int, int]:
     return qb.decode_u32_reply(message)
 
 
-# -- Cfg status ------------------------------------------------------------------------------------
-# IPC codecs for the CFG service's link and node status (RINGSTATUSGET and NODESTATUSGET).
-#
-# The layouts follow Corosync's include/corosync/ipc_cfg.h and `corosync_cfg_node_status_v1` in cfg.h.
-
-
-NODE_STATUS_VERSION: Final = 1
-RINGS_MAX: Final = 16
-_NAME_BYTES: Final = 128
-_STATUS_BYTES: Final = 512
-
-_RINGS: Final = Struct("<i4xi4xi4xI4x")
-_NODE_STATUS_GET: Final = Struct("<i4xi4xI4xI4x")
-_NODE_STATUS: Final = Struct("<i4xi4xi4xiIBBBBBB2x")
-_LINK: Final = Struct("<BBBxI256s256s")
-_REPLY_FAILED: Final = Struct("<i4xi4xi4x8x")
-assert _RINGS.size == 32
-assert _NODE_STATUS_GET.size == 32
-assert _NODE_STATUS.size == 40
-assert _LINK.size == 520
-assert _REPLY_FAILED.size == 32
-
-
-@event
-class Link:
-    """The status of one link to another node."""
-
-    connected: bool
-    mtu: int
-    source: str
-    destination: str
-    dynamic: bool = False
-    """Whether knet learned the peer's address from incoming packets (`dynconnected`)."""
-
-
-@event
-class NodeStatus:
-    """A node's status as seen by the queried daemon. `links` holds the enabled links by number."""
-
-    node_id: NodeId
-    reachable: bool
-    remote: bool
-    external: bool
-    links: dict[int, Link]
+# -- Link and node status --------------------------------------------------------------------------
 
 
 def encode_ring_status_reply(rings: Sequence[tuple[str, str]], error: int = CsError.OK) -> bytes:

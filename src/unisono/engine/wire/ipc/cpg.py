@@ -1,4 +1,4 @@
-"""IPC codecs for the closed process group service (CPG).
+"""IPC codecs for the closed process group service (CPG), and the reassembly of its fragments.
 
 The layouts follow Corosync's include/corosync/ipc_cpg.h, lib/cpg.c and exec/cpg.c. Decoders check
 every length field against the number of bytes actually received.
@@ -20,8 +20,6 @@ from unisono._base.limits import (
     NODES_MAX,
 )
 from unisono.engine.wire.ipc import qb
-
-# -- Cpg -------------------------------------------------------------------------------------------
 
 
 class Request(IntEnum):
@@ -134,6 +132,8 @@ _MCAST_BYTES_MAX: Final = IPC_MESSAGE_BYTES_MAX - _DELIVER.size + MCAST_HEADER_B
 _PARTIAL_BYTES_MAX: Final = IPC_MESSAGE_BYTES_MAX - _PARTIAL_DELIVER.size + _PARTIAL.size
 _MEMBERSHIP_BYTES: Final = _MEMBERSHIP.size + NODES_MAX * _MEMBER.size
 _OK: Final = 1
+_FIRST_FRAGMENT: Final = int(Fragment.FIRST)
+_LAST_FRAGMENT: Final = int(Fragment.LAST)
 
 
 class NameTooLong(WireError):
@@ -667,22 +667,20 @@ def _decode_members(message: memoryview, offset: int, count: int) -> list[Member
     return [Member(NodeId(n), Pid(p), r) for n, p, r in _MEMBER.iter_unpack(view)]
 
 
-# -- Fragments -------------------------------------------------------------------------------------
-# Reassembly of fragmented CPG messages.
-#
-# Both the daemon and the client library use this. Memory is bounded: each sender has at most one
-# incomplete message, which cannot grow beyond its declared size. Corosync reassembles in
-# `cpg_dispatch` (lib/cpg.c).
+# -- Reassembly ------------------------------------------------------------------------------------
 
 
 Sender: TypeAlias = tuple[int, int]
 """A sender's node ID and process ID."""
-_FIRST: Final = int(Fragment.FIRST)
-_LAST: Final = int(Fragment.LAST)
 
 
 class Assembler:
-    """Reassembles the fragmented messages of one group, separately for each sender."""
+    """Reassembles the fragmented messages of one group, separately for each sender.
+
+    Both the daemon and the client library use this. Memory is bounded: each sender has at most one
+    incomplete message, which cannot grow beyond its declared size. Corosync reassembles in
+    `cpg_dispatch` (lib/cpg.c).
+    """
 
     __slots__ = ("_bytes_max", "_senders_max", "_incomplete")
 
@@ -701,7 +699,7 @@ class Assembler:
                 exceeded. The incomplete message is discarded.
         """
         message = self._incomplete.pop(sender, None)
-        if fragment == _FIRST:
+        if fragment == _FIRST_FRAGMENT:
             if len(self._incomplete) >= self._senders_max:
                 raise WireError(
                     f"too many incomplete fragmented messages (maximum {self._senders_max})"
@@ -710,7 +708,7 @@ class Assembler:
         if message is None:
             raise WireError("received a continuation without the first fragment")
         message += payload
-        length, is_last = len(message), fragment == _LAST
+        length, is_last = len(message), fragment == _LAST_FRAGMENT
         length_min = message_bytes if is_last else 0
         if not length_min <= length <= message_bytes <= self._bytes_max:
             raise WireError(
