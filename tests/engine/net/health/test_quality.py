@@ -1,7 +1,7 @@
 """Tests of the measurements that decide whether a peer is degraded."""
 
 from unisono._base.ids import MS, SECOND, Nanos
-from unisono.engine.net.health.peer import PINGS, PINGS_MIN, Quality
+from unisono.engine.net.health.peer import LOSS_WINDOW_PINGS, PINGS_MIN, Quality
 from unisono.engine.net.health.reports import Verdict
 from unisono.engine.net.health.timing import Timing
 
@@ -48,7 +48,7 @@ def test_rare_answers_are_loss_rather_than_a_series_of_outages() -> None:
 
 
 def test_outage_does_not_count_as_loss_while_it_leaves_the_window() -> None:
-    for answers in range(1, PINGS + 1):
+    for answers in range(1, LOSS_WINDOW_PINGS + 1):
         assert measured("..." + "x" * 10 + "." * answers).severity[Verdict.LOSSY] == 0
 
 

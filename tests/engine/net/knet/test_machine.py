@@ -11,8 +11,6 @@ from unisono._base.errors import UsageError
 from unisono._base.ids import MS, Nanos, NodeId, RingId, RingSeq
 from unisono._base.log_events import LogEvent
 from unisono.engine.net.knet.crypto import (
-    HANDLE_KEYS,
-    LINK_KEYS,
     CryptoDiffers,
     FinishCrypto,
     KnetContext,
@@ -21,7 +19,7 @@ from unisono.engine.net.knet.crypto import (
     SwitchCrypto,
     make_seal,
 )
-from unisono.engine.net.knet.host import AHEAD_MAX
+from unisono.engine.net.knet.host import AHEAD_MAX, HANDLE_KEYS, LINK_KEYS
 from unisono.engine.net.knet.machine import OLD_CRYPTO_TIMEOUT_NS, KnetTransport
 from unisono.engine.net.knet.wire import Data, Ping, decode_packet, encode_packet
 from unisono.engine.net.links.events import (

@@ -7,10 +7,10 @@ from tests.support.cases import examples
 from unisono._base.ids import MS, SECOND, Nanos
 from unisono.engine.net.knet.host import (
     AHEAD_MAX,
+    MESSAGE_WINDOW,
     PING_DELAY_NS_MAX,
     REORDER_NS,
     RESYNC_NS,
-    WINDOW,
     MessageWindow,
 )
 
@@ -68,7 +68,9 @@ def test_window_survives_wraparound() -> None:
 
 def test_message_behind_window_is_rejected() -> None:
     window = after(10_000)
-    assert not window.has_seen(10_000 - WINDOW + 1) and window.has_seen(10_000 - WINDOW)
+    assert not window.has_seen(10_000 - MESSAGE_WINDOW + 1) and window.has_seen(
+        10_000 - MESSAGE_WINDOW
+    )
 
 
 def test_message_far_ahead_requires_ping() -> None:
@@ -129,7 +131,7 @@ def test_window_matches_set_model(start: int, steps: list[tuple[int, int, bool]]
         number = top - behind
         if pings:
             ping(window, top % 65_536 or 1, NOW)
-        if number > max(seen) - WINDOW and number % 65_536:
+        if number > max(seen) - MESSAGE_WINDOW and number % 65_536:
             assert window.has_seen(number % 65_536) == (number in seen)
             assert accept(window, number % 65_536) == (number not in seen)
             seen.add(number)

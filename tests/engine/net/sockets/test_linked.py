@@ -25,7 +25,7 @@ from unisono.engine.net.links.events import (
     Transmit,
     Unreachable,
 )
-from unisono.engine.net.sockets import link as port_probe
+from unisono.engine.net.sockets import link as link_socket
 from unisono.engine.net.sockets import linked
 from unisono.engine.net.sockets.linked import LinkedTransport
 from unisono.engine.net.sockets.secure_factory import connect
@@ -42,7 +42,7 @@ PROBE_SECONDS = 0.003
 
 @pytest.fixture(autouse=True)
 def fast_probes(monkeypatch):
-    monkeypatch.setattr(port_probe, "PROBE_SECONDS", PROBE_SECONDS)
+    monkeypatch.setattr(link_socket, "PORT_PROBE_SECONDS", PROBE_SECONDS)
 
 
 def hints(end):

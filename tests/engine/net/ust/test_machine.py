@@ -13,7 +13,7 @@ from unisono._base.log_events import LogEvent
 from unisono.engine.net.links.events import Paused, PeerGone, Reconfigure, Shutdown, Unreachable
 from unisono.engine.net.links.link_config import LinkConfig
 from unisono.engine.net.ust.noise import StaticKeys
-from unisono.engine.net.ust.sender_keys import LIFETIME_NS
+from unisono.engine.net.ust.sender_keys import KEY_LIFETIME_NS
 from unisono.engine.net.ust.wire import PacketType
 
 OTHER_KEYS = derive(bytes(reversed(range(256))), "demo")
@@ -185,7 +185,7 @@ def test_session_renewal_loses_no_frames(monkeypatch: pytest.MonkeyPatch) -> Non
 def test_hourly_sender_key_renewal_loses_no_frames() -> None:
     network = Network(2)
     network.form()
-    network.run((LIFETIME_NS - 5 * SECOND) // MS)
+    network.run((KEY_LIFETIME_NS - 5 * SECOND) // MS)
     for number in range(200):
         network.send(1, b"%d" % number)
         network.run(50)

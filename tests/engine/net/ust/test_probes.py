@@ -3,7 +3,7 @@
 from tests.support.cases import in_one_test
 from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
 from unisono.engine.net.links.links import Probe
-from unisono.engine.net.ust.channel import padding, probe_records
+from unisono.engine.net.ust.channel import probe_padding, probe_records
 from unisono.engine.net.ust.wire import HEADER_BYTES, TAG_BYTES, Ping, encode_records
 
 
@@ -14,5 +14,5 @@ def test_probe_packet_has_exact_size(size: int) -> None:
 
 
 def test_undersized_probe_gets_no_padding() -> None:
-    assert padding(10) == 0
+    assert probe_padding(10) == 0
     assert probe_records(Probe(3, 5, 0)) == [Ping(3, 5)]

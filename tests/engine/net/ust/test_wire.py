@@ -184,7 +184,7 @@ def test_fragmentation_rejects_impossible_sizes() -> None:
 def test_decoded_fragment_lies_within_its_frame(
     frame: int, index: int, count: int, total: int, size: int
 ) -> None:
-    body = wire._LAYOUT.pack(frame, index, count, total) + bytes(size)
+    body = wire._FRAGMENT_LAYOUT.pack(frame, index, count, total) + bytes(size)
     try:
         fragment = wire.decode_fragment(body)
     except WireError:

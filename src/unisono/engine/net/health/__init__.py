@@ -1,7 +1,7 @@
 """Failure detection, shared by the secure transport and knet.
 
-Each node judges its peers by their answers to link heartbeats (`peer`, `quality`) and gossips its
-verdicts (`verdicts`, `reports`, `gossip`). From these, all nodes compute which of them should form
-the ring (`selection`). `exclusions` decides when to act on the result, and `monitor` connects all
-of this to the transport. See docs/explanation/failover.md.
+Each node judges its peers by their answers to link heartbeats (`peer`) and gossips its verdicts as
+`reports`. From these, all nodes compute which of them should form the ring (`selection`).
+`exclusions` decides when to act on the result, and `monitor` connects all of this to the transport.
+See docs/explanation/failover.md.
 """

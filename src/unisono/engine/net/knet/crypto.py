@@ -1,9 +1,18 @@
-"""knet's packet protection: optional AES-CBC followed by an HMAC.
+"""knet's packet protection, and the live change of its key or cipher.
 
-An encrypted packet consists of a 16-byte IV, the PKCS #7 padded ciphertext and the HMAC of both.
-The authkey's bytes are used directly as keys. The HMAC is verified in constant time before anything
-is decrypted. The format is that of libknet's crypto_nss.c and crypto_openssl.c.
+A `Seal` applies optional AES-CBC followed by an HMAC. An encrypted packet consists of a 16-byte IV,
+the PKCS #7 padded ciphertext and the HMAC of both. The authkey's bytes are used directly as keys.
+The HMAC is verified in constant time before anything is decrypted. The format is that of libknet's
+crypto_nss.c and crypto_openssl.c.
+
+`KeySlots` holds the seals that are in use. A live change of key or cipher has three steps, each
+totally ordered: reloading corosync.conf, then phases 1 and 2 of CFG message 4. Until the last step,
+both the old and the new settings are accepted. See message_handler_req_exec_cfg_crypto_reconfig in
+Corosync's exec/cfg.c, and totemknet_crypto_set and totemknet_crypto_reconfigure_phase in
+exec/totemknet.c.
 """
+
+from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -25,9 +34,6 @@ from unisono.engine.net.knet.wire import is_packet
 from unisono.engine.net.links.events import CommonEffect, CommonRequest, DatagramBatch
 from unisono.engine.wire.announcement import THIS_NODE, Announcement
 
-# -- Packet seal -----------------------------------------------------------------------------------
-
-
 CIPHERS: Final = {"none": 0, "aes128": 16, "aes192": 24, "aes256": 32}
 """The key size in bytes for each value of `totem.crypto_cipher`."""
 HASHES: Final = {
@@ -42,6 +48,8 @@ HASHES: Final = {
 BLOCK_BYTES: Final = 16
 _PADDING: Final = tuple([bytes((size,)) * size for size in range(BLOCK_BYTES + 1)])
 _FORGED: Final = "packet failed HMAC verification"
+Entropy: TypeAlias = Callable[[int], bytes]
+"""A function that returns the given number of fresh random bytes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +81,188 @@ class PacketCrypto:
     def is_clear(self) -> bool:
         """Whether packets are neither encrypted nor authenticated."""
         return self.hash == "none"
+
+
+@dataclass(frozen=True, slots=True)
+class KnetContext:
+    """Everything that a `KnetTransport` needs apart from its link configuration."""
+
+    me: NodeId
+    """This node's ID, from 1 to 65535 because knet stores it in 16 bits."""
+    crypto: PacketCrypto
+    entropy: Entropy = field(repr=False)
+    announcement: Announcement = THIS_NODE
+
+
+# -- Requests and effects specific to knet ---------------------------------------------------------
+# `links.events` has the common ones.
+
+
+@event
+class ExpectCrypto:
+    """Request not to mistake packets under the settings of a proposed reload for plaintext."""
+
+    crypto: PacketCrypto
+
+
+@event
+class PrepareCrypto:
+    """Request to also accept packets under newly loaded crypto settings.
+
+    It is idempotent. Passing the settings in use cancels a prepared change.
+    """
+
+    crypto: PacketCrypto
+
+
+@event
+class SwitchCrypto:
+    """Request to start sending with the prepared crypto settings (phase 1)."""
+
+
+@event
+class FinishCrypto:
+    """Request to stop accepting the previous crypto settings (phase 2)."""
+
+
+Request: TypeAlias = CommonRequest | ExpectCrypto | PrepareCrypto | SwitchCrypto | FinishCrypto
+
+
+@event
+class CryptoDiffers:
+    """A peer is using unknown crypto settings, so the local configuration may be out of date."""
+
+    node: NodeId
+
+
+Effect: TypeAlias = CommonEffect | CryptoDiffers
+
+
+# -- The accepted settings -------------------------------------------------------------------------
+
+
+class KeySlots:
+    """The crypto settings with which one node sends and receives.
+
+    During a live change, it accepts other settings besides the active ones. Plaintext is accepted
+    only while one of the settings is unprotected, and is tried last. A valid HMAC does not identify
+    the settings, because two ciphers may share key and hash, so the decrypted data must also look
+    like a packet. See libknet's crypto.c, which has two slots, and threads_rx.c.
+    """
+
+    __slots__ = (
+        "_batch_readers", "_entropy", "_expected", "_others", "_prepared", "_readers", "crypto",
+        "peer_has_switched", "seal",
+    )  # fmt: skip
+
+    def __init__(self, crypto: PacketCrypto, entropy: Entropy) -> None:
+        self._entropy = entropy
+        self.crypto = crypto
+        """The settings used for sending."""
+        self.seal = make_seal(crypto, entropy)
+        self._others: list[_Slot] = []
+        """The other accepted settings, oldest first."""
+        self._prepared: _Slot | None = None
+        """The entry of `_others` that the next `switch` activates."""
+        self._expected: _Slot | None = None
+        """The settings of the latest proposed reload, until they are prepared."""
+        self.peer_has_switched = False
+        self._readers: tuple[Seal, ...] = (self.seal,)
+        self._batch_readers: tuple[Seal, ...] = self._readers
+        """The seals that may be used to decrypt a whole batch."""
+
+    def expect(self, crypto: PacketCrypto) -> None:
+        """Also accept packets under `crypto`, but only while plaintext is accepted.
+
+        A packet with an HMAC and no cipher would otherwise pass as plaintext, and its HMAC would
+        become part of the message.
+        """
+        self._expected = (
+            None if crypto.is_clear else _Slot(crypto, make_seal(crypto, self._entropy))
+        )
+        self._rebuild_readers()
+
+    def prepare(self, crypto: PacketCrypto) -> None:
+        """Also accept packets under `crypto`; passing the active settings cancels a change."""
+        if self._expected is not None and self._expected.crypto == crypto:
+            self._expected = None
+        previous, self._prepared = self._prepared, None
+        if crypto != self.crypto:
+            known = [slot for slot in self._others if slot.crypto == crypto]
+            self._prepared = known[0] if known else _Slot(crypto, make_seal(crypto, self._entropy))
+        self._others = [slot for slot in self._others if slot not in (previous, self._prepared)]
+        if self._prepared is not None:
+            self._others.append(self._prepared)
+        del self._others[: 1 - KNET_CRYPTO_SLOTS_MAX]
+        self._rebuild_readers()
+
+    def switch(self) -> bool:
+        """Start sending with the prepared settings, or return False if there are none."""
+        self.peer_has_switched = False
+        if self._prepared is None:
+            return False
+        self._others.remove(self._prepared)
+        self._others.append(_Slot(self.crypto, self.seal))
+        self.crypto, self.seal = self._prepared
+        self._prepared = None
+        self._rebuild_readers()
+        return True
+
+    def finish(self) -> None:
+        """Stop accepting the previous settings, but keep any prepared for the next change."""
+        self._others = [] if self._prepared is None else [self._prepared]
+        self._rebuild_readers()
+
+    def _rebuild_readers(self) -> None:
+        """Rebuild the list of seals to try, with plaintext last because it accepts anything."""
+        slots = [_Slot(self.crypto, self.seal), *reversed(self._others)]
+        if self._expected is not None and any(slot.crypto.is_clear for slot in slots):
+            slots.append(self._expected)
+        slots.sort(key=lambda slot: slot.crypto.is_clear)
+        self._readers = tuple([slot.seal for slot in slots])
+        # A batch that spans a switch to plaintext would be accepted whole by the plaintext seal.
+        protected = tuple([slot.seal for slot in slots if not slot.crypto.is_clear])
+        self._batch_readers = protected if len(slots) > 1 else self._readers
+
+    @property
+    def has_multiple(self) -> bool:
+        """Whether more than one set of settings is accepted."""
+        return len(self._readers) > 1
+
+    def open(self, packet: bytes) -> bytes:
+        """Authenticate and decrypt a packet, or raise `WireError`."""
+        if len(self._readers) == 1 and not self.crypto.is_clear:
+            return self.seal.open(packet)
+        for reader in self._readers:
+            try:
+                plain = reader.open(packet)
+            except WireError:
+                continue
+            if is_packet(plain):
+                self._detect_peer_switch(reader)
+                return plain
+        raise WireError("packet does not match any of the accepted crypto settings")
+
+    def open_batch(self, run: DatagramBatch) -> list[bytes] | None:
+        """Decrypt all packets of a batch, or return None unless they share the same settings."""
+        for reader in self._batch_readers:
+            packets = reader.open_batch(run)
+            if packets is not None and all(map(is_packet, packets)):
+                self._detect_peer_switch(reader)
+                return packets
+        return None
+
+    def _detect_peer_switch(self, reader: Seal) -> None:
+        if self._prepared is not None and reader is self._prepared.seal:
+            self.peer_has_switched = True
+
+
+class _Slot(NamedTuple):
+    crypto: PacketCrypto
+    seal: Seal
+
+
+# -- Seals -----------------------------------------------------------------------------------------
 
 
 class Seal(Protocol):
@@ -261,271 +451,3 @@ def _padding_start(text: bytes, end: int) -> int:
     if not 0 < size <= BLOCK_BYTES or text[end - size : end] != _PADDING[size]:
         raise WireError("decrypted packet has invalid PKCS #7 padding")
     return end - size
-
-
-# -- Statistics ------------------------------------------------------------------------------------
-# The traffic counters published under `stats.knet.*` in CMAP.
-#
-# As in libknet, received bytes are counted after decryption, and sent bytes after encryption. See
-# cs_knet_stats and cs_knet_handle_stats in Corosync's exec/stats.c, and knet_link_stats in libknet.h.
-
-
-PACKET_TYPES: Final = ("data", "ping", "pong", "pmtu")
-"""The packet types that have their own counters, such as `tx_data_packets`."""
-LINK_KEYS: Final = (
-    *(f"tx_{packet_type}_{field}" for packet_type in PACKET_TYPES
-      for field in ("errors", "retries")),
-    *(f"{direction}_{packet_type}_{field}" for packet_type in PACKET_TYPES
-      for direction in ("tx", "rx") for field in ("packets", "bytes")),
-    "tx_total_packets", "rx_total_packets", "tx_total_bytes", "rx_total_bytes", "tx_total_errors",
-    "rx_total_retries",
-)  # fmt: skip
-"""The traffic counters of `stats.knet.nodeID.linkN`."""
-HANDLE_KEYS: Final = (
-    "tx_uncompressed_packets",
-    *(f"{direction}_compressed_{field}" for direction in ("tx", "rx")
-      for field in ("packets", "original_bytes", "size_bytes")),
-    *(f"{direction}_compress_time_{field}" for direction in ("tx", "rx")
-      for field in ("min", "max", "ave")),
-    "tx_crypt_packets", "tx_crypt_byte_overhead", "tx_crypt_time_min", "tx_crypt_time_max",
-    "tx_crypt_time_ave", "rx_crypt_packets", "rx_crypt_time_min", "rx_crypt_time_max",
-    "rx_crypt_time_ave",
-)  # fmt: skip
-"""The keys of `stats.knet.handle`, all 64-bit. Per-packet times are not measured and stay 0."""
-RX_COMPRESSED_KEYS: Final = (
-    "rx_compressed_packets", "rx_compressed_original_bytes", "rx_compressed_size_bytes",
-)  # fmt: skip
-
-
-class LinkTraffic:
-    """The packets and bytes on one link to one host."""
-
-    __slots__ = ("_counts", "rx_data_bytes", "rx_data_packets")
-
-    def __init__(self) -> None:
-        self._counts = dict.fromkeys(LINK_KEYS, 0)
-        """The counters. Send errors stay 0, because `Sender` counts them for all hosts together."""
-        self.rx_data_packets = 0
-        self.rx_data_bytes = 0
-
-    def record_sent(self, packet_type: str, packets: int, size: int) -> None:
-        """Count sent packets of one type, totalling `size` bytes."""
-        self._add(f"tx_{packet_type}", packets, size)
-
-    def record_received(self, packet_type: str, size: int) -> None:
-        """Count a received control packet; the caller counts data packets directly, for speed."""
-        self._add(f"rx_{packet_type}", 1, size)
-
-    def _add(self, field: str, packets: int, size: int) -> None:
-        self._counts[f"{field}_packets"] += packets
-        self._counts[f"{field}_bytes"] += size
-
-    def as_dict(self) -> dict[str, int]:
-        """Return the value of each of `LINK_KEYS`."""
-        counts = self._counts | {
-            "rx_data_packets": self.rx_data_packets,
-            "rx_data_bytes": self.rx_data_bytes,
-        }
-        for direction in ("tx", "rx"):
-            for unit in ("packets", "bytes"):
-                total = sum(
-                    counts[f"{direction}_{packet_type}_{unit}"] for packet_type in PACKET_TYPES
-                )
-                counts[f"{direction}_total_{unit}"] = total
-        return counts
-
-
-# -- Context ---------------------------------------------------------------------------------------
-# The node ID, initial crypto settings and random source of a knet transport.
-
-
-Entropy: TypeAlias = Callable[[int], bytes]
-"""A function that returns the given number of fresh random bytes."""
-
-
-@dataclass(frozen=True, slots=True)
-class KnetContext:
-    """Everything that a `KnetTransport` needs apart from its link configuration."""
-
-    me: NodeId
-    """This node's ID, from 1 to 65535 because knet stores it in 16 bits."""
-    crypto: PacketCrypto
-    entropy: Entropy = field(repr=False)
-    announcement: Announcement = THIS_NODE
-
-
-# -- Events ----------------------------------------------------------------------------------------
-# Requests and effects specific to knet; `links.events` has the common ones.
-#
-# A live change of key or cipher has three steps, each totally ordered: reloading corosync.conf, then
-# phases 1 and 2 of CFG message 4. Until the last step, both the old and the new settings are
-# accepted. See message_handler_req_exec_cfg_crypto_reconfig in Corosync's exec/cfg.c, and
-# totemknet_crypto_set and totemknet_crypto_reconfigure_phase in exec/totemknet.c.
-
-
-# -- requests -----------------------------------------------------------------------------------
-
-
-@event
-class ExpectCrypto:
-    """Request not to mistake packets under the settings of a proposed reload for plaintext."""
-
-    crypto: PacketCrypto
-
-
-@event
-class PrepareCrypto:
-    """Request to also accept packets under newly loaded crypto settings.
-
-    It is idempotent. Passing the settings in use cancels a prepared change.
-    """
-
-    crypto: PacketCrypto
-
-
-@event
-class SwitchCrypto:
-    """Request to start sending with the prepared crypto settings (phase 1)."""
-
-
-@event
-class FinishCrypto:
-    """Request to stop accepting the previous crypto settings (phase 2)."""
-
-
-Request: TypeAlias = CommonRequest | ExpectCrypto | PrepareCrypto | SwitchCrypto | FinishCrypto
-
-# -- effects ------------------------------------------------------------------------------------
-
-
-@event
-class CryptoDiffers:
-    """A peer is using unknown crypto settings, so the local configuration may be out of date."""
-
-    node: NodeId
-
-
-Effect: TypeAlias = CommonEffect | CryptoDiffers
-
-
-# -- Key slots -------------------------------------------------------------------------------------
-# The active crypto settings, and those that are also accepted during a live change.
-#
-# Plaintext is accepted only while one of the settings is unprotected, and is tried last. A valid HMAC
-# does not identify the settings, because two ciphers may share key and hash, so the decrypted data
-# must also look like a packet. See libknet's crypto.c, which has two slots, and threads_rx.c.
-
-
-class _Slot(NamedTuple):
-    crypto: PacketCrypto
-    seal: Seal
-
-
-class KeySlots:
-    """The crypto settings with which one node sends and receives."""
-
-    __slots__ = (
-        "_batch_readers", "_entropy", "_expected", "_others", "_prepared", "_readers", "crypto",
-        "peer_has_switched", "seal",
-    )  # fmt: skip
-
-    def __init__(self, crypto: PacketCrypto, entropy: Entropy) -> None:
-        self._entropy = entropy
-        self.crypto = crypto
-        """The settings used for sending."""
-        self.seal = make_seal(crypto, entropy)
-        self._others: list[_Slot] = []
-        """The other accepted settings, oldest first."""
-        self._prepared: _Slot | None = None
-        """The entry of `_others` that the next `switch` activates."""
-        self._expected: _Slot | None = None
-        """The settings of the latest proposed reload, until they are prepared."""
-        self.peer_has_switched = False
-        self._readers: tuple[Seal, ...] = (self.seal,)
-        self._batch_readers: tuple[Seal, ...] = self._readers
-        """The seals that may be used to decrypt a whole batch."""
-
-    def expect(self, crypto: PacketCrypto) -> None:
-        """Also accept packets under `crypto`, but only while plaintext is accepted.
-
-        A packet with an HMAC and no cipher would otherwise pass as plaintext, and its HMAC would
-        become part of the message.
-        """
-        self._expected = (
-            None if crypto.is_clear else _Slot(crypto, make_seal(crypto, self._entropy))
-        )
-        self._rebuild_readers()
-
-    def prepare(self, crypto: PacketCrypto) -> None:
-        """Also accept packets under `crypto`; passing the active settings cancels a change."""
-        if self._expected is not None and self._expected.crypto == crypto:
-            self._expected = None
-        previous, self._prepared = self._prepared, None
-        if crypto != self.crypto:
-            known = [slot for slot in self._others if slot.crypto == crypto]
-            self._prepared = known[0] if known else _Slot(crypto, make_seal(crypto, self._entropy))
-        self._others = [slot for slot in self._others if slot not in (previous, self._prepared)]
-        if self._prepared is not None:
-            self._others.append(self._prepared)
-        del self._others[: 1 - KNET_CRYPTO_SLOTS_MAX]
-        self._rebuild_readers()
-
-    def switch(self) -> bool:
-        """Start sending with the prepared settings, or return False if there are none."""
-        self.peer_has_switched = False
-        if self._prepared is None:
-            return False
-        self._others.remove(self._prepared)
-        self._others.append(_Slot(self.crypto, self.seal))
-        self.crypto, self.seal = self._prepared
-        self._prepared = None
-        self._rebuild_readers()
-        return True
-
-    def finish(self) -> None:
-        """Stop accepting the previous settings, but keep any prepared for the next change."""
-        self._others = [] if self._prepared is None else [self._prepared]
-        self._rebuild_readers()
-
-    def _rebuild_readers(self) -> None:
-        """Rebuild the list of seals to try, with plaintext last because it accepts anything."""
-        slots = [_Slot(self.crypto, self.seal), *reversed(self._others)]
-        if self._expected is not None and any(slot.crypto.is_clear for slot in slots):
-            slots.append(self._expected)
-        slots.sort(key=lambda slot: slot.crypto.is_clear)
-        self._readers = tuple([slot.seal for slot in slots])
-        # A batch that spans a switch to plaintext would be accepted whole by the plaintext seal.
-        protected = tuple([slot.seal for slot in slots if not slot.crypto.is_clear])
-        self._batch_readers = protected if len(slots) > 1 else self._readers
-
-    @property
-    def has_multiple(self) -> bool:
-        """Whether more than one set of settings is accepted."""
-        return len(self._readers) > 1
-
-    def open(self, packet: bytes) -> bytes:
-        """Authenticate and decrypt a packet, or raise `WireError`."""
-        if len(self._readers) == 1 and not self.crypto.is_clear:
-            return self.seal.open(packet)
-        for reader in self._readers:
-            try:
-                plain = reader.open(packet)
-            except WireError:
-                continue
-            if is_packet(plain):
-                self._detect_peer_switch(reader)
-                return plain
-        raise WireError("packet does not match any of the accepted crypto settings")
-
-    def open_batch(self, run: DatagramBatch) -> list[bytes] | None:
-        """Decrypt all packets of a batch, or return None unless they share the same settings."""
-        for reader in self._batch_readers:
-            packets = reader.open_batch(run)
-            if packets is not None and all(map(is_packet, packets)):
-                self._detect_peer_switch(reader)
-                return packets
-        return None
-
-    def _detect_peer_switch(self, reader: Seal) -> None:
-        if self._prepared is not None and reader is self._prepared.seal:
-            self.peer_has_switched = True

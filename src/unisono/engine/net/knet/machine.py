@@ -1,9 +1,11 @@
 """The knet state machine, which converts between ring datagrams and knet packets.
 
-It has the same interface as `SecureTransport`. Every dropped packet is counted by reason, and
-replies go to a host's configured address, never to the packet's source. See libknet's threads_tx.c,
-threads_rx.c, threads_heartbeat.c and threads_pmtud.c.
+`KnetTransport` has the same interface as `SecureTransport`. Every dropped packet is counted by
+reason, and replies go to a host's configured address, never to the packet's source. See libknet's
+threads_tx.c, threads_rx.c, threads_heartbeat.c and threads_pmtud.c.
 """
+
+from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
@@ -16,8 +18,6 @@ from unisono._base.log_events import Log, LogEvent
 from unisono.engine.net.health.monitor import HealthMonitor, PingPeer
 from unisono.engine.net.health.timing import NEVER
 from unisono.engine.net.knet.crypto import (
-    HANDLE_KEYS,
-    RX_COMPRESSED_KEYS,
     CryptoDiffers,
     Effect,
     ExpectCrypto,
@@ -29,7 +29,13 @@ from unisono.engine.net.knet.crypto import (
     Seal,
     SwitchCrypto,
 )
-from unisono.engine.net.knet.host import AHEAD_MAX, ControlChannel, Host
+from unisono.engine.net.knet.host import (
+    AHEAD_MAX,
+    HANDLE_KEYS,
+    RX_COMPRESSED_KEYS,
+    ControlChannel,
+    Host,
+)
 from unisono.engine.net.knet.wire import (
     HOST_MAX,
     NONCE_BYTES,
@@ -77,144 +83,8 @@ from unisono.engine.wire.compression import compress
 if TYPE_CHECKING:
     from unisono.engine.status import TransportStatus
 
-
-# -- Foreign packets -------------------------------------------------------------------------------
-# Classification of packets that cannot be decrypted with this node's knet settings.
-
-
-def classify_for_knet(packet: Buffer) -> Reason:
-    """Guess from a packet's first bytes why it was rejected."""
-    reason = classify(packet)
-    if reason is Reason.CORRUPT_OR_FORGED and len(packet) >= wire.HEADER_BYTES:
-        return Reason.SECURE_PEER
-    if reason is Reason.UNENCRYPTED_PEER:
-        return Reason.PLAIN_PEER
-    return Reason.UNENCRYPTED_PEER if is_clear(packet) else Reason.CRYPTO_DIFFERS
-
-
-# -- Message sealer --------------------------------------------------------------------------------
-# Compression, fragmentation and encryption of outgoing knet messages.
-#
-# Each message gets its own sequence number regardless of its destination, and all recipients receive
-# the same packets. See libknet's threads_tx.c, compress.c, and calc_max_data_outlen in onwire.c.
-
-
-THRESHOLD_BYTES: Final = 100
+COMPRESSION_THRESHOLD_BYTES: Final = 100
 """The default compression threshold (KNET_COMPRESS_THRESHOLD in libknet)."""
-
-
-def data_bytes_max(seal: Seal, payload: int) -> int:
-    """Return the message bytes per packet; libknet reserves space for a ping's header."""
-    return seal.plain_bytes_max(payload) - PING_BYTES
-
-
-class Recipients:
-    """A set of hosts that receive the same packets, with counts of what was sent to them."""
-
-    __slots__ = ("_hosts", "bytes", "data_max", "packets", "paths")
-
-    def __init__(self, hosts: Sequence[Host], seal: Seal) -> None:
-        payload = UDP_PAYLOAD_BYTES_MAX
-        self._hosts = []
-        for host in hosts:
-            links = host.links.chosen()
-            payload = min(payload, host.links.max_payload(links))
-            self._hosts.append((host, links))
-        self.paths = tuple([(host.node, link) for host, links in self._hosts for link in links])
-        self.data_max = data_bytes_max(seal, payload)
-        self.packets = 0
-        self.bytes = 0
-
-    def flush_statistics(self) -> None:
-        """Add the accumulated send counts to the link statistics."""
-        packets, size = self.packets, self.bytes
-        self.packets = self.bytes = 0
-        if packets:
-            for host, links in self._hosts:
-                host.links.frames_sent += max(packets, size // FRAME_UNIT_BYTES + 1)
-                for link in links:
-                    host.statistics[link].record_sent("data", packets, size)
-
-
-class MessageSealer:
-    """Turns this node's messages into knet packets."""
-
-    __slots__ = ("_me", "_overhead", "_sealed", "_compressed", "_slots", "compression", "seq")
-
-    def __init__(self, me: NodeId, slots: KeySlots, compression: Compression) -> None:
-        self._me = me
-        self._slots = slots
-        self.compression = compression
-        self.seq = 0
-        """The last message's 16-bit sequence number, which skips 0 when it wraps."""
-        self._sealed = 0
-        self._overhead = 0
-        self._compressed = [0, 0, 0]
-        """The number of messages compressed, and their original and compressed bytes."""
-
-    def advance_seq(self) -> bool:
-        """Advance the sequence number, and return True if all hosts must be pinged first."""
-        self.seq = self.seq % SEQ_MAX + 1
-        return not self.seq % AHEAD_MAX
-
-    def seal_whole(self, message: bytes, to: Recipients, to_all: bool) -> bytes | None:
-        """Encrypt the next message if it fits in one packet and needs no ping, or return None."""
-        seq = self.seq % SEQ_MAX + 1
-        if len(message) > to.data_max or not seq % AHEAD_MAX or self.compression.model != "none":
-            return None
-        self.seq = seq
-        packet = self._slots.seal.seal(encode_data_head(self._me, seq, 0, to_all, 1, 0) + message)
-        self._count_sent(to, 1, len(packet), len(message))
-        return packet
-
-    def seal(self, message: bytes, to: Recipients, to_all: bool) -> Sequence[bytes]:
-        """Return the packets for `message`, numbered by the last call to `advance_seq`."""
-        number, text = self._compress(message)
-        packets = encode_message(self._me, self.seq, number, to_all, text, to.data_max)
-        seal = self._slots.seal
-        if len(packets) == 1:
-            packet = seal.seal(packets[0])
-            self._count_sent(to, 1, len(packet), len(text))
-            return [packet]
-        run = seal.seal_batch(packets)
-        self._count_sent(to, len(packets), len(run.data), len(text))
-        return run
-
-    def _count_sent(self, to: Recipients, packets: int, size: int, data: int) -> None:
-        to.packets += packets
-        to.bytes += size
-        self._sealed += packets
-        self._overhead += size - data
-
-    def _compress(self, message: bytes) -> tuple[int, bytes]:
-        settings = self.compression
-        if settings.model == "none" or len(message) <= (
-            settings.threshold_bytes or THRESHOLD_BYTES
-        ):
-            return 0, message
-        number, text = compress(settings.model, settings.level, message)
-        if number:
-            for index, amount in enumerate((1, len(message), len(text))):
-                self._compressed[index] += amount
-        return number, text
-
-    def statistics(self) -> dict[str, int]:
-        """Return the transmit counters of `stats.knet.handle`."""
-        messages, previous, after = self._compressed
-        is_clear = self._slots.crypto.is_clear
-        return {
-            "tx_uncompressed_packets": self._sealed - messages,
-            "tx_compressed_packets": messages,
-            "tx_compressed_original_bytes": previous,
-            "tx_compressed_size_bytes": after,
-            "tx_crypt_packets": 0 if is_clear else self._sealed,
-            "tx_crypt_byte_overhead": 0 if is_clear else self._overhead,
-        }
-
-
-# -- Machine ---------------------------------------------------------------------------------------
-
-
 RELOAD_BACKOFF_NS: Final = SECOND
 """The initial interval between `CryptoDiffers` effects; it doubles, as the cause can be forged."""
 RELOAD_BACKOFF_NS_MAX: Final = 64 * SECOND
@@ -227,7 +97,7 @@ OLD_CRYPTO_TIMEOUT_NS: Final = 10 * SECOND
 A timeout is needed because `FinishCrypto` may have been lost too, and the old settings may be
 plaintext.
 """
-_REASONS: Final = (
+_DROP_REASONS: Final = (
     "stranger", "impostor", "unreadable", "malformed", "wrong_link", "misdirected", "incompatible",
 )  # fmt: skip
 
@@ -267,7 +137,7 @@ class KnetTransport:
         self._reload_backoff_ns = RELOAD_BACKOFF_NS
         self._old_crypto_expires_at: Nanos | None = None
         """When to discard the previous crypto settings if no `FinishCrypto` arrives."""
-        self._dropped = dict.fromkeys(_REASONS, 0)
+        self._dropped = dict.fromkeys(_DROP_REASONS, 0)
         self._effects: list[Effect] = []
         self._is_started = False
         self._deadline: Nanos | None = None
@@ -698,7 +568,7 @@ class KnetTransport:
 
     # -- status ------------------------------------------------------------------------------------
 
-    def status(self, now: Nanos) -> "TransportStatus":
+    def status(self, now: Nanos) -> TransportStatus:
         """Return the transport's status, using the secure transport's keys where possible."""
         crypto = self._slots.crypto
         return {
@@ -737,3 +607,127 @@ class KnetTransport:
                 statistics = host.statistics.values()
                 counts["rx_crypt_packets"] += sum(link.rx_data_packets for link in statistics)
         return counts
+
+
+class Recipients:
+    """A set of hosts that receive the same packets, with counts of what was sent to them."""
+
+    __slots__ = ("_hosts", "bytes", "data_max", "packets", "paths")
+
+    def __init__(self, hosts: Sequence[Host], seal: Seal) -> None:
+        payload = UDP_PAYLOAD_BYTES_MAX
+        self._hosts = []
+        for host in hosts:
+            links = host.links.chosen()
+            payload = min(payload, host.links.max_payload(links))
+            self._hosts.append((host, links))
+        self.paths = tuple([(host.node, link) for host, links in self._hosts for link in links])
+        self.data_max = data_bytes_max(seal, payload)
+        self.packets = 0
+        self.bytes = 0
+
+    def flush_statistics(self) -> None:
+        """Add the accumulated send counts to the link statistics."""
+        packets, size = self.packets, self.bytes
+        self.packets = self.bytes = 0
+        if packets:
+            for host, links in self._hosts:
+                host.links.frames_sent += max(packets, size // FRAME_UNIT_BYTES + 1)
+                for link in links:
+                    host.statistics[link].record_sent("data", packets, size)
+
+
+class MessageSealer:
+    """Turns this node's messages into knet packets.
+
+    It compresses, fragments and encrypts them. Each message gets its own sequence number regardless
+    of its destination, and all recipients receive the same packets. See libknet's threads_tx.c,
+    compress.c, and calc_max_data_outlen in onwire.c.
+    """
+
+    __slots__ = ("_me", "_overhead", "_sealed", "_compressed", "_slots", "compression", "seq")
+
+    def __init__(self, me: NodeId, slots: KeySlots, compression: Compression) -> None:
+        self._me = me
+        self._slots = slots
+        self.compression = compression
+        self.seq = 0
+        """The last message's 16-bit sequence number, which skips 0 when it wraps."""
+        self._sealed = 0
+        self._overhead = 0
+        self._compressed = [0, 0, 0]
+        """The number of messages compressed, and their original and compressed bytes."""
+
+    def advance_seq(self) -> bool:
+        """Advance the sequence number, and return True if all hosts must be pinged first."""
+        self.seq = self.seq % SEQ_MAX + 1
+        return not self.seq % AHEAD_MAX
+
+    def seal_whole(self, message: bytes, to: Recipients, to_all: bool) -> bytes | None:
+        """Encrypt the next message if it fits in one packet and needs no ping, or return None."""
+        seq = self.seq % SEQ_MAX + 1
+        if len(message) > to.data_max or not seq % AHEAD_MAX or self.compression.model != "none":
+            return None
+        self.seq = seq
+        packet = self._slots.seal.seal(encode_data_head(self._me, seq, 0, to_all, 1, 0) + message)
+        self._count_sent(to, 1, len(packet), len(message))
+        return packet
+
+    def seal(self, message: bytes, to: Recipients, to_all: bool) -> Sequence[bytes]:
+        """Return the packets for `message`, numbered by the last call to `advance_seq`."""
+        number, text = self._compress(message)
+        packets = encode_message(self._me, self.seq, number, to_all, text, to.data_max)
+        seal = self._slots.seal
+        if len(packets) == 1:
+            packet = seal.seal(packets[0])
+            self._count_sent(to, 1, len(packet), len(text))
+            return [packet]
+        run = seal.seal_batch(packets)
+        self._count_sent(to, len(packets), len(run.data), len(text))
+        return run
+
+    def _count_sent(self, to: Recipients, packets: int, size: int, data: int) -> None:
+        to.packets += packets
+        to.bytes += size
+        self._sealed += packets
+        self._overhead += size - data
+
+    def _compress(self, message: bytes) -> tuple[int, bytes]:
+        settings = self.compression
+        if settings.model == "none" or len(message) <= (
+            settings.threshold_bytes or COMPRESSION_THRESHOLD_BYTES
+        ):
+            return 0, message
+        number, text = compress(settings.model, settings.level, message)
+        if number:
+            for index, amount in enumerate((1, len(message), len(text))):
+                self._compressed[index] += amount
+        return number, text
+
+    def statistics(self) -> dict[str, int]:
+        """Return the transmit counters of `stats.knet.handle`."""
+        messages, previous, after = self._compressed
+        is_clear = self._slots.crypto.is_clear
+        return {
+            "tx_uncompressed_packets": self._sealed - messages,
+            "tx_compressed_packets": messages,
+            "tx_compressed_original_bytes": previous,
+            "tx_compressed_size_bytes": after,
+            "tx_crypt_packets": 0 if is_clear else self._sealed,
+            "tx_crypt_byte_overhead": 0 if is_clear else self._overhead,
+        }
+
+
+def data_bytes_max(seal: Seal, payload: int) -> int:
+    """Return the message bytes per packet; libknet reserves space for a ping's header."""
+    return seal.plain_bytes_max(payload) - PING_BYTES
+
+
+def classify_for_knet(packet: Buffer) -> Reason:
+    """Guess from a packet's first bytes why it was rejected."""
+    reason = classify(packet)
+    if reason is Reason.CORRUPT_OR_FORGED and len(packet) >= wire.HEADER_BYTES:
+        return Reason.SECURE_PEER
+    if reason is Reason.UNENCRYPTED_PEER:
+        return Reason.PLAIN_PEER
+    return Reason.UNENCRYPTED_PEER if is_clear(packet) else Reason.CRYPTO_DIFFERS

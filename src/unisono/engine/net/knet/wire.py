@@ -1,7 +1,9 @@
 """Version 1 of libknet's wire format, before encryption.
 
-It is the same from kronosnet 1.25 to 1.35 (onwire.h, threads_tx.c, threads_rx.c). Every field is
-range-checked, both when decoding and when encoding.
+It is the same from kronosnet 1.25 to 1.35 (struct knet_header in onwire.h, threads_tx.c,
+threads_rx.c). There is one packet per datagram, with no magic number, length or checksum. All
+integers except the MTU size are big-endian. Padding is ignored, because later versions assign
+meanings to it. Every field is range-checked, both when decoding and when encoding.
 """
 
 from collections.abc import Sequence
@@ -15,13 +17,6 @@ from unisono._base.levels import Levels
 from unisono._base.limits import KNET_MESSAGE_BYTES_MAX, LINKS_MAX
 from unisono.engine.net.links.events import CONTROL_BYTES_MAX
 from unisono.engine.wire.announcement import RING_LEVELS
-
-# -- Packets ---------------------------------------------------------------------------------------
-# Encoding and decoding of knet packets (struct knet_header in libknet's onwire.h).
-#
-# There is one packet per datagram, with no magic number, length or checksum. All integers except the
-# MTU size are big-endian. Padding is ignored, because later versions assign meanings to it.
-
 
 VERSION: Final = 1
 HOST_MAX: Final = 0xFFFF
@@ -121,7 +116,7 @@ class MtuReply(NamedTuple):
 
 
 class Control(NamedTuple):
-    """A control message between Unisono daemons; see `knet.control`."""
+    """A control message between Unisono daemons; see `host.ControlChannel`."""
 
     host: NodeId
     link: int
@@ -346,9 +341,7 @@ def _decode_mtu(packet: Buffer, host: NodeId, max_version: int) -> MtuProbe | Mt
     return MtuProbe(host, link, size, fill, max_version)
 
 
-# -- Fragments -------------------------------------------------------------------------------------
-# Fragmentation of knet messages, as in libknet's threads_tx.c and threads_rx.c.
-#
+# -- Fragmentation ---------------------------------------------------------------------------------
 # All fragments of a message have the same size, except that the last may be shorter.
 
 

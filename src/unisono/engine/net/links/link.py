@@ -1,9 +1,12 @@
-"""Monitoring of one link to one peer: its state, latency and path MTU.
+"""Monitoring of one link to one peer: its state, latency, quality and path MTU.
 
 Only timely replies to our own pings keep a link up, so a link counts as down if it is one-way or if
 its round trips exceed the ping timeout. So does one that cannot carry packets of the minimum size.
 Silence counts only while this process was running and had a ping outstanding. The settings
 correspond to knet's ping interval, ping timeout and pong count.
+
+`Link` keeps that state. `Heartbeats` measures loss and latency, from which `Quality` detects a link
+that is up but degraded: lossy, slow, shrinking or suddenly unresponsive.
 """
 
 from collections import deque
@@ -19,104 +22,18 @@ from unisono.engine.ring_interface import Latency, LinkState
 if TYPE_CHECKING:
     from unisono.engine.status import LinkStatus
 
-
-# -- Heartbeats ------------------------------------------------------------------------------------
-# The recent heartbeats of one link, and the loss and latency that they reveal.
-
-
-LATE_NS: Final = 10 * SECOND
+LATE_PONG_NS: Final = 10 * SECOND
 """How long an overtaken heartbeat is remembered, in case its pong still arrives."""
-SAMPLE_INTERVAL_NS: Final = 80 * MS
+LOSS_SAMPLE_INTERVAL_NS: Final = 80 * MS
 """The minimum time between loss samples, so that rapid pings do not overweight a bad moment."""
-SAMPLES_MAX: Final = 100
+LOSS_SAMPLES_MAX: Final = 100
 """The number of samples in the loss window."""
-WINDOW_NS: Final = 60 * SECOND
+LOSS_WINDOW_NS: Final = 60 * SECOND
 """The maximum age of a loss sample."""
 LOSSY_PERCENT: Final = 5
 RECOVERED_PERCENT: Final = 2
 ROUND_TRIPS_MAX: Final = 9
 """The number of round trips whose median is the link's typical latency."""
-
-
-class Heartbeats:
-    """Matches pongs to heartbeats, and measures their loss and round-trip time."""
-
-    __slots__ = (
-        "_round_trips", "_sampled_at", "_unanswered", "is_lossy", "loss", "median_ns",
-        "newest_answered", "unanswered_since",
-    )  # fmt: skip
-
-    def __init__(self, total_lost: int = 0) -> None:
-        self._unanswered: dict[int, Nanos] = {}
-        """The send time of each unanswered heartbeat by its timestamp, oldest first."""
-        self._sampled_at = Nanos(-SAMPLE_INTERVAL_NS)
-        self.loss = LossWindow(SAMPLES_MAX, total_lost)
-        self.is_lossy = False
-        """Whether the loss has reached `LOSSY_PERCENT`, and not fallen to `RECOVERED_PERCENT`."""
-        self._round_trips: deque[int] = deque(maxlen=ROUND_TRIPS_MAX)
-        self.median_ns = 0
-        """The median of the recent round-trip times, or 0 before the first."""
-        self.newest_answered = Nanos(0)
-        """When the newest answered heartbeat was sent."""
-        self.unanswered_since: Nanos | None = None
-        """When the first heartbeat after that one was sent, or None if there is none."""
-
-    def sent(self, time_ns: int, now: Nanos) -> None:
-        """Record a heartbeat with the timestamp `time_ns`."""
-        if len(self._unanswered) >= HEARTBEATS_OUTSTANDING_MAX:
-            del self._unanswered[next(iter(self._unanswered))]
-        self._unanswered[time_ns] = now
-        if self.unanswered_since is None:
-            self.unanswered_since = now
-        if now - self._sampled_at >= SAMPLE_INTERVAL_NS:
-            self._sampled_at = now
-            self.loss.sent(time_ns)
-
-    def answered(self, time_ns: int, outage_ns: int) -> Nanos | None:
-        """Record a pong, and return when its heartbeat was sent, or None if there was none.
-
-        Consecutive losses that span `outage_ns` are an outage and stay out of the window.
-        """
-        sent = self._unanswered.pop(time_ns, None)
-        if sent is None:
-            return None
-        self._update_loss(time_ns, outage_ns)
-        if sent >= self.newest_answered:
-            self.newest_answered, self.unanswered_since = sent, None
-            for later, later_sent in reversed(self._unanswered.items()):
-                if later < time_ns:
-                    break
-                self.unanswered_since = later_sent
-        while self._unanswered and (oldest := next(iter(self._unanswered))) < time_ns - LATE_NS:
-            del self._unanswered[oldest]
-        return sent
-
-    def measure(self, round_trip_ns: int) -> None:
-        """Add a round-trip time."""
-        self._round_trips.append(max(1, round_trip_ns))
-        self.median_ns = sorted(self._round_trips)[(len(self._round_trips) - 1) // 2]
-
-    def _update_loss(self, time_ns: int, outage_ns: int) -> None:
-        loss, is_outage = self.loss, False
-        if missed := loss.overtaken_by(time_ns):
-            is_first = not self.newest_answered  # the peer may not have been running before
-            is_outage = is_first or time_ns - missed[0] >= outage_ns or loss.is_outage(missed)
-        loss.answered(time_ns, ends_outage=is_outage)
-        loss.discard_before(time_ns - WINDOW_NS)
-        if self.is_lossy:
-            self.is_lossy = loss.percent > RECOVERED_PERCENT
-        else:
-            self.is_lossy = loss.lost >= LOST_MIN and loss.percent >= LOSSY_PERCENT
-
-
-# -- Quality ---------------------------------------------------------------------------------------
-# Detection of a link that is up but degraded: lossy, slow, shrinking or suddenly unresponsive.
-#
-# Latency and silence are judged only against the other links to the same peer, so a busy or paused
-# peer degrades none of them. A degraded link recovers after a hold-down time that doubles if it
-# relapses, as in route flap damping (RFC 2439).
-
-
 MISSES_MAX: Final = 3
 """The number of heartbeats that only other links answer before a link is unresponsive."""
 MISS_NS: Final = 25 * MS
@@ -129,101 +46,6 @@ SLOW_FOR_NS: Final = SECOND
 HOLD_NS_MIN: Final = 5 * SECOND
 HOLD_NS_MAX: Final = 80 * SECOND
 """The longest hold-down time, and the healthy period after which it starts over."""
-
-
-class Quality:
-    """The verdict on one link, drawn from its heartbeats and MTU probes."""
-
-    __slots__ = (
-        "_bad_at", "_heartbeats", "_hold_ns", "_misses", "_slow_since", "miss_at", "problem",
-    )  # fmt: skip
-
-    def __init__(self, heartbeats: Heartbeats) -> None:
-        self._heartbeats = heartbeats
-        self.problem = ""
-        """Why the link is degraded, or "" if it is not."""
-        self.miss_at: Nanos | None = None
-        """When to count a miss, because another link has answered and this one has not."""
-        self._misses = 0
-        self._slow_since: Nanos | None = None
-        self._bad_at: Nanos | None = None
-        """When the link was last seen in a bad state."""
-        self._hold_ns = HOLD_NS_MIN
-
-    @property
-    def is_unresponsive(self) -> bool:
-        """Whether the link has stopped answering although another one answers."""
-        return self._misses >= MISSES_MAX
-
-    @property
-    def is_slow(self) -> bool:
-        """Whether the link is degraded and much slower than another one."""
-        return bool(self.problem) and self._slow_since is not None
-
-    def on_answer(self) -> None:
-        """Record a timely pong on this link."""
-        self._misses = 0
-        self.miss_at = None
-
-    def on_other_answer(self, latency_ns: int, now: Nanos) -> None:
-        """Expect a pong soon if one is outstanding, because another link has just answered."""
-        since = self._heartbeats.unanswered_since
-        if since is not None and self.miss_at is None and not self.is_unresponsive:
-            self.miss_at = Nanos(max(now, since + 2 * latency_ns) + MISS_NS)
-
-    def count_miss(self, now: Nanos) -> bool:
-        """Count a miss if one is due, and return True if more heartbeats are needed to decide."""
-        if self.miss_at is None or now < self.miss_at:
-            return False
-        self.miss_at = None
-        self._misses += 1
-        return not self.is_unresponsive
-
-    def on_up(self, now: Nanos) -> None:
-        """Start the hold-down time of a degraded link that has come up again."""
-        self.on_answer()
-        if self.problem:
-            self._bad_at = now
-
-    def update(self, best_ns: int | None, now: Nanos, *, has_shrunk: bool) -> None:
-        """Update `problem`. `best_ns` is the lowest latency of any link that answers."""
-        problem = self._diagnose(best_ns, now)
-        if has_shrunk and not problem:
-            problem = "it drops packets of a size that it used to carry"
-        if problem and not self.problem:
-            is_relapse = self._bad_at is not None and (
-                now - self._bad_at < self._hold_ns + HOLD_NS_MAX
-            )
-            self._hold_ns = min(2 * self._hold_ns, HOLD_NS_MAX) if is_relapse else HOLD_NS_MIN
-            self.problem = problem
-        if problem or (self.problem and not self._is_clearly_good(best_ns)):
-            self._bad_at = now
-        elif self._bad_at is not None and now - self._bad_at >= self._hold_ns:
-            self.problem = ""
-
-    def _diagnose(self, best_ns: int | None, now: Nanos) -> str:
-        latency = self._heartbeats.median_ns
-        if best_ns is None or latency <= SLOW_FACTOR * best_ns + SLOW_MARGIN_NS:
-            self._slow_since = None
-        elif self._slow_since is None:
-            self._slow_since = now
-        elif now - self._slow_since >= SLOW_FOR_NS:
-            return f"its latency is {latency // MS} ms, against {best_ns // MS} ms on another link"
-        if self.is_unresponsive:
-            return "it has stopped answering, unlike another link"
-        heartbeats = self._heartbeats
-        return f"it loses {heartbeats.loss.percent}% of the pings" if heartbeats.is_lossy else ""
-
-    def _is_clearly_good(self, best_ns: int | None) -> bool:
-        """Return True if the link meets the thresholds for recovery, which are stricter."""
-        heartbeats = self._heartbeats
-        is_fast = best_ns is None or heartbeats.median_ns <= 2 * best_ns + SLOW_MARGIN_NS // 2
-        return is_fast and heartbeats.loss.percent <= RECOVERED_PERCENT
-
-
-# -- Link ------------------------------------------------------------------------------------------
-
-
 FAST_PING_NS: Final = 50 * MS
 """The ping interval on a link that is down although the peer is known to be alive."""
 _SMOOTHING: Final = 8
@@ -571,3 +393,171 @@ class Link:
             "slow": self.is_up and self.quality.is_slow,
             "changes": self.changes,
         }
+
+
+class Heartbeats:
+    """Matches pongs to heartbeats, and measures their loss and round-trip time."""
+
+    __slots__ = (
+        "_round_trips", "_sampled_at", "_unanswered", "is_lossy", "loss", "median_ns",
+        "newest_answered", "unanswered_since",
+    )  # fmt: skip
+
+    def __init__(self, total_lost: int = 0) -> None:
+        self._unanswered: dict[int, Nanos] = {}
+        """The send time of each unanswered heartbeat by its timestamp, oldest first."""
+        self._sampled_at = Nanos(-LOSS_SAMPLE_INTERVAL_NS)
+        self.loss = LossWindow(LOSS_SAMPLES_MAX, total_lost)
+        self.is_lossy = False
+        """Whether the loss has reached `LOSSY_PERCENT`, and not fallen to `RECOVERED_PERCENT`."""
+        self._round_trips: deque[int] = deque(maxlen=ROUND_TRIPS_MAX)
+        self.median_ns = 0
+        """The median of the recent round-trip times, or 0 before the first."""
+        self.newest_answered = Nanos(0)
+        """When the newest answered heartbeat was sent."""
+        self.unanswered_since: Nanos | None = None
+        """When the first heartbeat after that one was sent, or None if there is none."""
+
+    def sent(self, time_ns: int, now: Nanos) -> None:
+        """Record a heartbeat with the timestamp `time_ns`."""
+        if len(self._unanswered) >= HEARTBEATS_OUTSTANDING_MAX:
+            del self._unanswered[next(iter(self._unanswered))]
+        self._unanswered[time_ns] = now
+        if self.unanswered_since is None:
+            self.unanswered_since = now
+        if now - self._sampled_at >= LOSS_SAMPLE_INTERVAL_NS:
+            self._sampled_at = now
+            self.loss.sent(time_ns)
+
+    def answered(self, time_ns: int, outage_ns: int) -> Nanos | None:
+        """Record a pong, and return when its heartbeat was sent, or None if there was none.
+
+        Consecutive losses that span `outage_ns` are an outage and stay out of the window.
+        """
+        sent = self._unanswered.pop(time_ns, None)
+        if sent is None:
+            return None
+        self._update_loss(time_ns, outage_ns)
+        if sent >= self.newest_answered:
+            self.newest_answered, self.unanswered_since = sent, None
+            for later, later_sent in reversed(self._unanswered.items()):
+                if later < time_ns:
+                    break
+                self.unanswered_since = later_sent
+        while (
+            self._unanswered and (oldest := next(iter(self._unanswered))) < time_ns - LATE_PONG_NS
+        ):
+            del self._unanswered[oldest]
+        return sent
+
+    def measure(self, round_trip_ns: int) -> None:
+        """Add a round-trip time."""
+        self._round_trips.append(max(1, round_trip_ns))
+        self.median_ns = sorted(self._round_trips)[(len(self._round_trips) - 1) // 2]
+
+    def _update_loss(self, time_ns: int, outage_ns: int) -> None:
+        loss, is_outage = self.loss, False
+        if missed := loss.overtaken_by(time_ns):
+            is_first = not self.newest_answered  # the peer may not have been running before
+            is_outage = is_first or time_ns - missed[0] >= outage_ns or loss.is_outage(missed)
+        loss.answered(time_ns, ends_outage=is_outage)
+        loss.discard_before(time_ns - LOSS_WINDOW_NS)
+        if self.is_lossy:
+            self.is_lossy = loss.percent > RECOVERED_PERCENT
+        else:
+            self.is_lossy = loss.lost >= LOST_MIN and loss.percent >= LOSSY_PERCENT
+
+
+class Quality:
+    """The verdict on one link, drawn from its heartbeats and MTU probes.
+
+    Latency and silence are judged only against the other links to the same peer, so a busy or
+    paused peer degrades none of them. A degraded link recovers after a hold-down time that doubles
+    if it relapses, as in route flap damping (RFC 2439).
+    """
+
+    __slots__ = (
+        "_bad_at", "_heartbeats", "_hold_ns", "_misses", "_slow_since", "miss_at", "problem",
+    )  # fmt: skip
+
+    def __init__(self, heartbeats: Heartbeats) -> None:
+        self._heartbeats = heartbeats
+        self.problem = ""
+        """Why the link is degraded, or "" if it is not."""
+        self.miss_at: Nanos | None = None
+        """When to count a miss, because another link has answered and this one has not."""
+        self._misses = 0
+        self._slow_since: Nanos | None = None
+        self._bad_at: Nanos | None = None
+        """When the link was last seen in a bad state."""
+        self._hold_ns = HOLD_NS_MIN
+
+    @property
+    def is_unresponsive(self) -> bool:
+        """Whether the link has stopped answering although another one answers."""
+        return self._misses >= MISSES_MAX
+
+    @property
+    def is_slow(self) -> bool:
+        """Whether the link is degraded and much slower than another one."""
+        return bool(self.problem) and self._slow_since is not None
+
+    def on_answer(self) -> None:
+        """Record a timely pong on this link."""
+        self._misses = 0
+        self.miss_at = None
+
+    def on_other_answer(self, latency_ns: int, now: Nanos) -> None:
+        """Expect a pong soon if one is outstanding, because another link has just answered."""
+        since = self._heartbeats.unanswered_since
+        if since is not None and self.miss_at is None and not self.is_unresponsive:
+            self.miss_at = Nanos(max(now, since + 2 * latency_ns) + MISS_NS)
+
+    def count_miss(self, now: Nanos) -> bool:
+        """Count a miss if one is due, and return True if more heartbeats are needed to decide."""
+        if self.miss_at is None or now < self.miss_at:
+            return False
+        self.miss_at = None
+        self._misses += 1
+        return not self.is_unresponsive
+
+    def on_up(self, now: Nanos) -> None:
+        """Start the hold-down time of a degraded link that has come up again."""
+        self.on_answer()
+        if self.problem:
+            self._bad_at = now
+
+    def update(self, best_ns: int | None, now: Nanos, *, has_shrunk: bool) -> None:
+        """Update `problem`. `best_ns` is the lowest latency of any link that answers."""
+        problem = self._diagnose(best_ns, now)
+        if has_shrunk and not problem:
+            problem = "it drops packets of a size that it used to carry"
+        if problem and not self.problem:
+            is_relapse = self._bad_at is not None and (
+                now - self._bad_at < self._hold_ns + HOLD_NS_MAX
+            )
+            self._hold_ns = min(2 * self._hold_ns, HOLD_NS_MAX) if is_relapse else HOLD_NS_MIN
+            self.problem = problem
+        if problem or (self.problem and not self._is_clearly_good(best_ns)):
+            self._bad_at = now
+        elif self._bad_at is not None and now - self._bad_at >= self._hold_ns:
+            self.problem = ""
+
+    def _diagnose(self, best_ns: int | None, now: Nanos) -> str:
+        latency = self._heartbeats.median_ns
+        if best_ns is None or latency <= SLOW_FACTOR * best_ns + SLOW_MARGIN_NS:
+            self._slow_since = None
+        elif self._slow_since is None:
+            self._slow_since = now
+        elif now - self._slow_since >= SLOW_FOR_NS:
+            return f"its latency is {latency // MS} ms, against {best_ns // MS} ms on another link"
+        if self.is_unresponsive:
+            return "it has stopped answering, unlike another link"
+        heartbeats = self._heartbeats
+        return f"it loses {heartbeats.loss.percent}% of the pings" if heartbeats.is_lossy else ""
+
+    def _is_clearly_good(self, best_ns: int | None) -> bool:
+        """Return True if the link meets the thresholds for recovery, which are stricter."""
+        heartbeats = self._heartbeats
+        is_fast = best_ns is None or heartbeats.median_ns <= 2 * best_ns + SLOW_MARGIN_NS // 2
+        return is_fast and heartbeats.loss.percent <= RECOVERED_PERCENT

@@ -1,6 +1,11 @@
 """The links to one peer: their pings, and the choice among them.
 
 The failure of one link does not affect the others.
+
+`select_links` chooses those that carry the traffic. The modes are knet's passive, active and rr;
+see knet_link_priority in corosync.conf(5). Unlike in libknet, they apply only to the links that are
+not degraded, as long as there are any. If there are none, frames are duplicated over all links, so
+that each makes up for the faults of the others.
 """
 
 from collections import deque
@@ -26,53 +31,6 @@ from unisono.engine.ring_interface import LinkState
 
 if TYPE_CHECKING:
     from unisono.engine.status import LinkStatus
-
-
-# -- Selection -------------------------------------------------------------------------------------
-# The choice of the links that carry the traffic to one peer.
-#
-# The modes are knet's passive, active and rr; see knet_link_priority in corosync.conf(5). Unlike in
-# libknet, they apply only to the links that are not degraded, as long as there are any. If there
-# are none, frames are duplicated over all links, so that each makes up for the faults of the others.
-
-
-def update_quality(links: Sequence[Link], now: Nanos) -> list[Link]:
-    """Compare the links that are up, and return those that became degraded or recovered."""
-    up = [link for link in links if link.is_up]
-    latencies = [
-        link.heartbeats.median_ns
-        for link in up
-        if link.heartbeats.median_ns and not link.quality.is_unresponsive
-    ]
-    best_ns = min(latencies, default=None)
-    changed = []
-    for link in up:
-        was_degraded = bool(link.quality.problem)
-        # Without another link to move to, a smaller MTU is only something to adapt to.
-        link.quality.update(best_ns, now, has_shrunk=link.path.has_shrunk and len(up) > 1)
-        if bool(link.quality.problem) != was_degraded:
-            changed.append(link)
-    return changed
-
-
-def select(links: Sequence[Link], mode: str) -> tuple[int, ...]:
-    """Return the numbers of the links to use, given `links` in order of priority."""
-    up = [link for link in links if link.is_up]
-    if good := [link for link in up if not link.quality.problem]:
-        # A link that has just come up may yet turn out to be too narrow.
-        good = [link for link in good if link.path.is_open] or good
-        chosen = good[:1] if mode == "passive" else good
-    elif up:
-        chosen = [link for link in up if not link.quality.is_unresponsive] or up
-    else:
-        # A link that answers too late is better than one that does not answer.
-        late = [link for link in links if link.is_late and not link.is_too_narrow]
-        chosen = list(late or links)[:1]
-    return tuple(link.config.number for link in chosen)
-
-
-# -- Links -----------------------------------------------------------------------------------------
-
 
 FRAME_UNIT_BYTES: Final = 200
 """A frame counts once more for each of these, so that one large frame prompts an MTU check."""
@@ -134,7 +92,7 @@ class Links:
         """Called with the link, the send time and the current time for an answered heartbeat."""
         self._mode = mode
         self._by_priority = _by_priority(self._links)
-        self._choice = select(self._by_priority, mode)
+        self._choice = select_links(self._by_priority, mode)
         self._resend: Sequence[bytes] = ()
         self._logs: deque[tuple[LogEvent, int, str]] = deque(maxlen=LINK_CHANGES_MAX)
         self._logged_payloads: dict[int, int] = {}
@@ -164,7 +122,7 @@ class Links:
         self.numbers = tuple(sorted(self._links))
         self._mode = mode
         self._by_priority = _by_priority(self._links)
-        self._choice = select(self._by_priority, mode)
+        self._choice = select_links(self._by_priority, mode)
 
     def set_mtu(self, mtu_bytes: int, mtu_interval_ns: int, now: Nanos) -> None:
         """Apply new path MTU settings, restarting discovery if they have changed."""
@@ -251,7 +209,7 @@ class Links:
         That frame is the token, whose retransmit timer can take most of a second. The peer drops
         the packets as duplicates if it has them. The token then recovers any lost multicasts.
         """
-        previous, self._choice = self._choice, select(self._by_priority, self._mode)
+        previous, self._choice = self._choice, select_links(self._by_priority, self._mode)
         if self._choice == previous or self.last_unicast is None or not self.any_up:
             return
         sent, packets = self.last_unicast
@@ -494,3 +452,38 @@ def _by_priority(links: Mapping[int, Link]) -> list[Link]:
     return sorted(
         links.values(), key=lambda link: (-max(link.config.priority, 1), link.config.number)
     )
+
+
+def update_quality(links: Sequence[Link], now: Nanos) -> list[Link]:
+    """Compare the links that are up, and return those that became degraded or recovered."""
+    up = [link for link in links if link.is_up]
+    latencies = [
+        link.heartbeats.median_ns
+        for link in up
+        if link.heartbeats.median_ns and not link.quality.is_unresponsive
+    ]
+    best_ns = min(latencies, default=None)
+    changed = []
+    for link in up:
+        was_degraded = bool(link.quality.problem)
+        # Without another link to move to, a smaller MTU is only something to adapt to.
+        link.quality.update(best_ns, now, has_shrunk=link.path.has_shrunk and len(up) > 1)
+        if bool(link.quality.problem) != was_degraded:
+            changed.append(link)
+    return changed
+
+
+def select_links(links: Sequence[Link], mode: str) -> tuple[int, ...]:
+    """Return the numbers of the links to use, given `links` in order of priority."""
+    up = [link for link in links if link.is_up]
+    if good := [link for link in up if not link.quality.problem]:
+        # A link that has just come up may yet turn out to be too narrow.
+        good = [link for link in good if link.path.is_open] or good
+        chosen = good[:1] if mode == "passive" else good
+    elif up:
+        chosen = [link for link in up if not link.quality.is_unresponsive] or up
+    else:
+        # A link that answers too late is better than one that does not answer.
+        late = [link for link in links if link.is_late and not link.is_too_narrow]
+        chosen = list(late or links)[:1]
+    return tuple(link.config.number for link in chosen)

@@ -1,8 +1,10 @@
-"""Batched datagram reception with recvmsg(2) and UDP_GRO.
+"""The parts that all transports' UDP sockets share: binding, receiving, sending and addresses.
 
-Each read returns fresh memory, so the ring may keep views of it. At most `READS_PER_WAKE_UP_MAX`
-reads happen per event-loop iteration. Compare net_deliver_fn in Corosync's exec/totemudpu.c.
+Datagrams are received and sent in batches where the kernel supports it (UDP_GRO and UDP_SEGMENT).
+Compare net_deliver_fn and ucast_sendmsg in Corosync's exec/totemudpu.c, and exec/totemip.c.
 """
+
+from __future__ import annotations
 
 import asyncio
 import errno
@@ -38,58 +40,70 @@ from unisono.engine.limits import (
 from unisono.engine.net.links.events import DatagramBatch
 from unisono.engine.net.sockets.interface import OnLog, Receive, TransportCounters
 
-# -- Reader ----------------------------------------------------------------------------------------
-
-
 _UNLISTED: Final = NodeId(-1)
 """The sentinel for an address that is not in the nodelist; real node IDs are never negative."""
 _OWN: Final = NodeId(-2)
 """The sentinel for this node's own looped-back multicast."""
+_BUFFER_FULL: Final = frozenset({errno.EAGAIN, errno.ENOBUFS, errno.ENOMEM})
+_NO_SEGMENTATION: Final = frozenset(
+    {errno.EINVAL, errno.EIO, errno.ENOPROTOOPT, errno.EOPNOTSUPP, errno.EMSGSIZE}
+)
+"""The errors for UDP_SEGMENT when the device, the path MTU or the kernel does not allow it."""
+_TOO_LARGE: Final = frozenset({errno.EMSGSIZE, errno.EINVAL})
+"""The errors for segments that exceed the interface's MTU; older kernels use EINVAL."""
+_BIND_REMEDIES: Final = {
+    errno.EADDRINUSE: "another program is using it; stop it, or use another address or port",
+    errno.EADDRNOTAVAIL: "it is not an address of this host; correct nodelist, bindnetaddr, or the "
+    "`listen` of an embedded member",
+    errno.EACCES: "the port is privileged; choose a mcastport or `listen` port of 1026 or higher",
+}
+_TRANSIENT_ERRORS: Final = frozenset((errno.EADDRINUSE, errno.EADDRNOTAVAIL))
+"""Errors that may go away when another program exits or an interface comes up."""
+TooLarge: TypeAlias = Callable[[int], bool]
+"""A callback that returns whether a rejected datagram's size exceeds the interface's MTU."""
 
 
-class Sources:
-    """Maps source addresses to node IDs according to the nodelist."""
-
-    __slots__ = ("block_unlisted", "_nodes", "_own")
-
-    def __init__(
-        self,
-        nodes: Mapping[str, NodeId],
-        *,
-        block_unlisted: bool,
-        own: tuple[str, int] | None = None,
-    ) -> None:
-        """Create the map. `own` is the source address and port of our own multicasts."""
-        self._nodes: dict[str, NodeId] = {}
-        self.learn(nodes)
-        self.block_unlisted = block_unlisted
-        self._own = (canonical_address(own[0]), own[1]) if own else None
-
-    def learn(self, nodes: Mapping[str, NodeId]) -> None:
-        """Replace the map of numeric addresses to nodes, skipping empty addresses."""
-        self._nodes = {
-            canonical_address(address): node for address, node in nodes.items() if address
-        }
-
-    def identify(self, address: tuple[str, int]) -> NodeId | None:
-        """Return the sender's ID, None if it is unlisted but allowed, or a negative sentinel."""
-        host = address[0]
-        if self._own is not None and address[1] == self._own[1]:
-            if host.partition("%")[0] == self._own[0]:
-                return _OWN
-        node = self._nodes.get(host)
-        if node is None and "%" in host:
-            node = self._nodes.get(host.partition("%")[0])
-        if node is None and self.block_unlisted:
-            return _UNLISTED
-        return node
+# -- Binding ---------------------------------------------------------------------------------------
 
 
-def canonical_address(address: str) -> str:
-    """Return `address` in the canonical form that recvmsg() uses, without its zone."""
-    text = address.partition("%")[0]
-    family = socket.AF_INET6 if ":" in text else socket.AF_INET
-    return socket.inet_ntop(family, socket.inet_pton(family, text))
+def bind_ring_socket(
+    address: SocketAddress, *, on_log: OnLog | None, shared: bool = False, dscp: int = 0
+) -> socket.socket:
+    """Return a bound UDP socket with large buffers, or raise `ConfigError`.
+
+    If the kernel grants smaller buffers, that is reported to `on_log`.
+    """
+    try:
+        sock = open_udp(address, shared=shared, dscp=dscp)
+    except OSError as error:
+        raise socket_error("bind to", address, error) from error
+    granted = grow_buffers(sock, SOCKET_BUFFER_BYTES)
+    if granted < SOCKET_BUFFER_BYTES and on_log is not None:
+        on_log(Log(LogEvent.SOCKET_BUFFER_REFUSED, granted, SOCKET_BUFFER_BYTES))
+    return sock
+
+
+def own_address(address: str, port: int) -> SocketAddress:
+    """Return this node's socket address, or raise `ConfigError` if its interface does not exist."""
+    try:
+        return socket_address(address, port)
+    except OSError as error:
+        raise socket_error("bind to", (address, port), error) from error
+
+
+def socket_error(action: str, address: SocketAddress, error: OSError) -> ConfigError:
+    """Build the error for a failed `action`, such as "bind to", with a remedy if one is known."""
+    remedy = _BIND_REMEDIES.get(error.errno or 0)
+    host = f"[{address[0]}]" if ":" in address[0] else address[0]
+    error_type = AddressUnavailable if error.errno in _TRANSIENT_ERRORS else ConfigError
+    return error_type(
+        f"cannot {action} {host}:{address[1]}: {error.strerror}{f' ({remedy})' if remedy else ''}"
+    )
+
+
+# -- Receiving -------------------------------------------------------------------------------------
+# Each read returns fresh memory, so the ring may keep views of it. At most `READS_PER_WAKE_UP_MAX`
+# reads happen per event-loop iteration.
 
 
 class DatagramReader:
@@ -212,66 +226,15 @@ def join_read(data: bytes, ancillary: list[Ancillary]) -> Sequence[bytes]:
     return DatagramBatch(data, step) if 0 < step < len(data) else [data]
 
 
-# -- Sender ----------------------------------------------------------------------------------------
-# Batched datagram transmission with sendmsg(2) and UDP_SEGMENT.
-#
-# Equally sized datagrams are sent in one system call but are ordinary datagrams on the wire. Whatever
-# the kernel rejects is counted and dropped; the ring retransmits it. Compare ucast_sendmsg in
-# Corosync's exec/totemudpu.c.
-
-
-_FULL: Final = frozenset({errno.EAGAIN, errno.ENOBUFS, errno.ENOMEM})
-_NO_SEGMENTATION: Final = frozenset(
-    {errno.EINVAL, errno.EIO, errno.ENOPROTOOPT, errno.EOPNOTSUPP, errno.EMSGSIZE}
-)
-"""The errors for UDP_SEGMENT when the device, the path MTU or the kernel does not allow it."""
-_TOO_LARGE: Final = frozenset({errno.EMSGSIZE, errno.EINVAL})
-"""The errors for segments that exceed the interface's MTU; older kernels use EINVAL."""
-TooLarge: TypeAlias = Callable[[int], bool]
-"""A callback that returns whether a rejected datagram's size exceeds the interface's MTU."""
-
-
-def make_batches(datagrams: Sequence[bytes]) -> list[DatagramBatch]:
-    """Group datagrams, in order, into batches that can each be sent in one system call.
-
-    The datagrams in a batch have the same size, except that the last may be shorter. Empty
-    datagrams are skipped.
-    """
-    if isinstance(datagrams, DatagramBatch) and _is_sendable(datagrams):
-        return [datagrams]
-    datagrams = list(datagrams)
-    batches: list[DatagramBatch] = []
-    start = 0
-    while start < len(datagrams):
-        end = _batch_end(datagrams, start)
-        if datagrams[start]:
-            batches.append(DatagramBatch(b"".join(datagrams[start:end]), len(datagrams[start])))
-        start = end
-    return batches
-
-
-def _is_sendable(batch: DatagramBatch) -> bool:
-    size = len(batch.data)
-    return size <= GSO_BYTES_MAX and size <= GSO_SEGMENTS_MAX * batch.step
-
-
-def _batch_end(datagrams: Sequence[bytes], start: int) -> int:
-    size = len(datagrams[start])
-    if not size:  # an empty datagram cannot be a segment
-        return start + 1
-    limit = min(len(datagrams), start + min(GSO_SEGMENTS_MAX, GSO_BYTES_MAX // size or 1))
-    end = start + 1
-    while end < limit:
-        length = len(datagrams[end])
-        if length == size:
-            end += 1
-            continue
-        return end + 1 if 0 < length < size else end
-    return max(end, start + 1)
+# -- Sending ---------------------------------------------------------------------------------------
 
 
 class Sender:
-    """Sends from one socket, in batches if the kernel supports it."""
+    """Sends from one socket, in batches if the kernel supports it.
+
+    Equally sized datagrams are sent in one system call but are ordinary datagrams on the wire.
+    Whatever the kernel rejects is counted and dropped; the ring retransmits it.
+    """
 
     __slots__ = ("_ancillary", "_counters", "_on_log", "_segmentation", "_socket", "_too_large")
 
@@ -371,7 +334,7 @@ class Sender:
         return ancillary
 
     def _on_error(self, error: OSError, lost: int, address: SocketAddress) -> None:
-        if error.errno in _FULL:
+        if error.errno in _BUFFER_FULL:
             self._counters.send_dropped += lost
             return
         self._counters.send_errors += lost
@@ -379,60 +342,84 @@ class Sender:
         self._on_log(Log(LogEvent.SEND_FAILED, error.errno or 0, lost, text))
 
 
-# -- Bind ------------------------------------------------------------------------------------------
-# Opening ring sockets with large buffers and actionable error messages.
+def make_batches(datagrams: Sequence[bytes]) -> list[DatagramBatch]:
+    """Group datagrams, in order, into batches that can each be sent in one system call.
 
-
-_REMEDIES: Final = {
-    errno.EADDRINUSE: "another program is using it; stop it, or use another address or port",
-    errno.EADDRNOTAVAIL: "it is not an address of this host; correct nodelist, bindnetaddr, or the "
-    "`listen` of an embedded member",
-    errno.EACCES: "the port is privileged; choose a mcastport or `listen` port of 1026 or higher",
-}
-_TRANSIENT_ERRORS: Final = frozenset((errno.EADDRINUSE, errno.EADDRNOTAVAIL))
-"""Errors that may go away when another program exits or an interface comes up."""
-
-
-def socket_error(action: str, address: SocketAddress, error: OSError) -> ConfigError:
-    """Build the error for a failed `action`, such as "bind to", with a remedy if one is known."""
-    remedy = _REMEDIES.get(error.errno or 0)
-    host = f"[{address[0]}]" if ":" in address[0] else address[0]
-    error_type = AddressUnavailable if error.errno in _TRANSIENT_ERRORS else ConfigError
-    return error_type(
-        f"cannot {action} {host}:{address[1]}: {error.strerror}{f' ({remedy})' if remedy else ''}"
-    )
-
-
-def own_address(address: str, port: int) -> SocketAddress:
-    """Return this node's socket address, or raise `ConfigError` if its interface does not exist."""
-    try:
-        return socket_address(address, port)
-    except OSError as error:
-        raise socket_error("bind to", (address, port), error) from error
-
-
-def bind_ring_socket(
-    address: SocketAddress, *, on_log: OnLog | None, shared: bool = False, dscp: int = 0
-) -> socket.socket:
-    """Return a bound UDP socket with large buffers, or raise `ConfigError`.
-
-    If the kernel grants smaller buffers, that is reported to `on_log`.
+    The datagrams in a batch have the same size, except that the last may be shorter. Empty
+    datagrams are skipped.
     """
-    try:
-        sock = open_udp(address, shared=shared, dscp=dscp)
-    except OSError as error:
-        raise socket_error("bind to", address, error) from error
-    granted = grow_buffers(sock, SOCKET_BUFFER_BYTES)
-    if granted < SOCKET_BUFFER_BYTES and on_log is not None:
-        on_log(Log(LogEvent.SOCKET_BUFFER_REFUSED, granted, SOCKET_BUFFER_BYTES))
-    return sock
+    if isinstance(datagrams, DatagramBatch) and _is_sendable(datagrams):
+        return [datagrams]
+    datagrams = list(datagrams)
+    batches: list[DatagramBatch] = []
+    start = 0
+    while start < len(datagrams):
+        end = _batch_end(datagrams, start)
+        if datagrams[start]:
+            batches.append(DatagramBatch(b"".join(datagrams[start:end]), len(datagrams[start])))
+        start = end
+    return batches
 
 
-# -- Peer addresses --------------------------------------------------------------------------------
-# The mapping between peers and their addresses on one link.
-#
-# Nodes that have their own ports may share an address and are identified by both. All others are
-# identified by address alone. Compare Corosync's exec/totemip.c.
+def _is_sendable(batch: DatagramBatch) -> bool:
+    size = len(batch.data)
+    return size <= GSO_BYTES_MAX and size <= GSO_SEGMENTS_MAX * batch.step
+
+
+def _batch_end(datagrams: Sequence[bytes], start: int) -> int:
+    size = len(datagrams[start])
+    if not size:  # an empty datagram cannot be a segment
+        return start + 1
+    limit = min(len(datagrams), start + min(GSO_SEGMENTS_MAX, GSO_BYTES_MAX // size or 1))
+    end = start + 1
+    while end < limit:
+        length = len(datagrams[end])
+        if length == size:
+            end += 1
+            continue
+        return end + 1 if 0 < length < size else end
+    return max(end, start + 1)
+
+
+# -- Addresses of nodes ----------------------------------------------------------------------------
+
+
+class Sources:
+    """Maps source addresses to node IDs according to the nodelist."""
+
+    __slots__ = ("block_unlisted", "_nodes", "_own")
+
+    def __init__(
+        self,
+        nodes: Mapping[str, NodeId],
+        *,
+        block_unlisted: bool,
+        own: tuple[str, int] | None = None,
+    ) -> None:
+        """Create the map. `own` is the source address and port of our own multicasts."""
+        self._nodes: dict[str, NodeId] = {}
+        self.learn(nodes)
+        self.block_unlisted = block_unlisted
+        self._own = (canonical_address(own[0]), own[1]) if own else None
+
+    def learn(self, nodes: Mapping[str, NodeId]) -> None:
+        """Replace the map of numeric addresses to nodes, skipping empty addresses."""
+        self._nodes = {
+            canonical_address(address): node for address, node in nodes.items() if address
+        }
+
+    def identify(self, address: tuple[str, int]) -> NodeId | None:
+        """Return the sender's ID, None if it is unlisted but allowed, or a negative sentinel."""
+        host = address[0]
+        if self._own is not None and address[1] == self._own[1]:
+            if host.partition("%")[0] == self._own[0]:
+                return _OWN
+        node = self._nodes.get(host)
+        if node is None and "%" in host:
+            node = self._nodes.get(host.partition("%")[0])
+        if node is None and self.block_unlisted:
+            return _UNLISTED
+        return node
 
 
 class Endpoint(NamedTuple):
@@ -443,7 +430,11 @@ class Endpoint(NamedTuple):
 
 
 class PeerAddresses:
-    """The endpoints of the peers on one link."""
+    """The endpoints of the peers on one link.
+
+    Nodes that have their own ports may share an address and are identified by both. All others are
+    identified by address alone.
+    """
 
     __slots__ = ("_by_port", "_counts", "_endpoints", "_family", "_hosts", "_port")
 
@@ -502,3 +493,10 @@ class PeerAddresses:
         self._hosts.learn(
             {endpoint.address: node for node, endpoint in known.items() if not endpoint.port}
         )
+
+
+def canonical_address(address: str) -> str:
+    """Return `address` in the canonical form that recvmsg() uses, without its zone."""
+    text = address.partition("%")[0]
+    family = socket.AF_INET6 if ":" in text else socket.AF_INET
+    return socket.inet_ntop(family, socket.inet_pton(family, text))

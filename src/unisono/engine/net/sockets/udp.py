@@ -1,9 +1,7 @@
-"""The udp transport: multicast or broadcast for messages, and unicast for tokens.
+"""The unencrypted transports, udp and udpu.
 
-As in Corosync's exec/totemudp.c, multicasts arrive at group:port and tokens at local:port, and both
-are sent from local:port-1. Multicasts loop back so that several daemons can share a host; our own
-are recognised by their source and ignored. A token is passed on only after the multicasts that
-arrived before it.
+udp multicasts or broadcasts messages and unicasts tokens. udpu unicasts each datagram to every
+other node in the nodelist. `open_transport` opens either; the driver opens ust and knet itself.
 """
 
 import asyncio
@@ -39,17 +37,33 @@ from unisono.engine.net.sockets.interface import OnLog, Receive, Transport, Tran
 if TYPE_CHECKING:
     from unisono.engine.status import TransportStatus
 
-
-# -- Udp -------------------------------------------------------------------------------------------
-
-
 BROADCAST_ADDRESS = "255.255.255.255"
-POLL_INTERVAL_SECONDS: Final = 10.0
+INTERFACE_POLL_SECONDS: Final = 10.0
 """How often to check whether the interface has been recreated."""
 
 
+def open_transport(
+    settings: Settings, receive: Receive, *, on_log: OnLog, loop: asyncio.AbstractEventLoop
+) -> Transport:
+    """Open the configured transport and start reading, or raise `ConfigError`."""
+    kind = settings.transport.kind
+    if kind in LINKED:
+        raise UsageError(f"transport {kind} needs keys and cannot be opened as a plain transport")
+    plain = PLAIN.get(kind)
+    if plain is None:
+        allowed = ", ".join((*LINKED, *PLAIN))
+        raise ConfigError(f"invalid totem.transport {kind!r}: expected one of {allowed}")
+    return plain(settings, receive, on_log=on_log, loop=loop)
+
+
 class UdpTransport:
-    """The `Transport` for `transport: udp`."""
+    """The `Transport` for `transport: udp`.
+
+    As in Corosync's exec/totemudp.c, multicasts arrive at group:port and tokens at local:port, and
+    both are sent from local:port-1. Multicasts loop back so that several daemons can share a host;
+    our own are recognised by their source and ignored. A token is passed on only after the
+    multicasts that arrived before it.
+    """
 
     __slots__ = (
         "_addresses",
@@ -104,7 +118,7 @@ class UdpTransport:
                 "bindnetaddr"
             )
         self._open(entry.interface_index)
-        self._poll_timer = loop.call_later(POLL_INTERVAL_SECONDS, self._poll)
+        self._poll_timer = loop.call_later(INTERFACE_POLL_SECONDS, self._poll)
 
     def _open(self, interface_index: int) -> None:
         """Open the sockets and start reading, or raise `ConfigError`."""
@@ -125,7 +139,7 @@ class UdpTransport:
 
     def _poll(self) -> None:
         """Reopen the sockets if the interface was recreated, which drops the group membership."""
-        self._poll_timer = self._loop.call_later(POLL_INTERVAL_SECONDS, self._poll)
+        self._poll_timer = self._loop.call_later(INTERFACE_POLL_SECONDS, self._poll)
         entry = None
         with suppress(OSError):  # out of descriptors; try again on the next poll
             entry = interface_of(self._settings.transport.bind_address)
@@ -242,15 +256,12 @@ def _with_port(address: SocketAddress, port: int) -> SocketAddress:
     return (address[0], port, *address[2:])
 
 
-# -- Udpu ------------------------------------------------------------------------------------------
-# The udpu transport, which unicasts each datagram to every other node in the nodelist.
-#
-# Corosync's exec/totemudpu.c binds an extra send socket per member. Peers check only the source
-# address, so we use one socket for everything, which also preserves the order.
-
-
 class UdpuTransport:
-    """The `Transport` for `transport: udpu`."""
+    """The `Transport` for `transport: udpu`.
+
+    Corosync's exec/totemudpu.c binds an extra send socket per member. Peers check only the source
+    address, so we use one socket for everything, which also preserves the order.
+    """
 
     __slots__ = (
         "_addresses",
@@ -339,22 +350,4 @@ class UdpuTransport:
         self._reader.close()
 
 
-# -- Factory ---------------------------------------------------------------------------------------
-# Opening the unencrypted transports, udp and udpu. The driver opens ust and knet itself.
-
-
 PLAIN: Final[dict[str, Callable[..., Transport]]] = {UDPU: UdpuTransport, UDP: UdpTransport}
-
-
-def open_transport(
-    settings: Settings, receive: Receive, *, on_log: OnLog, loop: asyncio.AbstractEventLoop
-) -> Transport:
-    """Open the configured transport and start reading, or raise `ConfigError`."""
-    kind = settings.transport.kind
-    if kind in LINKED:
-        raise UsageError(f"transport {kind} needs keys and cannot be opened as a plain transport")
-    plain = PLAIN.get(kind)
-    if plain is None:
-        allowed = ", ".join((*LINKED, *PLAIN))
-        raise ConfigError(f"invalid totem.transport {kind!r}: expected one of {allowed}")
-    return plain(settings, receive, on_log=on_log, loop=loop)

@@ -40,28 +40,7 @@ from unisono.engine.net.ust.wire import (
 if TYPE_CHECKING:
     from unisono.engine.status import PeerStatus
 
-
-# -- Probes ----------------------------------------------------------------------------------------
-# Conversion of link probes into records of the secure transport.
-
-
 _PROBE_BYTES_MIN: Final = HEADER_BYTES + len(encode_records([Ping(0, 0), Pad(0)])) + TAG_BYTES
-
-
-def padding(size: int) -> int:
-    """Return the padding that makes a ping packet `size` bytes long; the minimum size is 57."""
-    return max(0, size - _PROBE_BYTES_MIN)
-
-
-def probe_records(probe: Probe) -> list[Record]:
-    """Return the records for a ping, padded to the probe's size if it has one."""
-    ping = Ping(probe.link, probe.time_ns)
-    return [ping, Pad(padding(probe.size))] if probe.size else [ping]
-
-
-# -- Channel ---------------------------------------------------------------------------------------
-
-
 CORRUPTION_REPORT_NS: Final = 20 * MS
 """The minimum interval between reports of corrupted frames."""
 NEED_KEY_NS: Final = 20 * MS
@@ -299,6 +278,17 @@ class Channel:
             "links": self.links.status(),
             "frames": dict(self.opener.counters),
         }
+
+
+def probe_records(probe: Probe) -> list[Record]:
+    """Return the records for a ping, padded to the probe's size if it has one."""
+    ping = Ping(probe.link, probe.time_ns)
+    return [ping, Pad(probe_padding(probe.size))] if probe.size else [ping]
+
+
+def probe_padding(size: int) -> int:
+    """Return the padding that makes a ping packet `size` bytes long; the minimum size is 57."""
+    return max(0, size - _PROBE_BYTES_MIN)
 
 
 def _earlier(first: Nanos | None, second: Nanos | None) -> Nanos | None:

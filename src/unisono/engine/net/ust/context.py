@@ -1,7 +1,10 @@
-"""State shared by all peers of one node: its identity, keys and session table.
+"""What the parts of the secure transport share: a node's keys, its sessions and its events.
 
-The owner supplies the randomness: the kernel's in a daemon, a seeded generator in the simulator.
+`Context` holds the node's identity, keyring and session table for all of its peers. The owner
+supplies the randomness: the kernel's in a daemon, a seeded generator in the simulator.
 """
+
+from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
@@ -31,10 +34,6 @@ from unisono.engine.net.ust.wire import (
 )
 from unisono.engine.wire.announcement import THIS_NODE, Announcement
 
-# -- Session ---------------------------------------------------------------------------------------
-# A pairwise session, comparable to a WireGuard keypair. Each packet is accepted only once.
-
-
 PAIR_WINDOW: Final = 1_024
 SESSION_RENEW_NS: Final = 120 * SECOND
 """The session age at which the node with the lower ID starts a new handshake."""
@@ -45,18 +44,89 @@ SESSION_PACKETS_MAX: Final = 1 << 20
 SALT_BYTES: Final = 4
 SESSION_LINGER_NS: Final = 10 * SECOND
 """How long a session still accepts packets after its successor is confirmed."""
+_PROLOGUE: Final = b"unisono/ust1"
+RETRY_NS_MAX: Final = 15 * SECOND
+"""The longest interval between handshakes, however large the cluster is."""
+Entropy = Callable[[int], bytes]
+"""A function that returns the given number of fresh random bytes."""
 
 
-class Forged(WireError):
-    """A packet failed authentication with the session's keys."""
+def no_wall_clock() -> int:
+    """Return 0, for a node that does not report its wall clock time to peers."""
+    return 0
 
 
-class Replayed(WireError):
-    """An authentic packet was rejected by the replay window."""
+@dataclass(slots=True)
+class Context:
+    """The identity, keys and sessions that all peers of one node share."""
+
+    me: NodeId
+    cluster: str
+    keyring: Keyring
+    cipher: Cipher
+    entropy: Entropy
+    boot: bytes
+    """16 random bytes that identify this incarnation of the daemon."""
+    config_version: int = 0
+    accepts_unlisted: bool = False
+    """Whether to report unlisted nodes that have the authkey, and addresses shared by peers."""
+    wall_ms: Callable[[], int] = no_wall_clock
+    """Returns milliseconds since the Unix epoch; used only to report clock skew."""
+    static_keys: dict[NodeId, StaticKeys] = field(default_factory=dict)
+    """The static keys for each peer at security level 2; empty at level 1."""
+    sessions: dict[int, tuple[NodeId, Session]] = field(default_factory=dict)
+    """The sessions that can receive packets, by local session index."""
+    announcement: Announcement = THIS_NODE
+    node_count: int = 0
+    """The size of the cluster; set by the transport."""
+
+    def stretch(self, interval_ns: int) -> int:
+        """Return an interval between handshakes that is adapted to the size of the cluster."""
+        return min(stretch(interval_ns, self.node_count), RETRY_NS_MAX)
+
+    def new_index(self) -> int:
+        """Return an unused 32-bit session index, chosen at random so that it reveals nothing."""
+        while True:
+            index = int.from_bytes(self.entropy(4), "big")
+            if index and index not in self.sessions:
+                return index
+
+    def prologue(self, keys: ClusterKeys, initiator: NodeId, responder: NodeId) -> bytes:
+        """Return the Noise prologue, which binds a handshake to the cluster, nodes and key."""
+        ends = initiator.to_bytes(4, "big") + responder.to_bytes(4, "big")
+        return _PROLOGUE + b"\0" + self.cluster.encode() + b"\0" + ends + keys.kid
+
+
+@dataclass(slots=True)
+class Keyring:
+    """The keys for handshakes, which are initiated with `active` and accepted with any of them."""
+
+    active: ClusterKeys
+    next: ClusterKeys | None = None
+    """The key being installed; all nodes accept it before any node initiates with it."""
+    previous: ClusterKeys | None = None
+    """The former active key, accepted until it is removed because absent nodes still use it."""
+    retired: tuple[bytes, ...] = ()
+    """The fingerprints of removed keys."""
+
+    def find(self, kid: bytes) -> ClusterKeys | None:
+        """Return the key with fingerprint `kid`, or None."""
+        for keys in (self.active, *self.others):
+            if keys.kid == kid:
+                return keys
+        return None
+
+    @property
+    def others(self) -> list[ClusterKeys]:
+        """The keys that are accepted in addition to the active one."""
+        return [keys for keys in (self.next, self.previous) if keys is not None]
 
 
 class Session:
-    """The local end of an encrypted session with one peer."""
+    """The local end of an encrypted session with one peer.
+
+    It is comparable to a WireGuard keypair. Each packet is accepted only once.
+    """
 
     __slots__ = (
         "_counter", "_me", "_receive", "_send", "_window", "clock_ahead_ms", "created_at", "index",
@@ -130,11 +200,16 @@ class Session:
         return decode_records(body)
 
 
-# -- Events ----------------------------------------------------------------------------------------
-# Requests and effects specific to the secure transport; `links.events` has the common ones.
+class Forged(WireError):
+    """A packet failed authentication with the session's keys."""
 
 
-# -- requests -----------------------------------------------------------------------------------
+class Replayed(WireError):
+    """An authentic packet was rejected by the replay window."""
+
+
+# -- Requests and effects specific to the secure transport -----------------------------------------
+# `links.events` has the common ones.
 
 
 @event
@@ -151,8 +226,6 @@ class KeysChanged:
 
 
 Request: TypeAlias = CommonRequest | SendRecord | KeysChanged
-
-# -- effects ------------------------------------------------------------------------------------
 
 
 @event
@@ -191,84 +264,3 @@ class UnlistedHello:
 
 
 Effect: TypeAlias = CommonEffect | SessionEstablished | KeyReceived | PeersReceived | UnlistedHello
-
-
-# -- Context ---------------------------------------------------------------------------------------
-
-
-_PROLOGUE: Final = b"unisono/ust1"
-RETRY_NS_MAX: Final = 15 * SECOND
-"""The longest interval between handshakes, however large the cluster is."""
-Entropy = Callable[[int], bytes]
-"""A function that returns the given number of fresh random bytes."""
-
-
-def no_wall_clock() -> int:
-    """Return 0, for a node that does not report its wall clock time to peers."""
-    return 0
-
-
-@dataclass(slots=True)
-class Keyring:
-    """The keys for handshakes, which are initiated with `active` and accepted with any of them."""
-
-    active: ClusterKeys
-    next: ClusterKeys | None = None
-    """The key being installed; all nodes accept it before any node initiates with it."""
-    previous: ClusterKeys | None = None
-    """The former active key, accepted until it is removed because absent nodes still use it."""
-    retired: tuple[bytes, ...] = ()
-    """The fingerprints of removed keys."""
-
-    def find(self, kid: bytes) -> ClusterKeys | None:
-        """Return the key with fingerprint `kid`, or None."""
-        for keys in (self.active, *self.others):
-            if keys.kid == kid:
-                return keys
-        return None
-
-    @property
-    def others(self) -> list[ClusterKeys]:
-        """The keys that are accepted in addition to the active one."""
-        return [keys for keys in (self.next, self.previous) if keys is not None]
-
-
-@dataclass(slots=True)
-class Context:
-    """The identity, keys and sessions that all peers of one node share."""
-
-    me: NodeId
-    cluster: str
-    keyring: Keyring
-    cipher: Cipher
-    entropy: Entropy
-    boot: bytes
-    """16 random bytes that identify this incarnation of the daemon."""
-    config_version: int = 0
-    accepts_unlisted: bool = False
-    """Whether to report unlisted nodes that have the authkey, and addresses shared by peers."""
-    wall_ms: Callable[[], int] = no_wall_clock
-    """Returns milliseconds since the Unix epoch; used only to report clock skew."""
-    static_keys: dict[NodeId, StaticKeys] = field(default_factory=dict)
-    """The static keys for each peer at security level 2; empty at level 1."""
-    sessions: dict[int, tuple[NodeId, Session]] = field(default_factory=dict)
-    """The sessions that can receive packets, by local session index."""
-    announcement: Announcement = THIS_NODE
-    node_count: int = 0
-    """The size of the cluster; set by the transport."""
-
-    def stretch(self, interval_ns: int) -> int:
-        """Return an interval between handshakes that is adapted to the size of the cluster."""
-        return min(stretch(interval_ns, self.node_count), RETRY_NS_MAX)
-
-    def new_index(self) -> int:
-        """Return an unused 32-bit session index, chosen at random so that it reveals nothing."""
-        while True:
-            index = int.from_bytes(self.entropy(4), "big")
-            if index and index not in self.sessions:
-                return index
-
-    def prologue(self, keys: ClusterKeys, initiator: NodeId, responder: NodeId) -> bytes:
-        """Return the Noise prologue, which binds a handshake to the cluster, nodes and key."""
-        ends = initiator.to_bytes(4, "big") + responder.to_bytes(4, "big")
-        return _PROLOGUE + b"\0" + self.cluster.encode() + b"\0" + ends + keys.kid

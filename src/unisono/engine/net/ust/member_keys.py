@@ -1,7 +1,10 @@
-"""The replicated view of which authkeys each member holds.
+"""The replicated view of which authkeys each member holds, and the commands that it allows.
 
 No decision is made until every member has reported since the last membership change. All members
 therefore decide alike, and concurrent commands are serialised by the ring.
+
+`MemberKeys` is that view, and `CommandValidator` checks an operator's command against it.
+`rotation.Rotation` drives both, through the requests and effects at the end of this module.
 """
 
 from collections import Counter
@@ -17,30 +20,6 @@ from unisono.engine.net.ust.authkeys import Authkey, Authkeys
 from unisono.engine.net.ust.context import KeyReceived, KeysChanged, SendRecord, SessionEstablished
 from unisono.engine.ring_interface import KeyringDelivered, KeyringRequested, KeyringView, Multicast
 from unisono.engine.wire.service.keyring import KID_BYTES, KeyAction, KeyCommand, KeyState
-
-# -- Member keys -----------------------------------------------------------------------------------
-
-
-def all_retired(reports: Iterable[KeyState]) -> list[bytes]:
-    """Return the fingerprints that any member has retired, without duplicates."""
-    return list(dict.fromkeys(kid for held in reports for kid in held.retired))
-
-
-def agreed_active(reports: Iterable[KeyState]) -> bytes:
-    """Return the key that all members should make active, even after partitions have diverged."""
-    reports = list(reports)
-    kid: bytes = select_version(reports, all_retired(reports))
-    return kid
-
-
-def agreed_next(reports: Iterable[KeyState]) -> bytes | None:
-    """Return the next key that is most common among the members and has no other role, or None."""
-    reports = list(reports)
-    taken = {held.active for held in reports} | {held.previous for held in reports}
-    taken.update(all_retired(reports))
-    count = Counter(held.next for held in reports if held.next not in taken)
-    del count[None]
-    return max(count, key=lambda kid: (count[kid], kid or b""), default=None)
 
 
 class MemberKeys(Agreement[KeyState]):
@@ -131,62 +110,29 @@ class MemberKeys(Agreement[KeyState]):
         return min(holders, default=None)
 
 
-# -- Keyring messages ------------------------------------------------------------------------------
-# The requests and effects of the key rotation state machine.
+def all_retired(reports: Iterable[KeyState]) -> list[bytes]:
+    """Return the fingerprints that any member has retired, without duplicates."""
+    return list(dict.fromkeys(kid for held in reports for kid in held.retired))
 
 
-# -- requests -----------------------------------------------------------------------------------
+def agreed_active(reports: Iterable[KeyState]) -> bytes:
+    """Return the key that all members should make active, even after partitions have diverged."""
+    reports = list(reports)
+    kid: bytes = select_version(reports, all_retired(reports))
+    return kid
 
 
-@event
-class Stored:
-    """The result of a `StoreKeys`; `problem` is empty on success, or describes the failure."""
-
-    keys: Authkeys
-    problem: str = ""
-
-
-Request: TypeAlias = KeyringRequested | Stored | SessionEstablished | KeyReceived
-Event: TypeAlias = KeyringView | KeyringDelivered
-
-# -- effects ------------------------------------------------------------------------------------
+def agreed_next(reports: Iterable[KeyState]) -> bytes | None:
+    """Return the next key that is most common among the members and has no other role, or None."""
+    reports = list(reports)
+    taken = {held.active for held in reports} | {held.previous for held in reports}
+    taken.update(all_retired(reports))
+    count = Counter(held.next for held in reports if held.next not in taken)
+    del count[None]
+    return max(count, key=lambda kid: (count[kid], kid or b""), default=None)
 
 
-@event
-class StoreKeys:
-    """Request to store the keys in the background, and then to reply with `Stored`."""
-
-    keys: Authkeys
-
-
-@event
-class Progress:
-    """A progress report for a keyring command."""
-
-    client: ClientId
-    request: int
-    body: dict[str, object]
-
-
-@event
-class CommandResult:
-    """The final response to a keyring command; on error, `body["text"]` explains the remedy."""
-
-    client: ClientId
-    request: int
-    error: CsError
-    body: dict[str, object]
-
-
-Effect: TypeAlias = (
-    Multicast | StoreKeys | KeysChanged | SendRecord | Progress | CommandResult | Log
-)
-
-
-# -- Checks ----------------------------------------------------------------------------------------
-# Precondition checks for keyring commands.
-#
-# An operator who follows the error messages never locks a node out without being told which one.
+# -- Keyring commands ------------------------------------------------------------------------------
 
 
 class CommandRejected(UnisonoError):
@@ -199,7 +145,10 @@ class CommandRejected(UnisonoError):
 
 
 class CommandValidator:
-    """Validates keyring commands once all members have reported their keys."""
+    """Validates keyring commands once all members have reported their keys.
+
+    An operator who follows the error messages never locks a node out without being told which one.
+    """
 
     __slots__ = ("_cluster", "_member_keys", "nodes")
 
@@ -356,3 +305,49 @@ def _parse_fingerprint(command: KeyringRequested) -> bytes | None:
             "hexadecimal digits",
         )
     return command.argument or None
+
+
+# -- Requests and effects of the rotation ----------------------------------------------------------
+
+
+@event
+class Stored:
+    """The result of a `StoreKeys`; `problem` is empty on success, or describes the failure."""
+
+    keys: Authkeys
+    problem: str = ""
+
+
+Request: TypeAlias = KeyringRequested | Stored | SessionEstablished | KeyReceived
+Event: TypeAlias = KeyringView | KeyringDelivered
+
+
+@event
+class StoreKeys:
+    """Request to store the keys in the background, and then to reply with `Stored`."""
+
+    keys: Authkeys
+
+
+@event
+class Progress:
+    """A progress report for a keyring command."""
+
+    client: ClientId
+    request: int
+    body: dict[str, object]
+
+
+@event
+class CommandResult:
+    """The final response to a keyring command; on error, `body["text"]` explains the remedy."""
+
+    client: ClientId
+    request: int
+    error: CsError
+    body: dict[str, object]
+
+
+Effect: TypeAlias = (
+    Multicast | StoreKeys | KeysChanged | SendRecord | Progress | CommandResult | Log
+)

@@ -4,7 +4,12 @@ Commands take effect at their position in the ring's total order. A node reports
 has stored on disk, every node accepts a key before any node activates it, and a node that missed a
 command is brought up to date. Key material travels only in ROTATE records of pairwise sessions,
 never on the ring. Existing sessions and sender keys are unaffected.
+
+`Rotation` changes the keys. `KeyringCommands` tracks operators' commands from submission to the
+last acknowledgement, and `KeyTransfers` and `KeyAssembly` move keys between nodes in chunks.
 """
+
+from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -59,303 +64,12 @@ from unisono.engine.wire.service.keyring import (
 )
 from unisono.engine.wire.stream_protocol import Verb
 
-# -- Key transfer ----------------------------------------------------------------------------------
-# Transfer of authkeys between nodes, in chunks.
-#
-# A key is resent a bounded number of times, until the recipient reports over the ring that it has it.
-# Only one key per peer is reassembled at a time.
-
-
 TRANSFER_RETRY_NS: Final = 200 * MS
-
-
-@dataclass(slots=True)
-class KeyTransfer:
-    """The state of sending one authkey to one node."""
-
-    kid: bytes
-    is_active: bool
-    due: Nanos
-    attempts_left: int
-    """The number of attempts remaining."""
-
-
-class KeyTransfers:
-    """The outgoing authkey transfers, at most one per node."""
-
-    __slots__ = ("_by_node",)
-
-    def __init__(self) -> None:
-        self._by_node: dict[NodeId, KeyTransfer] = {}
-
-    def start(self, node: NodeId, transfer: KeyTransfer) -> None:
-        """Start `transfer`, unless the same one is already in progress for `node`."""
-        existing = self._by_node.get(node)
-        if existing is None or (existing.kid, existing.is_active) != (
-            transfer.kid,
-            transfer.is_active,
-        ):
-            self._by_node[node] = transfer
-
-    def drop(self, node: NodeId) -> None:
-        """Cancel the transfer to `node`, if any."""
-        self._by_node.pop(node, None)
-
-    @property
-    def deadline(self) -> Nanos | None:
-        """When the next attempt is due, or None."""
-        return min(
-            (transfer.due for transfer in self._by_node.values() if transfer.attempts_left),
-            default=None,
-        )
-
-    def take(self, now: Nanos) -> list[tuple[NodeId, KeyTransfer]]:
-        """Return the transfers that are due, and schedule their next attempt.
-
-        An exhausted transfer is kept, so that `start` does not begin it again.
-        """
-        due_transfers = []
-        for node, transfer in self._by_node.items():
-            if transfer.attempts_left and transfer.due <= now:
-                transfer.due = Nanos(now + TRANSFER_RETRY_NS)
-                transfer.attempts_left -= 1
-                due_transfers.append((node, transfer))
-        return due_transfers
-
-
-class KeyAssembly:
-    """Reassembles an authkey from the chunks that one peer sends."""
-
-    __slots__ = ("_chunks", "_identity")
-
-    def __init__(self) -> None:
-        self._identity: tuple[bytes, bool, int] | None = None
-        self._chunks: dict[int, bytes] = {}
-
-    def add(self, record: Rotate) -> bytes | None:
-        """Add a chunk and return the key if complete; raise `WireError` for an invalid size."""
-        if not AUTHKEY_BYTES_MIN <= record.size <= AUTHKEY_BYTES_MAX:
-            raise WireError(
-                f"invalid authkey size {record.size}: expected {AUTHKEY_BYTES_MIN} to "
-                f"{AUTHKEY_BYTES_MAX} bytes"
-            )
-        identity = record.kid, record.is_active, record.size
-        if identity != self._identity:
-            self._identity = identity
-            self._chunks.clear()
-        self._chunks[record.start] = record.chunk
-        key = b"".join(chunk for _, chunk in sorted(self._chunks.items()))
-        if len(key) < record.size:
-            return None
-        self._identity = None
-        self._chunks.clear()
-        return key
-
-
-# -- Keyring commands ------------------------------------------------------------------------------
-# Tracks operators' keyring commands from submission to the last acknowledgement.
-#
-# A command is multicast once every member has reported its keys, and again if it was delivered before
-# that point. Responses reflect what the members have on disk. Keys are changed only by `rotation`,
-# when the command is delivered.
-
-
 _ORDER_BY_VERB: Final[dict[int, KeyAction]] = {
     Verb.INSTALL: KeyAction.INSTALL,
     Verb.USE: KeyAction.USE,
     Verb.REMOVE: KeyAction.REMOVE,
 }
-
-
-class _Phase(Enum):
-    READY = "ready"
-    """Waiting for all members to report their keys."""
-    SENT = "sent"
-    RUNNING = "running"
-    """Delivered, and being applied by the members."""
-
-
-class _PendingCommand:
-    """A keyring command in progress."""
-
-    __slots__ = ("command", "deadline", "done", "key", "kid", "action", "phase")
-
-    def __init__(self, command: KeyringRequested, action: KeyAction, now: Nanos) -> None:
-        self.command = command
-        self.action = action
-        self.deadline = Nanos(now + min(command.timeout_ms * MS, KEYRING_SECONDS_MAX * SECOND))
-        self.phase = _Phase.READY
-        self.kid = b""
-        self.key: Authkey | None = None
-        self.done: list[NodeId] | None = None
-        """The members that the last progress report listed as done."""
-
-
-class KeyringCommands:
-    """The keyring commands submitted on this node that have not finished yet."""
-
-    __slots__ = ("_validator", "_pending", "_member_keys", "effects")
-
-    def __init__(self, member_keys: MemberKeys, validator: CommandValidator) -> None:
-        self._member_keys = member_keys
-        self._validator = validator
-        self._pending: list[_PendingCommand] = []
-        self.effects: list[Effect] = []
-
-    # -- called by Rotation ------------------------------------------------------------------------
-
-    def submit(self, command: KeyringRequested, keys: Authkeys, now: Nanos) -> None:
-        """Accept a command. Its response is emitted as an effect, now or later."""
-        action = _ORDER_BY_VERB.get(command.verb)
-        if command.verb == Verb.SHOW:
-            self._respond(
-                command, CsError.OK, keyring_status(self._member_keys, self._validator.nodes, keys)
-            )
-        elif action is None:
-            self._respond(
-                command,
-                CsError.NOT_SUPPORTED,
-                {"text": f"keyring operation {command.verb} is not supported by this daemon"},
-            )
-        elif len(self._pending) >= KEYRING_COMMANDS_MAX:
-            text = (
-                f"too many pending keyring commands (maximum {KEYRING_COMMANDS_MAX}): try "
-                "again later"
-            )
-            self._respond(command, CsError.TRY_AGAIN, {"text": text})
-        else:
-            self._pending.append(_PendingCommand(command, action, now))
-            self.step(keys)
-
-    def ordered(self, message: KeyCommand, rejection: str | None) -> Authkey | None:
-        """Handle the delivery of one of our commands, and return the key if it installs one.
-
-        `rejection` is the reason why the command has no effect, or "" if it has one. None means
-        that it was delivered before all members had reported, and must be resent.
-        """
-        for pending in self._pending:
-            if pending.phase is not _Phase.SENT:
-                continue
-            if (pending.action, pending.kid) != (message.action, message.kid):
-                continue
-            if rejection is None:
-                pending.phase = _Phase.READY
-            elif rejection:
-                self._finish(pending, CsError.BUSY, {"text": rejection})
-            else:
-                pending.phase = _Phase.RUNNING
-                return pending.key
-            break
-        return None
-
-    def step(self, keys: Authkeys) -> None:
-        """Send the commands that are ready, report progress and complete the finished ones."""
-        if not self._member_keys.is_complete:
-            return
-        for pending in list(self._pending):
-            if pending.phase is _Phase.RUNNING:
-                self._track_progress(pending)
-            if pending.phase is _Phase.READY:
-                self._send(pending, keys)
-
-    @property
-    def deadline(self) -> Nanos | None:
-        """When the next command times out, or None."""
-        return min((pending.deadline for pending in self._pending), default=None)
-
-    def expire(self, now: Nanos) -> None:
-        """Fail the commands that have timed out."""
-        for pending in list(self._pending):
-            if pending.deadline <= now:
-                self._finish(pending, CsError.TIMEOUT, self._timeout_response(pending))
-
-    # -- helpers -----------------------------------------------------------------------------------
-
-    def _send(self, pending: _PendingCommand, keys: Authkeys) -> None:
-        try:
-            pending.kid, pending.key = self._validator.check(pending.action, pending.command, keys)
-        except CommandRejected as rejection:
-            body: dict[str, object] = {"text": str(rejection), "missing": rejection.nodes}
-            self._finish(pending, rejection.error, body)
-            return
-        pending.phase = _Phase.SENT
-        body_bytes = encode_key_command(KeyCommand(pending.action, pending.kid))
-        self.effects.append(Multicast(GROUP_EXTENSION, encode_keyring(body_bytes)))
-
-    def _track_progress(self, pending: _PendingCommand) -> None:
-        member_keys = self._member_keys
-        if pending.action is KeyAction.INSTALL and self._was_interrupted(pending.kid):
-            pending.phase = _Phase.READY
-            return
-        missing = self._missing(pending)
-        done = [node for node in member_keys.members if node not in missing]
-        if not missing:
-            self._finish(pending, CsError.OK, self._success_response(pending))
-        elif done != pending.done:
-            pending.done = done
-            body: dict[str, object] = {
-                "kid": pending.kid.hex(),
-                "done": done,
-                "missing": missing,
-            }
-            command = pending.command
-            self.effects.append(Progress(command.client, command.request, body))
-
-    def _was_interrupted(self, kid: bytes) -> bool:
-        """Return True if a membership change occurred before any node had the new key."""
-        member_keys = self._member_keys
-        return member_keys.wanted != kid and not any(
-            kid in held.accepted for held in member_keys.reports.values()
-        )
-
-    def _missing(self, pending: _PendingCommand) -> list[NodeId]:
-        member_keys, kid = self._member_keys, pending.kid
-        match pending.action:
-            case KeyAction.INSTALL:
-                return member_keys.missing_key(kid)
-            case KeyAction.USE:
-                return member_keys.not_using(kid)
-            case KeyAction.REMOVE:
-                return member_keys.not_retired(kid)
-
-    def _success_response(self, pending: _PendingCommand) -> dict[str, object]:
-        body: dict[str, object] = {
-            "kid": pending.kid.hex(),
-            "done": list(self._member_keys.members),
-            "missing": [],
-            "absent": self._validator.absent(),
-        }
-        if pending.action is KeyAction.REMOVE:
-            body["by_hand"] = self._validator.locked_out()
-        return body
-
-    def _timeout_response(self, pending: _PendingCommand) -> dict[str, object]:
-        member_keys = self._member_keys
-        body: dict[str, object] = {"kid": pending.kid.hex(), "absent": self._validator.absent()}
-        silent = [node for node in member_keys.members if node not in member_keys.reports]
-        if silent or not member_keys.members:
-            body |= {
-                "text": "timed out waiting for these nodes to report their keys",
-                "missing": silent,
-            }
-        else:
-            missing = self._missing(pending)
-            text = "timed out waiting for these nodes to acknowledge: check their logs"
-            body |= {"text": text, "missing": missing}
-            body["done"] = [node for node in member_keys.members if node not in missing]
-        return body
-
-    def _finish(self, pending: _PendingCommand, error: CsError, body: dict[str, object]) -> None:
-        self._pending.remove(pending)
-        self._respond(pending.command, error, body)
-
-    def _respond(self, command: KeyringRequested, error: CsError, body: dict[str, object]) -> None:
-        self.effects.append(CommandResult(command.client, command.request, error, body))
-
-
-# -- Rotation --------------------------------------------------------------------------------------
-
-
 STORE_RETRY_NS: Final = 5 * SECOND
 
 
@@ -632,3 +346,285 @@ class Rotation:
 
     def _log(self, event: LogEvent, a: int, text: str) -> None:
         self._effects.append(Log(event, a, 0, text))
+
+
+# -- Operators' commands ---------------------------------------------------------------------------
+
+
+class _Phase(Enum):
+    READY = "ready"
+    """Waiting for all members to report their keys."""
+    SENT = "sent"
+    RUNNING = "running"
+    """Delivered, and being applied by the members."""
+
+
+class _PendingCommand:
+    """A keyring command in progress."""
+
+    __slots__ = ("command", "deadline", "done", "key", "kid", "action", "phase")
+
+    def __init__(self, command: KeyringRequested, action: KeyAction, now: Nanos) -> None:
+        self.command = command
+        self.action = action
+        self.deadline = Nanos(now + min(command.timeout_ms * MS, KEYRING_SECONDS_MAX * SECOND))
+        self.phase = _Phase.READY
+        self.kid = b""
+        self.key: Authkey | None = None
+        self.done: list[NodeId] | None = None
+        """The members that the last progress report listed as done."""
+
+
+class KeyringCommands:
+    """The keyring commands submitted on this node that have not finished yet.
+
+    A command is multicast once every member has reported its keys, and again if it was delivered
+    before that point. Responses reflect what the members have on disk. Keys are changed only by
+    `Rotation`, when the command is delivered.
+    """
+
+    __slots__ = ("_validator", "_pending", "_member_keys", "effects")
+
+    def __init__(self, member_keys: MemberKeys, validator: CommandValidator) -> None:
+        self._member_keys = member_keys
+        self._validator = validator
+        self._pending: list[_PendingCommand] = []
+        self.effects: list[Effect] = []
+
+    # -- called by Rotation ------------------------------------------------------------------------
+
+    def submit(self, command: KeyringRequested, keys: Authkeys, now: Nanos) -> None:
+        """Accept a command. Its response is emitted as an effect, now or later."""
+        action = _ORDER_BY_VERB.get(command.verb)
+        if command.verb == Verb.SHOW:
+            self._respond(
+                command, CsError.OK, keyring_status(self._member_keys, self._validator.nodes, keys)
+            )
+        elif action is None:
+            self._respond(
+                command,
+                CsError.NOT_SUPPORTED,
+                {"text": f"keyring operation {command.verb} is not supported by this daemon"},
+            )
+        elif len(self._pending) >= KEYRING_COMMANDS_MAX:
+            text = (
+                f"too many pending keyring commands (maximum {KEYRING_COMMANDS_MAX}): try "
+                "again later"
+            )
+            self._respond(command, CsError.TRY_AGAIN, {"text": text})
+        else:
+            self._pending.append(_PendingCommand(command, action, now))
+            self.step(keys)
+
+    def ordered(self, message: KeyCommand, rejection: str | None) -> Authkey | None:
+        """Handle the delivery of one of our commands, and return the key if it installs one.
+
+        `rejection` is the reason why the command has no effect, or "" if it has one. None means
+        that it was delivered before all members had reported, and must be resent.
+        """
+        for pending in self._pending:
+            if pending.phase is not _Phase.SENT:
+                continue
+            if (pending.action, pending.kid) != (message.action, message.kid):
+                continue
+            if rejection is None:
+                pending.phase = _Phase.READY
+            elif rejection:
+                self._finish(pending, CsError.BUSY, {"text": rejection})
+            else:
+                pending.phase = _Phase.RUNNING
+                return pending.key
+            break
+        return None
+
+    def step(self, keys: Authkeys) -> None:
+        """Send the commands that are ready, report progress and complete the finished ones."""
+        if not self._member_keys.is_complete:
+            return
+        for pending in list(self._pending):
+            if pending.phase is _Phase.RUNNING:
+                self._track_progress(pending)
+            if pending.phase is _Phase.READY:
+                self._send(pending, keys)
+
+    @property
+    def deadline(self) -> Nanos | None:
+        """When the next command times out, or None."""
+        return min((pending.deadline for pending in self._pending), default=None)
+
+    def expire(self, now: Nanos) -> None:
+        """Fail the commands that have timed out."""
+        for pending in list(self._pending):
+            if pending.deadline <= now:
+                self._finish(pending, CsError.TIMEOUT, self._timeout_response(pending))
+
+    # -- helpers -----------------------------------------------------------------------------------
+
+    def _send(self, pending: _PendingCommand, keys: Authkeys) -> None:
+        try:
+            pending.kid, pending.key = self._validator.check(pending.action, pending.command, keys)
+        except CommandRejected as rejection:
+            body: dict[str, object] = {"text": str(rejection), "missing": rejection.nodes}
+            self._finish(pending, rejection.error, body)
+            return
+        pending.phase = _Phase.SENT
+        body_bytes = encode_key_command(KeyCommand(pending.action, pending.kid))
+        self.effects.append(Multicast(GROUP_EXTENSION, encode_keyring(body_bytes)))
+
+    def _track_progress(self, pending: _PendingCommand) -> None:
+        member_keys = self._member_keys
+        if pending.action is KeyAction.INSTALL and self._was_interrupted(pending.kid):
+            pending.phase = _Phase.READY
+            return
+        missing = self._missing(pending)
+        done = [node for node in member_keys.members if node not in missing]
+        if not missing:
+            self._finish(pending, CsError.OK, self._success_response(pending))
+        elif done != pending.done:
+            pending.done = done
+            body: dict[str, object] = {
+                "kid": pending.kid.hex(),
+                "done": done,
+                "missing": missing,
+            }
+            command = pending.command
+            self.effects.append(Progress(command.client, command.request, body))
+
+    def _was_interrupted(self, kid: bytes) -> bool:
+        """Return True if a membership change occurred before any node had the new key."""
+        member_keys = self._member_keys
+        return member_keys.wanted != kid and not any(
+            kid in held.accepted for held in member_keys.reports.values()
+        )
+
+    def _missing(self, pending: _PendingCommand) -> list[NodeId]:
+        member_keys, kid = self._member_keys, pending.kid
+        match pending.action:
+            case KeyAction.INSTALL:
+                return member_keys.missing_key(kid)
+            case KeyAction.USE:
+                return member_keys.not_using(kid)
+            case KeyAction.REMOVE:
+                return member_keys.not_retired(kid)
+
+    def _success_response(self, pending: _PendingCommand) -> dict[str, object]:
+        body: dict[str, object] = {
+            "kid": pending.kid.hex(),
+            "done": list(self._member_keys.members),
+            "missing": [],
+            "absent": self._validator.absent(),
+        }
+        if pending.action is KeyAction.REMOVE:
+            body["by_hand"] = self._validator.locked_out()
+        return body
+
+    def _timeout_response(self, pending: _PendingCommand) -> dict[str, object]:
+        member_keys = self._member_keys
+        body: dict[str, object] = {"kid": pending.kid.hex(), "absent": self._validator.absent()}
+        silent = [node for node in member_keys.members if node not in member_keys.reports]
+        if silent or not member_keys.members:
+            body |= {
+                "text": "timed out waiting for these nodes to report their keys",
+                "missing": silent,
+            }
+        else:
+            missing = self._missing(pending)
+            text = "timed out waiting for these nodes to acknowledge: check their logs"
+            body |= {"text": text, "missing": missing}
+            body["done"] = [node for node in member_keys.members if node not in missing]
+        return body
+
+    def _finish(self, pending: _PendingCommand, error: CsError, body: dict[str, object]) -> None:
+        self._pending.remove(pending)
+        self._respond(pending.command, error, body)
+
+    def _respond(self, command: KeyringRequested, error: CsError, body: dict[str, object]) -> None:
+        self.effects.append(CommandResult(command.client, command.request, error, body))
+
+
+# -- Transfer of keys ------------------------------------------------------------------------------
+# A key is resent a bounded number of times, until the recipient reports over the ring that it has
+# it. Only one key per peer is reassembled at a time.
+
+
+@dataclass(slots=True)
+class KeyTransfer:
+    """The state of sending one authkey to one node."""
+
+    kid: bytes
+    is_active: bool
+    due: Nanos
+    attempts_left: int
+    """The number of attempts remaining."""
+
+
+class KeyTransfers:
+    """The outgoing authkey transfers, at most one per node."""
+
+    __slots__ = ("_by_node",)
+
+    def __init__(self) -> None:
+        self._by_node: dict[NodeId, KeyTransfer] = {}
+
+    def start(self, node: NodeId, transfer: KeyTransfer) -> None:
+        """Start `transfer`, unless the same one is already in progress for `node`."""
+        existing = self._by_node.get(node)
+        if existing is None or (existing.kid, existing.is_active) != (
+            transfer.kid,
+            transfer.is_active,
+        ):
+            self._by_node[node] = transfer
+
+    def drop(self, node: NodeId) -> None:
+        """Cancel the transfer to `node`, if any."""
+        self._by_node.pop(node, None)
+
+    @property
+    def deadline(self) -> Nanos | None:
+        """When the next attempt is due, or None."""
+        return min(
+            (transfer.due for transfer in self._by_node.values() if transfer.attempts_left),
+            default=None,
+        )
+
+    def take(self, now: Nanos) -> list[tuple[NodeId, KeyTransfer]]:
+        """Return the transfers that are due, and schedule their next attempt.
+
+        An exhausted transfer is kept, so that `start` does not begin it again.
+        """
+        due_transfers = []
+        for node, transfer in self._by_node.items():
+            if transfer.attempts_left and transfer.due <= now:
+                transfer.due = Nanos(now + TRANSFER_RETRY_NS)
+                transfer.attempts_left -= 1
+                due_transfers.append((node, transfer))
+        return due_transfers
+
+
+class KeyAssembly:
+    """Reassembles an authkey from the chunks that one peer sends."""
+
+    __slots__ = ("_chunks", "_identity")
+
+    def __init__(self) -> None:
+        self._identity: tuple[bytes, bool, int] | None = None
+        self._chunks: dict[int, bytes] = {}
+
+    def add(self, record: Rotate) -> bytes | None:
+        """Add a chunk and return the key if complete; raise `WireError` for an invalid size."""
+        if not AUTHKEY_BYTES_MIN <= record.size <= AUTHKEY_BYTES_MAX:
+            raise WireError(
+                f"invalid authkey size {record.size}: expected {AUTHKEY_BYTES_MIN} to "
+                f"{AUTHKEY_BYTES_MAX} bytes"
+            )
+        identity = record.kid, record.is_active, record.size
+        if identity != self._identity:
+            self._identity = identity
+            self._chunks.clear()
+        self._chunks[record.start] = record.chunk
+        key = b"".join(chunk for _, chunk in sorted(self._chunks.items()))
+        if len(key) < record.size:
+            return None
+        self._identity = None
+        self._chunks.clear()
+        return key

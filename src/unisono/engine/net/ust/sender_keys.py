@@ -2,7 +2,10 @@
 
 As in Signal, there is no group key, so a membership change needs no key agreement. Each key has a
 single writer and never reuses a counter, each frame is accepted once, and at most two generations
-are kept per peer. `key_epochs` and `key_distribution` decide when keys are created and sent.
+are kept per peer.
+
+`OwnKey` encrypts this node's frames, `KeyEpochs` renews it, and `PeerKeys` decrypts a peer's
+frames. `peer.KeyDistribution` decides when keys are sent.
 """
 
 from collections.abc import Callable
@@ -23,14 +26,18 @@ from unisono.engine.net.ust.wire import (
     encode_group_header,
 )
 
-# -- Sender keys -----------------------------------------------------------------------------------
-
-
 GROUP_WINDOW: Final = 8_192
 """The size of the replay window, which covers several rotations at the largest Totem window."""
 GENERATIONS_MAX: Final = 2
 FRAMES_PER_KEY_MAX: Final = 1 << 28
 BYTES_PER_KEY_MAX: Final = 1 << 38
+_ADDRESSED: Final = int(Flag.ADDRESSED)
+_ADDRESS_BYTES: Final = 4
+"""The size of the node ID in the associated data, which binds a frame to its recipient."""
+KEY_LIFETIME_NS: Final = 3_600 * SECOND
+"""The age at which a sender key is replaced, which provides forward secrecy."""
+KEY_SWITCH_NS: Final = 2 * SECOND
+"""The longest time that the old key stays in use while acknowledgements are missing."""
 
 
 class Aead(Protocol):
@@ -46,11 +53,6 @@ class Aead(Protocol):
 Cipher = Callable[[bytes], Aead]
 CIPHERS: Final[dict[str, Cipher]] = {"aes256": AESGCM, "chacha20": ChaCha20Poly1305}
 """The supported ciphers, by their name in `totem.crypto_cipher`."""
-
-
-_ADDRESSED: Final = int(Flag.ADDRESSED)
-_ADDRESS_BYTES: Final = 4
-"""The size of the node ID in the associated data, which binds a frame to its recipient."""
 
 
 class OwnKey:
@@ -113,17 +115,92 @@ class OwnKey:
         self._secret[:] = bytes(len(self._secret))
 
 
-class _Generation:
-    """One of a peer's sender keys, with its replay window."""
+class KeyEpochs:
+    """This node's current sender key and at most one successor.
 
-    __slots__ = ("aead", "drop_at", "secret", "window")
+    A new key takes over once all live peers have acknowledged it, or after two seconds. The old key
+    is then erased. Compare Signal's sender keys and WireGuard's rekeying.
+    """
 
-    def __init__(self, aead: Aead, secret: bytes, next_counter: int) -> None:
-        self.aead = aead
-        self.secret = bytearray(secret)
-        self.window = ReplayWindow(GROUP_WINDOW, next_counter)
-        self.drop_at: Nanos | None = None
-        """When the key expires; set on the first frame under a newer generation."""
+    __slots__ = (
+        "_cipher",
+        "_next_key",
+        "_entropy",
+        "_last_generation",
+        "_me",
+        "_renew_at",
+        "_switch_at",
+        "current",
+    )
+
+    def __init__(
+        self, cipher: Cipher, me: NodeId, entropy: Callable[[int], bytes], now: Nanos
+    ) -> None:
+        self._cipher = cipher
+        self._me = me
+        self._entropy = entropy
+        self.current = OwnKey(cipher, me, 1, entropy(KEY_BYTES))
+        self._next_key: OwnKey | None = None
+        self._last_generation = 1
+        """The highest generation created so far; generations are never reused."""
+        self._renew_at = Nanos(now + KEY_LIFETIME_NS)
+        self._switch_at = Nanos(0)
+
+    @property
+    def shared(self) -> list[OwnKey]:
+        """The keys that peers need."""
+        return [self.current] if self._next_key is None else [self.current, self._next_key]
+
+    @property
+    def granted(self) -> OwnKey:
+        """The key to send to a peer in a handshake."""
+        return (
+            self.current if self.current.is_shareable or self._next_key is None else self._next_key
+        )
+
+    def invalidate(self, now: Nanos) -> None:
+        """Start replacing the key and stop sharing it, because this VM may have been rolled back.
+
+        A pending successor is discarded too, since it may have been used before the rollback.
+        """
+        self._next_key = None
+        self.renew(now)
+        self.current.is_shareable = False
+
+    @property
+    def deadline(self) -> Nanos:
+        """When `renew` or `try_switch` is due; 0 if the current key has reached its usage limit."""
+        if self._next_key is not None:
+            return self._switch_at
+        return Nanos(0) if self.current.is_exhausted else self._renew_at
+
+    def is_due(self, now: Nanos) -> bool:
+        """Return True if `renew` should be called."""
+        return self._next_key is None and self.deadline <= now
+
+    def renew(self, now: Nanos) -> bool:
+        """Create the next key, or return False if one is already pending."""
+        if self._next_key is not None:
+            return False
+        self._last_generation += 1
+        self._next_key = OwnKey(
+            self._cipher, self._me, self._last_generation, self._entropy(KEY_BYTES)
+        )
+        self._switch_at = Nanos(now + KEY_SWITCH_NS)
+        return True
+
+    def try_switch(self, now: Nanos, all_acknowledged: Callable[[int], bool]) -> bool:
+        """Switch to the next key and return True if all peers have it or the wait is over."""
+        next_key = self._next_key
+        if next_key is None or not (
+            all_acknowledged(next_key.generation) or now >= self._switch_at
+        ):
+            return False
+        self.current.erase()
+        self.current = next_key
+        self._next_key = None
+        self._renew_at = Nanos(now + KEY_LIFETIME_NS)
+        return True
 
 
 class PeerKeys:
@@ -278,98 +355,14 @@ class PeerKeys:
         known.secret[:] = bytes(len(known.secret))
 
 
-# -- Key epochs ------------------------------------------------------------------------------------
-# Renewal of this node's sender key.
-#
-# A new key takes over once all live peers have acknowledged it, or after two seconds. The old key is
-# then erased. Compare Signal's sender keys and WireGuard's rekeying.
+class _Generation:
+    """One of a peer's sender keys, with its replay window."""
 
+    __slots__ = ("aead", "drop_at", "secret", "window")
 
-LIFETIME_NS: Final = 3_600 * SECOND
-"""The age at which a sender key is replaced, which provides forward secrecy."""
-SWITCH_NS: Final = 2 * SECOND
-"""The longest time that the old key stays in use while acknowledgements are missing."""
-
-
-class KeyEpochs:
-    """This node's current sender key and at most one successor."""
-
-    __slots__ = (
-        "_cipher",
-        "_next_key",
-        "_entropy",
-        "_last_generation",
-        "_me",
-        "_renew_at",
-        "_switch_at",
-        "current",
-    )
-
-    def __init__(
-        self, cipher: Cipher, me: NodeId, entropy: Callable[[int], bytes], now: Nanos
-    ) -> None:
-        self._cipher = cipher
-        self._me = me
-        self._entropy = entropy
-        self.current = OwnKey(cipher, me, 1, entropy(KEY_BYTES))
-        self._next_key: OwnKey | None = None
-        self._last_generation = 1
-        """The highest generation created so far; generations are never reused."""
-        self._renew_at = Nanos(now + LIFETIME_NS)
-        self._switch_at = Nanos(0)
-
-    @property
-    def shared(self) -> list[OwnKey]:
-        """The keys that peers need."""
-        return [self.current] if self._next_key is None else [self.current, self._next_key]
-
-    @property
-    def granted(self) -> OwnKey:
-        """The key to send to a peer in a handshake."""
-        return (
-            self.current if self.current.is_shareable or self._next_key is None else self._next_key
-        )
-
-    def invalidate(self, now: Nanos) -> None:
-        """Start replacing the key and stop sharing it, because this VM may have been rolled back.
-
-        A pending successor is discarded too, since it may have been used before the rollback.
-        """
-        self._next_key = None
-        self.renew(now)
-        self.current.is_shareable = False
-
-    @property
-    def deadline(self) -> Nanos:
-        """When `renew` or `try_switch` is due; 0 if the current key has reached its usage limit."""
-        if self._next_key is not None:
-            return self._switch_at
-        return Nanos(0) if self.current.is_exhausted else self._renew_at
-
-    def is_due(self, now: Nanos) -> bool:
-        """Return True if `renew` should be called."""
-        return self._next_key is None and self.deadline <= now
-
-    def renew(self, now: Nanos) -> bool:
-        """Create the next key, or return False if one is already pending."""
-        if self._next_key is not None:
-            return False
-        self._last_generation += 1
-        self._next_key = OwnKey(
-            self._cipher, self._me, self._last_generation, self._entropy(KEY_BYTES)
-        )
-        self._switch_at = Nanos(now + SWITCH_NS)
-        return True
-
-    def try_switch(self, now: Nanos, all_acknowledged: Callable[[int], bool]) -> bool:
-        """Switch to the next key and return True if all peers have it or the wait is over."""
-        next_key = self._next_key
-        if next_key is None or not (
-            all_acknowledged(next_key.generation) or now >= self._switch_at
-        ):
-            return False
-        self.current.erase()
-        self.current = next_key
-        self._next_key = None
-        self._renew_at = Nanos(now + LIFETIME_NS)
-        return True
+    def __init__(self, aead: Aead, secret: bytes, next_counter: int) -> None:
+        self.aead = aead
+        self.secret = bytearray(secret)
+        self.window = ReplayWindow(GROUP_WINDOW, next_counter)
+        self.drop_at: Nanos | None = None
+        """When the key expires; set on the first frame under a newer generation."""

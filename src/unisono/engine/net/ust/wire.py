@@ -1,8 +1,13 @@
 """The wire format of the secure transport, which is specific to Unisono.
 
-Integers are big-endian, and every length is validated before use. These modules only parse;
+Every packet starts with the same header. HELLO, ANSWER and COOKIE packets establish a session, PAIR
+packets carry records inside one, and GROUP packets carry the ring's frames or their fragments.
+
+Integers are big-endian, and every length is validated before use. This module only parses;
 authentication is left to the caller.
 """
+
+from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from enum import IntEnum, IntFlag
@@ -21,145 +26,8 @@ from unisono.engine.wire.announcement import (
     encode_announcement,
 )
 
-# -- Fragments -------------------------------------------------------------------------------------
-# Fragmentation of frames that do not fit in one datagram.
-#
-# Each fragment has a 16-byte header: u64 frame ID, u16 index, u16 count and u32 frame size. All but
-# the last have the same size, so the index determines the offset. Only authentication of the whole
-# frame proves that fragments belong together.
-
-
-_LAYOUT: Final = Struct(">QHHI")
-FRAGMENT_HEADER_BYTES: Final = 16
-assert _LAYOUT.size == FRAGMENT_HEADER_BYTES
-_END: Final = Struct(">HHI")
-_FRAME_BYTES: Final = FRAGMENT_HEADER_BYTES - _END.size
-FRAME_BYTES_MAX: Final = 65_536 + 64
-"""The size of the largest frame: 64 KiB plus its header and tag."""
-FRAGMENTS_MAX: Final = 256
-"""The most fragments per frame, enough for 64 KiB at the minimum IPv6 MTU."""
-_LAYOUT_CACHE_SIZE: Final = 64
-"""The number of cached layouts; full frames come in only a few sizes."""
-
-
-class Fragment(NamedTuple):
-    """One fragment of the frame whose random ID is `frame`."""
-
-    frame: int
-    number: int
-    fragments: int
-    total: int
-    """The size of the whole frame, in bytes."""
-    step: int
-    """The size of every fragment but the last, in bytes."""
-    data: memoryview
-
-
-@lru_cache(maxsize=_LAYOUT_CACHE_SIZE)
-def _header_suffixes(count: int, total: int) -> tuple[bytes, ...]:
-    """Return the second half of each fragment's header, which follows the frame ID."""
-    return tuple([_END.pack(index, count, total) for index in range(count)])
-
-
-@lru_cache(maxsize=_LAYOUT_CACHE_SIZE)
-def _body_layout(count: int, total: int, step: int, skipped: int) -> Struct:
-    """Return a Struct that extracts all fragment bodies, skipping `skipped` bytes before each."""
-    skip = f"{skipped}x" if skipped else ""
-    return Struct(f"{skip}{step}s" * (count - 1) + f"{skip}{total - (count - 1) * step}s")
-
-
-def encode_fragments(
-    frame: int, body: bytes, max_payload: int, prefix: bytes = b""
-) -> DatagramBatch:
-    """Split `body` into packets of at most `max_payload` bytes, each starting with `prefix`.
-
-    Raises:
-        UsageError: If `body` is empty, too large, or needs too many fragments.
-    """
-    step = max_payload - len(prefix) - FRAGMENT_HEADER_BYTES
-    total = len(body)
-    count = -(-total // step) if step > 0 else 0
-    if not 0 < count <= FRAGMENTS_MAX or total > FRAME_BYTES_MAX:
-        raise UsageError(
-            f"cannot split a {total}-byte frame into {max_payload}-byte packets: the limits "
-            f"are {FRAME_BYTES_MAX} bytes and {FRAGMENTS_MAX} fragments"
-        )
-    parts = [prefix + frame.to_bytes(_FRAME_BYTES, "big")] * (3 * count)
-    parts[1::3] = _header_suffixes(count, total)
-    parts[2::3] = _body_layout(count, total, min(step, total), 0).unpack(body)
-    return DatagramBatch(b"".join(parts), max_payload)
-
-
-def decode_fragment(body: Buffer) -> Fragment:
-    """Decode one fragment, or raise `WireError` if its header is inconsistent."""
-    size = len(body) - FRAGMENT_HEADER_BYTES
-    if size <= 0:
-        raise WireError(
-            f"fragment too short: {len(body)} bytes, expected more than {FRAGMENT_HEADER_BYTES}"
-        )
-    frame, index, count, total = _LAYOUT.unpack_from(body)
-    if not (index < count <= FRAGMENTS_MAX and total <= FRAME_BYTES_MAX):
-        raise WireError(
-            f"invalid fragment {index} of {count} for a {total}-byte frame: the limits are "
-            f"{FRAGMENTS_MAX} fragments and {FRAME_BYTES_MAX} bytes"
-        )
-    # All fragments have the same size, except that the last holds the remainder.
-    step = size if index < count - 1 or count == 1 else (total - size) // (count - 1)
-    last = total - (count - 1) * step
-    if not 0 < last <= step or size != (last if index == count - 1 else step):
-        raise WireError(
-            f"invalid size {size} for fragment {index} of {count} of a {total}-byte frame"
-        )
-    return Fragment(frame, index, count, total, step, memoryview(body)[FRAGMENT_HEADER_BYTES:])
-
-
-def join_fragments(run: DatagramBatch, prefix: int) -> bytes | None:
-    """Join a batch that consists of exactly one frame's fragments in order, or return None.
-
-    Each fragment header is preceded by `prefix` bytes. Only the first header is checked;
-    authenticating the frame validates the rest.
-    """
-    data = run.data
-    skipped = prefix + FRAGMENT_HEADER_BYTES
-    size = run.step - skipped
-    if size <= 0 or len(data) <= skipped:
-        return None
-    _, index, count, total = _LAYOUT.unpack_from(data, prefix)
-    is_plain = not index and len(data) == total + count * skipped
-    if not is_plain or count != -(-total // size) or count > FRAGMENTS_MAX:
-        return None
-    return b"".join(_body_layout(count, total, min(size, total), skipped).unpack(data))
-
-
-def count_consecutive(
-    packets: Sequence[Buffer], offset: int, fragment: Fragment, prefix: int
-) -> int:
-    """Count the consecutive packets from `offset` that continue the frame of `fragment`.
-
-    The result is at least 1. Each fragment header is preceded by `prefix` bytes, and sizes are not
-    checked.
-    """
-    run = packets[offset : offset + fragment.fragments - fragment.number]
-    if len(run) == 1:
-        return 1
-    start = bytes(run[0][: prefix + _FRAME_BYTES])
-    ends = _header_suffixes(fragment.fragments, fragment.total)[
-        fragment.number : fragment.number + len(run)
-    ]
-    size = prefix + FRAGMENT_HEADER_BYTES
-    if run[1][:size] != start + ends[1]:
-        return 1
-    heads = [packet[:size] for packet in run]
-    # Compare all headers at once; this is the largest per-packet cost after decryption.
-    if b"".join(heads) == start + start.join(ends):
-        return len(run)
-    mismatches = (n for n in range(1, len(run)) if heads[n] != start + ends[n])
-    return next(mismatches, len(run))
-
-
-# -- Header ----------------------------------------------------------------------------------------
+# -- The header ------------------------------------------------------------------------------------
 # The 24-byte packet header, which is sent in the clear but authenticated with the body.
-
 
 MAGIC: Final = 0x55
 VERSION: Final = 2
@@ -199,7 +67,7 @@ _KNOWN_FLAGS: Final = {PacketType.GROUP: int(Flag.FRAGMENT | Flag.SEALED_FRAGMEN
 """Plain integers, because the complement of an IntFlag covers only the defined flags."""
 _FRAGMENT_FLAGS: Final = int(Flag.FRAGMENT | Flag.SEALED_FRAGMENT)
 """The two fragment flags, which are mutually exclusive."""
-_TYPES: Final = {int(packet_type): packet_type for packet_type in PacketType}
+_PACKET_TYPES: Final = {int(packet_type): packet_type for packet_type in PacketType}
 
 
 class Header(NamedTuple):
@@ -266,7 +134,7 @@ def decode_header(packet: Buffer) -> Header:
             f"invalid magic {magic:#04x} or version {first >> 4}: expected {MAGIC:#04x} and "
             f"{VERSION}"
         )
-    packet_type = _TYPES.get(first & 0x0F)
+    packet_type = _PACKET_TYPES.get(first & 0x0F)
     if packet_type is None:
         raise WireError(f"unknown packet type {first & 0x0F}")
     if flags & ~_KNOWN_FLAGS.get(packet_type, 0) or flags & _FRAGMENT_FLAGS == _FRAGMENT_FLAGS:
@@ -274,15 +142,158 @@ def decode_header(packet: Buffer) -> Header:
     return Header(packet_type, flags, key, NodeId(sender), salt, counter)
 
 
+# -- Handshake packets -----------------------------------------------------------------------------
+# The HELLO, ANSWER and COOKIE packets, modelled on WireGuard's messages 1 to 3.
+#
+# All have fixed sizes, so a malformed packet is rejected before any cryptography.
+
+MAC_BYTES: Final = 16
+BOOT_BYTES: Final = 16
+_KEY_BYTES: Final = 32
+_DESTINATION: Final = Struct(">I")
+_PAYLOAD: Final = Struct(">16sIIQQ")
+_ANSWER_KEY: Final = Struct(">I32sQ")
+_ANSWER: Final = Struct(">II")
+_COOKIE: Final = Struct(">12s32s")
+assert _PAYLOAD.size == 40
+assert _ANSWER_KEY.size == 44
+NOISE_HELLO_BYTES: Final = _KEY_BYTES + _PAYLOAD.size + TAG_BYTES
+NOISE_ANSWER_BYTES: Final = _KEY_BYTES + _PAYLOAD.size + _ANSWER_KEY.size + TAG_BYTES
+_ANNOUNCEMENT_AT: Final = HEADER_BYTES + _DESTINATION.size + NOISE_HELLO_BYTES
+HELLO_BYTES: Final = _ANNOUNCEMENT_AT + ANNOUNCEMENT_BYTES + 2 * MAC_BYTES
+ANSWER_BYTES: Final = HEADER_BYTES + _ANSWER.size + NOISE_ANSWER_BYTES + 2 * MAC_BYTES
+COOKIE_BYTES: Final = HEADER_BYTES + _COOKIE.size
+NO_MAC: Final = bytes(MAC_BYTES)
+assert (HELLO_BYTES, ANSWER_BYTES, COOKIE_BYTES) == (180, 196, 68)
+
+
+class Payload(NamedTuple):
+    """The 40 bytes with which each side describes itself inside its Noise message."""
+
+    boot: bytes
+    """16 random bytes that identify the daemon's incarnation."""
+    session: int
+    """The index by which the peer must address this session."""
+    capabilities: int
+    config_version: int
+    wall_ms: int
+    """Milliseconds since the Unix epoch, used to report clock skew; 0 if not provided."""
+
+
+class KeyGrant(NamedTuple):
+    """The responder's sender key, carried in 44 bytes of an ANSWER."""
+
+    generation: int
+    key: bytes
+    next_counter: int
+
+
+class Hello(NamedTuple):
+    """The first handshake packet, which carries Noise message 1."""
+
+    destination: NodeId
+    noise: bytes
+    mac1: bytes
+    mac2: bytes
+    announcement: Announcement = THIS_NODE
+    """Covered by MAC1 but not encrypted, so that refusing a peer needs no key agreement."""
+
+
+class Answer(NamedTuple):
+    """The reply to a HELLO, which carries Noise message 2 for the initiator's `session`."""
+
+    destination: NodeId
+    session: int
+    noise: bytes
+    mac1: bytes
+    mac2: bytes
+
+
+class Cookie(NamedTuple):
+    """An encrypted cookie, bound to the MAC1 of the packet that it answers."""
+
+    nonce: bytes
+    sealed: bytes
+
+
+def encode_hello(
+    header: Header, destination: NodeId, noise: bytes, announcement: Announcement = THIS_NODE
+) -> bytes:
+    """Encode a HELLO without its two trailing MACs."""
+    return (
+        header.encode() + _DESTINATION.pack(destination) + noise + encode_announcement(announcement)
+    )
+
+
+def encode_answer(header: Header, destination: NodeId, session: int, noise: bytes) -> bytes:
+    """Encode an ANSWER without its two trailing MACs."""
+    return header.encode() + _ANSWER.pack(destination, session) + noise
+
+
+def encode_cookie(header: Header, nonce: bytes, sealed: bytes) -> bytes:
+    """Encode a COOKIE from a 12-byte nonce and the encrypted 16-byte cookie."""
+    return header.encode() + _COOKIE.pack(nonce, sealed)
+
+
+def decode_hello(packet: Buffer) -> Hello:
+    """Decode a HELLO, or raise `WireError` if it is malformed."""
+    data = _check_handshake_size(packet, HELLO_BYTES)
+    (destination,) = _DESTINATION.unpack_from(data, HEADER_BYTES)
+    body, mac1, mac2 = _split_macs(data, HEADER_BYTES + _DESTINATION.size)
+    announcement = decode_announcement(body, NOISE_HELLO_BYTES)
+    return Hello(NodeId(destination), body[:NOISE_HELLO_BYTES], mac1, mac2, announcement)
+
+
+def decode_answer(packet: Buffer) -> Answer:
+    """Decode an ANSWER, or raise `WireError` if it is not 196 bytes long."""
+    data = _check_handshake_size(packet, ANSWER_BYTES)
+    destination, session = _ANSWER.unpack_from(data, HEADER_BYTES)
+    noise, mac1, mac2 = _split_macs(data, HEADER_BYTES + _ANSWER.size)
+    return Answer(NodeId(destination), session, noise, mac1, mac2)
+
+
+def decode_cookie(packet: Buffer) -> Cookie:
+    """Decode a COOKIE, or raise `WireError` if it is not 68 bytes long."""
+    return Cookie(*_COOKIE.unpack_from(_check_handshake_size(packet, COOKIE_BYTES), HEADER_BYTES))
+
+
+def encode_payload(payload: Payload, grant: KeyGrant | None = None) -> bytes:
+    """Encode the payload of a HELLO or, if `grant` is given, of an ANSWER."""
+    return _PAYLOAD.pack(*payload) + (b"" if grant is None else _ANSWER_KEY.pack(*grant))
+
+
+def decode_payload(data: bytes) -> tuple[Payload, KeyGrant | None]:
+    """Decode a handshake payload and its optional key, or raise `WireError` for a wrong size."""
+    if len(data) == _PAYLOAD.size:
+        return Payload(*_PAYLOAD.unpack(data)), None
+    if len(data) == _PAYLOAD.size + _ANSWER_KEY.size:
+        grant = KeyGrant(*_ANSWER_KEY.unpack_from(data, _PAYLOAD.size))
+        return Payload(*_PAYLOAD.unpack_from(data)), grant
+    raise WireError(
+        f"invalid handshake payload size {len(data)}: expected {_PAYLOAD.size} or "
+        f"{_PAYLOAD.size + _ANSWER_KEY.size} bytes"
+    )
+
+
+def _check_handshake_size(packet: Buffer, size: int) -> bytes:
+    if len(packet) != size:
+        raise WireError(f"invalid handshake packet size {len(packet)}: expected {size} bytes")
+    return bytes(packet)
+
+
+def _split_macs(data: bytes, start: int) -> tuple[bytes, bytes, bytes]:
+    end = len(data) - 2 * MAC_BYTES
+    return data[start:end], data[end : end + MAC_BYTES], data[end + MAC_BYTES :]
+
+
 # -- Records ---------------------------------------------------------------------------------------
 # The records that peers exchange inside a session, several per packet.
 #
-# A record is a u8 type, a zero byte, a u16 length and a body. Known types must have their exact size.
-# Unknown types are skipped, for compatibility with newer peers.
+# A record is a u8 type, a zero byte, a u16 length and a body. Known types must have their exact
+# size. Unknown types are skipped, for compatibility with newer peers.
 
-
-_HEAD: Final = Struct(">BBH")
-assert _HEAD.size == 4
+_RECORD_HEAD: Final = Struct(">BBH")
+assert _RECORD_HEAD.size == 4
 RECORDS_MAX: Final = 64
 """The most records allowed in one packet."""
 
@@ -385,7 +396,7 @@ class Control(NamedTuple):
 Record: TypeAlias = (
     Pad | Key | KeyAck | NeedKey | Rotate | Ping | Pong | Bye | Corrupted | Peers | Control
 )
-_LAYOUTS: Final[dict[RecordType, Struct]] = {
+_RECORD_LAYOUTS: Final[dict[RecordType, Struct]] = {
     RecordType.KEY: Struct(">I32sQI"),
     RecordType.KEY_ACK: Struct(">I"),
     RecordType.NEED_KEY: Struct(">I"),
@@ -394,7 +405,7 @@ _LAYOUTS: Final[dict[RecordType, Struct]] = {
     RecordType.BYE: Struct(""),
     RecordType.SPOILED: Struct(">I"),
 }
-_CLASSES: Final[dict[RecordType, type[Record]]] = {
+_RECORD_CLASSES: Final[dict[RecordType, type[Record]]] = {
     RecordType.KEY: Key,
     RecordType.KEY_ACK: KeyAck,
     RecordType.NEED_KEY: NeedKey,
@@ -403,8 +414,8 @@ _CLASSES: Final[dict[RecordType, type[Record]]] = {
     RecordType.BYE: Bye,
     RecordType.SPOILED: Corrupted,
 }
-_KINDS: Final = {record: record_type for record_type, record in _CLASSES.items()}
-_KNOWN: Final = {int(record_type) for record_type in RecordType}
+_RECORD_TYPES: Final = {record: record_type for record_type, record in _RECORD_CLASSES.items()}
+_KNOWN_RECORD_TYPES: Final = {int(record_type) for record_type in RecordType}
 _ROTATE: Final = Struct(">?3x4sHH")
 assert _ROTATE.size == 12
 _ADDRESS_HEADER: Final = Struct(">BH")
@@ -422,10 +433,10 @@ ROTATE_CHUNK_BYTES_SENT: Final = 448
 
 def encode_records(records: Iterable[Record]) -> bytes:
     """Encode `records` as the plaintext body of a PAIR packet."""
-    return b"".join(map(_encode, records))
+    return b"".join(map(_encode_record, records))
 
 
-def _encode(record: Record) -> bytes:
+def _encode_record(record: Record) -> bytes:
     if isinstance(record, Pad):
         record_type, body = RecordType.PAD, bytes(record.size)
     elif isinstance(record, Rotate):
@@ -438,9 +449,9 @@ def _encode(record: Record) -> bytes:
         )
         record_type, body = RecordType.PEERS, b"".join(addresses)
     else:
-        record_type = _KINDS[type(record)]
-        body = _LAYOUTS[record_type].pack(*record)
-    return _HEAD.pack(record_type, 0, len(body)) + body
+        record_type = _RECORD_TYPES[type(record)]
+        body = _RECORD_LAYOUTS[record_type].pack(*record)
+    return _RECORD_HEAD.pack(record_type, 0, len(body)) + body
 
 
 def decode_records(body: Buffer) -> list[Record]:
@@ -450,24 +461,28 @@ def decode_records(body: Buffer) -> list[Record]:
     for _ in range(RECORDS_MAX):
         if offset == end:
             return records
-        if offset + _HEAD.size > end:
-            raise WireError(f"truncated record header: {end - offset} bytes, expected {_HEAD.size}")
-        number, zero, length = _HEAD.unpack_from(body, offset)
-        offset += _HEAD.size
+        if offset + _RECORD_HEAD.size > end:
+            raise WireError(
+                f"truncated record header: {end - offset} bytes, expected {_RECORD_HEAD.size}"
+            )
+        number, zero, length = _RECORD_HEAD.unpack_from(body, offset)
+        offset += _RECORD_HEAD.size
         if zero or offset + length > end:
             raise WireError(
                 f"invalid record of type {number}: length {length} with {end - offset} bytes "
                 f"remaining, reserved byte {zero} (expected 0)"
             )
-        if number in _KNOWN:
-            records.append(_decode(RecordType(number), bytes(body[offset : offset + length])))
+        if number in _KNOWN_RECORD_TYPES:
+            records.append(
+                _decode_record(RecordType(number), bytes(body[offset : offset + length]))
+            )
         offset += length
     if offset != end:
         raise WireError(f"too many records in packet (maximum {RECORDS_MAX})")
     return records
 
 
-def _decode(record_type: RecordType, body: bytes) -> Record:
+def _decode_record(record_type: RecordType, body: bytes) -> Record:
     if record_type is RecordType.PAD:
         return Pad(len(body))
     if record_type is RecordType.ROTATE:
@@ -476,12 +491,12 @@ def _decode(record_type: RecordType, body: bytes) -> Record:
         return _decode_peers(body)
     if record_type is RecordType.CONTROL:
         return _decode_control(body)
-    layout = _LAYOUTS[record_type]
+    layout = _RECORD_LAYOUTS[record_type]
     if len(body) != layout.size:
         raise WireError(
             f"invalid {record_type.name} record size {len(body)}: expected {layout.size} bytes"
         )
-    return _CLASSES[record_type](*layout.unpack(body))
+    return _RECORD_CLASSES[record_type](*layout.unpack(body))
 
 
 def _decode_control(body: bytes) -> Control:
@@ -538,146 +553,136 @@ def rotate_records(kid: bytes, authkey: bytes, *, is_active: bool) -> list[Rotat
     ]
 
 
-# -- Handshake -------------------------------------------------------------------------------------
-# The HELLO, ANSWER and COOKIE packets, modelled on WireGuard's messages 1 to 3.
+# -- Fragments -------------------------------------------------------------------------------------
+# Fragmentation of frames that do not fit in one datagram.
 #
-# All have fixed sizes, so a malformed packet is rejected before any cryptography.
+# Each fragment has a 16-byte header: u64 frame ID, u16 index, u16 count and u32 frame size. All but
+# the last have the same size, so the index determines the offset. Only authentication of the whole
+# frame proves that fragments belong together.
+
+_FRAGMENT_LAYOUT: Final = Struct(">QHHI")
+FRAGMENT_HEADER_BYTES: Final = 16
+assert _FRAGMENT_LAYOUT.size == FRAGMENT_HEADER_BYTES
+_FRAGMENT_END: Final = Struct(">HHI")
+_FRAME_ID_BYTES: Final = FRAGMENT_HEADER_BYTES - _FRAGMENT_END.size
+FRAME_BYTES_MAX: Final = 65_536 + 64
+"""The size of the largest frame: 64 KiB plus its header and tag."""
+FRAGMENTS_MAX: Final = 256
+"""The most fragments per frame, enough for 64 KiB at the minimum IPv6 MTU."""
+_LAYOUT_CACHE_SIZE: Final = 64
+"""The number of cached layouts; full frames come in only a few sizes."""
 
 
-MAC_BYTES: Final = 16
-BOOT_BYTES: Final = 16
-_KEY_BYTES: Final = 32
-_DESTINATION: Final = Struct(">I")
-_PAYLOAD: Final = Struct(">16sIIQQ")
-_ANSWER_KEY: Final = Struct(">I32sQ")
-_ANSWER: Final = Struct(">II")
-_COOKIE: Final = Struct(">12s32s")
-assert _PAYLOAD.size == 40
-assert _ANSWER_KEY.size == 44
-NOISE_HELLO_BYTES: Final = _KEY_BYTES + _PAYLOAD.size + TAG_BYTES
-NOISE_ANSWER_BYTES: Final = _KEY_BYTES + _PAYLOAD.size + _ANSWER_KEY.size + TAG_BYTES
-_ANNOUNCEMENT_AT: Final = HEADER_BYTES + _DESTINATION.size + NOISE_HELLO_BYTES
-HELLO_BYTES: Final = _ANNOUNCEMENT_AT + ANNOUNCEMENT_BYTES + 2 * MAC_BYTES
-ANSWER_BYTES: Final = HEADER_BYTES + _ANSWER.size + NOISE_ANSWER_BYTES + 2 * MAC_BYTES
-COOKIE_BYTES: Final = HEADER_BYTES + _COOKIE.size
-NO_MAC: Final = bytes(MAC_BYTES)
-assert (HELLO_BYTES, ANSWER_BYTES, COOKIE_BYTES) == (180, 196, 68)
+class Fragment(NamedTuple):
+    """One fragment of the frame whose random ID is `frame`."""
+
+    frame: int
+    number: int
+    fragments: int
+    total: int
+    """The size of the whole frame, in bytes."""
+    step: int
+    """The size of every fragment but the last, in bytes."""
+    data: memoryview
 
 
-class Payload(NamedTuple):
-    """The 40 bytes with which each side describes itself inside its Noise message."""
-
-    boot: bytes
-    """16 random bytes that identify the daemon's incarnation."""
-    session: int
-    """The index by which the peer must address this session."""
-    capabilities: int
-    config_version: int
-    wall_ms: int
-    """Milliseconds since the Unix epoch, used to report clock skew; 0 if not provided."""
+@lru_cache(maxsize=_LAYOUT_CACHE_SIZE)
+def _header_suffixes(count: int, total: int) -> tuple[bytes, ...]:
+    """Return the second half of each fragment's header, which follows the frame ID."""
+    return tuple([_FRAGMENT_END.pack(index, count, total) for index in range(count)])
 
 
-class KeyGrant(NamedTuple):
-    """The responder's sender key, carried in 44 bytes of an ANSWER."""
-
-    generation: int
-    key: bytes
-    next_counter: int
-
-
-class Hello(NamedTuple):
-    """The first handshake packet, which carries Noise message 1."""
-
-    destination: NodeId
-    noise: bytes
-    mac1: bytes
-    mac2: bytes
-    announcement: Announcement = THIS_NODE
-    """Covered by MAC1 but not encrypted, so that refusing a peer needs no key agreement."""
+@lru_cache(maxsize=_LAYOUT_CACHE_SIZE)
+def _body_layout(count: int, total: int, step: int, skipped: int) -> Struct:
+    """Return a Struct that extracts all fragment bodies, skipping `skipped` bytes before each."""
+    skip = f"{skipped}x" if skipped else ""
+    return Struct(f"{skip}{step}s" * (count - 1) + f"{skip}{total - (count - 1) * step}s")
 
 
-class Answer(NamedTuple):
-    """The reply to a HELLO, which carries Noise message 2 for the initiator's `session`."""
+def encode_fragments(
+    frame: int, body: bytes, max_payload: int, prefix: bytes = b""
+) -> DatagramBatch:
+    """Split `body` into packets of at most `max_payload` bytes, each starting with `prefix`.
 
-    destination: NodeId
-    session: int
-    noise: bytes
-    mac1: bytes
-    mac2: bytes
-
-
-class Cookie(NamedTuple):
-    """An encrypted cookie, bound to the MAC1 of the packet that it answers."""
-
-    nonce: bytes
-    sealed: bytes
-
-
-def encode_hello(
-    header: Header, destination: NodeId, noise: bytes, announcement: Announcement = THIS_NODE
-) -> bytes:
-    """Encode a HELLO without its two trailing MACs."""
-    return (
-        header.encode() + _DESTINATION.pack(destination) + noise + encode_announcement(announcement)
-    )
+    Raises:
+        UsageError: If `body` is empty, too large, or needs too many fragments.
+    """
+    step = max_payload - len(prefix) - FRAGMENT_HEADER_BYTES
+    total = len(body)
+    count = -(-total // step) if step > 0 else 0
+    if not 0 < count <= FRAGMENTS_MAX or total > FRAME_BYTES_MAX:
+        raise UsageError(
+            f"cannot split a {total}-byte frame into {max_payload}-byte packets: the limits "
+            f"are {FRAME_BYTES_MAX} bytes and {FRAGMENTS_MAX} fragments"
+        )
+    parts = [prefix + frame.to_bytes(_FRAME_ID_BYTES, "big")] * (3 * count)
+    parts[1::3] = _header_suffixes(count, total)
+    parts[2::3] = _body_layout(count, total, min(step, total), 0).unpack(body)
+    return DatagramBatch(b"".join(parts), max_payload)
 
 
-def encode_answer(header: Header, destination: NodeId, session: int, noise: bytes) -> bytes:
-    """Encode an ANSWER without its two trailing MACs."""
-    return header.encode() + _ANSWER.pack(destination, session) + noise
+def decode_fragment(body: Buffer) -> Fragment:
+    """Decode one fragment, or raise `WireError` if its header is inconsistent."""
+    size = len(body) - FRAGMENT_HEADER_BYTES
+    if size <= 0:
+        raise WireError(
+            f"fragment too short: {len(body)} bytes, expected more than {FRAGMENT_HEADER_BYTES}"
+        )
+    frame, index, count, total = _FRAGMENT_LAYOUT.unpack_from(body)
+    if not (index < count <= FRAGMENTS_MAX and total <= FRAME_BYTES_MAX):
+        raise WireError(
+            f"invalid fragment {index} of {count} for a {total}-byte frame: the limits are "
+            f"{FRAGMENTS_MAX} fragments and {FRAME_BYTES_MAX} bytes"
+        )
+    # All fragments have the same size, except that the last holds the remainder.
+    step = size if index < count - 1 or count == 1 else (total - size) // (count - 1)
+    last = total - (count - 1) * step
+    if not 0 < last <= step or size != (last if index == count - 1 else step):
+        raise WireError(
+            f"invalid size {size} for fragment {index} of {count} of a {total}-byte frame"
+        )
+    return Fragment(frame, index, count, total, step, memoryview(body)[FRAGMENT_HEADER_BYTES:])
 
 
-def encode_cookie(header: Header, nonce: bytes, sealed: bytes) -> bytes:
-    """Encode a COOKIE from a 12-byte nonce and the encrypted 16-byte cookie."""
-    return header.encode() + _COOKIE.pack(nonce, sealed)
+def join_fragments(run: DatagramBatch, prefix: int) -> bytes | None:
+    """Join a batch that consists of exactly one frame's fragments in order, or return None.
+
+    Each fragment header is preceded by `prefix` bytes. Only the first header is checked;
+    authenticating the frame validates the rest.
+    """
+    data = run.data
+    skipped = prefix + FRAGMENT_HEADER_BYTES
+    size = run.step - skipped
+    if size <= 0 or len(data) <= skipped:
+        return None
+    _, index, count, total = _FRAGMENT_LAYOUT.unpack_from(data, prefix)
+    is_plain = not index and len(data) == total + count * skipped
+    if not is_plain or count != -(-total // size) or count > FRAGMENTS_MAX:
+        return None
+    return b"".join(_body_layout(count, total, min(size, total), skipped).unpack(data))
 
 
-def decode_hello(packet: Buffer) -> Hello:
-    """Decode a HELLO, or raise `WireError` if it is malformed."""
-    data = _check_size(packet, HELLO_BYTES)
-    (destination,) = _DESTINATION.unpack_from(data, HEADER_BYTES)
-    body, mac1, mac2 = _split_macs(data, HEADER_BYTES + _DESTINATION.size)
-    announcement = decode_announcement(body, NOISE_HELLO_BYTES)
-    return Hello(NodeId(destination), body[:NOISE_HELLO_BYTES], mac1, mac2, announcement)
+def count_consecutive(
+    packets: Sequence[Buffer], offset: int, fragment: Fragment, prefix: int
+) -> int:
+    """Count the consecutive packets from `offset` that continue the frame of `fragment`.
 
-
-def decode_answer(packet: Buffer) -> Answer:
-    """Decode an ANSWER, or raise `WireError` if it is not 196 bytes long."""
-    data = _check_size(packet, ANSWER_BYTES)
-    destination, session = _ANSWER.unpack_from(data, HEADER_BYTES)
-    noise, mac1, mac2 = _split_macs(data, HEADER_BYTES + _ANSWER.size)
-    return Answer(NodeId(destination), session, noise, mac1, mac2)
-
-
-def decode_cookie(packet: Buffer) -> Cookie:
-    """Decode a COOKIE, or raise `WireError` if it is not 68 bytes long."""
-    return Cookie(*_COOKIE.unpack_from(_check_size(packet, COOKIE_BYTES), HEADER_BYTES))
-
-
-def encode_payload(payload: Payload, grant: KeyGrant | None = None) -> bytes:
-    """Encode the payload of a HELLO or, if `grant` is given, of an ANSWER."""
-    return _PAYLOAD.pack(*payload) + (b"" if grant is None else _ANSWER_KEY.pack(*grant))
-
-
-def decode_payload(data: bytes) -> tuple[Payload, KeyGrant | None]:
-    """Decode a handshake payload and its optional key, or raise `WireError` for a wrong size."""
-    if len(data) == _PAYLOAD.size:
-        return Payload(*_PAYLOAD.unpack(data)), None
-    if len(data) == _PAYLOAD.size + _ANSWER_KEY.size:
-        grant = KeyGrant(*_ANSWER_KEY.unpack_from(data, _PAYLOAD.size))
-        return Payload(*_PAYLOAD.unpack_from(data)), grant
-    raise WireError(
-        f"invalid handshake payload size {len(data)}: expected {_PAYLOAD.size} or "
-        f"{_PAYLOAD.size + _ANSWER_KEY.size} bytes"
-    )
-
-
-def _check_size(packet: Buffer, size: int) -> bytes:
-    if len(packet) != size:
-        raise WireError(f"invalid handshake packet size {len(packet)}: expected {size} bytes")
-    return bytes(packet)
-
-
-def _split_macs(data: bytes, start: int) -> tuple[bytes, bytes, bytes]:
-    end = len(data) - 2 * MAC_BYTES
-    return data[start:end], data[end : end + MAC_BYTES], data[end + MAC_BYTES :]
+    The result is at least 1. Each fragment header is preceded by `prefix` bytes, and sizes are not
+    checked.
+    """
+    run = packets[offset : offset + fragment.fragments - fragment.number]
+    if len(run) == 1:
+        return 1
+    start = bytes(run[0][: prefix + _FRAME_ID_BYTES])
+    ends = _header_suffixes(fragment.fragments, fragment.total)[
+        fragment.number : fragment.number + len(run)
+    ]
+    size = prefix + FRAGMENT_HEADER_BYTES
+    if run[1][:size] != start + ends[1]:
+        return 1
+    heads = [packet[:size] for packet in run]
+    # Compare all headers at once; this is the largest per-packet cost after decryption.
+    if b"".join(heads) == start + start.join(ends):
+        return len(run)
+    mismatches = (n for n in range(1, len(run)) if heads[n] != start + ends[n])
+    return next(mismatches, len(run))
