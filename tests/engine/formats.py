@@ -40,7 +40,6 @@ from unisono.engine.totem import wire as totem
 from unisono.engine.totem.joins import Refusal, make_refusal, make_relay
 from unisono.engine.totem.leases import TERM_TICKS, TICKS_PER_TIMEOUT
 from unisono.engine.totem.wire import encode_join
-from unisono.engine.wire import stream_protocol
 from unisono.engine.wire import stream_protocol as stream
 from unisono.engine.wire.announcement import Announcement
 from unisono.engine.wire.service import extension, keyring, reload
@@ -61,9 +60,13 @@ def _numbers(enum: Iterable[Enum]) -> str:
     return ",".join(str(member.value) for member in enum)
 
 
-def _definitions(name: str, module: ModuleType) -> str:
-    """List a module's layouts and enum values, without the names, which may change freely."""
-    items = list(vars(module).values())
+def _definitions(name: str, module: ModuleType, start: str = "", end: str = "") -> str:
+    """List a module's layouts and enum values, without the names, which may change freely.
+
+    In a module with several formats, `start` is the first name of this one and `end` of the next.
+    """
+    names, items = [*vars(module)], [*vars(module).values()]
+    items = items[names.index(start) if start else 0 : names.index(end) if end else None]
     items += [item for table in items if isinstance(table, dict) for item in table.values()]
     layouts = {item.format for item in items if isinstance(item, Struct)}
     enums = {
@@ -102,7 +105,7 @@ def _ring_messages() -> dict[str, bytes]:
     state = keyring.KeyState(9, KID, b"next", b"prev", (b"gone",))
     return {
         "hello": extension.encode_hello(hello),
-        "batch": extension.encode_batch(b"group", 77, stream_protocol.encode_batch([b"a", b"bc"])),
+        "batch": extension.encode_batch(b"group", 77, stream.encode_batch([b"a", b"bc"])),
         "held": extension.encode_held([b"a", b"bc"]),
         "key command": extension.encode_keyring(keyring.encode_key_command(command)),
         "key state": keyring.encode_key_state(state),
@@ -166,10 +169,13 @@ def describe_ring_protocol() -> Iterator[str]:
     yield f"extension kinds: {','.join(kinds)}"
     modules = {
         "extension": extension, "keyring": keyring, "reload": reload, "health": health,
-        "diagnosis": exchange, "nodelist check": nodelist_check, "ust header": header,
-        "ust handshake": handshake, "ust records": records, "ust fragments": fragments,
+        "diagnosis": exchange, "nodelist check": nodelist_check,
     }  # fmt: skip
     yield from (_definitions(name, module) for name, module in modules.items())
+    yield _definitions("ust header", ust, end="MAC_BYTES")
+    yield _definitions("ust handshake", ust, "MAC_BYTES", "_RECORD_HEAD")
+    yield _definitions("ust records", ust, "_RECORD_HEAD", "_FRAGMENT_LAYOUT")
+    yield _definitions("ust fragments", ust, "_FRAGMENT_LAYOUT")
     message = totem.Mcast(ONE, ONE, 5, 6, RING, 0, False, b"datagram")
     token = totem.Token(ONE, RING, 5, 7, 4, THREE, 8, 9, 0, [], TWO, [message, message])
     (part,) = totem.encode_slices(message, TWO)
@@ -180,14 +186,16 @@ def describe_ring_protocol() -> Iterator[str]:
     )
     grant = totem.encode_lease(totem.Lease(totem.LeaseKind.GRANT, 1, 2, 3))
     yield from _hex({"commit token with leases": totem.encode_commit(commit), "lease": grant})
-    yield f"lease types: {_numbers(totem.LeaseKind)}; term in ticks: {TERM_TICKS}/{TICKS_PER_TIMEOUT}"
+    term = f"{TERM_TICKS}/{TICKS_PER_TIMEOUT}"
+    yield f"lease types: {_numbers(totem.LeaseKind)}; term in ticks: {term}"
     yield f"topics: {_numbers(Topic)}"
-    yield _definitions("relay", stream_protocol)
-    yield f"relay types: {stream_protocol.OFFER!r} {stream_protocol.DATAGRAM} {stream_protocol.DATA} {stream_protocol.POLL} {stream_protocol.CREDIT}"
+    yield _definitions("relay", stream, "RELAY_OFFER")
+    relay_types = stream.DATAGRAM_KIND, stream.RELAY_DATA, stream.RELAY_POLL, stream.RELAY_CREDIT
+    yield f"relay types: {stream.RELAY_OFFER!r} {' '.join(map(str, relay_types))}"
 
 
 def describe_stream_protocol() -> Iterator[str]:
-    member, payloads = stream.Member(TWO, Pid(3), 4), stream_protocol.encode_batch([b"a", b"bc"])
+    member, payloads = stream.Member(TWO, Pid(3), 4), stream.encode_batch([b"a", b"bc"])
     samples = {
         "hello": stream.encode_hello(RELEASE),
         "join": stream.encode_join(b"group", rings=True),
@@ -205,7 +213,7 @@ def describe_stream_protocol() -> Iterator[str]:
         "progress": stream.encode_progress(1, b"body"),
     }
     yield from _hex(samples)
-    yield _definitions("stream", stream)
+    yield _definitions("stream", stream, end="RELAY_OFFER")
 
 
 def describe_blackbox() -> Iterator[str]:
