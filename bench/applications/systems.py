@@ -262,6 +262,7 @@ def find_etcd(programs: Path, name: str) -> Path:
     directory = programs / f"etcd-{series}"
     if not directory.exists():
         print(f"fetching {name} into {directory}", file=sys.stderr)
+        programs.mkdir(parents=True, exist_ok=True)
         mirror = os.environ.get("MIRROR", "http://deb.debian.org/debian")
         lines = [f"deb [signed-by={DEBIAN_KEYS}] {mirror} {each} main\n" for each in DEBIAN_SUITES]
         with TemporaryDirectory() as state:
