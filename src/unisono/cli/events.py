@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from unisono._os.command import printable
 from unisono.cli.health import Names, format_duration
-from unisono.engine.status import Kind
+from unisono.engine.incidents import Kind
 
 if TYPE_CHECKING:
     from unisono.engine.status import IncidentStatus, MatrixRow, RingChangeStatus, Status

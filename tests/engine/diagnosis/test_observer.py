@@ -12,9 +12,10 @@ from unisono.engine.diagnosis import Observer, Reading
 from unisono.engine.diagnosis.exchange import SHARED_INCIDENTS_MAX, encode_incidents
 from unisono.engine.diagnosis.history import INCIDENTS_MAX, Incident, Subject
 from unisono.engine.diagnosis.observer import POINTS_MAX
+from unisono.engine.incidents import Kind
 from unisono.engine.net.links.events import CONTROL_BYTES_MAX
 from unisono.engine.services.stream import limit_size
-from unisono.engine.status import Diagnosis, Kind
+from unisono.engine.status import Diagnosis
 from unisono.engine.wire.stream_protocol import ANSWER_BYTES_MAX
 
 EPOCH_NS = 1_700_000_000 * SECOND

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from unisono.cli.doctor.report import Cause, Commands, Finding
-from unisono.engine.status import Kind
+from unisono.engine.incidents import Kind
 
 if TYPE_CHECKING:
     from unisono.engine.status import IncidentStatus, MatrixRow, Status, TransportStatus

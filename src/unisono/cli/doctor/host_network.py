@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from unisono._os.linux.interfaces import is_port_taken
 from unisono.cli.doctor.report import ToolError, attempt, query
+from unisono.engine.incidents import Kind
 from unisono.engine.node_setup import network_namespace
-from unisono.engine.status import Kind
 
 if TYPE_CHECKING:
     from unisono.engine.status import Status, TransportStatus

@@ -16,7 +16,7 @@ from unisono.cli.doctor.evidence import (
     worst,
 )
 from unisono.cli.doctor.report import Cause, Finding
-from unisono.engine.status import Kind
+from unisono.engine.incidents import Kind
 
 _CHECK_NETWORK: Final = "Check the cables, network cards and switches on that path"
 

@@ -11,7 +11,7 @@ from typing import Final
 from unisono.cli.doctor.evidence import Evidence, Period
 from unisono.cli.doctor.host_network import Extent, HostNetwork, LocalLink, Packet, Verdict
 from unisono.cli.doctor.report import Cause, Finding, attempt
-from unisono.engine.status import Kind
+from unisono.engine.incidents import Kind
 
 STRAY_PACKETS_MIN: Final = 2
 LISTED_SOURCES_MAX: Final = 4

@@ -16,7 +16,7 @@ from unisono.cli.doctor.evidence import (
 )
 from unisono.cli.doctor.link_rules import blame
 from unisono.cli.doctor.report import Cause, Finding
-from unisono.engine.status import Kind
+from unisono.engine.incidents import Kind
 
 INTERFACE_POLL_SECONDS: Final = 10.0
 """How long a node may take to notice that an interface is gone."""

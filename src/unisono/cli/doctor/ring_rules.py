@@ -27,7 +27,7 @@ from unisono.cli.doctor.node_rules import claim_rejection
 from unisono.cli.doctor.report import Cause, Commands, Finding, Report, State
 from unisono.cli.health import describe_level, describe_releases, nodes_by_release
 from unisono.engine.config.load import DEFAULT_CLUSTER_NAMES
-from unisono.engine.status import Kind
+from unisono.engine.incidents import Kind
 
 if TYPE_CHECKING:
     from unisono.engine.status import RingChangeStatus, Status

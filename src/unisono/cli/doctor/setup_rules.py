@@ -8,7 +8,7 @@ from typing import Final
 from unisono.cli.doctor.evidence import Evidence, times
 from unisono.cli.doctor.process_rules import describe_process, why_suspended
 from unisono.cli.doctor.report import Cause, Finding
-from unisono.engine.status import Kind
+from unisono.engine.incidents import Kind
 
 STORAGE_REMEDY: Final = "Check `df -h`, `df -i` and the mount options of that directory"
 SELF_CHECK_MS_MAX: Final = 2_500

@@ -19,7 +19,7 @@ from unisono.cli.health import (
 )
 from unisono.cli.limits import WATCH_EVENTS_MAX, WATCH_GROUPS_MAX
 from unisono.cli.watch.store_panel import StorePanel
-from unisono.engine.status import Kind
+from unisono.engine.incidents import Kind
 
 if TYPE_CHECKING:
     from unisono.engine.status import GroupMember, MatrixCell, MatrixRow, Status, TimeSeries

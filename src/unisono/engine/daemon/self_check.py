@@ -21,8 +21,8 @@ from unisono.engine.config.settings import Settings
 from unisono.engine.daemon.state_files import RingIdFile, read_expected_votes
 from unisono.engine.driver.config_reloader import Load
 from unisono.engine.driver.start_checks import StartErrors, find_path_errors
+from unisono.engine.incidents import Kind
 from unisono.engine.node_setup import find_storage_problems
-from unisono.engine.status import Kind
 
 if TYPE_CHECKING:
     from unisono.engine.status import SelfCheckStatus, TransportStatus

@@ -22,8 +22,8 @@ from unisono.engine.diagnosis.history import (
     Subject,
     choose_victim,
 )
+from unisono.engine.incidents import SELF_OBSERVED_KINDS, Kind
 from unisono.engine.net.links.events import CONTROL_BYTES_MAX, SendControl, Topic
-from unisono.engine.status import SELF_OBSERVED_KINDS, Kind
 
 # -- Wire ------------------------------------------------------------------------------------------
 # The control messages with which nodes share their links and incidents.

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from unisono._base.ids import SECOND, Nanos
 from unisono._base.log_events import Log, LogEvent
-from unisono.engine.status import Kind
+from unisono.engine.incidents import Kind
 
 # -- History ---------------------------------------------------------------------------------------
 

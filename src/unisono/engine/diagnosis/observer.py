@@ -12,9 +12,9 @@ from unisono.engine.core import parse_membership
 from unisono.engine.diagnosis.exchange import Cell, Exchange, Summary
 from unisono.engine.diagnosis.history import RULES, Action, History, Incident, RingChange, Subject
 from unisono.engine.diagnosis.report import cells_of, incident_status, row_status
+from unisono.engine.incidents import SELF_CHECK_KINDS, Kind
 from unisono.engine.limits import PAUSE_NS_MIN, stretch
 from unisono.engine.net.links.events import SendControl
-from unisono.engine.status import SELF_CHECK_KINDS, Kind
 
 if TYPE_CHECKING:
     from unisono.engine.status import (

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 from unisono._base.ids import MS
 from unisono.engine.diagnosis.exchange import Cell, Summary
 from unisono.engine.diagnosis.history import Incident
-from unisono.engine.status import ROUTINE_KINDS
+from unisono.engine.incidents import ROUTINE_KINDS
 
 if TYPE_CHECKING:
     from unisono.engine.status import IncidentStatus, MatrixRow, TransportStatus

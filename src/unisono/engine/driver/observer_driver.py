@@ -9,8 +9,8 @@ from unisono._base.ids import SECOND, Nanos, NodeId
 from unisono._base.log_events import Log
 from unisono._os.wall_clock import wall_time
 from unisono.engine.diagnosis import Observer, Reading
+from unisono.engine.incidents import Kind
 from unisono.engine.net.links.events import ControlReceived, SendControl, Topic
-from unisono.engine.status import Kind
 
 if TYPE_CHECKING:
     from unisono.engine.status import Diagnosis, PauseCounts

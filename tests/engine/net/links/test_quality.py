@@ -11,8 +11,8 @@ from unisono._base.ids import MS, SECOND, NodeId
 from unisono._base.log_events import LogEvent
 from unisono.engine.diagnosis.history import History, Subject
 from unisono.engine.diagnosis.observer import LinkWatch
+from unisono.engine.incidents import Kind
 from unisono.engine.net.links.events import Transmit
-from unisono.engine.status import Kind
 
 MODES = ["passive", "active", "rr"]
 
