@@ -30,7 +30,7 @@ from unisono.replication.storage import journal, log_store
 from unisono.replication.storage.layout import SET_ASIDE_MAX, LogFiles
 from unisono.replication.storage.maintenance import read_log
 from unisono.replication.storage.records import PAGE_BYTES, FileId
-from unisono.replication.storage.verification import SLOT_BYTES
+from unisono.replication.storage.verification import WITNESS_SLOT_BYTES
 
 Create = Callable[[Path], Model]
 
@@ -215,7 +215,7 @@ def test_stale_or_torn_witness_raises_no_alarm(tmp_path: Path) -> None:
         stale = path.read_bytes()
         model = fill(store)
     current = path.read_bytes()
-    for data in (stale, current[:20] + stale[20:], bytes(2 * SLOT_BYTES), b""):
+    for data in (stale, current[:20] + stale[20:], bytes(2 * WITNESS_SLOT_BYTES), b""):
         path.write_bytes(data)
         assert load(tmp_path) == model.contents
 

@@ -1,4 +1,7 @@
-"""The client side of the protocol: requests that are resent in each view until they commit."""
+"""The client side of the protocol: requests that are resent in each view until they commit.
+
+A `Window` limits the requests in flight. The primary uses one for each backup too.
+"""
 
 from collections import deque
 from collections.abc import Callable
@@ -11,42 +14,8 @@ from unisono.replication.protocol.log import ENTRY_OVERHEAD_BYTES
 from unisono.replication.protocol.messages import BATCH_BYTES, Request
 from unisono.replication.protocol.storage import ClientRow
 
-# -- Window ----------------------------------------------------------------------------------------
-# Flow control that bounds the time spent in a queue, and not only its size.
-#
-# Whatever is in flight delays an urgent message behind it: 2 MiB take four seconds at 4 Mbit/s. A
-# window that equals the bytes completed in the last 0.75 s drains in about that time at any rate
-# (Little's law). It doubles with each round trip while there is no queue. Compare Fisk and Feng,
-# "Dynamic Right-Sizing in TCP" (2001).
-
-
-class Window:
-    """The number of bytes that may be in flight."""
-
-    def __init__(self, bytes_min: int, bytes_max: int) -> None:
-        self.size = self._bytes_min = max(bytes_min, 1)
-        self.bytes_max = bytes_max
-
-    @property
-    def needs_tick(self) -> bool:
-        """Whether the window is large, and must shrink even if it is no longer used."""
-        return self.size > 2 * self._bytes_min
-
-    def on_completed(self, size: int) -> None:
-        """Grow by the bytes that have left the window."""
-        self.size = min(self.size + size, self.bytes_max)
-
-    def tick(self) -> None:
-        """Discount what has been completed so far."""
-        self.size = max(self.size * 7 // 8, self._bytes_min)
-
-
-# -- Client ----------------------------------------------------------------------------------------
-
-
 REQUEST_OVERHEAD_BYTES: Final = 32
 OPERATION_BYTES_MAX: Final = CPG_ATOMIC_BYTES_MAX - REQUEST_OVERHEAD_BYTES
-
 CommitCallback: TypeAlias = Callable[[CommitUnknown | None], object]
 """Called with None when an operation has been executed, or with CommitUnknown."""
 
@@ -176,3 +145,31 @@ class Client:
         assert sent >= 0, "a completed operation would be sent again under a new number"
         assert self._ever_sent <= pending, "an operation could be confirmed without being sent"
         assert sent <= self._ever_sent, "an operation that was sent could be executed twice"
+
+
+class Window:
+    """The number of bytes that may be in flight.
+
+    It bounds the time spent in a queue, and not only the queue's size. Whatever is in flight delays
+    an urgent message behind it: 2 MiB take four seconds at 4 Mbit/s. A window that equals the bytes
+    completed in the last 0.75 s drains in about that time at any rate (Little's law). It doubles
+    with each round trip while there is no queue. Compare Fisk and Feng, "Dynamic Right-Sizing in
+    TCP" (2001).
+    """
+
+    def __init__(self, bytes_min: int, bytes_max: int) -> None:
+        self.size = self._bytes_min = max(bytes_min, 1)
+        self.bytes_max = bytes_max
+
+    @property
+    def needs_tick(self) -> bool:
+        """Whether the window is large, and must shrink even if it is no longer used."""
+        return self.size > 2 * self._bytes_min
+
+    def on_completed(self, size: int) -> None:
+        """Grow by the bytes that have left the window."""
+        self.size = min(self.size + size, self.bytes_max)
+
+    def tick(self) -> None:
+        """Discount what has been completed so far."""
+        self.size = max(self.size * 7 // 8, self._bytes_min)

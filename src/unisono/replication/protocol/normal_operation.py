@@ -1,4 +1,4 @@
-"""Normal operation: the primary, the backups and the rule that commits their entries.
+"""Normal operation: the primary, the backups, the rule that commits their entries, and reads.
 
 This is section 4.1 of Viewstamped Replication. An entry is committed once a majority of the voters
 has stored it. A slow disk in the minority therefore delays nothing. In a cluster that keeps its
@@ -22,7 +22,11 @@ that none can arrive before its view.
 
 If partitions merge, any one replica can start a view. Commits and reads then need an answer from
 every participant, so that the quorums still intersect (Howard et al., "Flexible Paxos").
+
+`ReadIndex` provides linearizable reads that need no log entry, no disk write and no clock.
 """
+
+from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass
@@ -48,14 +52,13 @@ from unisono.replication.protocol.messages import (
     encode_message,
 )
 
-# -- Normal operation ------------------------------------------------------------------------------
-
-
 _PAIR: Final = 2
 _DEFERRED_BYTES_MAX: Final = 64 * KIB
 """The size beyond which a batch saves no more time."""
 _IDLE_TICKS: Final = 2
 """How long a backup must have had no waiting client. Between two calls, a busy one has none."""
+ROUNDS_PER_CHOICE: Final = 32
+"""How often a read asks all voters, in case another has become the quickest."""
 
 
 class ActiveView:
@@ -191,30 +194,6 @@ class ActiveView:
             if self.needs_all:
                 received = min(self.received.values())
                 assert received >= commit, "a participant could continue without a committed entry"
-
-
-@dataclass(slots=True)
-class _Progress:
-    """What the primary knows about one backup."""
-
-    commits_by_itself: bool
-    told_stored: int
-    told_commit: int
-    cursor: int
-    """The last index that it has been sent."""
-    window: Window
-    sent_bytes: int = 0
-    needed: int = 0
-    """The highest index whose commit the backup is known to be waiting for."""
-    received_bytes: int = 0
-    has_answered: bool = False
-    """Whether it has acknowledged anything since the last tick, if only part of a message."""
-    defers_commits: bool = False
-    defers_entries: bool = False
-
-    def await_commit(self, index: int) -> None:
-        self.needed = max(self.needed, index)
-        self.defers_commits = self.defers_entries = False
 
 
 class Primary:
@@ -438,6 +417,30 @@ class Primary:
         return late
 
 
+@dataclass(slots=True)
+class _Progress:
+    """What the primary knows about one backup."""
+
+    commits_by_itself: bool
+    told_stored: int
+    told_commit: int
+    cursor: int
+    """The last index that it has been sent."""
+    window: Window
+    sent_bytes: int = 0
+    needed: int = 0
+    """The highest index whose commit the backup is known to be waiting for."""
+    received_bytes: int = 0
+    has_answered: bool = False
+    """Whether it has acknowledged anything since the last tick, if only part of a message."""
+    defers_commits: bool = False
+    defers_entries: bool = False
+
+    def await_commit(self, index: int) -> None:
+        self.needed = max(self.needed, index)
+        self.defers_commits = self.defers_entries = False
+
+
 class Backup:
     """Keeps the local log a prefix of the primary's, and acknowledges what it has stored."""
 
@@ -506,34 +509,18 @@ class Backup:
         return {self._view.primary}
 
 
-# -- Read index ------------------------------------------------------------------------------------
-# Linearizable reads that need no log entry, no disk write and no clock.
-#
-# This is the read-only protocol of Ongaro, "Consensus: Bridging Theory and Practice" (2014), section
-# 6.4. The reader collects the confirmations itself, so a read takes one round trip at any replica.
-# It may use the local state once two things have happened since it began:
-#
-# 1. The primary has named an index that covers all commits of the view, and the replica has executed
-#    the log up to there.
-# 2. A majority has confirmed that it is still in the view. No later view had started then, since that
-#    needs reports from a majority, and a replica leaves its view before it reports.
-
-
-ROUNDS_PER_CHOICE: Final = 32
-"""How often all voters are asked, in case another has become the quickest."""
-
-
-@dataclass(slots=True)
-class _Round:
-    number: int
-    callbacks: list[CommitCallback]
-    confirmed_by: set[ProcessId]
-    index: int | None
-    is_old: bool = False
-
-
 class ReadIndex:
-    """The reads of one replica that are waiting for confirmation."""
+    """The reads of one replica that are waiting for confirmation.
+
+    This is the read-only protocol of Ongaro, "Consensus: Bridging Theory and Practice" (2014),
+    section 6.4. The reader collects the confirmations itself, so a read takes one round trip at any
+    replica. It may use the local state once two things have happened since it began:
+
+    1. The primary has named an index that covers all commits of the view, and the replica has
+       executed the log up to there.
+    2. A majority has confirmed that it is still in the view. No later view had started then, since
+       that needs reports from a majority, and a replica leaves its view before it reports.
+    """
 
     def __init__(self) -> None:
         self.unsent: list[CommitCallback] = []
@@ -632,3 +619,12 @@ class ReadIndex:
         callbacks, self.unsent = self.unsent, []
         for callback in callbacks:
             callback(CommitUnknown("the replica stopped before the read was confirmed"))
+
+
+@dataclass(slots=True)
+class _Round:
+    number: int
+    callbacks: list[CommitCallback]
+    confirmed_by: set[ProcessId]
+    index: int | None
+    is_old: bool = False

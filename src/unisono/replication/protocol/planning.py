@@ -1,4 +1,7 @@
-"""The inputs and outcomes of planning a view, and the comparisons that every plan relies on."""
+"""The parts of a view's plan: its log, its participants, its voters and its format level.
+
+`view_change` combines them. All are pure functions of the replicas' reports.
+"""
 
 from collections.abc import Collection, Mapping, Sequence
 from math import inf
@@ -18,9 +21,6 @@ from unisono.replication.protocol.configuration import (
     Voter,
 )
 from unisono.replication.protocol.messages import DoViewChange
-
-# -- Planning --------------------------------------------------------------------------------------
-
 
 Reports: TypeAlias = Mapping[ProcessId, DoViewChange]
 
@@ -59,6 +59,9 @@ class Blocked(NamedTuple):
 NO_INTACT_LOG: Final = Blocked(
     "no member that is present has intact data: start one that has, or restore a backup", 1
 )
+
+
+# -- The most recent log, and who may join it ------------------------------------------------------
 
 
 def rank(report: DoViewChange) -> tuple[int, int]:
@@ -160,11 +163,10 @@ def is_foreign(report: DoViewChange, configuration: Configuration) -> bool:
     return any(each.predecessor != configuration.predecessor for each in report.configurations)
 
 
-# -- Reconfiguration -------------------------------------------------------------------------------
-# The choice of voters for the next view.
-#
-# Any choice is safe, because the old voters must commit it first. The policy only aims to keep `size`
-# working voters: a member that lost its data or its host is replaced once a spare has caught up.
+# -- The voters of the next view -------------------------------------------------------------------
+# Any choice is safe, because the old voters must commit it first. The policy only aims to keep
+# `size` working voters: a member that lost its data or its host is replaced once a spare has caught
+# up.
 #
 # A member that an operator has removed is not such a spare, because it is probably about to be
 # switched off. It votes again only if the operator adds it. A spare with a slow disk takes no other
@@ -266,9 +268,7 @@ def _repair(
     return tuple(voters)
 
 
-# -- Negotiation -----------------------------------------------------------------------------------
-# The choice of a view's format level, and the replicas that cannot take part at that level.
-#
+# -- The format level of a view --------------------------------------------------------------------
 # The level of an existing cluster rises only at an operator's request. It can never be lowered, so
 # raising it automatically would end the chance of a rollback when the last member is upgraded, and
 # would lock out remote clients that happen not to be connected.

@@ -1,4 +1,7 @@
-"""The parameters of a replica."""
+"""The parameters of a replica, and how they apply to its waits and to its disk.
+
+`PeerTimer` counts a timeout in ticks, and `Space` divides the room on the replica's volume.
+"""
 
 from dataclasses import dataclass
 from typing import Final, NamedTuple
@@ -7,9 +10,6 @@ from unisono._base.levels import Levels
 from unisono._base.limits import KIB, MIB
 from unisono._base.version import VERSION
 from unisono.replication.levels import DEFAULT_LEVEL
-
-# -- Settings --------------------------------------------------------------------------------------
-
 
 TICK_SECONDS: Final = 0.1
 """The interval between calls to `ReplicaCore.tick`.
@@ -20,6 +20,9 @@ peers for the pause. They affect only liveness.
 BATCH_SECONDS: Final = 0.02
 """How long the primary defers messages to idle backups, and so waits for a stalled one."""
 _DEFAULT_LEVELS: Final = Levels(DEFAULT_LEVEL, DEFAULT_LEVEL)
+_TRANSACTION_SHARE: Final = 16
+_WINDOWS_MIN: Final = 3
+"""A transaction must hold several windows of entries, or a healthy disk would seem to lag."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,16 +76,14 @@ class ReplicaSettings:
     release: str = VERSION
 
 
-# -- Peer timer ------------------------------------------------------------------------------------
-# Measurement of how long peers have been silent while the group was working.
-#
-# Elapsed time is no evidence against a peer, because a ring that has lost its token delays everyone.
-# A waiting replica therefore multicasts a probe on each tick, and stops counting until that probe has
-# been delivered. Compare local health awareness in Dadgar et al., "Lifeguard".
-
-
 class PeerTimer:
-    """A tick counter that pauses while the replica's own probe is in flight."""
+    """A tick counter that pauses while the replica's own probe is in flight.
+
+    It measures how long peers have been silent while the group was working. Elapsed time is no
+    evidence against a peer, because a ring that has lost its token delays everyone. A waiting
+    replica therefore multicasts a probe on each tick, and stops counting until that probe has been
+    delivered. Compare local health awareness in Dadgar et al., "Lifeguard".
+    """
 
     def __init__(self, timeout_ticks: int) -> None:
         self._timeout_ticks = timeout_ticks
@@ -112,17 +113,11 @@ class PeerTimer:
         self._is_probe_in_flight = False
 
 
-# -- Space -----------------------------------------------------------------------------------------
-# How a replica divides the room on its volume. Decision 34 derives the proportions.
-
-
-_TRANSACTION_SHARE: Final = 16
-_WINDOWS_MIN: Final = 3
-"""A transaction must hold several windows of entries, or a healthy disk would seem to lag."""
-
-
 class Space(NamedTuple):
-    """Room on a volume. A transaction takes its size twice: in the WAL, and in its place."""
+    """Room on a volume. A transaction takes its size twice: in the WAL, and in its place.
+
+    Decision 34 derives the proportions.
+    """
 
     data_bytes: int
     """For the snapshot, the log and the next snapshot."""

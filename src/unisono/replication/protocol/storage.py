@@ -1,7 +1,11 @@
-"""The contract between a replica and its store.
+"""The contract between a replica and its store, and the snapshot format.
 
 A replica describes its writes as transactions. The store makes each one durable atomically, in
 order, and verifies everything that it reads back.
+
+A snapshot is the same on disk and in a state transfer: a header, and a sequence of records that
+only the state machine understands. The records are length-prefixed and then cut into chunks of
+bounded size.
 """
 
 from collections.abc import Iterable, Iterator
@@ -14,13 +18,6 @@ from unisono._base.limits import KIB, MIB
 from unisono.replication.levels import DEFAULT_LEVEL
 from unisono.replication.protocol.configuration import Configuration
 from unisono.replication.protocol.log import LogEntry, Position
-
-# -- Snapshot --------------------------------------------------------------------------------------
-# The snapshot format, which is the same on disk and in a state transfer.
-#
-# A snapshot is a header and a sequence of records that only the state machine understands. They
-# are length-prefixed and then cut into chunks of bounded size.
-
 
 RECORD_BYTES_MAX: Final = 2_048 * MIB
 _LENGTH_BYTES: Final = 4
@@ -44,73 +41,6 @@ class SnapshotHeader(Struct, frozen=True, array_like=True):
     """The number of the last view record before `position`."""
     configuration: Configuration | None
     sessions: dict[bytes, ClientRow]
-
-
-class LastInChunk(bytes):
-    """A record that ends its chunk early, since the records so far were slow for their size."""
-
-    __slots__ = ()
-
-
-def cut_into_chunks(records: Iterable[bytes], chunk_bytes: int) -> Iterator[bytes]:
-    """Frame `records` and yield them in chunks of at most `chunk_bytes`."""
-    parts: list[bytes | memoryview] = []
-    size = 0
-    for record in records:
-        # The garbage collector tracks views, so one for each small record would set it off.
-        body = record if len(record) < _VIEWED_BYTES_MIN else memoryview(record)
-        for part in (len(record).to_bytes(_LENGTH_BYTES, "little"), body):
-            start = 0
-            while (end := start + chunk_bytes - size) <= len(part):
-                yield b"".join((*parts, part[start:end]))
-                parts, size, start = [], 0, end
-            parts.append(part[start:])
-            size += len(part) - start
-        if size and type(record) is LastInChunk:
-            yield b"".join(parts)
-            parts, size = [], 0
-    if size:
-        yield b"".join(parts)
-
-
-class RecordAssembler:
-    """The inverse of `cut_into_chunks`."""
-
-    def __init__(self) -> None:
-        self._parts: list[memoryview] = []
-        """The start of the current field, which is a length or a record. It is copied only once."""
-        self._missing = _LENGTH_BYTES
-        self._is_in_record = False
-
-    @property
-    def is_complete(self) -> bool:
-        """Whether the chunks so far end at a record boundary."""
-        return not (self._is_in_record or self._parts)
-
-    def feed(self, chunk: bytes) -> list[bytes]:
-        """Return the records that `chunk` completes. Raises WireError for an oversized record."""
-        view, records, start = memoryview(chunk), [], 0
-        while (end := start + self._missing) <= len(view):
-            field = b"".join((*self._parts, view[start:end]))
-            self._parts, start = [], end
-            if self._is_in_record:
-                records.append(field)
-            self._missing = _LENGTH_BYTES if self._is_in_record else _decode_length(field)
-            self._is_in_record = not self._is_in_record
-        if start < len(view):
-            self._parts.append(view[start:])
-            self._missing -= len(view) - start
-        return records
-
-
-def _decode_length(field: bytes) -> int:
-    length = int.from_bytes(field, "little")
-    if length > RECORD_BYTES_MAX:
-        raise WireError(f"snapshot record too large: {length} bytes (maximum {RECORD_BYTES_MAX})")
-    return length
-
-
-# -- Storage ---------------------------------------------------------------------------------------
 
 
 class Metadata(Struct, frozen=True, array_like=True):
@@ -201,3 +131,70 @@ class Contents(NamedTuple):
     """Whether transactions that were once durable may be missing."""
     is_copy: bool = False
     """Whether the files are copies, which may be stale or may have an original that is in use."""
+
+
+# -- Snapshot records and chunks -------------------------------------------------------------------
+
+
+class LastInChunk(bytes):
+    """A record that ends its chunk early, since the records so far were slow for their size."""
+
+    __slots__ = ()
+
+
+def cut_into_chunks(records: Iterable[bytes], chunk_bytes: int) -> Iterator[bytes]:
+    """Frame `records` and yield them in chunks of at most `chunk_bytes`."""
+    parts: list[bytes | memoryview] = []
+    size = 0
+    for record in records:
+        # The garbage collector tracks views, so one for each small record would set it off.
+        body = record if len(record) < _VIEWED_BYTES_MIN else memoryview(record)
+        for part in (len(record).to_bytes(_LENGTH_BYTES, "little"), body):
+            start = 0
+            while (end := start + chunk_bytes - size) <= len(part):
+                yield b"".join((*parts, part[start:end]))
+                parts, size, start = [], 0, end
+            parts.append(part[start:])
+            size += len(part) - start
+        if size and type(record) is LastInChunk:
+            yield b"".join(parts)
+            parts, size = [], 0
+    if size:
+        yield b"".join(parts)
+
+
+class RecordAssembler:
+    """The inverse of `cut_into_chunks`."""
+
+    def __init__(self) -> None:
+        self._parts: list[memoryview] = []
+        """The start of the current field, which is a length or a record. It is copied only once."""
+        self._missing = _LENGTH_BYTES
+        self._is_in_record = False
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the chunks so far end at a record boundary."""
+        return not (self._is_in_record or self._parts)
+
+    def feed(self, chunk: bytes) -> list[bytes]:
+        """Return the records that `chunk` completes. Raises WireError for an oversized record."""
+        view, records, start = memoryview(chunk), [], 0
+        while (end := start + self._missing) <= len(view):
+            field = b"".join((*self._parts, view[start:end]))
+            self._parts, start = [], end
+            if self._is_in_record:
+                records.append(field)
+            self._missing = _LENGTH_BYTES if self._is_in_record else _decode_length(field)
+            self._is_in_record = not self._is_in_record
+        if start < len(view):
+            self._parts.append(view[start:])
+            self._missing -= len(view) - start
+        return records
+
+
+def _decode_length(field: bytes) -> int:
+    length = int.from_bytes(field, "little")
+    if length > RECORD_BYTES_MAX:
+        raise WireError(f"snapshot record too large: {length} bytes (maximum {RECORD_BYTES_MAX})")
+    return length

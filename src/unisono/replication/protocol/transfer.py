@@ -1,7 +1,12 @@
-"""State transfer: a donor streams the entries that a replica lacks, or else a snapshot.
+"""State transfer: how a replica that is behind gets into a view.
 
-The recipient paces the stream, so that it does not outrun its disk.
-Nothing is installed until the whole response has arrived.
+A participant fetches the view's log in one transfer. Any other replica fetches committed entries in
+rounds while the writers continue, and asks to join once it is close or stops gaining on them.
+`CatchUp` makes these decisions.
+
+In each transfer, a donor (`Donation`) streams the entries that the recipient (`Fetch`) lacks, or
+else a snapshot. The recipient paces the stream, so that it does not outrun its disk. Nothing is
+installed until the whole response has arrived.
 """
 
 from collections.abc import Collection, Iterator, Mapping
@@ -30,7 +35,10 @@ from unisono.replication.protocol.storage import (
     cut_into_chunks,
 )
 
-# -- Transfer --------------------------------------------------------------------------------------
+STAGNANT_ROUNDS_MAX: Final = 8
+"""How many fetches may fail to narrow the gap before a replica joins nevertheless."""
+RECENT_ENTRIES: Final = 64
+"""How many entries show which replica is busy."""
 
 
 class Trailer(NamedTuple):
@@ -48,125 +56,83 @@ _decode_entry: Final = msgpack.Decoder(LogEntry).decode
 _decode_trailer: Final = msgpack.Decoder(Trailer).decode
 
 
-class Donation:
-    """The donor's side of a state transfer."""
-
-    def __init__(self, request: GetState, tuning: Tuning) -> None:
-        self.id = request.transfer
-        self.is_finished = False
-        self.idle_ticks = 0
-        self._request = request
-        self._tuning = tuning
-        self._parts: Iterator[tuple[Part, bytes]] | None = None
-        self._sent = self._consumed = 0
-        self._retained_bytes = tuning.retained_bytes_max
-
-    def on_consumed(self, count: int) -> None:
-        """Open the window for further chunks."""
-        self._consumed, self.idle_ticks = max(self._consumed, min(count, self._sent)), 0
-
-    def take(self, state: LocalState) -> Iterator[NewState]:
-        """Yield the chunks that the window allows."""
-        if self._parts is None and self._can_respond(state):
-            self._parts = self._respond(state)
-        while self._parts and self._sent < self._consumed + self._tuning.transfer_window:
-            part, data = next(self._parts)
-            if part is Part.SNAPSHOT:
-                # The recipient will need the entries that are committed in the meantime.
-                self._retained_bytes += len(data)
-                state.retained_bytes = max(state.retained_bytes, self._retained_bytes)
-            yield NewState(self.id, self._sent, part, data)
-            self._sent += 1
-            if part is Part.END:
-                self.is_finished, self._parts = True, None
-
-    def _can_respond(self, state: LocalState) -> bool:
-        until = self._request.until
-        if state.is_damaged or self.is_finished:  # a wrong state must not spread
-            return False
-        if until is None:
-            # The executed entries must cover all that earlier views committed, because they may
-            # replace a damaged log that held some of those.
-            return state.executor.view >= self._request.view
-        if state.executor.view == self._request.view:  # it has started without the recipient
-            return True
-        return state.log.contains(until) and state.executor.position.index <= until.index
-
-    def _respond(self, state: LocalState) -> Iterator[tuple[Part, bytes]]:
-        """Capture the response, which must not reflect later changes to the state."""
-        log, until = state.log, self._request.until
-        end = state.commit if until is None else until.index
-        start = next((position for position in self._request.known if log.contains(position)), None)
-        snapshot = None
-        if start is None:
-            snapshot = state.executor.snapshot()
-            start = snapshot[0].position
-        entries = log.between(start.index, max(start.index, end))
-        if until is None:
-            entries = _take_bytes(entries, self._tuning.round_bytes)
-        last = start.index + len(entries)
-        trailer = Trailer(start, min(state.commit, end, last), max(end - last, 0))
-        return _stream(snapshot, entries, trailer, self._tuning.chunk_bytes)
+# -- The recipient ---------------------------------------------------------------------------------
 
 
-class Donations:
-    """The transfers that a replica is serving, at most one for each recipient."""
+class CatchUp:
+    """The transfers that a replica has needed since it was last in sync."""
 
-    def __init__(self, tuning: Tuning) -> None:
-        self._tuning = tuning
-        self.active: dict[ProcessId, Donation] = {}
+    def __init__(self, settings: ReplicaSettings, state: LocalState) -> None:
+        self.fetch: Fetch | None = None
+        self.join_delay = 0
+        """The ticks to wait before asking to join. It grows if the replica keeps dropping out."""
+        self._settings = settings
+        self._state = state
+        self.reset()
 
-    def on_request(self, request: GetState, recipient: ProcessId) -> None:
-        """Begin a transfer, replacing any earlier one to the same recipient."""
-        self.active[recipient] = Donation(request, self._tuning)
+    def reset(self) -> None:
+        """Discard the progress so far."""
+        self.received_bytes = 0
+        self.is_done = False
+        self.wait_ticks = 0
+        self._remaining = 0
+        self._stagnant_rounds = 0
 
-    def on_credit(self, credit: MoreState, recipient: ProcessId) -> None:
-        """Open the window of the transfer that `credit` refers to."""
-        donation = self.active.get(recipient)
-        if donation is not None and donation.id == credit.transfer:
-            donation.on_consumed(credit.consumed)
+    def begin_fetch(
+        self,
+        transfer: bytes,
+        start: StartView,
+        reports: Mapping[ProcessId, DoViewChange],
+        *,
+        is_participant: bool,
+    ) -> GetState:
+        """Begin a transfer for a view, and return the request to send."""
+        state = self._state
+        known = () if state.is_damaged else (state.log.head, state.log.position(state.commit))
+        until = start.position if is_participant else None
+        donor = start.donor if is_participant else _choose_donor(start, reports)
+        request = GetState(transfer, donor, known, until, start.record.number)
+        # A request to join that is still pending would interrupt this transfer, or another's.
+        self.is_done, self.wait_ticks = False, 0
+        self.fetch = Fetch(request, state, self._settings)
+        return request
 
-    def on_members(self, members: Collection[ProcessId]) -> None:
-        """Abandon the transfers to processes that have left the group."""
-        self.active = {key: each for key, each in self.active.items() if key in members}
+    def end_fetch(self) -> None:
+        """End the current transfer, whether or not it is complete."""
+        self.fetch = None
+        self._state.writes.is_receiving = False
 
-    def take(self, state: LocalState) -> Iterator[tuple[ProcessId, NewState]]:
-        """Yield the chunks that the windows allow, each with its recipient."""
-        for recipient, donation in [*self.active.items()]:
-            for chunk in donation.take(state):
-                yield recipient, chunk
-            if donation.is_finished:
-                del self.active[recipient]
+    def should_continue(self, trailer: Trailer) -> bool:
+        """Return True if another fetch is worthwhile before joining."""
+        self._stagnant_rounds += 0 < self._remaining <= trailer.remaining
+        self._remaining = trailer.remaining
+        return trailer.remaining > 0 and self._stagnant_rounds < STAGNANT_ROUNDS_MAX
 
-    def tick(self) -> None:
-        """Abandon the transfers that have been idle for too long."""
-        for recipient, donation in [*self.active.items()]:
-            donation.idle_ticks += 1
-            if donation.idle_ticks > self._tuning.backoff_ticks_max:
-                del self.active[recipient]
+    def finish(self) -> None:
+        """Stop fetching. The replica asks to join after `wait_ticks`."""
+        tuning = self._settings.tuning
+        self.is_done, self.wait_ticks = True, self.join_delay
+        self.join_delay = min(2 * self.join_delay + tuning.eviction_ticks, tuning.backoff_ticks_max)
 
 
-def _take_bytes(entries: list[LogEntry], limit: int) -> list[LogEntry]:
-    for count, entry in enumerate(entries, 1):
-        limit -= len(entry.data) + ENTRY_OVERHEAD_BYTES
-        if limit <= 0:
-            return entries[:count]
-    return entries
+def is_busy(state: LocalState, client: bytes) -> bool:
+    """Return True if `client` submitted more than three quarters of the recent entries."""
+    log = state.log
+    recent = log.between(max(log.head.index - RECENT_ENTRIES, log.base.index), log.head.index)
+    return 4 * sum(entry.client == client for entry in recent) > 3 * RECENT_ENTRIES
 
 
-def _stream(
-    snapshot: tuple[SnapshotHeader, Iterator[bytes]] | None,
-    entries: list[LogEntry],
-    trailer: Trailer,
-    chunk_bytes: int,
-) -> Iterator[tuple[Part, bytes]]:
-    if snapshot is not None:
-        yield Part.HEADER, msgpack.encode(snapshot[0])
-        for chunk in cut_into_chunks(snapshot[1], chunk_bytes):
-            yield Part.SNAPSHOT, chunk
-    for chunk in cut_into_chunks(map(msgpack.encode, entries), chunk_bytes):
-        yield Part.ENTRIES, chunk
-    yield Part.END, msgpack.encode(trailer)
+def _choose_donor(start: StartView, reports: Mapping[ProcessId, DoViewChange]) -> ProcessId:
+    """Return a source of committed entries, sparing first a busy replica and then the primary."""
+    # A voter that missed the last view may itself receive a snapshot, and so retain no entries.
+    latest = max((report.normal_view for report in reports.values()), default=0)
+    current = [
+        each
+        for each in start.record.voting_processes
+        if each in reports and reports[each].was_participant and reports[each].normal_view == latest
+    ]
+    busy = {process for process, report in reports.items() if report.is_busy}
+    return min((start.donor, *current), key=lambda each: (each in busy, each == start.primary))
 
 
 class Fetch:
@@ -276,90 +242,125 @@ class Fetch:
         state.advance_commit(trailer.commit)
 
 
-# -- Catch up --------------------------------------------------------------------------------------
-# How a replica that is behind gets into a view.
-#
-# A participant fetches the view's log in one transfer. Any other replica fetches committed entries
-# in rounds while the writers continue, and asks to join once it is close or stops gaining on them.
+# -- The donor -------------------------------------------------------------------------------------
 
 
-STAGNANT_ROUNDS_MAX: Final = 8
-"""How many fetches may fail to narrow the gap before a replica joins nevertheless."""
-RECENT_ENTRIES: Final = 64
-"""How many entries show which replica is busy."""
+class Donations:
+    """The transfers that a replica is serving, at most one for each recipient."""
+
+    def __init__(self, tuning: Tuning) -> None:
+        self._tuning = tuning
+        self.active: dict[ProcessId, Donation] = {}
+
+    def on_request(self, request: GetState, recipient: ProcessId) -> None:
+        """Begin a transfer, replacing any earlier one to the same recipient."""
+        self.active[recipient] = Donation(request, self._tuning)
+
+    def on_credit(self, credit: MoreState, recipient: ProcessId) -> None:
+        """Open the window of the transfer that `credit` refers to."""
+        donation = self.active.get(recipient)
+        if donation is not None and donation.id == credit.transfer:
+            donation.on_consumed(credit.consumed)
+
+    def on_members(self, members: Collection[ProcessId]) -> None:
+        """Abandon the transfers to processes that have left the group."""
+        self.active = {key: each for key, each in self.active.items() if key in members}
+
+    def take(self, state: LocalState) -> Iterator[tuple[ProcessId, NewState]]:
+        """Yield the chunks that the windows allow, each with its recipient."""
+        for recipient, donation in [*self.active.items()]:
+            for chunk in donation.take(state):
+                yield recipient, chunk
+            if donation.is_finished:
+                del self.active[recipient]
+
+    def tick(self) -> None:
+        """Abandon the transfers that have been idle for too long."""
+        for recipient, donation in [*self.active.items()]:
+            donation.idle_ticks += 1
+            if donation.idle_ticks > self._tuning.backoff_ticks_max:
+                del self.active[recipient]
 
 
-class CatchUp:
-    """The transfers that a replica has needed since it was last in sync."""
+class Donation:
+    """The donor's side of a state transfer."""
 
-    def __init__(self, settings: ReplicaSettings, state: LocalState) -> None:
-        self.fetch: Fetch | None = None
-        self.join_delay = 0
-        """The ticks to wait before asking to join. It grows if the replica keeps dropping out."""
-        self._settings = settings
-        self._state = state
-        self.reset()
+    def __init__(self, request: GetState, tuning: Tuning) -> None:
+        self.id = request.transfer
+        self.is_finished = False
+        self.idle_ticks = 0
+        self._request = request
+        self._tuning = tuning
+        self._parts: Iterator[tuple[Part, bytes]] | None = None
+        self._sent = self._consumed = 0
+        self._retained_bytes = tuning.retained_bytes_max
 
-    def reset(self) -> None:
-        """Discard the progress so far."""
-        self.received_bytes = 0
-        self.is_done = False
-        self.wait_ticks = 0
-        self._remaining = 0
-        self._stagnant_rounds = 0
+    def on_consumed(self, count: int) -> None:
+        """Open the window for further chunks."""
+        self._consumed, self.idle_ticks = max(self._consumed, min(count, self._sent)), 0
 
-    def begin_fetch(
-        self,
-        transfer: bytes,
-        start: StartView,
-        reports: Mapping[ProcessId, DoViewChange],
-        *,
-        is_participant: bool,
-    ) -> GetState:
-        """Begin a transfer for a view, and return the request to send."""
-        state = self._state
-        known = () if state.is_damaged else (state.log.head, state.log.position(state.commit))
-        until = start.position if is_participant else None
-        donor = start.donor if is_participant else _choose_donor(start, reports)
-        request = GetState(transfer, donor, known, until, start.record.number)
-        # A request to join that is still pending would interrupt this transfer, or another's.
-        self.is_done, self.wait_ticks = False, 0
-        self.fetch = Fetch(request, state, self._settings)
-        return request
+    def take(self, state: LocalState) -> Iterator[NewState]:
+        """Yield the chunks that the window allows."""
+        if self._parts is None and self._can_respond(state):
+            self._parts = self._respond(state)
+        while self._parts and self._sent < self._consumed + self._tuning.transfer_window:
+            part, data = next(self._parts)
+            if part is Part.SNAPSHOT:
+                # The recipient will need the entries that are committed in the meantime.
+                self._retained_bytes += len(data)
+                state.retained_bytes = max(state.retained_bytes, self._retained_bytes)
+            yield NewState(self.id, self._sent, part, data)
+            self._sent += 1
+            if part is Part.END:
+                self.is_finished, self._parts = True, None
 
-    def end_fetch(self) -> None:
-        """End the current transfer, whether or not it is complete."""
-        self.fetch = None
-        self._state.writes.is_receiving = False
+    def _can_respond(self, state: LocalState) -> bool:
+        until = self._request.until
+        if state.is_damaged or self.is_finished:  # a wrong state must not spread
+            return False
+        if until is None:
+            # The executed entries must cover all that earlier views committed, because they may
+            # replace a damaged log that held some of those.
+            return state.executor.view >= self._request.view
+        if state.executor.view == self._request.view:  # it has started without the recipient
+            return True
+        return state.log.contains(until) and state.executor.position.index <= until.index
 
-    def should_continue(self, trailer: Trailer) -> bool:
-        """Return True if another fetch is worthwhile before joining."""
-        self._stagnant_rounds += 0 < self._remaining <= trailer.remaining
-        self._remaining = trailer.remaining
-        return trailer.remaining > 0 and self._stagnant_rounds < STAGNANT_ROUNDS_MAX
-
-    def finish(self) -> None:
-        """Stop fetching. The replica asks to join after `wait_ticks`."""
-        tuning = self._settings.tuning
-        self.is_done, self.wait_ticks = True, self.join_delay
-        self.join_delay = min(2 * self.join_delay + tuning.eviction_ticks, tuning.backoff_ticks_max)
-
-
-def is_busy(state: LocalState, client: bytes) -> bool:
-    """Return True if `client` submitted more than three quarters of the recent entries."""
-    log = state.log
-    recent = log.between(max(log.head.index - RECENT_ENTRIES, log.base.index), log.head.index)
-    return 4 * sum(entry.client == client for entry in recent) > 3 * RECENT_ENTRIES
+    def _respond(self, state: LocalState) -> Iterator[tuple[Part, bytes]]:
+        """Capture the response, which must not reflect later changes to the state."""
+        log, until = state.log, self._request.until
+        end = state.commit if until is None else until.index
+        start = next((position for position in self._request.known if log.contains(position)), None)
+        snapshot = None
+        if start is None:
+            snapshot = state.executor.snapshot()
+            start = snapshot[0].position
+        entries = log.between(start.index, max(start.index, end))
+        if until is None:
+            entries = _take_bytes(entries, self._tuning.round_bytes)
+        last = start.index + len(entries)
+        trailer = Trailer(start, min(state.commit, end, last), max(end - last, 0))
+        return _stream(snapshot, entries, trailer, self._tuning.chunk_bytes)
 
 
-def _choose_donor(start: StartView, reports: Mapping[ProcessId, DoViewChange]) -> ProcessId:
-    """Return a source of committed entries, sparing first a busy replica and then the primary."""
-    # A voter that missed the last view may itself receive a snapshot, and so retain no entries.
-    latest = max((report.normal_view for report in reports.values()), default=0)
-    current = [
-        each
-        for each in start.record.voting_processes
-        if each in reports and reports[each].was_participant and reports[each].normal_view == latest
-    ]
-    busy = {process for process, report in reports.items() if report.is_busy}
-    return min((start.donor, *current), key=lambda each: (each in busy, each == start.primary))
+def _take_bytes(entries: list[LogEntry], limit: int) -> list[LogEntry]:
+    for count, entry in enumerate(entries, 1):
+        limit -= len(entry.data) + ENTRY_OVERHEAD_BYTES
+        if limit <= 0:
+            return entries[:count]
+    return entries
+
+
+def _stream(
+    snapshot: tuple[SnapshotHeader, Iterator[bytes]] | None,
+    entries: list[LogEntry],
+    trailer: Trailer,
+    chunk_bytes: int,
+) -> Iterator[tuple[Part, bytes]]:
+    if snapshot is not None:
+        yield Part.HEADER, msgpack.encode(snapshot[0])
+        for chunk in cut_into_chunks(snapshot[1], chunk_bytes):
+            yield Part.SNAPSHOT, chunk
+    for chunk in cut_into_chunks(map(msgpack.encode, entries), chunk_bytes):
+        yield Part.ENTRIES, chunk
+    yield Part.END, msgpack.encode(trailer)

@@ -4,8 +4,8 @@ A view starts in one of four ways:
 
 * Normally, a majority of the stored voters reports. One of them has every committed entry.
 * One of two voters has evidence that the other cannot continue, and takes over (`pair`).
-* If voters have lost their data and no majority is left, their places are refilled (`refill`).
-* If no replica has a history, a new cluster is created (`bootstrap`).
+* If voters have lost their data and no majority is left, their places are refilled (`plan_refill`).
+* If no replica has a history, a new cluster is created (`plan_bootstrap`).
 
 If the members of several clusters report, the view is that of one of them (`rivals`).
 """
@@ -48,203 +48,15 @@ from unisono.replication.protocol.rivals import (
     find_offshoots,
 )
 
-# -- Bootstrap -------------------------------------------------------------------------------------
-# The first view of a cluster, which starts from empty members or from restored data.
-#
-# Two clusters can arise only from two disjoint, complete sets of members that have no cluster:
-#
-# * The bootstrap record commits only when *all* of its voters have stored it. Until a replica knows
-#   that it has committed, the record is *provisional* there, and a view needs all of those voters.
-# * A provisional record may have committed elsewhere, so its holder takes no part in another
-#   bootstrap. The exception is a bootstrap that fills every place of the first, which shows that the
-#   first cluster is not running. The holder may still join a cluster that has committed.
-
-
-def plan_bootstrap(
-    reports: Reports, proposal: Proposal, level: int, *, is_complete: bool
-) -> Plan | Blocked:
-    """Return the first view of a new cluster, or the reason why it cannot start."""
-    is_durable = any(report.is_durable for report in reports.values())
-    # A damaged store may have belonged to a cluster, which an empty one must not replace.
-    if is_durable and any(report.is_damaged for report in reports.values()):
-        return NO_INTACT_LOG
-    size = max((report.size for report in reports.values()), default=1)
-    candidates = {
-        report.name: Voter(report.member, report.name)
-        for report in reversed([*reports.values()])
-        if can_vote(report, is_durable=is_durable)
-    }
-    # A member that is absent or silent may hold the data, or may be starting a second cluster.
-    if len(candidates) < size or not is_complete:
-        reason = _explain_missing_members(reports, size, is_durable=is_durable)
-        return Blocked(reason, max(size - len(candidates), 0))
-    if absent := _find_absent_founders(reports):
-        return Blocked(
-            "the cluster's first start was interrupted, and needs all of its voters (missing: "
-            f"{', '.join(absent)}). If they are gone for good, start again with empty members",
-            len(absent),
-        )
-    restored = {process: each for process, each in reports.items() if has_history(each)}
-    donor = find_donor(restored or reports)
-    if donor is None:
-        return NO_INTACT_LOG
-    token_base, predecessor, is_restored = proposal.wall_time_us, b"", False
-    if restored:
-        source = reports[donor].configurations[-1]
-        token_base = source.next_token_base(reports[donor].head.index, proposal.wall_time_us)
-        predecessor, is_restored = source.predecessor, source.is_restored
-    configuration = Configuration(
-        proposal.cluster,
-        tuple(candidates[name] for name in sorted(candidates)[:size]),
-        size,
-        size,
-        is_durable,
-        token_base,
-        predecessor,
-        level=level,
-        is_restored=is_restored,
-    )
-    if len({voter.id for voter in configuration.voters}) < size or any(
-        is_foreign(report, configuration) for report in reports.values()
-    ):
-        return Blocked("the members' data directories are clones, or hold different restores", 0)
-    unanimous = replace(configuration, is_unanimous=True)
-    return Plan(donor, reports, configuration, is_forced=True, outgoing=(unanimous,))
-
-
-def _find_absent_founders(reports: Reports) -> list[str]:
-    """Return the names of the voters of earlier bootstraps whose places are not filled."""
-    founders = {
-        voter
-        for report in reports.values()
-        for configuration in report.configurations
-        for voter in configuration.voters
-    }
-    ids = {report.member for report in reports.values()}
-    names = {report.name for report in reports.values()}
-    return sorted({voter.name for voter in founders if voter.id not in ids} - names)
-
-
-def _explain_missing_members(reports: Reports, size: int, *, is_durable: bool) -> str:
-    names = {report.name for report in reports.values()}
-    eligible = {each.name for each in reports.values() if can_vote(each, is_durable=is_durable)}
-    if len(eligible) >= size:
-        return "a new cluster needs an answer from every process in its group, and one is silent"
-    reason = f"a new cluster needs all {size} members, but has only {', '.join(sorted(eligible))}"
-    if in_memory := ", ".join(sorted(names - eligible)):
-        return f"{reason}: pass `data_dir` to {in_memory} as well, or to no member"
-    return f"{reason}: start the others"
-
-
-# -- Refill ----------------------------------------------------------------------------------------
-# Views without a majority, after voters have lost their data.
-#
-# Such a view needs a replica in *every* voter's place. No other partition can be running then.
-
-
-MAJORITY_LOST: Final = (
-    "Most voters have lost their data, or were started from copies. Continuing "
-    "with the most recent data that is left, from {}; the latest writes may be missing"
-)
-
-
-def plan_refill(
-    members: Reports, donor: ProcessId, counted: Collection[bytes], wall_time_us: int
-) -> Plan | None:
-    """Return a view that gives each voter's place to a replica that is present, if that is safe.
-
-    Args:
-        members: The reports of all replicas that may join the cluster.
-        donor: The one with the most recent log.
-        counted: The IDs of those that count towards a quorum.
-        wall_time_us: A lower bound for fencing tokens.
-    """
-    best = members[donor]
-    current = best.configurations[-1]
-    refilled = [
-        replace(each, voters=_fill_places(each, members.values(), counted), sole=b"")
-        for each in best.configurations
-    ]
-    if not all(each.voters for each in refilled):
-        return None
-    if _may_have_grown(current, members.values(), counted):
-        return None
-    doubtful = _find_possible_survivors(best, members.values(), counted)
-    copies = {each.copy_of for each in members.values() if not each.is_damaged}
-    if current.is_durable and doubtful - copies:
-        return None
-    token_base = current.next_token_base(best.head.index, wall_time_us)
-    planned = replace(refilled.pop(), token_base=token_base)
-    is_lossless = not doubtful and all(
-        2 * sum(voter.id in counted for voter in each.voters) >= len(each.voters)
-        for each in best.configurations
-    )
-    warning = "" if is_lossless else MAJORITY_LOST.format(best.name)
-    return Plan(donor, members, planned, is_forced=True, warning=warning, outgoing=tuple(refilled))
-
-
-def _find_possible_survivors(
-    best: DoViewChange, reports: Collection[DoViewChange], counted: Collection[bytes]
-) -> set[bytes]:
-    """Return the IDs of the voters that may have continued alone before they lost their data."""
-    latest = best.configurations[-1]
-    if best.is_current or not latest.authority:
-        return set()
-    # A damaged store still knows its last view.
-    no_later = {each.member for each in reports if each.normal_view <= best.normal_view}
-    return {*latest.current_ids}.difference(counted, () if latest.sole else no_later)
-
-
-def _fill_places(
-    configuration: Configuration, reports: Collection[DoViewChange], counted: Collection[bytes]
-) -> tuple[Voter, ...]:
-    """Return a replica for each voter's place, or none if that does not make a view safe.
-
-    In a durable cluster, at least half of the voters must still have their data. Each committed
-    entry is on a majority, so one of them has it. A cluster in memory continues in any case, with
-    the most recent log that is left.
-    """
-    free = [each for each in reports if can_vote(each, is_durable=configuration.is_durable)]
-    successors: dict[Voter, DoViewChange] = {}
-    for attribute in ("member", "copy_of", "name"):
-        for voter in configuration.voters:
-            wanted = voter.name if attribute == "name" else voter.id
-            found = [report for report in free if getattr(report, attribute) == wanted]
-            if found and voter not in successors:
-                successors[voter] = min(found, key=lambda report: report.name != voter.name)
-                free.remove(successors[voter])
-    with_data = sum(
-        voter.id in counted or (voter.id == report.copy_of and not report.is_damaged)
-        for voter, report in successors.items()
-    )
-    size = len(configuration.voters)
-    if len(successors) < size or (configuration.is_durable and 2 * with_data < size):
-        return ()
-    ordered = (successors[voter] for voter in configuration.voters)
-    return tuple(Voter(report.member, report.name) for report in ordered)
-
-
-def _may_have_grown(
-    configuration: Configuration, reports: Collection[DoViewChange], counted: Collection[bytes]
-) -> bool:
-    """Return True if absent members may have been added since `configuration`.
-
-    The members that lost their data may be the only ones here that knew. Their settings still tell.
-    """
-    names = {report.name for report in reports}.union(configuration.removed)
-    known_size = max(configuration.declared_size, len(names))
-    voting = {voter.id for voter in configuration.voters if voter.id in counted}
-    return any(report.size > known_size for report in reports if report.member not in voting)
-
-
-# -- View change -----------------------------------------------------------------------------------
-
-
 MERGEABLE_CLUSTER: Final = bytes(MEMBER_ID_BYTES)
 """The ID shared by all clusters that merge, since any two of them may meet."""
 OFFSHOOT: Final = (
     "this member has continued from a copy of a data directory, but the original members still "
     "have a majority. The data is unchanged. Stop them, or use an empty directory to join them"
+)
+MAJORITY_LOST: Final = (
+    "Most voters have lost their data, or were started from copies. Continuing "
+    "with the most recent data that is left, from {}; the latest writes may be missing"
 )
 
 
@@ -567,3 +379,186 @@ def _plan_merge(reports: Reports, level: int) -> Plan | Blocked:
     )
     configuration = Configuration(MERGEABLE_CLUSTER, voters, size, size, is_durable, 0, level=level)
     return Plan(donor, reports, configuration, is_forced=True)
+
+
+# -- Refill ----------------------------------------------------------------------------------------
+# Views without a majority, after voters have lost their data.
+#
+# Such a view needs a replica in *every* voter's place. No other partition can be running then.
+
+
+def plan_refill(
+    members: Reports, donor: ProcessId, counted: Collection[bytes], wall_time_us: int
+) -> Plan | None:
+    """Return a view that gives each voter's place to a replica that is present, if that is safe.
+
+    Args:
+        members: The reports of all replicas that may join the cluster.
+        donor: The one with the most recent log.
+        counted: The IDs of those that count towards a quorum.
+        wall_time_us: A lower bound for fencing tokens.
+    """
+    best = members[donor]
+    current = best.configurations[-1]
+    refilled = [
+        replace(each, voters=_fill_places(each, members.values(), counted), sole=b"")
+        for each in best.configurations
+    ]
+    if not all(each.voters for each in refilled):
+        return None
+    if _may_have_grown(current, members.values(), counted):
+        return None
+    doubtful = _find_possible_survivors(best, members.values(), counted)
+    copies = {each.copy_of for each in members.values() if not each.is_damaged}
+    if current.is_durable and doubtful - copies:
+        return None
+    token_base = current.next_token_base(best.head.index, wall_time_us)
+    planned = replace(refilled.pop(), token_base=token_base)
+    is_lossless = not doubtful and all(
+        2 * sum(voter.id in counted for voter in each.voters) >= len(each.voters)
+        for each in best.configurations
+    )
+    warning = "" if is_lossless else MAJORITY_LOST.format(best.name)
+    return Plan(donor, members, planned, is_forced=True, warning=warning, outgoing=tuple(refilled))
+
+
+def _find_possible_survivors(
+    best: DoViewChange, reports: Collection[DoViewChange], counted: Collection[bytes]
+) -> set[bytes]:
+    """Return the IDs of the voters that may have continued alone before they lost their data."""
+    latest = best.configurations[-1]
+    if best.is_current or not latest.authority:
+        return set()
+    # A damaged store still knows its last view.
+    no_later = {each.member for each in reports if each.normal_view <= best.normal_view}
+    return {*latest.current_ids}.difference(counted, () if latest.sole else no_later)
+
+
+def _fill_places(
+    configuration: Configuration, reports: Collection[DoViewChange], counted: Collection[bytes]
+) -> tuple[Voter, ...]:
+    """Return a replica for each voter's place, or none if that does not make a view safe.
+
+    In a durable cluster, at least half of the voters must still have their data. Each committed
+    entry is on a majority, so one of them has it. A cluster in memory continues in any case, with
+    the most recent log that is left.
+    """
+    free = [each for each in reports if can_vote(each, is_durable=configuration.is_durable)]
+    successors: dict[Voter, DoViewChange] = {}
+    for attribute in ("member", "copy_of", "name"):
+        for voter in configuration.voters:
+            wanted = voter.name if attribute == "name" else voter.id
+            found = [report for report in free if getattr(report, attribute) == wanted]
+            if found and voter not in successors:
+                successors[voter] = min(found, key=lambda report: report.name != voter.name)
+                free.remove(successors[voter])
+    with_data = sum(
+        voter.id in counted or (voter.id == report.copy_of and not report.is_damaged)
+        for voter, report in successors.items()
+    )
+    size = len(configuration.voters)
+    if len(successors) < size or (configuration.is_durable and 2 * with_data < size):
+        return ()
+    ordered = (successors[voter] for voter in configuration.voters)
+    return tuple(Voter(report.member, report.name) for report in ordered)
+
+
+def _may_have_grown(
+    configuration: Configuration, reports: Collection[DoViewChange], counted: Collection[bytes]
+) -> bool:
+    """Return True if absent members may have been added since `configuration`.
+
+    The members that lost their data may be the only ones here that knew. Their settings still tell.
+    """
+    names = {report.name for report in reports}.union(configuration.removed)
+    known_size = max(configuration.declared_size, len(names))
+    voting = {voter.id for voter in configuration.voters if voter.id in counted}
+    return any(report.size > known_size for report in reports if report.member not in voting)
+
+
+# -- Bootstrap -------------------------------------------------------------------------------------
+# The first view of a cluster, which starts from empty members or from restored data.
+#
+# Two clusters can arise only from two disjoint, complete sets of members that have no cluster:
+#
+# * The bootstrap record commits only when *all* of its voters have stored it. Until a replica knows
+#   that it has committed, the record is *provisional* there, and a view needs all of those voters.
+# * A provisional record may have committed elsewhere, so its holder takes no part in another
+#   bootstrap. The exception is a bootstrap that fills every place of the first, which shows that
+#   the first cluster is not running. The holder may still join a cluster that has committed.
+
+
+def plan_bootstrap(
+    reports: Reports, proposal: Proposal, level: int, *, is_complete: bool
+) -> Plan | Blocked:
+    """Return the first view of a new cluster, or the reason why it cannot start."""
+    is_durable = any(report.is_durable for report in reports.values())
+    # A damaged store may have belonged to a cluster, which an empty one must not replace.
+    if is_durable and any(report.is_damaged for report in reports.values()):
+        return NO_INTACT_LOG
+    size = max((report.size for report in reports.values()), default=1)
+    candidates = {
+        report.name: Voter(report.member, report.name)
+        for report in reversed([*reports.values()])
+        if can_vote(report, is_durable=is_durable)
+    }
+    # A member that is absent or silent may hold the data, or may be starting a second cluster.
+    if len(candidates) < size or not is_complete:
+        reason = _explain_missing_members(reports, size, is_durable=is_durable)
+        return Blocked(reason, max(size - len(candidates), 0))
+    if absent := _find_absent_founders(reports):
+        return Blocked(
+            "the cluster's first start was interrupted, and needs all of its voters (missing: "
+            f"{', '.join(absent)}). If they are gone for good, start again with empty members",
+            len(absent),
+        )
+    restored = {process: each for process, each in reports.items() if has_history(each)}
+    donor = find_donor(restored or reports)
+    if donor is None:
+        return NO_INTACT_LOG
+    token_base, predecessor, is_restored = proposal.wall_time_us, b"", False
+    if restored:
+        source = reports[donor].configurations[-1]
+        token_base = source.next_token_base(reports[donor].head.index, proposal.wall_time_us)
+        predecessor, is_restored = source.predecessor, source.is_restored
+    configuration = Configuration(
+        proposal.cluster,
+        tuple(candidates[name] for name in sorted(candidates)[:size]),
+        size,
+        size,
+        is_durable,
+        token_base,
+        predecessor,
+        level=level,
+        is_restored=is_restored,
+    )
+    if len({voter.id for voter in configuration.voters}) < size or any(
+        is_foreign(report, configuration) for report in reports.values()
+    ):
+        return Blocked("the members' data directories are clones, or hold different restores", 0)
+    unanimous = replace(configuration, is_unanimous=True)
+    return Plan(donor, reports, configuration, is_forced=True, outgoing=(unanimous,))
+
+
+def _find_absent_founders(reports: Reports) -> list[str]:
+    """Return the names of the voters of earlier bootstraps whose places are not filled."""
+    founders = {
+        voter
+        for report in reports.values()
+        for configuration in report.configurations
+        for voter in configuration.voters
+    }
+    ids = {report.member for report in reports.values()}
+    names = {report.name for report in reports.values()}
+    return sorted({voter.name for voter in founders if voter.id not in ids} - names)
+
+
+def _explain_missing_members(reports: Reports, size: int, *, is_durable: bool) -> str:
+    names = {report.name for report in reports.values()}
+    eligible = {each.name for each in reports.values() if can_vote(each, is_durable=is_durable)}
+    if len(eligible) >= size:
+        return "a new cluster needs an answer from every process in its group, and one is silent"
+    reason = f"a new cluster needs all {size} members, but has only {', '.join(sorted(eligible))}"
+    if in_memory := ", ".join(sorted(names - eligible)):
+        return f"{reason}: pass `data_dir` to {in_memory} as well, or to no member"
+    return f"{reason}: start the others"

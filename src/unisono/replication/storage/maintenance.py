@@ -3,6 +3,9 @@
 These functions block, and raise StorageError for any problem with the files. Their `progress`
 callbacks receive the work done and the total, in units that may differ between the phases of a
 call. The total is 0 while it is unknown.
+
+Reading works whether or not the directory's member is running. When root changes a directory, it
+acts as the member's user.
 """
 
 import ctypes
@@ -62,192 +65,11 @@ from unisono.replication.storage.records import (
 )
 from unisono.replication.storage.verification import StoredLog, Witness, read_witness
 
-# -- Reader ----------------------------------------------------------------------------------------
-# Read-only access to a data directory, whether or not its member is running.
-
-
-ATTEMPTS_MAX: Final = 3
-
-
-def read_directory(directory: Path, progress: Progress) -> StoredLog:
-    """Return the log of a data directory. `progress` counts bytes."""
-    check_layout(directory)
-    if not has_log(directory):
-        raise StorageError(f"{directory} is not a data directory: it has no main.db")
-    files = LogFiles(directory)
-    total = sum(size for _, size, _ in _stat(files))
-    done = 0
-
-    def on_bytes(size: int) -> None:
-        nonlocal done
-        done = min(done + size, total)
-        progress(done, total)
-
-    stored = _read_log(files, on_bytes)
-    progress(total, total)
-    return stored
-
-
-def _read_log(files: LogFiles, on_bytes: Callable[[int], object]) -> StoredLog:
-    """Read a log, and try again if its member may have started or stopped in the meantime."""
-    with storage_errors("read", files.database):
-        for _ in range(ATTEMPTS_MAX - 1):
-            before = _stat(files)
-            try:
-                stored = _read_once(files, on_bytes)
-            except (FileNotFoundError, sqlite3.OperationalError):
-                continue
-            if not (stored.new_damage or stored.is_rolled_back) or _stat(files) == before:
-                return stored
-        return _read_once(files, on_bytes)
-
-
-def _read_once(files: LogFiles, on_bytes: Callable[[int], object]) -> StoredLog:
-    stored = StoredLog(files, read_witness(files.witness))  # first, so that it is a lower bound
-    if stored.check_file():
-        with connect_read_only(files) as database:
-            stored.read(database, on_bytes)
-    stored.check_is_recognised()
-    return stored
-
-
-def read_verified_prefix(files: LogFiles, witness: Witness | None) -> StoredLog:
-    """Return as much of a damaged log as passes verification."""
-    stored = StoredLog(files, witness)
-    if stored.check_file():
-        with connect_read_only(files) as database:
-            database.execute("PRAGMA writable_schema = ON")  # tolerates a truncated file
-            stored.read(database)
-    if stored.manifest is not None and stored.manifest.set_aside:
-        return read_verified_prefix(files.damaged(stored.manifest.set_aside), None)
-    return stored
-
-
-def _stat(files: LogFiles) -> list[tuple[int, int, int]]:
-    """Return the inode, size and modification time of each file that holds data."""
-    result = []
-    for path in (files.database, files.wal, files.journal):
-        try:
-            status = path.stat()
-        except FileNotFoundError:
-            continue
-        result.append((status.st_ino, status.st_size, status.st_mtime_ns))
-    return result
-
-
-# -- Impersonation ---------------------------------------------------------------------------------
-# Lets a thread of root use files with the permissions of another user. See setfsuid(2).
-
-
+READ_ATTEMPTS_MAX: Final = 3
 _CAPABILITY_VERSION_3: Final = 0x20080522
 _CAP_DAC_READ_SEARCH: Final = 1 << 2
-_libc: Final = ctypes.CDLL(None, use_errno=True)
-
-
-@contextmanager
-def impersonate(uid: int, gid: int, directory: Path) -> Iterator[None]:
-    """Create and change files as another user, so that its links cannot redirect root's writes.
-
-    Other threads and the supplementary groups are not affected. The thread keeps root's permission
-    to read only if the user cannot reach `directory`, as with a container's volume on the host, or
-    the code that this process may still import.
-
-    Raises:
-        PermissionError: If the process may not change its IDs.
-    """
-    old_gid, old_uid = _libc.setfsgid(gid), _libc.setfsuid(uid)
-    try:
-        # These calls report no errors, but return the current ID if the new one is invalid.
-        if (_libc.setfsuid(-1) % 2**32, _libc.setfsgid(-1) % 2**32) != (uid, gid):
-            raise PermissionError(errno.EPERM, f"cannot act for uid {uid}: run this as that user")
-        if not all(map(os.path.exists, (str(directory.absolute()), __file__, ctypes.__file__))):
-            _allow_reading()
-        yield
-    finally:
-        _libc.setfsuid(old_uid)
-        _libc.setfsgid(old_gid)
-
-
-def _allow_reading() -> None:
-    """Regain the capability to read any file, unless root itself lacks it."""
-    header, sets = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0), (ctypes.c_uint32 * 6)()
-    if _libc.capget(header, sets) == 0:
-        effective, permitted = sets[:2]
-        sets[0] = effective | (permitted & _CAP_DAC_READ_SEARCH)
-        _libc.capset(header, sets)
-
-
-# -- Ownership -------------------------------------------------------------------------------------
-# Maintenance of a data directory that root performs for the member's user.
-
-
-@contextmanager
-def lock_for_maintenance(directory: Path) -> Iterator[None]:
-    """Check and lock a data directory. Inside the block, root acts as the member's user.
-
-    That is the owner of the directory or, if that is root, of the main database.
-    """
-    owner, database = directory.stat(), LogFiles(directory).database
-    if not owner.st_uid and exists(database):
-        owner = database.lstat()
-    check_directory(directory, owner=0 if os.geteuid() else owner.st_uid)
-    with _act_for(owner, directory), lock_directory(directory):
-        yield
-
-
-def create_for(directory: Path, user: str | None) -> None:
-    """Create a directory unless it exists, and give it to `user` if it is empty.
-
-    Without a `user`, root creates it as the owner of the nearest existing parent.
-    """
-    owner = None if user is None else _look_up(user)
-    if owner and os.geteuid() not in {0, owner[0]}:
-        raise UsageError(f"only root can restore a backup for user {user}")
-    if owner and not directory.parent.is_dir():
-        raise UsageError(f"{directory.parent} does not exist: create it, with access for {user}")
-    nearest = next(filter(exists, [directory, *directory.parents]))
-    status = nearest.stat()
-    needs_chown = owner is not None and owner[0] != status.st_uid and not os.geteuid()
-    if needs_chown and status.st_uid and nearest == directory:
-        raise UsageError(f"{directory} belongs to uid {status.st_uid}, not to {user}: remove it")
-    check_directory(directory, owner=0 if needs_chown or os.geteuid() else status.st_uid)
-    with nullcontext() if needs_chown else _act_for(status, nearest):
-        create_directory(directory)
-    # Any user can prepare an empty directory in /tmp, and wait for a backup to be restored into it.
-    check_path(directory, Role.DIRECTORY, on_behalf=not needs_chown)
-    if owner and needs_chown:
-        check_is_empty(directory)
-        os.chown(directory, *owner)
-
-
-def check_is_empty(directory: Path) -> None:
-    """Raise StorageError if a restore would mix its files with others."""
-    if any(path.name not in {"lost+found", LOCK_NAME} for path in directory.iterdir()):
-        raise StorageError(f"{directory} is not empty: restore into a new directory")
-
-
-def _act_for(owner: os.stat_result, directory: Path) -> AbstractContextManager[None]:
-    if os.geteuid() or not owner.st_uid:
-        return nullcontext()
-    return impersonate(owner.st_uid, owner.st_gid, directory)
-
-
-def _look_up(user: str) -> tuple[int, int]:
-    is_number = user.isdecimal() and int(user) < 2**32 - 1
-    try:
-        account = pwd.getpwuid(int(user)) if is_number else pwd.getpwnam(user)
-    except KeyError:
-        if is_number:  # the user of a container
-            return int(user), int(user)
-        raise UsageError(f"there is no user named {user!r}") from None
-    return account.pw_uid, account.pw_gid
-
-
-# -- Maintenance -----------------------------------------------------------------------------------
-
-
 CHANGES_PER_TRANSACTION: Final = 16
-
+_libc: Final = ctypes.CDLL(None, use_errno=True)
 Snapshot: TypeAlias = tuple[SnapshotHeader, Iterable[bytes]]
 """A header and the state machine's records, as `Executor.snapshot` returns them."""
 
@@ -256,7 +78,7 @@ def _ignore_progress(_done: int, _total: int) -> None:
     pass
 
 
-# -- inspection ------------------------------------------------------------------------------------
+# -- Inspection ------------------------------------------------------------------------------------
 
 
 def read_log(path: Path, progress: Progress | None = None) -> NamedLog:
@@ -331,7 +153,7 @@ def _check_level(contents: Contents, source: Path) -> None:
         check_level(metadata.level, LEVELS, source, metadata.release)
 
 
-# -- backups ---------------------------------------------------------------------------------------
+# -- Backups ---------------------------------------------------------------------------------------
 
 
 def backup(data_dir: Path, file: Path, progress: Progress | None = None) -> None:
@@ -399,7 +221,7 @@ def restore(
             sync_directory(data_dir)
 
 
-# -- forcing a new cluster -------------------------------------------------------------------------
+# -- Forcing a new cluster -------------------------------------------------------------------------
 
 
 def force_new_cluster(
@@ -508,3 +330,171 @@ def _rewrite(stored: StoredLog, contents: Contents, changes: list[Change]) -> No
     with closing(LogStore(stored.files, _name(stored), is_locked=True)) as store:
         store.open()
         store.write(Transaction(contents.metadata, changes))
+
+
+# -- Reading a data directory ----------------------------------------------------------------------
+
+
+def read_directory(directory: Path, progress: Progress) -> StoredLog:
+    """Return the log of a data directory. `progress` counts bytes."""
+    check_layout(directory)
+    if not has_log(directory):
+        raise StorageError(f"{directory} is not a data directory: it has no main.db")
+    files = LogFiles(directory)
+    total = sum(size for _, size, _ in _stat_files(files))
+    done = 0
+
+    def on_bytes(size: int) -> None:
+        nonlocal done
+        done = min(done + size, total)
+        progress(done, total)
+
+    stored = _read_with_retries(files, on_bytes)
+    progress(total, total)
+    return stored
+
+
+def _read_with_retries(files: LogFiles, on_bytes: Callable[[int], object]) -> StoredLog:
+    """Read a log, and try again if its member may have started or stopped in the meantime."""
+    with storage_errors("read", files.database):
+        for _ in range(READ_ATTEMPTS_MAX - 1):
+            before = _stat_files(files)
+            try:
+                stored = _read_once(files, on_bytes)
+            except (FileNotFoundError, sqlite3.OperationalError):
+                continue
+            if not (stored.new_damage or stored.is_rolled_back) or _stat_files(files) == before:
+                return stored
+        return _read_once(files, on_bytes)
+
+
+def _read_once(files: LogFiles, on_bytes: Callable[[int], object]) -> StoredLog:
+    stored = StoredLog(files, read_witness(files.witness))  # first, so that it is a lower bound
+    if stored.check_file():
+        with connect_read_only(files) as database:
+            stored.read(database, on_bytes)
+    stored.check_is_recognised()
+    return stored
+
+
+def read_verified_prefix(files: LogFiles, witness: Witness | None) -> StoredLog:
+    """Return as much of a damaged log as passes verification."""
+    stored = StoredLog(files, witness)
+    if stored.check_file():
+        with connect_read_only(files) as database:
+            database.execute("PRAGMA writable_schema = ON")  # tolerates a truncated file
+            stored.read(database)
+    if stored.manifest is not None and stored.manifest.set_aside:
+        return read_verified_prefix(files.damaged(stored.manifest.set_aside), None)
+    return stored
+
+
+def _stat_files(files: LogFiles) -> list[tuple[int, int, int]]:
+    """Return the inode, size and modification time of each file that holds data."""
+    result = []
+    for path in (files.database, files.wal, files.journal):
+        try:
+            status = path.stat()
+        except FileNotFoundError:
+            continue
+        result.append((status.st_ino, status.st_size, status.st_mtime_ns))
+    return result
+
+
+# -- Acting for the member's user ------------------------------------------------------------------
+# See setfsuid(2).
+
+
+@contextmanager
+def lock_for_maintenance(directory: Path) -> Iterator[None]:
+    """Check and lock a data directory. Inside the block, root acts as the member's user.
+
+    That is the owner of the directory or, if that is root, of the main database.
+    """
+    owner, database = directory.stat(), LogFiles(directory).database
+    if not owner.st_uid and exists(database):
+        owner = database.lstat()
+    check_directory(directory, owner=0 if os.geteuid() else owner.st_uid)
+    with _act_for(owner, directory), lock_directory(directory):
+        yield
+
+
+def create_for(directory: Path, user: str | None) -> None:
+    """Create a directory unless it exists, and give it to `user` if it is empty.
+
+    Without a `user`, root creates it as the owner of the nearest existing parent.
+    """
+    owner = None if user is None else _look_up_user(user)
+    if owner and os.geteuid() not in {0, owner[0]}:
+        raise UsageError(f"only root can restore a backup for user {user}")
+    if owner and not directory.parent.is_dir():
+        raise UsageError(f"{directory.parent} does not exist: create it, with access for {user}")
+    nearest = next(filter(exists, [directory, *directory.parents]))
+    status = nearest.stat()
+    needs_chown = owner is not None and owner[0] != status.st_uid and not os.geteuid()
+    if needs_chown and status.st_uid and nearest == directory:
+        raise UsageError(f"{directory} belongs to uid {status.st_uid}, not to {user}: remove it")
+    check_directory(directory, owner=0 if needs_chown or os.geteuid() else status.st_uid)
+    with nullcontext() if needs_chown else _act_for(status, nearest):
+        create_directory(directory)
+    # Any user can prepare an empty directory in /tmp, and wait for a backup to be restored into it.
+    check_path(directory, Role.DIRECTORY, on_behalf=not needs_chown)
+    if owner and needs_chown:
+        check_is_empty(directory)
+        os.chown(directory, *owner)
+
+
+def check_is_empty(directory: Path) -> None:
+    """Raise StorageError if a restore would mix its files with others."""
+    if any(path.name not in {"lost+found", LOCK_NAME} for path in directory.iterdir()):
+        raise StorageError(f"{directory} is not empty: restore into a new directory")
+
+
+def _act_for(owner: os.stat_result, directory: Path) -> AbstractContextManager[None]:
+    if os.geteuid() or not owner.st_uid:
+        return nullcontext()
+    return impersonate(owner.st_uid, owner.st_gid, directory)
+
+
+def _look_up_user(user: str) -> tuple[int, int]:
+    is_number = user.isdecimal() and int(user) < 2**32 - 1
+    try:
+        account = pwd.getpwuid(int(user)) if is_number else pwd.getpwnam(user)
+    except KeyError:
+        if is_number:  # the user of a container
+            return int(user), int(user)
+        raise UsageError(f"there is no user named {user!r}") from None
+    return account.pw_uid, account.pw_gid
+
+
+@contextmanager
+def impersonate(uid: int, gid: int, directory: Path) -> Iterator[None]:
+    """Create and change files as another user, so that its links cannot redirect root's writes.
+
+    Other threads and the supplementary groups are not affected. The thread keeps root's permission
+    to read only if the user cannot reach `directory`, as with a container's volume on the host, or
+    the code that this process may still import.
+
+    Raises:
+        PermissionError: If the process may not change its IDs.
+    """
+    old_gid, old_uid = _libc.setfsgid(gid), _libc.setfsuid(uid)
+    try:
+        # These calls report no errors, but return the current ID if the new one is invalid.
+        if (_libc.setfsuid(-1) % 2**32, _libc.setfsgid(-1) % 2**32) != (uid, gid):
+            raise PermissionError(errno.EPERM, f"cannot act for uid {uid}: run this as that user")
+        if not all(map(os.path.exists, (str(directory.absolute()), __file__, ctypes.__file__))):
+            _allow_reading()
+        yield
+    finally:
+        _libc.setfsuid(old_uid)
+        _libc.setfsgid(old_gid)
+
+
+def _allow_reading() -> None:
+    """Regain the capability to read any file, unless root itself lacks it."""
+    header, sets = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0), (ctypes.c_uint32 * 6)()
+    if _libc.capget(header, sets) == 0:
+        effective, permitted = sets[:2]
+        sets[0] = effective | (permitted & _CAP_DAC_READ_SEARCH)
+        _libc.capset(header, sets)

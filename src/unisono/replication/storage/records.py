@@ -1,4 +1,8 @@
-"""The versioned, checksummed record that describes a log, and the encoding of entries."""
+"""The stored form of a log: its manifest, its batches of entries and its SQLite database.
+
+The manifest is a versioned, checksummed record that describes the log. The database holds two
+copies of it, beside the entries and the snapshot's chunks.
+"""
 
 import shutil
 import sqlite3
@@ -22,9 +26,6 @@ from unisono.replication.protocol.log import ENTRY_OVERHEAD_BYTES, LogEntry
 from unisono.replication.protocol.planning import check_level
 from unisono.replication.protocol.storage import Metadata, SnapshotHeader
 from unisono.replication.storage.layout import LogFiles
-
-# -- Records ---------------------------------------------------------------------------------------
-
 
 FORMAT_VERSION: Final = 4
 """The version of the database, the witness and backups. `Metadata.level` covers what they hold."""
@@ -186,8 +187,7 @@ def is_io_error(error: StorageError) -> bool:
     return isinstance(error.__cause__, OSError | sqlite3.Error)
 
 
-# -- Database --------------------------------------------------------------------------------------
-# The SQLite schema of a log, and connections to it.
+# -- The SQLite schema, and connections ------------------------------------------------------------
 
 
 SQLITE_MAGIC: Final = b"SQLite format 3\0"

@@ -4,6 +4,14 @@ A crash leaves a prefix of the transactions that includes all acknowledged ones.
 damage or a rollback, and is reported (Alagappan et al., "Protocol-Aware Recovery for
 Consensus-Based Storage"). An error that says nothing about the data, such as a lack of permission,
 is raised instead.
+
+The witness file reveals that a database has been rolled back or copied. SQLite silently ignores its
+write-ahead log from the first bad frame onwards, and opens a database whose log is missing as an
+older state. Neither that nor the loss of the journal's end can be told from a crash without outside
+evidence.
+
+Each manifest is therefore also written to the witness *after* it is durable. The witness is then a
+lower bound, which stays valid if its own update is lost or torn, and so needs no fsync.
 """
 
 import fcntl
@@ -42,82 +50,14 @@ from unisono.replication.storage.records import (
     storage_errors,
 )
 
-# -- Witness ---------------------------------------------------------------------------------------
-# The witness file, which reveals that a database has been rolled back or copied.
-#
-# SQLite silently ignores its write-ahead log from the first bad frame onwards, and opens a database
-# whose log is missing as an older state. Neither that nor the loss of the journal's end can be told
-# from a crash without outside evidence.
-#
-# Each manifest is therefore also written to the witness *after* it is durable. The witness is then a
-# lower bound, which stays valid if its own update is lost or torn, and so needs no fsync.
-
-
-SLOT_BYTES: Final = 4 * KIB
+_T = TypeVar("_T")
+WITNESS_SLOT_BYTES: Final = 4 * KIB
 """Updates alternate between two slots in separate blocks, so a torn write spares the other one."""
 _LONG_BYTES: Final = struct.calcsize("l")
 _FS_IOC_GETVERSION: Final = 0x8000_7601 | _LONG_BYTES << 16
-
-
-class Witness(NamedTuple):
-    """The contents of a witness file."""
-
-    file_id: FileId
-    manifest: Manifest | None
-    """The latest manifest, or None if neither slot is intact."""
-
-
-def read_witness(path: Path) -> Witness | None:
-    """Read a witness file, or return None if it does not exist."""
-    try:
-        with path.open("rb") as file:
-            slots = file.read(SLOT_BYTES), file.read(SLOT_BYTES)
-            return Witness(_identify(file.fileno()), find_latest(slots, path))
-    except FileNotFoundError:
-        return None
-
-
-def create_witness(path: Path, manifest: Manifest) -> None:
-    """Durably create a witness file at its full size, so that updates need no more space."""
-    slot = seal(manifest).ljust(SLOT_BYTES, b"\0")
-    write_atomically(path, 2 * slot, mode=0o600, single_writer=True)
-
-
-def _identify(descriptor: int) -> FileId:
-    try:
-        result = fcntl.ioctl(descriptor, _FS_IOC_GETVERSION, bytes(_LONG_BYTES))
-        (generation,) = struct.unpack_from("I", result)
-    except OSError:
-        generation = None
-    return FileId(os.fstat(descriptor).st_ino, generation)
-
-
-class WitnessWriter(ExclusiveLock):
-    """An open witness file, whose lock also keeps other writers away from the log."""
-
-    def __init__(self, path: Path) -> None:
-        super().__init__(path, os.O_RDWR | os.O_NOFOLLOW)  # root may be working for another user
-        self.file_id = _identify(self.descriptor)
-        self._updates = 0
-
-    def update(self, sealed: bytes, *, is_last: bool = False) -> None:
-        """Record a manifest that is already durable. `is_last` leaves no earlier one."""
-        if self._updates and not is_last:
-            os.pwrite(self.descriptor, sealed, self._updates % 2 * SLOT_BYTES)
-        else:
-            # Durably replace both slots, which may be those of an empty or a foreign store.
-            os.pwrite(self.descriptor, 2 * sealed.ljust(SLOT_BYTES, b"\0"), 0)
-            sync_file(self.descriptor)
-        self._updates += 1
-
-
-# -- Verification ----------------------------------------------------------------------------------
-
-
-_T = TypeVar("_T")
 _DAMAGE_CODES: Final = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR}
 _DAMAGE_CHARS_MAX: Final = 200
-_HEADER_BYTES: Final = 100
+_SQLITE_HEADER_BYTES: Final = 100
 
 
 def _ignore(_size: int) -> None:
@@ -126,6 +66,14 @@ def _ignore(_size: int) -> None:
 
 class _Damage(Exception):
     """Stored data has failed verification."""
+
+
+class Witness(NamedTuple):
+    """The contents of a witness file."""
+
+    file_id: FileId
+    manifest: Manifest | None
+    """The latest manifest, or None if neither slot is intact."""
 
 
 @dataclass(slots=True)
@@ -204,7 +152,7 @@ class StoredLog:
             if exists(files.wal) or not is_new:
                 self.new_damage = f"{files.database.name} is missing"
             return False
-        if files.database.stat().st_size < _HEADER_BYTES:
+        if files.database.stat().st_size < _SQLITE_HEADER_BYTES:
             self.new_damage = f"{files.database.name} is truncated"
         return not self.new_damage
 
@@ -218,7 +166,7 @@ class StoredLog:
 
         Only the writer may call this, because closing a file drops the process's POSIX locks on it.
         """
-        header = read_start(self.files.database, _HEADER_BYTES)
+        header = read_start(self.files.database, _SQLITE_HEADER_BYTES)
         if not header.startswith(SQLITE_MAGIC) or header[WAL_FORMAT] != b"\2\2":
             self.new_damage = f"{self.files.database.name} has an invalid header"
         return not self.new_damage
@@ -345,3 +293,50 @@ def _check_structure(database: sqlite3.Connection) -> None:
     (result,) = database.execute("PRAGMA quick_check(1)").fetchone()
     if result != b"ok":
         raise _Damage(result.decode(errors="replace"))
+
+
+# -- The witness file ------------------------------------------------------------------------------
+
+
+def read_witness(path: Path) -> Witness | None:
+    """Read a witness file, or return None if it does not exist."""
+    try:
+        with path.open("rb") as file:
+            slots = file.read(WITNESS_SLOT_BYTES), file.read(WITNESS_SLOT_BYTES)
+            return Witness(_identify_file(file.fileno()), find_latest(slots, path))
+    except FileNotFoundError:
+        return None
+
+
+def create_witness(path: Path, manifest: Manifest) -> None:
+    """Durably create a witness file at its full size, so that updates need no more space."""
+    slot = seal(manifest).ljust(WITNESS_SLOT_BYTES, b"\0")
+    write_atomically(path, 2 * slot, mode=0o600, single_writer=True)
+
+
+def _identify_file(descriptor: int) -> FileId:
+    try:
+        result = fcntl.ioctl(descriptor, _FS_IOC_GETVERSION, bytes(_LONG_BYTES))
+        (generation,) = struct.unpack_from("I", result)
+    except OSError:
+        generation = None
+    return FileId(os.fstat(descriptor).st_ino, generation)
+
+
+class WitnessWriter(ExclusiveLock):
+    """An open witness file, whose lock also keeps other writers away from the log."""
+
+    def __init__(self, path: Path) -> None:
+        super().__init__(path, os.O_RDWR | os.O_NOFOLLOW)  # root may be working for another user
+        self.file_id = _identify_file(self.descriptor)
+        self._updates = 0
+
+    def update(self, sealed: bytes, *, is_last: bool = False) -> None:
+        """Record a manifest that is already durable. `is_last` leaves no earlier one."""
+        if self._updates and not is_last:
+            os.pwrite(self.descriptor, sealed, self._updates % 2 * WITNESS_SLOT_BYTES)
+        else:
+            # Durably replace both slots, which may be those of an empty or a foreign store.
+            os.pwrite(self.descriptor, 2 * sealed.ljust(WITNESS_SLOT_BYTES, b"\0"), 0)
+            sync_file(self.descriptor)
+        self._updates += 1
