@@ -82,7 +82,7 @@ This is `await items.set("key", "value")`, from a client of a backup.
 3. **The backup** sends it to the primary at the end of this iteration of the event loop, in
    {replication/driver.py ReplicaDriver._flush}. The request comes from
    {replication/protocol/replica.py ReplicaCore.take_direct}, and travels through
-   {replication/links.py Link.flush}, beside the ring.
+   {replication/link_protocol.py Link.flush}, beside the ring.
 4. **The primary** appends it and sends it to all backups, in
    {replication/protocol/normal_operation.py Primary.send}. There,
    {replication/protocol/normal_operation.py Backup.on_prepare} appends it too.

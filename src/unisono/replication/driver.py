@@ -36,7 +36,8 @@ from unisono.replication.events import Synced, Waiting, Watch
 from unisono.replication.interfaces import GroupProvider, OrderedGroup, Store
 from unisono.replication.latency import LatencyMeter
 from unisono.replication.limits import READS_MAX
-from unisono.replication.links import MARKER, Links
+from unisono.replication.link_protocol import MARKER
+from unisono.replication.links import Links
 from unisono.replication.pacing import run_in_slices
 from unisono.replication.protocol.client import CommitCallback
 from unisono.replication.protocol.configuration import Authority, ProcessId

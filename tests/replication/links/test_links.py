@@ -8,9 +8,8 @@ from tests.replication.links.world import PID, LinkedProcesses
 from unisono._base.errors import UsageError
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono._base.limits import KIB, MIB
-from unisono.replication import links as endpoint
-from unisono.replication import links as relay
-from unisono.replication.links import (
+from unisono.replication import links
+from unisono.replication.link_protocol import (
     BACKLOG_BYTES_MAX,
     DATA,
     EARLY_SEGMENTS_MAX,
@@ -157,7 +156,7 @@ def test_hung_peer_costs_little_traffic_and_loses_nothing() -> None:
 def test_backlog_for_a_hung_peer_is_bounded(
     without_channel: tuple[int, ...], count: int, size: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(endpoint, "BACKLOG_MESSAGES_MAX", 500)
+    monkeypatch.setattr(links, "BACKLOG_MESSAGES_MAX", 500)
     world = LinkedProcesses(without_channel=without_channel)
     world.processes[2].is_hung = True
     for _ in range(count):
@@ -170,7 +169,7 @@ def test_backlog_for_a_hung_peer_is_bounded(
 
 
 def test_packets_that_overflow_the_relay_are_sent_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(relay, "MULTICASTS_MAX", 10)
+    monkeypatch.setattr(links, "RELAY_MULTICASTS_MAX", 10)
     world = LinkedProcesses(without_channel=(1,))
     world.send(1, *[SMALL] * 15)
     world.run(10 * MS)

@@ -5,7 +5,8 @@ import pytest
 from tests.mutants.mutant import Mutant
 from tests.replication.links.world import LinkedProcesses, Process
 from unisono._base.ids import MS, SECOND, NodeId
-from unisono.replication.links import HEADER_BYTES, Inbound, Link, Links, Outbound
+from unisono.replication.link_protocol import HEADER_BYTES, Inbound, Link, Outbound
+from unisono.replication.links import Links
 
 SEEDS = range(25)
 SIZES = (4, 5, 30, 100, 1_094, 1_095, 3_000, 11_258, 40_000, 150_000)

@@ -13,7 +13,8 @@ from unittest.mock import patch
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono.replication import links
 from unisono.replication.interfaces import DIRECT_BYTES_MAX
-from unisono.replication.links import MARKER, Links
+from unisono.replication.link_protocol import MARKER
+from unisono.replication.links import Links
 from unisono.replication.protocol.configuration import ProcessId
 from unisono.testing.simulator.network import Network, NetworkOptions
 from unisono.testing.simulator.scheduler import Scheduler

@@ -19,7 +19,7 @@ import pytest
 import unisono
 from unisono._base.ids import NodeId
 from unisono.engine.net.ust.wire import is_group
-from unisono.replication.links import ACK_DELAY_US_MAX
+from unisono.replication.link_protocol import ACK_DELAY_US_MAX
 from unisono.replication.protocol.settings import BATCH_SECONDS
 from unisono.replication.protocol.storage import AppendEntries, Transaction
 from unisono.replication.storage.log_store import LogStore
