@@ -73,7 +73,7 @@ inline choose_older() {
     skip
 }
 
-/* -- writes (primary.py, backup.py) ------------------------------------------------------------ */
+/* -- writes (normal_operation.py: Primary, Backup) --------------------------------------------- */
 
 inline store() {
     stored[subject]++;
@@ -133,7 +133,7 @@ inline receive_prepare() {
     fi
 }
 
-/* -- the read (read_index.py) ------------------------------------------------------------------ */
+/* -- the read (normal_operation.py: ReadIndex) ------------------------------------------------- */
 
 /* Once a majority has left, a later view may have committed an entry that this view never gets. */
 inline begin_read() {

@@ -12,7 +12,7 @@ inline mark(event, i) {
     replica[i].is_marked = replica[i].is_marked || GOAL == event
 }
 
-/* -- a view (replica.py, active_view.py) ------------------------------------------------------- */
+/* -- a view (replica.py, normal_operation.py: ActiveView) -------------------------------------- */
 
 #define NEW record[started]
 

@@ -2,7 +2,7 @@
 
 Each message is a MessagePack array whose first element is its tag. The tags include the protocol
 version, so replicas of different versions drop each other's messages. That splits the cluster, so a
-release should instead enable new messages and fields from a new format level (`negotiation`).
+release should instead enable new messages and fields from a new format level (`planning`).
 """
 
 from enum import IntEnum

@@ -328,7 +328,7 @@ class Rotation:
             self._early_key = key
 
     def _should_activate(self, donor: NodeId, kid: bytes) -> bool:
-        """Return True if a key that `sender` calls active should replace ours."""
+        """Return True if a key that `donor` calls active should replace ours."""
         keys, member_keys = self._keys, self._member_keys
         if kid in keys.retired:
             return False
