@@ -4,6 +4,9 @@ A connection carries one JSON request and one JSON response, after which the ser
 request has the keys of `make_header`, a "command" and its arguments. The response has the server's
 header under "control", and "error" if the command failed. A status socket has only one thing to
 say, so it responds without waiting for a request.
+
+The module also defines what the daemons exchange with the shared packages: a client's
+`Credentials`, the request for a blackbox dump, and the status of the recorder and of disk writes.
 """
 
 from typing import Final, TypedDict

@@ -12,7 +12,6 @@ from typing import Final, NamedTuple, TypeAlias
 
 from unisono._base.errors import WireError
 
-# -- metrics ---------------------------------------------------------------------------------------
 METRIC_SAMPLES_MAX: Final = 4_096
 """The maximum number of samples per metric, enough for eight links to each of 384 nodes."""
 

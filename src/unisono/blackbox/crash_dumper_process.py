@@ -14,8 +14,6 @@ only the null device, the recorders, the socket, the pidfd and the dump director
 everything at the start, because an upgrade may replace the modules while it runs.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import select
@@ -131,7 +129,7 @@ def _lower_priority() -> None:
         os.close(comm)
 
 
-def _open_saves() -> SaveWriter | None:
+def _open_saves() -> "SaveWriter | None":
     if not os.path.sameopenfile(RING, HISTORY):
         with suppress(WireError):
             return SaveWriter(RING, HISTORY, DIRECTORY)
@@ -139,7 +137,7 @@ def _open_saves() -> SaveWriter | None:
     return None
 
 
-def _serve(ring_bytes: int, renderer: Renderer, saves: SaveWriter | None) -> bool:
+def _serve(ring_bytes: int, renderer: "Renderer", saves: "SaveWriter | None") -> bool:
     """Execute commands until the daemon exits. Return True if it exited without sending `end`."""
     poll = select.poll()
     poll.register(DAEMON, select.POLLIN)
@@ -181,7 +179,7 @@ def _read_command() -> bytes | None:
         return b""
 
 
-def _handle_dump_request(ring_bytes: int, renderer: Renderer) -> None:
+def _handle_dump_request(ring_bytes: int, renderer: "Renderer") -> None:
     try:
         ring = _read_consistent(ring_bytes)
         name, dump = _write(REQUESTED, ring, _clocks())
@@ -192,7 +190,7 @@ def _handle_dump_request(ring_bytes: int, renderer: Renderer) -> None:
         renderer.start(name, dump)
 
 
-def _handle_save_request(saves: SaveWriter, loss_at: int) -> None:
+def _handle_save_request(saves: "SaveWriter", loss_at: int) -> None:
     try:
         save = saves.save(loss_at)
     except OSError as error:
@@ -203,13 +201,13 @@ def _handle_save_request(saves: SaveWriter, loss_at: int) -> None:
         _respond(RESPONSE_SAVED + (save.name if save.kind is SaveKind.ONSET else ""))
 
 
-def _handle_stall(saves: SaveWriter) -> None:
+def _handle_stall(saves: "SaveWriter") -> None:
     text = "The daemon has stopped responding: it is paused, blocked or starved of CPU"
     with suppress(OSError, WireError):  # if the daemon resumes, it requests a save of its own
         saves.save(time.monotonic_ns(), [remark("warning", text)])
 
 
-def _handle_death(ring: bytes, clocks: tuple[int, int], saves: SaveWriter | None) -> None:
+def _handle_death(ring: bytes, clocks: tuple[int, int], saves: "SaveWriter | None") -> None:
     """Write a dump and a save. The daemon is dead, so errors cannot be reported."""
     written = None
     with suppress(OSError):

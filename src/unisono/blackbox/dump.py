@@ -15,8 +15,6 @@ report of the damage, and raise WireError only if the dump is unreadable as a wh
 Keep the imports minimal: the crash dumper loads this module and then idles for months.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from struct import Struct
@@ -127,28 +125,6 @@ _Cell = tuple[int, int, int, int, int, int, int, int]
 
 
 @event
-class Dump:
-    """The decoded contents of a dump file."""
-
-    header: RingHeader
-    reason: int
-    monotonic_ns: int
-    realtime_ns: int
-    records: list[BlackboxRecord]
-    fault_report: list[str]
-    damage: DamageReport
-
-    @property
-    def signal(self) -> str:
-        """The name of the signal that killed the process, or "" if none was recorded."""
-        return fatal_signal(self.fault_report)
-
-    def when_ns(self, record: BlackboxRecord) -> int:
-        """Return a record's wall-clock time, using the clock offset at the time of the dump."""
-        return record.monotonic_ns - self.monotonic_ns + self.realtime_ns
-
-
-@event
 class RingHeader:
     """The size of a ring buffer, the process that owns it, and reference times for its clock."""
 
@@ -218,6 +194,28 @@ class DamageReport:
 
 
 # -- Dump files ------------------------------------------------------------------------------------
+
+
+@event
+class Dump:
+    """The decoded contents of a dump file."""
+
+    header: RingHeader
+    reason: int
+    monotonic_ns: int
+    realtime_ns: int
+    records: list[BlackboxRecord]
+    fault_report: list[str]
+    damage: DamageReport
+
+    @property
+    def signal(self) -> str:
+        """The name of the signal that killed the process, or "" if none was recorded."""
+        return fatal_signal(self.fault_report)
+
+    def when_ns(self, record: BlackboxRecord) -> int:
+        """Return a record's wall-clock time, using the clock offset at the time of the dump."""
+        return record.monotonic_ns - self.monotonic_ns + self.realtime_ns
 
 
 def encode_dump(ring: bytes, reason: int, monotonic_ns: int, realtime_ns: int) -> bytes:
