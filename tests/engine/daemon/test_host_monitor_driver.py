@@ -11,7 +11,7 @@ import pytest
 from unisono._base.ids import SECOND, Nanos
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.config.settings import WatchdogSettings
-from unisono.engine.daemon.host_monitor import SENSORS, HostMonitorDriver, Watchdog
+from unisono.engine.daemon.host_monitor_driver import SENSORS, HostMonitorDriver, Watchdog
 
 
 def accept(_descriptor: int, _request: int, argument: bytes) -> bytes:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from unisono.engine.daemon.host_monitor import (
+from unisono.engine.daemon.host_monitor_driver import (
     WDIOC_SETOPTIONS,
     WDIOC_SETTIMEOUT,
     WDIOS_DISABLECARD,

@@ -11,10 +11,10 @@ from unisono._base.log_events import Log, LogEvent
 from unisono.engine.diagnosis import Observer, Reading
 from unisono.engine.diagnosis.exchange import SHARED_INCIDENTS_MAX, encode_incidents
 from unisono.engine.diagnosis.history import INCIDENTS_MAX, Incident, Subject
-from unisono.engine.diagnosis.observer import POINTS_MAX
+from unisono.engine.diagnosis.observer import SERIES_POINTS_MAX
 from unisono.engine.incidents import Kind
 from unisono.engine.net.links.events import CONTROL_BYTES_MAX
-from unisono.engine.services.stream import limit_size
+from unisono.engine.services.stream import limit_diagnosis
 from unisono.engine.status import Diagnosis
 from unisono.engine.wire.stream_protocol import ANSWER_BYTES_MAX
 
@@ -99,7 +99,7 @@ def test_healthy_unwatched_cluster_sends_nothing_and_keeps_a_bounded_series() ->
     diagnosis = nodes.pulled()
     assert_matches_model(json.loads(json.dumps(diagnosis)), Diagnosis)
     assert {incident["kind"] for incident in diagnosis["incidents"]} == {"started"}
-    assert diagnosis["series"]["links"][0]["latency_us"] == [250] * POINTS_MAX
+    assert diagnosis["series"]["links"][0]["latency_us"] == [250] * SERIES_POINTS_MAX
 
 
 def test_ring_change_tells_clean_departures_from_failures() -> None:
@@ -203,12 +203,12 @@ def test_corrupted_messages_are_dropped_or_yield_valid_bounded_reports() -> None
 
 
 def test_matrix_of_64_nodes_fits_in_a_response() -> None:
-    diagnosis = limit_size(Nodes(64).pulled(), 1)
+    diagnosis = limit_diagnosis(Nodes(64).pulled(), 1)
     assert [len(row["links"]) for row in diagnosis["matrix"]] == [63] * 64
     assert not diagnosis["is_truncated"]
     for row in diagnosis["matrix"]:
         row["links"] *= 4
-    assert len(json.dumps(limit_size(diagnosis, 1), separators=(",", ":"))) < ANSWER_BYTES_MAX
+    assert len(json.dumps(limit_diagnosis(diagnosis, 1), separators=(",", ":"))) < ANSWER_BYTES_MAX
     assert diagnosis["is_truncated"]
     assert diagnosis["matrix"][0]["node"] == 1, "the local row is kept"
 

@@ -8,7 +8,7 @@ import pytest
 from tests.engine.services.bus import StreamClient, cluster
 from unisono._base.errors import WireError
 from unisono._base.ids import ClientId, NodeId
-from unisono.engine.services.stream import POLL_INTERVAL_NS, WINDOW_BYTES
+from unisono.engine.services.stream import POLL_INTERVAL_NS, RELAY_WINDOW_BYTES
 from unisono.engine.wire import stream_protocol as stream
 from unisono.engine.wire.stream_protocol import (
     DATAGRAM_FRAME,
@@ -92,7 +92,7 @@ def test_window_bounds_a_flood_and_reopens_after_total_loss() -> None:
     net = Relays()
     for _ in range(100):
         net.send(net.ann, net.bob, bytes(50_000))
-    assert sum(len(packet) for _, _, packet in net.packets) <= WINDOW_BYTES
+    assert sum(len(packet) for _, _, packet in net.packets) <= RELAY_WINDOW_BYTES
     net.packets.clear()
     net.bus.now += POLL_INTERVAL_NS
     for _ in range(100):

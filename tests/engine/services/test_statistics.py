@@ -10,7 +10,7 @@ from unisono._base.config.directive import ValueType
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, Nanos, NodeId
 from unisono.engine.ring_interface import LinkState
-from unisono.engine.services.cmap_keys import INTERVAL_NS, LinkStatistics, RingStatistics
+from unisono.engine.services.cmap_keys import POLL_INTERVAL_NS, LinkStatistics, RingStatistics
 from unisono.engine.wire.ipc import cmap
 from unisono.engine.wire.ipc.cmap import Map, Track
 from unisono.engine.wire.ipc.qb import decode_status
@@ -53,7 +53,7 @@ def value(client: MapClient, key: str) -> object:
     return cmap.decode_value(found.type, found.value) if found.error == CsError.OK else None
 
 
-def wait(bus: Bus, nanoseconds: int = INTERVAL_NS) -> None:
+def wait(bus: Bus, nanoseconds: int = POLL_INTERVAL_NS) -> None:
     """Advance virtual time and run the node's timers if they are due."""
     node = bus.nodes[NodeId(1)]
     node.now = Nanos(node.now + nanoseconds)
@@ -117,7 +117,7 @@ def test_tracked_value_is_reported_at_next_poll(bus: Bus, counters: FakeCounters
     client = reader(MapClient(bus))
     handle = client.track(b"stats.srp.mcast_tx", EVERYTHING & ~Track.PREFIX)[1]
     counters["messages_sent"] = 5
-    wait(bus, INTERVAL_NS - 1)
+    wait(bus, POLL_INTERVAL_NS - 1)
     MapClient(bus)  # a new connection must not trigger value events
     assert notifications(client) == []
     wait(bus, 1)
@@ -127,7 +127,7 @@ def test_tracked_value_is_reported_at_next_poll(bus: Bus, counters: FakeCounters
     client.get(cmap.encode_track_delete(handle))
     wait(bus)
     reads = counters.reads
-    wait(bus, 10 * INTERVAL_NS)
+    wait(bus, 10 * POLL_INTERVAL_NS)
     assert counters.reads == reads, "somebody compares though nobody tracks"
 
 

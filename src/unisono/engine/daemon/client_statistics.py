@@ -1,8 +1,8 @@
-"""CMAP statistics about local clients and scheduling pauses.
+"""The daemon's statistics about local clients, scheduling pauses and log events.
 
-Values are computed on demand and add no cost to the message path. A query for one client does not
-iterate over the others. See Corosync's exec/stats.c, exec/ipc_glue.c and the scheduler timeout in
-exec/main.c.
+The first two are sources of CMAP keys. Their values are computed on demand and add no cost to the
+message path. A query for one client does not iterate over the others. See Corosync's exec/stats.c,
+exec/ipc_glue.c and the scheduler timeout in exec/main.c.
 """
 
 import time
@@ -16,9 +16,6 @@ from unisono._base.log_events import Log, LogEvent
 from unisono.engine.ipc.connection import Connection, QbConnection
 from unisono.engine.ipc.server import Clients, process_name
 from unisono.engine.services.cmap_keys import Keys
-
-# -- Client statistics -----------------------------------------------------------------------------
-
 
 PAUSES_KEPT: Final = 10
 """Number of pauses to keep (MAX_SCHEDMISS_EVENTS in Corosync)."""
@@ -109,12 +106,8 @@ class PauseStatistics:
         self._pauses.clear()
 
 
-# -- Counters --------------------------------------------------------------------------------------
-# Per-event counters since the daemon started.
-
-
 class Counters:
-    """The number of occurrences of each log event, as shown by `unisono status`."""
+    """The occurrences of each log event since the daemon started, as shown by `unisono status`."""
 
     __slots__ = ("_started", "counts")
 

@@ -47,47 +47,9 @@ from unisono.engine.driver.start_checks import STATE_FILES, find_startup_errors
 from unisono.engine.node_setup import await_addresses
 from unisono.engine.services.service import EXIT_KILLED
 
-# -- Process name ----------------------------------------------------------------------------------
-# Renaming the running process, for programs that find it by name.
-#
-# killall and pgrep match the kernel's name for a process, whereas pidof and crmsh match the first
-# word of its command line. For a Python program, that word is the interpreter. See proc_pid_stat(5).
-
-
-_ARG_START_FIELD: Final = 48
-_FIRST_FIELD_AFTER_NAME: Final = 3
-
-
-def rename_process(name: str, arguments: Sequence[str]) -> None:
-    """Set the process's name and command line. Call this before starting any thread.
-
-    The command line is truncated to the length of the original one.
-
-    Raises:
-        OSError: If /proc is not available.
-    """
-    with open("/proc/self/comm", "wb") as comm:
-        comm.write(os.fsencode(name))
-    with open("/proc/self/stat", "rb") as stat:
-        fields = stat.read().rpartition(b")")[2].split()
-    start, end = map(int, fields[_ARG_START_FIELD - _FIRST_FIELD_AFTER_NAME :][:2])
-    if end > start:
-        line = b"\0".join(map(os.fsencode, (name, *arguments)))[: end - start - 1]
-        ctypes.memmove(start, line.ljust(end - start, b"\0"), end - start)  # Python has a copy
-
-
-# -- Main ------------------------------------------------------------------------------------------
-
-
 COROSYNC: Final = "corosync"
 EXIT_COROSYNC_CONFIG: Final = 8
 """Corosync's exit status for an unusable configuration file or key (exec/util.h)."""
-_TRANSPORT_NAMES: Final = {
-    UST: "UST",
-    KNET: "Kronosnet",
-    UDPU: "UDP/IP Unicast",
-    UDP: "UDP/IP Multicast",
-}
 EXIT_STATUSES: Final = exit_statuses(
     "unisonod",
     {
@@ -98,6 +60,14 @@ EXIT_STATUSES: Final = exit_statuses(
         EXIT_KILLED: "killed from another node, or config_version is older than the cluster's",
     },
 )
+_TRANSPORT_NAMES: Final = {
+    UST: "UST",
+    KNET: "Kronosnet",
+    UDPU: "UDP/IP Unicast",
+    UDP: "UDP/IP Multicast",
+}
+_ARG_START_FIELD: Final = 48
+_FIRST_FIELD_AFTER_NAME: Final = 3
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -154,6 +124,24 @@ def main(arguments: Sequence[str] | None = None) -> int:
         config_status=EXIT_COROSYNC_CONFIG if options.corosync else STATUS_FAILURE,
     )
     return daemon.run(partial(_start, options))
+
+
+def rename_process(name: str, arguments: Sequence[str]) -> None:
+    """Set the process's name and command line. Call this before starting any thread.
+
+    killall and pgrep match the kernel's name for a process, whereas pidof and crmsh match the first
+    word of its command line. For a Python program, that word is the interpreter. See
+    proc_pid_stat(5). The command line is truncated to the length of the original one.
+
+    Raises:
+        OSError: If /proc is not available.
+    """
+    Path("/proc/self/comm").write_bytes(os.fsencode(name))
+    fields = Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()
+    start, end = map(int, fields[_ARG_START_FIELD - _FIRST_FIELD_AFTER_NAME :][:2])
+    if end > start:
+        line = b"\0".join(map(os.fsencode, (name, *arguments)))[: end - start - 1]
+        ctypes.memmove(start, line.ljust(end - start, b"\0"), end - start)  # Python has a copy
 
 
 def _start(options: argparse.Namespace, daemon: Daemon) -> int:

@@ -1,7 +1,9 @@
 """The daemon's node: ring, services, IPC servers and transport, without the command line.
 
-A range of ring sequences is reserved on disk before this incarnation sends anything.
-Access decisions are delegated to `services.access`. The counterpart in Corosync is exec/main.c.
+`Node` adds `IpcServers`, the relay of replicas' datagrams and a `StatusLine` to the components that
+an embedded member has too. A range of ring sequences is reserved on disk before this incarnation
+sends anything. Access decisions are delegated to `services.is_allowed`. The counterpart in Corosync
+is exec/main.c.
 """
 
 import asyncio
@@ -30,7 +32,8 @@ from unisono.engine.client.discovery import libqb_endpoint, status_endpoint, str
 from unisono.engine.config.changes import NamesResolvable, ReloadRequested, SettingsChanged
 from unisono.engine.config.settings import NodeSettings, Settings
 from unisono.engine.daemon.client_statistics import ClientStatistics, Counters, PauseStatistics
-from unisono.engine.daemon.host_monitor import RESOURCES, HostMonitorDriver
+from unisono.engine.daemon.host_monitor import RESOURCES
+from unisono.engine.daemon.host_monitor_driver import HostMonitorDriver
 from unisono.engine.daemon.nodelist_check import AbsentNodes, NodelistCheck, retry_unresolved_names
 from unisono.engine.daemon.self_check import SelfCheck
 from unisono.engine.daemon.state_files import ExpectedVotesFile, RingSeqWriter
@@ -57,184 +60,12 @@ from unisono.engine.node_setup import describe_setup
 from unisono.engine.ring_interface import Leave, Left, NodeDown, StoreRingSeq
 from unisono.engine.services import Role, is_allowed
 from unisono.engine.services.cmap_keys import LINKS_PREFIX, RingStatistics
-from unisono.engine.services.stream import UNREAD_BYTES_MAX, limit_size
+from unisono.engine.services.stream import UNREAD_BYTES_MAX, limit_diagnosis
 from unisono.engine.totem import Reconfigure, Start
 
 if TYPE_CHECKING:
     from unisono._base.control import DiskWriteStatus
     from unisono.engine.status import ClientBacklog, DaemonStatus, Status
-
-
-# -- Ipc servers -----------------------------------------------------------------------------------
-# The daemon's IPC servers, managed as a unit.
-#
-# Either all of them listen or none does. Services that do not depend on the ring keep answering
-# during a membership change. See cs_ipcs_service_init in Corosync's exec/ipc_glue.c.
-
-
-AnyServer: TypeAlias = QbServer | StreamServer
-LIBQB_SERVICES: Final = (
-    Service.CMAP,
-    Service.CFG,
-    Service.CPG,
-    Service.QUORUM,
-    Service.VOTEQUORUM,
-)
-
-
-class IpcServers:
-    """One libqb server per Corosync service, plus the stream server."""
-
-    __slots__ = ("_servers", "clients", "paused", "stream")
-
-    def __init__(
-        self,
-        instance: Instance,
-        handler: Handler,
-        *,
-        ipc_type: str,
-        log_events: Callable[[Log], None],
-    ) -> None:
-        clients = self.clients = Clients(DescriptorBudget.for_process())
-        """The client table shared by all servers."""
-        self._servers: dict[Service, AnyServer] = {
-            service: QbServer(
-                service,
-                libqb_endpoint(instance.directory, service.name.lower()),
-                ipc_type,
-                handler,
-                clients=clients,
-                log_events=log_events,
-            )
-            for service in LIBQB_SERVICES
-        }
-        self.stream = self._servers[Service.STREAM] = StreamServer(
-            Service.STREAM,
-            stream_endpoint(instance.directory),
-            handler,
-            clients=clients,
-            log_events=log_events,
-        )
-        self.paused = False
-
-    def start(self) -> None:
-        """Start all servers and remove shared memory left behind by dead daemons.
-
-        Raises:
-            ConfigError: If an address cannot be bound. All servers are then closed.
-        """
-        try:
-            for server in self._servers.values():
-                server.start()
-        except OSError as error:
-            self.close()
-            raise ConfigError(f"cannot listen for clients: {error.strerror or error}") from error
-        sweep()
-
-    def pause(self) -> None:
-        """Stop reading requests until `resume`, except from VOTEQUORUM clients.
-
-        The services may be waiting for a quorum device's vote, and each VOTEQUORUM client has at
-        most one message in flight.
-        """
-        self.paused = True
-        for service, server in self._servers.items():
-            if service is not Service.VOTEQUORUM:
-                server.pause()
-
-    def answer(self) -> None:
-        """Resume reading requests only for services that do not depend on the ring's state."""
-        for service in CONTROL_SERVICES:
-            self._servers[service].resume()
-
-    def resume(self) -> None:
-        """Resume reading all requests."""
-        self.paused = False
-        for server in self._servers.values():
-            server.resume()
-
-    def counts(self) -> dict[str, int]:
-        """Return the number of connected clients per service."""
-        return {
-            service.name.lower(): len(server.connections)
-            for service, server in self._servers.items()
-        }
-
-    def descriptor_usage(self) -> dict[str, int]:
-        """Return the number of descriptors that clients hold, and their combined limit."""
-        budget = self.clients.budget
-        return {"held": budget.limit - budget.free, "limit": budget.limit}
-
-    def close(self) -> None:
-        """Stop listening and close all connections."""
-        for server in self._servers.values():
-            server.close()
-
-
-# -- Relay driver ----------------------------------------------------------------------------------
-# Connects the relay of replicas' datagrams to the daemon's stream clients and transport.
-
-
-def start_relay(components: NodeComponents, server: StreamServer, clock: Callable[[], int]) -> None:
-    """Relay datagrams for the clients that connect to `server` from now on."""
-    driver, clients = components.driver, server.clients
-
-    def transmit(node: NodeId, packet: bytes) -> None:
-        driver.transport.send_to(node, DIRECT_PREFIX + packet)
-
-    def deliver(client: ClientId, frame: bytes) -> None:
-        connection = clients.connections.get(client)
-        if connection is not None and connection.output_bytes < UNREAD_BYTES_MAX:
-            connection.reply(frame)
-
-    def on_frame(client: ClientId, frame: memoryview) -> None:
-        try:
-            relay.on_frame(client, frame)
-        except WireError as error:
-            clients.disconnect(client, str(error))
-
-    relay = components.services.open_relay(transmit, deliver, clock)
-    server.relay, driver.on_direct = on_frame, relay.on_packet
-
-
-# -- Status line -----------------------------------------------------------------------------------
-# The one-line summary of the node that `systemctl status` shows.
-
-
-class StatusLine:
-    """A description of the members and the quorum, which follows the node's log events."""
-
-    __slots__ = ("_is_stopping", "_members", "_quorum", "on_change", "on_stopping", "text")
-
-    def __init__(self, *, has_quorum_provider: bool) -> None:
-        self._members = ""
-        self._quorum = "; not quorate" if has_quorum_provider else ""
-        self._is_stopping = False
-        self.text = ""
-        self.on_change: Callable[[str], None] = lambda _text: None
-        """Called with each new text."""
-        self.on_stopping: Callable[[str], None] = lambda _reason: None
-        """Called when the node begins to stop. The text does not change after that."""
-
-    def on_log(self, entry: Log) -> None:
-        """Update the text if `entry` affects it."""
-        if entry.event is LogEvent.MEMBERS_AGREED:
-            self._members = entry.text
-        elif entry.event is LogEvent.QUORUM_CHANGED:
-            self._quorum = "; quorate" if entry.a else "; not quorate"
-        elif entry.event is LogEvent.STOPPING:
-            self._is_stopping = True
-            self.on_stopping(entry.text)
-        else:
-            return
-        text = self._members + self._quorum
-        if self._members and not self._is_stopping and text != self.text:
-            self.text = text
-            self.on_change(text)
-
-
-# -- Node ------------------------------------------------------------------------------------------
-
 
 BACKLOG_REPORT_BYTES_MIN: Final = MIB
 """Unread bytes above which a client is listed in the status report."""
@@ -246,16 +77,14 @@ DEPARTURE_SECONDS: Final = 1.0
 """The time that a member has to leave after a reload has removed it."""
 EXIT_RING_ID_FILE = 21
 """Exit status if a state file is unusable at start-up. Corosync uses it for the ring sequence."""
-
-
-def _with_listener(
-    listener: Callable[[Log], None], handler: Callable[[Log], None]
-) -> Callable[[Log], None]:
-    def on_log(entry: Log) -> None:
-        listener(entry)
-        handler(entry)
-
-    return on_log
+LIBQB_SERVICES: Final = (
+    Service.CMAP,
+    Service.CFG,
+    Service.CPG,
+    Service.QUORUM,
+    Service.VOTEQUORUM,
+)
+AnyServer: TypeAlias = QbServer | StreamServer
 
 
 class Node:
@@ -595,7 +424,7 @@ class Node:
 
     def _status_for_doctor(self) -> "Status":
         """Return the status with the diagnosis, and without the groups, whose number is large."""
-        diagnosis = limit_size(self._observer.status(), self._settings.node_id)
+        diagnosis = limit_diagnosis(self._observer.status(), self._settings.node_id)
         self._self_check.request()
         pids = Counter(client.credentials.pid for client in self._ipc.clients.connections.values())
         extra: Status = {
@@ -684,3 +513,160 @@ class Node:
     def work(self) -> int:
         """Return the number of socket reads, which the GC policy uses as a measure of load."""
         return self._network.reads
+
+
+def _with_listener(
+    listener: Callable[[Log], None], handler: Callable[[Log], None]
+) -> Callable[[Log], None]:
+    def on_log(entry: Log) -> None:
+        listener(entry)
+        handler(entry)
+
+    return on_log
+
+
+class IpcServers:
+    """One libqb server per Corosync service, plus the stream server.
+
+    Either all of them listen or none does. Services that do not depend on the ring keep answering
+    during a membership change. See cs_ipcs_service_init in Corosync's exec/ipc_glue.c.
+    """
+
+    __slots__ = ("_servers", "clients", "paused", "stream")
+
+    def __init__(
+        self,
+        instance: Instance,
+        handler: Handler,
+        *,
+        ipc_type: str,
+        log_events: Callable[[Log], None],
+    ) -> None:
+        clients = self.clients = Clients(DescriptorBudget.for_process())
+        """The client table shared by all servers."""
+        self._servers: dict[Service, AnyServer] = {
+            service: QbServer(
+                service,
+                libqb_endpoint(instance.directory, service.name.lower()),
+                ipc_type,
+                handler,
+                clients=clients,
+                log_events=log_events,
+            )
+            for service in LIBQB_SERVICES
+        }
+        self.stream = self._servers[Service.STREAM] = StreamServer(
+            Service.STREAM,
+            stream_endpoint(instance.directory),
+            handler,
+            clients=clients,
+            log_events=log_events,
+        )
+        self.paused = False
+
+    def start(self) -> None:
+        """Start all servers and remove shared memory left behind by dead daemons.
+
+        Raises:
+            ConfigError: If an address cannot be bound. All servers are then closed.
+        """
+        try:
+            for server in self._servers.values():
+                server.start()
+        except OSError as error:
+            self.close()
+            raise ConfigError(f"cannot listen for clients: {error.strerror or error}") from error
+        sweep()
+
+    def pause(self) -> None:
+        """Stop reading requests until `resume`, except from VOTEQUORUM clients.
+
+        The services may be waiting for a quorum device's vote, and each VOTEQUORUM client has at
+        most one message in flight.
+        """
+        self.paused = True
+        for service, server in self._servers.items():
+            if service is not Service.VOTEQUORUM:
+                server.pause()
+
+    def answer(self) -> None:
+        """Resume reading requests only for services that do not depend on the ring's state."""
+        for service in CONTROL_SERVICES:
+            self._servers[service].resume()
+
+    def resume(self) -> None:
+        """Resume reading all requests."""
+        self.paused = False
+        for server in self._servers.values():
+            server.resume()
+
+    def counts(self) -> dict[str, int]:
+        """Return the number of connected clients per service."""
+        return {
+            service.name.lower(): len(server.connections)
+            for service, server in self._servers.items()
+        }
+
+    def descriptor_usage(self) -> dict[str, int]:
+        """Return the number of descriptors that clients hold, and their combined limit."""
+        budget = self.clients.budget
+        return {"held": budget.limit - budget.free, "limit": budget.limit}
+
+    def close(self) -> None:
+        """Stop listening and close all connections."""
+        for server in self._servers.values():
+            server.close()
+
+
+def start_relay(components: NodeComponents, server: StreamServer, clock: Callable[[], int]) -> None:
+    """Relay datagrams for the clients that connect to `server` from now on."""
+    driver, clients = components.driver, server.clients
+
+    def transmit(node: NodeId, packet: bytes) -> None:
+        driver.transport.send_to(node, DIRECT_PREFIX + packet)
+
+    def deliver(client: ClientId, frame: bytes) -> None:
+        connection = clients.connections.get(client)
+        if connection is not None and connection.output_bytes < UNREAD_BYTES_MAX:
+            connection.reply(frame)
+
+    def on_frame(client: ClientId, frame: memoryview) -> None:
+        try:
+            relay.on_frame(client, frame)
+        except WireError as error:
+            clients.disconnect(client, str(error))
+
+    relay = components.services.open_relay(transmit, deliver, clock)
+    server.relay, driver.on_direct = on_frame, relay.on_packet
+
+
+class StatusLine:
+    """The members and the quorum as `systemctl status` shows them, following the log events."""
+
+    __slots__ = ("_is_stopping", "_members", "_quorum", "on_change", "on_stopping", "text")
+
+    def __init__(self, *, has_quorum_provider: bool) -> None:
+        self._members = ""
+        self._quorum = "; not quorate" if has_quorum_provider else ""
+        self._is_stopping = False
+        self.text = ""
+        self.on_change: Callable[[str], None] = lambda _text: None
+        """Called with each new text."""
+        self.on_stopping: Callable[[str], None] = lambda _reason: None
+        """Called when the node begins to stop. The text does not change after that."""
+
+    def on_log(self, entry: Log) -> None:
+        """Update the text if `entry` affects it."""
+        if entry.event is LogEvent.MEMBERS_AGREED:
+            self._members = entry.text
+        elif entry.event is LogEvent.QUORUM_CHANGED:
+            self._quorum = "; quorate" if entry.a else "; not quorate"
+        elif entry.event is LogEvent.STOPPING:
+            self._is_stopping = True
+            self.on_stopping(entry.text)
+        else:
+            return
+        text = self._members + self._quorum
+        if self._members and not self._is_stopping and text != self.text:
+            self.text = text
+            self.on_change(text)

@@ -1,8 +1,8 @@
-"""A check of whether the nodes outside the ring list all of its members.
+"""The daemon's attention to configured nodes that it cannot reach.
 
-The health monitor keeps out a node that ignores a member, but sees only a broken pair. This check
-names the cause on both sides. A request lists the ring's members, and a node that lacks one of them
-replies with that ID. Both are control messages: one byte for the kind, then 32-bit node IDs.
+`NodelistCheck` finds out whether a node outside the ring lacks a member in its nodelist.
+`AbsentNodes` warns about those that have never joined, and `retry_unresolved_names` looks up the
+addresses that did not resolve when the configuration was read.
 """
 
 import asyncio
@@ -20,9 +20,9 @@ from unisono.engine.config.settings import NodeSettings, Settings
 from unisono.engine.driver.peer_resolver import Resolve, look_up
 from unisono.engine.net.links.events import CONTROL_BYTES_MAX, ControlReceived, SendControl, Topic
 
-# -- Nodelist check --------------------------------------------------------------------------------
-
-
+ABSENCE_TIMEOUT_SECONDS: Final = 30
+POLL_INTERVAL_SECONDS: Final = 5
+LOOKUP_INTERVAL_SECONDS: Final = 3.0
 _MEMBERS: Final = b"\x01"
 _UNLISTED: Final = b"\x02"
 _NODE: Final = Struct("<I")
@@ -30,7 +30,13 @@ _NODES_PER_MESSAGE: Final = (CONTROL_BYTES_MAX - 1) // _NODE.size
 
 
 class NodelistCheck:
-    """Both sides of the check. It sends nothing while all configured nodes are members."""
+    """Both sides of a check of whether the nodes outside the ring list all of its members.
+
+    The health monitor keeps out a node that ignores a member, but sees only a broken pair. This
+    check names the cause on both sides. A request lists the ring's members, and a node that lacks
+    one of them replies with that ID. Both are control messages: one byte for the kind, then 32-bit
+    node IDs. Nothing is sent while all configured nodes are members.
+    """
 
     __slots__ = ("_logged", "_members", "_on_log", "_send", "_settings", "malformed")
 
@@ -89,19 +95,12 @@ class NodelistCheck:
             self._on_log(entry)
 
 
-# -- Absent nodes ----------------------------------------------------------------------------------
-# Warnings about configured nodes that have never joined the ring.
-#
-# Each node is reported at most once, and nodes that time out together share one log line. Former
-# members are not reported, because their departure has already been logged.
-
-
-ABSENCE_TIMEOUT_SECONDS: Final = 30
-POLL_INTERVAL_SECONDS: Final = 5
-
-
 class AbsentNodes:
-    """A periodic check for configured nodes that have never been members."""
+    """A periodic check for configured nodes that have never been members.
+
+    Each node is reported at most once, and nodes that time out together share one log line. Former
+    members are not reported, because their departure has already been logged.
+    """
 
     __slots__ = (
         "_loop",
@@ -208,24 +207,18 @@ def _format_node(node: NodeSettings, settings: Settings) -> str:
     return f"node {node.node_id} ({' '.join(endpoints)})"
 
 
-# -- Unresolved names ------------------------------------------------------------------------------
-# Retries for the addresses that did not resolve when the configuration was read.
-#
-# A node runs without such a link until a lookup succeeds. The settings are then derived again from
-# the running configuration, so that the new address passes the usual validation.
-
-
-RETRY_INTERVAL_SECONDS: Final = 3.0
-
-
 async def retry_unresolved_names(
     settings: Callable[[], Settings],
     on_resolvable: Callable[[], None],
     *,
     resolve: Resolve = look_up,
-    interval_seconds: float = RETRY_INTERVAL_SECONDS,
+    interval_seconds: float = LOOKUP_INTERVAL_SECONDS,
 ) -> None:
-    """Call `on_resolvable` whenever an unresolved name resolves, and return once none is left."""
+    """Call `on_resolvable` whenever an unresolved name resolves, and return once none is left.
+
+    A node runs without such a link until a lookup succeeds. The settings are then derived again
+    from the running configuration, so that the new address passes the usual validation.
+    """
     calls = BlockingCalls("look-up", 1)
     try:
         while names := _unresolved_names(settings()):

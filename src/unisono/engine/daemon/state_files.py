@@ -1,14 +1,8 @@
-"""Persistent storage of the ring sequence reservation; see `totem.ring_sequence`.
+"""The files in the state directory: the ring sequence reservation and the highest expected votes.
 
-The file `ringid_<nodeid>` has mode 0600 and holds 8 bytes in host byte order. It is created
-atomically and then overwritten in place, within a single sector, so once it is durable it always
-holds either the old or the new value. Updates need no free disk space, and a reserved descriptor
-lets them succeed when the process has no others left.
-
-A daemon's first write syncs the file and its directory concurrently, so that start-up waits for a
-slow disk only once. Decision 4 explains why the order does not matter.
-
-See corosync_ring_id_create_or_load and corosync_ring_id_store in Corosync's exec/main.c.
+`RingSeqWriter` keeps the reservation (see `totem.ring_sequence`) in a `RingIdFile`, and
+`ExpectedVotesFile` serves `expected_votes_tracking`. Both files have mode 0600 and Corosync's names
+and formats.
 """
 
 import errno
@@ -32,20 +26,99 @@ from unisono.engine.limits import RING_SEQ_STORED_MAX
 from unisono.engine.ring_interface import StoreRingSeq
 from unisono.engine.totem.ring_sequence import Incarnation, next_incarnation
 
-# -- Ring id file ----------------------------------------------------------------------------------
-
-
+FILE_MODE: Final = 0o600
 RING_SEQ_LAYOUT: Final = struct.Struct("=Q")
 assert RING_SEQ_LAYOUT.size == 8
-FILE_MODE: Final = 0o600
+EXPECTED_VOTES_NAME: Final = "ev_tracking"
+EXPECTED_VOTES_LAYOUT: Final = struct.Struct("=I")
+assert EXPECTED_VOTES_LAYOUT.size == 4
 
 
 class RingIdFileError(UnisonoError):
     """The ring sequence cannot be read or stored, so the node must not start."""
 
 
+class RingSeqWriter:
+    """The writer of a node's ring sequence reservations.
+
+    Only the first reservation must be on disk before the node starts. After that, ring IDs stay
+    unique even if the disk is slow, hung, full or read-only.
+
+    Args:
+        directory: The state directory.
+        node_id: The ID of this node.
+        on_stored: Called with each reservation passed to `store`, once it is durable.
+        on_log: Called with each log event.
+    """
+
+    __slots__ = ("_file", "_has_failed", "_on_log", "_on_stored", "writer")
+
+    def __init__(
+        self,
+        directory: str,
+        node_id: NodeId,
+        on_stored: Callable[[int], None],
+        on_log: Callable[[Log], None],
+    ) -> None:
+        self._file = RingIdFile(directory, node_id)
+        self._on_stored = on_stored
+        self._on_log = on_log
+        self._has_failed = False
+        self.writer = DiskWriter[int](
+            self._file.path, self._write, self._on_result, node_id=node_id, on_log=on_log
+        )
+
+    def begin_incarnation(self) -> Incarnation:
+        """Store this incarnation's first reservation, blocking until it is durable.
+
+        Raises:
+            RingIdFileError: If the file cannot be read or written.
+            StorageError: If it has an unknown format.
+        """
+        incarnation = next_incarnation(self._file.load())
+        if self._file.is_corrupt:
+            text = f"{self._file.path} is corrupt; starting with ring sequence 0"
+            self._on_log(Log(LogEvent.RING_SEQ_UNREADABLE, text=text))
+        if error := self.writer.write_blocking(incarnation.reserved):
+            raise RingIdFileError(error)
+        return incarnation
+
+    def store(self, effect: StoreRingSeq) -> None:
+        """Store a reservation in the background."""
+        self.writer.submit(effect.seq)
+
+    def close(self) -> None:
+        """Wait briefly for the latest reservation and close the file. This is idempotent."""
+        if self.writer.flush():  # otherwise the writer thread is still using the file
+            self._file.close()
+
+    def _write(self, seq: int) -> None:
+        self._file.store(seq)
+
+    def _on_result(self, seq: int, error: str) -> None:
+        if error:
+            self._on_log(Log(LogEvent.RING_SEQ_NOT_STORED, seq, text=error))
+        else:
+            self._on_stored(seq)
+            self._on_log(Log(LogEvent.RING_SEQ_STORED, seq))
+            if self._has_failed:
+                self._on_log(Log(LogEvent.RING_SEQ_STORED_AGAIN, seq, text=str(self._file.path)))
+        self._has_failed = bool(error)
+
+
 class RingIdFile:
-    """The file that holds a node's ring sequence. Call `close` when done."""
+    """The file that holds a node's ring sequence. Call `close` when done.
+
+    The file `ringid_<nodeid>` has mode 0600 and holds 8 bytes in host byte order. It is created
+    atomically and then overwritten in place, within a single sector, so once it is durable it
+    always holds either the old or the new value. Updates need no free disk space, and a reserved
+    descriptor lets them succeed when the process has no others left.
+
+    A daemon's first write syncs the file and its directory concurrently, so that start-up waits for
+    a slow disk only once. Decision 4 explains why the order does not matter.
+
+    See corosync_ring_id_create_or_load and corosync_ring_id_store in Corosync's exec/main.c.
+    """
 
     __slots__ = ("_directory", "_has_stored", "_reserved_fd", "path")
 
@@ -154,112 +227,13 @@ def _syncing(directory: Path) -> Iterator[None]:
     result.result()
 
 
-class RingSeqWriter:
-    """The writer of a node's ring sequence reservations.
-
-    Only the first reservation must be on disk before the node starts. After that, ring IDs stay
-    unique even if the disk is slow, hung, full or read-only.
-
-    Args:
-        directory: The state directory.
-        node_id: The ID of this node.
-        on_stored: Called with each reservation passed to `store`, once it is durable.
-        on_log: Called with each log event.
-    """
-
-    __slots__ = ("_file", "_has_failed", "_on_log", "_on_stored", "writer")
-
-    def __init__(
-        self,
-        directory: str,
-        node_id: NodeId,
-        on_stored: Callable[[int], None],
-        on_log: Callable[[Log], None],
-    ) -> None:
-        self._file = RingIdFile(directory, node_id)
-        self._on_stored = on_stored
-        self._on_log = on_log
-        self._has_failed = False
-        self.writer = DiskWriter[int](
-            self._file.path, self._write, self._on_result, node_id=node_id, on_log=on_log
-        )
-
-    def begin_incarnation(self) -> Incarnation:
-        """Store this incarnation's first reservation, blocking until it is durable.
-
-        Raises:
-            RingIdFileError: If the file cannot be read or written.
-            StorageError: If it has an unknown format.
-        """
-        incarnation = next_incarnation(self._file.load())
-        if self._file.is_corrupt:
-            text = f"{self._file.path} is corrupt; starting with ring sequence 0"
-            self._on_log(Log(LogEvent.RING_SEQ_UNREADABLE, text=text))
-        if error := self.writer.write_blocking(incarnation.reserved):
-            raise RingIdFileError(error)
-        return incarnation
-
-    def store(self, effect: StoreRingSeq) -> None:
-        """Store a reservation in the background."""
-        self.writer.submit(effect.seq)
-
-    def close(self) -> None:
-        """Wait briefly for the latest reservation and close the file. This is idempotent."""
-        if self.writer.flush():  # otherwise the writer thread is still using the file
-            self._file.close()
-
-    def _write(self, seq: int) -> None:
-        self._file.store(seq)
-
-    def _on_result(self, seq: int, error: str) -> None:
-        if error:
-            self._on_log(Log(LogEvent.RING_SEQ_NOT_STORED, seq, text=error))
-        else:
-            self._on_stored(seq)
-            self._on_log(Log(LogEvent.RING_SEQ_STORED, seq))
-            if self._has_failed:
-                self._on_log(Log(LogEvent.RING_SEQ_STORED_AGAIN, seq, text=str(self._file.path)))
-        self._has_failed = bool(error)
-
-
-# -- Expected votes file ---------------------------------------------------------------------------
-# Persistent storage of the highest expected votes, for `expected_votes_tracking`.
-#
-# The file `ev_tracking` in the state directory holds 4 bytes in host byte order and is replaced
-# atomically in the background. Write errors are logged but never stop the daemon. See votequorum(5)
-# and load_ev_tracking_barrier in Corosync's exec/votequorum.c.
-
-
-NAME: Final = "ev_tracking"
-LAYOUT: Final = struct.Struct("=I")
-assert LAYOUT.size == 4
-
-
-def read_expected_votes(directory: Path) -> int:
-    """Return the stored votes, or 0 if the file is missing.
-
-    Raises:
-        StorageError: If the file is unreadable or damaged. Without it, a node with an outdated
-            configuration could be quorate in a minority.
-    """
-    path = directory / NAME
-    try:
-        content = path.read_bytes()
-    except FileNotFoundError:
-        return 0
-    except OSError as error:
-        raise StorageError(f"cannot read {path}: {errno_hint(error)}") from error
-    if len(content) != LAYOUT.size:
-        raise StorageError(
-            f"{path} is damaged: it has {len(content)} bytes, expected {LAYOUT.size}; "
-            "copy it from another node, or delete it if this node's configuration is current"
-        )
-    votes: int = LAYOUT.unpack(content)[0]
-    return votes
-
-
 class ExpectedVotesFile:
-    """A daemon's `ev_tracking` file, which is created by the first `store`."""
+    """A daemon's `ev_tracking` file, which is created by the first `store`.
+
+    The file `ev_tracking` in the state directory holds 4 bytes in host byte order and is replaced
+    atomically in the background. Write errors are logged but never stop the daemon. See
+    votequorum(5) and load_ev_tracking_barrier in Corosync's exec/votequorum.c.
+    """
 
     __slots__ = ("_on_log", "_on_stored", "path", "writer")
 
@@ -270,7 +244,7 @@ class ExpectedVotesFile:
         on_stored: Callable[[ExpectedVotesStored], None],
         on_log: Callable[[Log], None],
     ) -> None:
-        self.path = Path(directory) / NAME
+        self.path = Path(directory) / EXPECTED_VOTES_NAME
         self._on_stored = on_stored
         self._on_log = on_log
         self.writer = DiskWriter[int](
@@ -286,10 +260,36 @@ class ExpectedVotesFile:
         self.writer.submit(effect.votes)
 
     def _write(self, votes: int) -> None:
-        write_atomically(self.path, LAYOUT.pack(votes), mode=FILE_MODE, single_writer=True)
+        write_atomically(
+            self.path, EXPECTED_VOTES_LAYOUT.pack(votes), mode=FILE_MODE, single_writer=True
+        )
 
     def _on_result(self, votes: int, error: str) -> None:
         if error:
             text = f"Cannot store the expected votes: {error}"
             self._on_log(Log(LogEvent.EXPECTED_VOTES_FILE, text=text))
         self._on_stored(ExpectedVotesStored(votes))  # full disks must not cost a cluster its quorum
+
+
+def read_expected_votes(directory: Path) -> int:
+    """Return the stored votes, or 0 if the file is missing.
+
+    Raises:
+        StorageError: If the file is unreadable or damaged. Without it, a node with an outdated
+            configuration could be quorate in a minority.
+    """
+    path = directory / EXPECTED_VOTES_NAME
+    try:
+        content = path.read_bytes()
+    except FileNotFoundError:
+        return 0
+    except OSError as error:
+        raise StorageError(f"cannot read {path}: {errno_hint(error)}") from error
+    if len(content) != EXPECTED_VOTES_LAYOUT.size:
+        raise StorageError(
+            f"{path} is damaged: it has {len(content)} bytes, expected "
+            f"{EXPECTED_VOTES_LAYOUT.size}; copy it from another node, or delete it if this "
+            "node's configuration is current"
+        )
+    votes: int = EXPECTED_VOTES_LAYOUT.unpack(content)[0]
+    return votes

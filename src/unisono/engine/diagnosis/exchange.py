@@ -3,7 +3,13 @@
 A node pushes its own faults when they change, because it may be gone by the time an administrator
 asks. Everything else is pulled while a client is reading the diagnosis, which also repairs lost
 pushes. A healthy cluster that nobody is watching sends nothing.
+
+In the messages, all integers are big-endian. A message starts with its type and the sender's
+incarnation, and messages of unknown types are ignored. Times are sent as ages, so the clocks need
+not agree.
 """
+
+from __future__ import annotations
 
 import re
 import struct
@@ -25,14 +31,18 @@ from unisono.engine.diagnosis.history import (
 from unisono.engine.incidents import SELF_OBSERVED_KINDS, Kind
 from unisono.engine.net.links.events import CONTROL_BYTES_MAX, SendControl, Topic
 
-# -- Wire ------------------------------------------------------------------------------------------
-# The control messages with which nodes share their links and incidents.
-#
-# All integers are big-endian. A message starts with its type and the sender's incarnation, and
-# messages of unknown types are ignored. Times are sent as ages, so the clocks need not agree.
-
-
+ANSWER_INTERVAL_NS: Final = 200 * MS
+"""The minimum time between two answers to the same peer."""
+REQUEST_INTERVAL_NS: Final = 300 * MS
+REQUEST_INTERVAL_PER_PEER_NS: Final = 50 * MS
+"""Together, the minimum time between two rounds of requests."""
+SHARED_INCIDENTS_MAX: Final = 48
+"""The number of incidents that a node sends on request, and that it keeps of each peer."""
+UNCONFIRMED_NS: Final = 60 * SECOND
+"""An ongoing incident has ended if the peer's answers have not included it for this long."""
 DETAIL_BYTES_MAX: Final = 255
+_LOCAL_KINDS: Final = frozenset((Kind.RING, Kind.TOKEN_LOST))
+"""The kinds that are not shared, because every member observes them itself."""
 _U32_MAX: Final = 0xFFFF_FFFF
 _ONGOING: Final = _U32_MAX
 _NO_LINK: Final = 0xFF
@@ -44,12 +54,6 @@ _CELL: Final = struct.Struct("!IBBIBI")
 _INCIDENT: Final = struct.Struct("!IIIBIIIIIBB")
 _CELLS_PER_PART: Final = (CONTROL_BYTES_MAX - _HEADER.size - _ROW.size) // _CELL.size
 _PARTS_MAX: Final = NODES_MAX * LINKS_MAX // _CELLS_PER_PART + 1
-
-
-class _Type(IntEnum):
-    REQUEST = 1
-    ROW = 2
-    INCIDENTS = 3
 
 
 class Cell(NamedTuple):
@@ -72,6 +76,178 @@ class Summary(NamedTuple):
     paused_ms: int
     longest_pause_ms: int
     config_version: int
+
+
+class Exchange:
+    """One node's end of the exchange."""
+
+    __slots__ = (
+        "_history", "_incarnation", "_outbox", "_read_row", "_request_at", "malformed", "peers",
+        "answers",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        incarnation: int,
+        history: History,
+        read_row: Callable[[Nanos], tuple[Summary, list[Cell]]],
+    ) -> None:
+        self._incarnation = incarnation
+        self._history = history
+        self._read_row = read_row
+        self._request_at: int | None = None
+        self._outbox: list[SendControl] = []
+        self.peers: dict[NodeId, PeerReports] = {}
+        self.answers = 0
+        """The number of requests that were answered."""
+        self.malformed = 0
+        """The number of invalid messages that were dropped."""
+
+    def set_peers(self, nodes: Iterable[NodeId]) -> None:
+        """Set the configured peers, and forget the reports of all others."""
+        self.peers = {node: self.peers.get(node) or PeerReports() for node in nodes}
+
+    def request(self, now: Nanos) -> None:
+        """Ask all peers for their reports, unless that was done very recently."""
+        if self._request_at is None or now >= self._request_at:
+            interval = REQUEST_INTERVAL_NS + len(self.peers) * REQUEST_INTERVAL_PER_PEER_NS
+            self._request_at = now + interval
+            self._send(self.peers, [encode_request(self._incarnation, now)])
+
+    def push(self, nodes: Iterable[NodeId], incidents: list[Incident], now: Nanos) -> None:
+        """Send incidents to `nodes`."""
+        while len(incidents) > SHARED_INCIDENTS_MAX:
+            incidents.remove(choose_victim(incidents))
+        public = map(_without_private_detail, incidents)
+        self._send(nodes, list(encode_incidents(self._incarnation, public, now)))
+
+    def receive(self, node: NodeId, message: bytes, now: Nanos, wall_ns: int) -> None:
+        """Process a control message."""
+        peer = self.peers.get(node)
+        if peer is None:
+            return
+        try:
+            incarnation, content = decode_message(message, now)
+        except WireError:
+            self.malformed += 1
+            return
+        if isinstance(content, Request):
+            self._answer(node, content, now, wall_ns)
+        elif isinstance(content, RowPart):
+            peer.on_row(incarnation, content, now, wall_ns)
+        elif content is not None:
+            shared = [item for item in content if _may_report(node, item.subject)]
+            peer.on_incidents(incarnation, shared, now)
+
+    def drain(self) -> list[SendControl]:
+        """Remove and return the messages to send."""
+        outbox, self._outbox = self._outbox, []
+        return outbox
+
+    def _answer(self, node: NodeId, request: Request, now: Nanos, wall_ns: int) -> None:
+        peer = self.peers[node]
+        if peer.answered_at is not None and now - peer.answered_at < ANSWER_INTERVAL_NS:
+            return
+        peer.answered_at = now
+        self.answers += 1
+        shared = [item for item in self._history if item.subject.kind not in _LOCAL_KINDS]
+        self.push([node], shared, now)
+        row = encode_row(self._incarnation, request, wall_ns, *self._read_row(now))
+        self._send([node], list(row))
+
+    def _send(self, nodes: Iterable[NodeId], messages: list[bytes]) -> None:
+        self._outbox += [
+            SendControl(node, Topic.DIAGNOSIS, message) for node in nodes for message in messages
+        ]
+
+
+def _may_report(peer: NodeId, subject: Subject) -> bool:
+    if subject.kind in SELF_OBSERVED_KINDS:
+        return subject.node == peer
+    return subject.node != 0 and subject.kind not in _LOCAL_KINDS
+
+
+def _without_private_detail(incident: Incident) -> Incident:
+    detail = PRIVATE_DETAILS.get(incident.subject.kind)
+    return incident if detail is None else replace(incident, detail=detail)
+
+
+class PeerReports:
+    """The latest reports of one peer. Its incidents are kept when it restarts."""
+
+    __slots__ = ("_incarnation", "_incidents", "_parts", "answered_at", "clock_ahead_ns", "summary")
+
+    def __init__(self) -> None:
+        self._incarnation = 0
+        self._incidents: dict[tuple[int, int], tuple[Incident, Nanos]] = {}
+        """Each incident and when it was last received, by incarnation and number."""
+        self._parts: dict[int, tuple[list[Cell], Nanos]] = {}
+        self.summary: Summary | None = None
+        self.clock_ahead_ns = 0
+        """The smallest offset of the peer's wall clock that network delay cannot explain."""
+        self.answered_at: Nanos | None = None
+        """When this node last answered a request of the peer."""
+
+    @property
+    def cells(self) -> list[Cell]:
+        """The peer's row of the link matrix."""
+        return [cell for part in sorted(self._parts) for cell in self._parts[part][0]]
+
+    @property
+    def received_at(self) -> Nanos:
+        """When the oldest part of the row arrived. There must be a `summary`."""
+        return min(at for _, at in self._parts.values())
+
+    @property
+    def incidents(self) -> list[Incident]:
+        """The peer's incidents, with times on the local clock."""
+        return [incident for incident, _ in self._incidents.values()]
+
+    def on_row(self, incarnation: int, row: RowPart, now: Nanos, wall_ns: int) -> None:
+        """Store a part of the row, which a peer sends after its incidents."""
+        self._on_incarnation(incarnation)
+        self._parts = {part: item for part, item in self._parts.items() if part < row.parts}
+        self._parts[row.part] = row.cells, now
+        self.summary = row.summary
+        # Cristian's algorithm: the peer read its clock between our request and now.
+        earliest = wall_ns - max(0, now - row.requested_at)
+        self.clock_ahead_ns = row.wall_ns - min(max(row.wall_ns, earliest), wall_ns)
+        for incident, received_at in self._incidents.values():
+            if incident.end is None and now - received_at > UNCONFIRMED_NS:
+                incident.end = received_at
+
+    def on_incidents(self, incarnation: int, incidents: list[Incident], now: Nanos) -> None:
+        """Store new and changed incidents."""
+        self._on_incarnation(incarnation)
+        for incident in incidents:
+            known = self._incidents.get((incarnation, incident.number))
+            if known is not None and known[0].revision > incident.revision:
+                continue  # reordered
+            if known is not None:  # a time is late by the network delay, so the earliest is best
+                incident.start = min(incident.start, known[0].start)
+            self._incidents[incarnation, incident.number] = incident, now
+        while len(self._incidents) > SHARED_INCIDENTS_MAX:
+            victim = choose_victim(self.incidents)
+            self._incidents = {
+                key: item for key, item in self._incidents.items() if item[0] is not victim
+            }
+
+    def _on_incarnation(self, incarnation: int) -> None:
+        """End the incidents of the peer's previous process, if it has restarted."""
+        if incarnation != self._incarnation:
+            self._incarnation = incarnation
+            for incident, received_at in self._incidents.values():
+                if incident.end is None:
+                    incident.end = received_at
+
+
+# -- Messages --------------------------------------------------------------------------------------
+
+
+class _Type(IntEnum):
+    REQUEST = 1
+    ROW = 2
+    INCIDENTS = 3
 
 
 class Request(NamedTuple):
@@ -125,7 +301,9 @@ def encode_incidents(
         yield message
 
 
-def decode(message: bytes, now: Nanos) -> tuple[int, Request | RowPart | list[Incident] | None]:
+def decode_message(
+    message: bytes, now: Nanos
+) -> tuple[int, Request | RowPart | list[Incident] | None]:
     """Return the sender's incarnation and the content, which is None if its type is unknown.
 
     Raises:
@@ -211,188 +389,3 @@ def _decode_incidents(body: bytes, now: Nanos) -> Iterator[Incident]:
             "".join(filter(str.isprintable, detail.decode(errors="ignore"))),
             revision,
         )
-
-
-# -- Peer reports ----------------------------------------------------------------------------------
-# What one peer has reported about its links and incidents.
-
-
-SHARED_INCIDENTS_MAX: Final = 48
-"""The number of incidents that a node sends on request, and that it keeps of each peer."""
-UNCONFIRMED_NS: Final = 60 * SECOND
-"""An ongoing incident has ended if the peer's answers have not included it for this long."""
-
-
-class PeerReports:
-    """The latest reports of one peer. Its incidents are kept when it restarts."""
-
-    __slots__ = ("_incarnation", "_incidents", "_parts", "answered_at", "clock_ahead_ns", "summary")
-
-    def __init__(self) -> None:
-        self._incarnation = 0
-        self._incidents: dict[tuple[int, int], tuple[Incident, Nanos]] = {}
-        """Each incident and when it was last received, by incarnation and number."""
-        self._parts: dict[int, tuple[list[Cell], Nanos]] = {}
-        self.summary: Summary | None = None
-        self.clock_ahead_ns = 0
-        """The smallest offset of the peer's wall clock that network delay cannot explain."""
-        self.answered_at: Nanos | None = None
-        """When this node last answered a request of the peer."""
-
-    @property
-    def cells(self) -> list[Cell]:
-        """The peer's row of the link matrix."""
-        return [cell for part in sorted(self._parts) for cell in self._parts[part][0]]
-
-    @property
-    def received_at(self) -> Nanos:
-        """When the oldest part of the row arrived. There must be a `summary`."""
-        return min(at for _, at in self._parts.values())
-
-    @property
-    def incidents(self) -> list[Incident]:
-        """The peer's incidents, with times on the local clock."""
-        return [incident for incident, _ in self._incidents.values()]
-
-    def on_row(self, incarnation: int, row: RowPart, now: Nanos, wall_ns: int) -> None:
-        """Store a part of the row, which a peer sends after its incidents."""
-        self._on_incarnation(incarnation)
-        self._parts = {part: item for part, item in self._parts.items() if part < row.parts}
-        self._parts[row.part] = row.cells, now
-        self.summary = row.summary
-        # Cristian's algorithm: the peer read its clock between our request and now.
-        earliest = wall_ns - max(0, now - row.requested_at)
-        self.clock_ahead_ns = row.wall_ns - min(max(row.wall_ns, earliest), wall_ns)
-        for incident, received_at in self._incidents.values():
-            if incident.end is None and now - received_at > UNCONFIRMED_NS:
-                incident.end = received_at
-
-    def on_incidents(self, incarnation: int, incidents: list[Incident], now: Nanos) -> None:
-        """Store new and changed incidents."""
-        self._on_incarnation(incarnation)
-        for incident in incidents:
-            known = self._incidents.get((incarnation, incident.number))
-            if known is not None and known[0].revision > incident.revision:
-                continue  # reordered
-            if known is not None:  # a time is late by the network delay, so the earliest is best
-                incident.start = min(incident.start, known[0].start)
-            self._incidents[incarnation, incident.number] = incident, now
-        while len(self._incidents) > SHARED_INCIDENTS_MAX:
-            victim = choose_victim(self.incidents)
-            self._incidents = {
-                key: item for key, item in self._incidents.items() if item[0] is not victim
-            }
-
-    def _on_incarnation(self, incarnation: int) -> None:
-        """End the incidents of the peer's previous process, if it has restarted."""
-        if incarnation != self._incarnation:
-            self._incarnation = incarnation
-            for incident, received_at in self._incidents.values():
-                if incident.end is None:
-                    incident.end = received_at
-
-
-# -- Exchange --------------------------------------------------------------------------------------
-
-
-ANSWER_INTERVAL_NS: Final = 200 * MS
-"""The minimum time between two answers to the same peer."""
-REQUEST_INTERVAL_NS: Final = 300 * MS
-REQUEST_INTERVAL_PER_PEER_NS: Final = 50 * MS
-"""Together, the minimum time between two rounds of requests."""
-_LOCAL_KINDS: Final = frozenset((Kind.RING, Kind.TOKEN_LOST))
-"""The kinds that are not shared, because every member observes them itself."""
-
-
-class Exchange:
-    """One node's end of the exchange."""
-
-    __slots__ = (
-        "_history", "_incarnation", "_outbox", "_read_row", "_request_at", "malformed", "peers",
-        "answers",
-    )  # fmt: skip
-
-    def __init__(
-        self,
-        incarnation: int,
-        history: History,
-        read_row: Callable[[Nanos], tuple[Summary, list[Cell]]],
-    ) -> None:
-        self._incarnation = incarnation
-        self._history = history
-        self._read_row = read_row
-        self._request_at: int | None = None
-        self._outbox: list[SendControl] = []
-        self.peers: dict[NodeId, PeerReports] = {}
-        self.answers = 0
-        """The number of requests that were answered."""
-        self.malformed = 0
-        """The number of invalid messages that were dropped."""
-
-    def set_peers(self, nodes: Iterable[NodeId]) -> None:
-        """Set the configured peers, and forget the reports of all others."""
-        self.peers = {node: self.peers.get(node) or PeerReports() for node in nodes}
-
-    def request(self, now: Nanos) -> None:
-        """Ask all peers for their reports, unless that was done very recently."""
-        if self._request_at is None or now >= self._request_at:
-            interval = REQUEST_INTERVAL_NS + len(self.peers) * REQUEST_INTERVAL_PER_PEER_NS
-            self._request_at = now + interval
-            self._send(self.peers, [encode_request(self._incarnation, now)])
-
-    def push(self, nodes: Iterable[NodeId], incidents: list[Incident], now: Nanos) -> None:
-        """Send incidents to `nodes`."""
-        while len(incidents) > SHARED_INCIDENTS_MAX:
-            incidents.remove(choose_victim(incidents))
-        public = map(_without_private_detail, incidents)
-        self._send(nodes, list(encode_incidents(self._incarnation, public, now)))
-
-    def receive(self, node: NodeId, message: bytes, now: Nanos, wall_ns: int) -> None:
-        """Process a control message."""
-        peer = self.peers.get(node)
-        if peer is None:
-            return
-        try:
-            incarnation, content = decode(message, now)
-        except WireError:
-            self.malformed += 1
-            return
-        if isinstance(content, Request):
-            self._answer(node, content, now, wall_ns)
-        elif isinstance(content, RowPart):
-            peer.on_row(incarnation, content, now, wall_ns)
-        elif content is not None:
-            shared = [item for item in content if _may_report(node, item.subject)]
-            peer.on_incidents(incarnation, shared, now)
-
-    def drain(self) -> list[SendControl]:
-        """Remove and return the messages to send."""
-        outbox, self._outbox = self._outbox, []
-        return outbox
-
-    def _answer(self, node: NodeId, request: Request, now: Nanos, wall_ns: int) -> None:
-        peer = self.peers[node]
-        if peer.answered_at is not None and now - peer.answered_at < ANSWER_INTERVAL_NS:
-            return
-        peer.answered_at = now
-        self.answers += 1
-        shared = [item for item in self._history if item.subject.kind not in _LOCAL_KINDS]
-        self.push([node], shared, now)
-        row = encode_row(self._incarnation, request, wall_ns, *self._read_row(now))
-        self._send([node], list(row))
-
-    def _send(self, nodes: Iterable[NodeId], messages: list[bytes]) -> None:
-        self._outbox += [
-            SendControl(node, Topic.DIAGNOSIS, message) for node in nodes for message in messages
-        ]
-
-
-def _may_report(peer: NodeId, subject: Subject) -> bool:
-    if subject.kind in SELF_OBSERVED_KINDS:
-        return subject.node == peer
-    return subject.node != 0 and subject.kind not in _LOCAL_KINDS
-
-
-def _without_private_detail(incident: Incident) -> Incident:
-    detail = PRIVATE_DETAILS.get(incident.subject.kind)
-    return incident if detail is None else replace(incident, detail=detail)

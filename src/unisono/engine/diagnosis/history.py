@@ -1,4 +1,8 @@
-"""A bounded history of incidents, in which repetitions are merged."""
+"""A bounded history of incidents, and the rules by which log events become incidents.
+
+`History` merges the repetitions of an incident. `RULES` says which incident a log event begins or
+ends.
+"""
 
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -9,9 +13,6 @@ from typing import Final, NamedTuple
 from unisono._base.ids import SECOND, Nanos
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.incidents import Kind
-
-# -- History ---------------------------------------------------------------------------------------
-
 
 INCIDENTS_MAX: Final = 256
 DETAIL_CHARACTERS_MAX: Final = 300
@@ -138,10 +139,6 @@ def choose_victim(incidents: list[Incident]) -> Incident:
     )
 
 
-# -- Log rules -------------------------------------------------------------------------------------
-# The translation of log events into incidents.
-
-
 class Action(Enum):
     """What a log event means for its incident."""
 
@@ -174,7 +171,6 @@ class Rule(NamedTuple):
 
 
 _OCCURS, _BEGINS, _ENDS, _FINISHES = Action
-
 RULES: Final[dict[LogEvent, Rule]] = {
     LogEvent.STOPPING: Rule(Kind.STOPPED, _OCCURS, "{text}", value="a"),
     LogEvent.NODE_LEAVING: Rule(Kind.STOPPED, _OCCURS, "announced that it is stopping", "a"),

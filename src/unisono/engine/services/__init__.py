@@ -5,7 +5,7 @@ deterministic: the same messages in the same order produce the same state on eve
 perform no I/O or logging, read no clock and use no randomness. They reach Totem only through
 `ring_interface`, and clients only through `ipc_interface`.
 
-To add a service, create a package with a subclass of `service.Service` and list it in
+To add a service, create a module with a subclass of `service.Service` and list it in
 `manager.SERVICES`. Corosync's counterparts are exec/{sync,cpg,votequorum,vsf_quorum,cmap,cfg}.c.
 """
 

@@ -1,6 +1,12 @@
 """The CMAP service: key-value maps of this node's configuration and statistics.
 
-See cmap_keys(7) and Corosync's exec/cmap.c, exec/icmap.c and exec/stats.c.
+Values written by clients take precedence over computed keys, which take precedence over the
+configuration file. A write to a key that backs a setting is validated as if it were in the file,
+and is in effect by the time the client gets its reply. No write can terminate the daemon. The
+module `cmap_keys` supplies the values.
+
+See cmap_keys(7), Corosync's exec/cmap.c, exec/icmap.c and exec/stats.c, and the dump functions in
+its exec/main.c.
 """
 
 from collections import Counter
@@ -34,19 +40,8 @@ from unisono.engine.wire.ipc import cmap as ipc
 from unisono.engine.wire.ipc.cmap import KEY_BYTES_MAX, Map, Request, Response, Track
 from unisono.engine.wire.ipc.qb import encode_status
 
-# -- Names -----------------------------------------------------------------------------------------
-# Validation of CMAP key names, and the role required to write each key.
-#
-# Keys that are read-only in Corosync are read-only here. So are the watchdog keys, so that no client
-# can reset the host. Keys that affect the daemon require the ADMIN role, whereas Corosync lets any
-# connected client write them.
-#
-# See cmap_keys(7), icmap_is_valid_name_char in Corosync's exec/icmap.c, and the calls of
-# icmap_set_ro_access in exec/cmap.c and exec/votequorum.c.
-
-
 NAME_BYTES_MIN: Final = 3
-_CHARACTERS: Final = frozenset(
+_NAME_CHARACTERS: Final = frozenset(
     b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789._/:-"
 )
 _READ_ONLY_PREFIXES: Final = (
@@ -92,30 +87,6 @@ _ADMIN_PREFIXES: Final = (
     "totem.",
     "uidgid.",
 )
-
-
-def is_valid(name: bytes) -> bool:
-    """Return True if `name` has a valid length and only permitted characters."""
-    return NAME_BYTES_MIN <= len(name) <= KEY_BYTES_MAX and _CHARACTERS.issuperset(name)
-
-
-def role_to_write(name: str) -> Role | None:
-    """Return the role required to set or delete a key, or None if it is read-only."""
-    if name in _READ_ONLY or name.startswith(_READ_ONLY_PREFIXES):
-        return None
-    return Role.ADMIN if name.startswith(_ADMIN_PREFIXES) else Role.WRITE
-
-
-# -- Service ---------------------------------------------------------------------------------------
-# Request handling for the CMAP service.
-#
-# Values written by clients take precedence over computed keys, which take precedence over the
-# configuration file. A write to a key that backs a setting is validated as if it were in the file,
-# and is in effect by the time the client gets its reply. No write can terminate the daemon.
-#
-# See Corosync's exec/cmap.c, exec/icmap.c, exec/stats.c and the dump functions in exec/main.c.
-
-
 _DUMP_KEY: Final = "runtime.blackbox.dump_flight_data"
 _DUMP_STATE_KEY: Final = "runtime.blackbox.dump_state"
 _FORCE_GATHER_KEY: Final = "runtime.force_gather"
@@ -222,7 +193,7 @@ class Cmap(ConfigVersion):
             request = ipc.decode_set(message)
         except ipc.NameTooLong:
             return encode_status(Response.SET, CsError.NAME_TOO_LONG)
-        if not is_valid(request.key):
+        if not is_valid_name(request.key):
             return encode_status(Response.SET, CsError.NAME_TOO_LONG)
         try:
             kind = ValueType(request.type)
@@ -417,3 +388,24 @@ class Cmap(ConfigVersion):
             return encode_status(Response.SET_CURRENT_MAP, CsError.NOT_EXIST)
         client.map = Map(number)
         return encode_status(Response.SET_CURRENT_MAP, CsError.OK)
+
+
+def is_valid_name(name: bytes) -> bool:
+    """Return True if a key's name has a valid length and only permitted characters.
+
+    See icmap_is_valid_name_char in Corosync's exec/icmap.c.
+    """
+    return NAME_BYTES_MIN <= len(name) <= KEY_BYTES_MAX and _NAME_CHARACTERS.issuperset(name)
+
+
+def role_to_write(name: str) -> Role | None:
+    """Return the role required to set or delete a key, or None if it is read-only.
+
+    Keys that are read-only in Corosync are read-only here. So are the watchdog keys, so that no
+    client can reset the host. Keys that affect the daemon require the ADMIN role, whereas Corosync
+    lets any connected client write them. See the calls of icmap_set_ro_access in Corosync's
+    exec/cmap.c and exec/votequorum.c.
+    """
+    if name in _READ_ONLY or name.startswith(_READ_ONLY_PREFIXES):
+        return None
+    return Role.ADMIN if name.startswith(_ADMIN_PREFIXES) else Role.WRITE

@@ -1,8 +1,11 @@
-"""CMAP keys that are derived from the active settings, the membership and the services.
+"""The contents of the CMAP maps, and the notification of their changes.
 
-Nothing is cached: each key is computed when it is read. The names follow cmap_keys(7) and
-Corosync's exec/totemconfig.c, exec/main.c (member_object_joined), exec/service.c and exec/cfg.c.
+The main map consists of the configuration file, `ComputedKeys` and `WrittenKeys`. `Statistics` is
+the second map, which collects its keys from sources such as `RingStatistics` and `LinkStatistics`.
+Each map has its own `Trackers`, to which a `CmapClient` subscribes. The names follow cmap_keys(7).
 """
+
+from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -10,7 +13,7 @@ from dataclasses import fields
 from itertools import count
 from typing import Final, NamedTuple, Protocol, TypeAlias
 
-from unisono._base.config.directive import I32, STRING, U8, U16, U32, U64, ValueType
+from unisono._base.config.directive import I32, STRING, U8, U16, U32, U32_MAX, U64, ValueType
 from unisono._base.control import Credentials
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, SECOND, ClientId, Nanos, NodeId
@@ -30,12 +33,10 @@ from unisono.engine.services.service import Connection, Service, ServiceContext
 from unisono.engine.services.votequorum import Votequorum
 from unisono.engine.wire.ipc.cmap import Change, Map, Track, encode_notify, encode_value
 
-# -- Computed --------------------------------------------------------------------------------------
-
-
-Keys: TypeAlias = Iterable[tuple[str, ValueType, float | str]]
-"""CMAP entries as (name, type, value) tuples."""
-Provider: TypeAlias = Callable[[], Keys]
+LINKS_PREFIX: Final = "stats.knet."
+CLEAR_PREFIX: Final = "stats.clear."
+POLL_INTERVAL_NS: Final = 1_500 * MS
+"""The interval at which tracked statistics are polled, as in Corosync."""
 _CLIENT_SERVICES_MAX: Final = 100
 """The first service id that is specific to Unisono and hidden from Corosync's tools."""
 _TRIGGER_KEYS: Final = (
@@ -44,25 +45,55 @@ _TRIGGER_KEYS: Final = (
     "runtime.force_gather",
 )
 """Keys that always read "no" and trigger an action when they are written."""
+_STATISTICS_PARTS: Final = ("totem", "ipc", "knet", "schedmiss")
+_CONSENSUS_TIMEOUTS_MAX: Final = 3
+"""More consecutive timeouts than this indicate a firewall or NIC failure (MAX_NO_CONT_GATHER)."""
+_ABSENT: Final = (0, b"")
+_ALL_CHANGES: Final = Track.ADD | Track.MODIFY | Track.DELETE
+_COUNTER_NAMES: Final = {
+    "commit_entered": "commit_entered",
+    "commit_token_lost": "commit_token_lost",
+    "consensus_timeouts": "consensus_timeouts",
+    "gather_entered": "gather_entered",
+    "gather_token_lost": "gather_token_lost",
+    "mcast_retx": "retransmitted",
+    "mcast_rx": "messages_received",
+    "mcast_tx": "messages_sent",
+    "memb_commit_token_rx": "commit_tokens_received",
+    "memb_commit_token_tx": "commit_tokens_sent",
+    "memb_join_rx": "joins_received",
+    "memb_join_tx": "joins_sent",
+    "memb_merge_detect_rx": "merge_detects_received",
+    "memb_merge_detect_tx": "merge_detects_sent",
+    "operational_entered": "operational_entered",
+    "operational_token_lost": "operational_token_lost",
+    "orf_token_rx": "token_visits",
+    "orf_token_tx": "tokens_originated",
+    "recovery_entered": "recovery_entered",
+    "recovery_token_lost": "recovery_token_lost",
+    "rx_msg_dropped": "messages_unexpected",
+    "token_hold_cancel_rx": "hold_cancels_received",
+    "token_hold_cancel_tx": "hold_cancels_sent",
+}
+"""The ring's counter for each of Corosync's stats.srp keys."""
+Value = tuple[ValueType, float | str | bytes]
+Keys: TypeAlias = Iterable[tuple[str, ValueType, float | str]]
+"""CMAP entries as (name, type, value) tuples."""
+Provider: TypeAlias = Callable[[], Keys]
+MapReader = Callable[[], Mapping[str, Value]]
+"""A function that returns the current contents of a map."""
 
 
-def _knet_constants(knet: KnetSettings) -> Keys:
-    """Yield the active knet settings that Corosync exposes, in configuration file units."""
-    prefix = "runtime.config.totem."
-    yield prefix + "knet_compression_model", STRING, knet.compression_model
-    yield prefix + "knet_compression_threshold", U32, knet.compression_threshold
-    yield prefix + "knet_compression_level", I32, knet.compression_level
-    yield prefix + "knet_mtu", U32, knet.mtu_bytes
-    yield prefix + "knet_pmtud_interval", U32, knet.mtu_interval_ns // SECOND
-    for link in knet.links:
-        link_prefix = f"{prefix}interface.{link.number}."
-        yield link_prefix + "mcastport", U16, link.port
-        yield link_prefix + "knet_ping_interval", U32, link.ping_interval_ns // MS
-        yield link_prefix + "knet_ping_timeout", U32, link.ping_timeout_ns // MS
+# -- The main map ----------------------------------------------------------------------------------
 
 
 class ComputedKeys:
-    """The built-in providers of computed keys, indexed by key prefix."""
+    """The built-in providers of computed keys, indexed by key prefix.
+
+    They derive keys from the active settings, the membership and the services. Nothing is cached:
+    each key is computed when it is read. See Corosync's exec/totemconfig.c, exec/main.c
+    (member_object_joined), exec/service.c and exec/cfg.c.
+    """
 
     def __init__(self, service: ConfigVersion) -> None:
         self._service = service
@@ -196,18 +227,27 @@ class ComputedKeys:
         return self._context.find(Votequorum).cmap_keys()
 
 
-# -- Written ---------------------------------------------------------------------------------------
-# The CMAP keys that clients have set or deleted since the daemon started.
-#
-# Each user has a quota of keys and bytes. Deleting or replacing a key returns its space to the user
-# that wrote it. See Corosync's exec/icmap.c.
-
-
-Value = tuple[ValueType, float | str | bytes]
+def _knet_constants(knet: KnetSettings) -> Keys:
+    """Yield the active knet settings that Corosync exposes, in configuration file units."""
+    prefix = "runtime.config.totem."
+    yield prefix + "knet_compression_model", STRING, knet.compression_model
+    yield prefix + "knet_compression_threshold", U32, knet.compression_threshold
+    yield prefix + "knet_compression_level", I32, knet.compression_level
+    yield prefix + "knet_mtu", U32, knet.mtu_bytes
+    yield prefix + "knet_pmtud_interval", U32, knet.mtu_interval_ns // SECOND
+    for link in knet.links:
+        link_prefix = f"{prefix}interface.{link.number}."
+        yield link_prefix + "mcastport", U16, link.port
+        yield link_prefix + "knet_ping_interval", U32, link.ping_interval_ns // MS
+        yield link_prefix + "knet_ping_timeout", U32, link.ping_timeout_ns // MS
 
 
 class WrittenKeys:
-    """Client-written values, which override the configuration file until it is reloaded."""
+    """Client-written values, which override the configuration file until it is reloaded.
+
+    Each user has a quota of keys and bytes. Deleting or replacing a key returns its space to the
+    user that wrote it. See Corosync's exec/icmap.c.
+    """
 
     __slots__ = ("_bytes", "_keys", "_owners", "deleted", "values")
 
@@ -262,37 +302,115 @@ class WrittenKeys:
             self._bytes[uid] -= size
 
 
-# -- Client ----------------------------------------------------------------------------------------
-# Per-connection state of CMAP clients (Corosync: exec/cmap.c).
-#
-# An iteration returns a snapshot of the map, in ascending key order.
+# -- The statistics map ----------------------------------------------------------------------------
 
 
-class CmapClient(Connection):
-    """A libcmap connection, with its selected map and open iterations."""
+class Statistics:
+    """The statistics map. `sources` is indexed by the names used in `stats.clear.*` keys.
 
-    __slots__ = ("handles", "iterations", "map")
+    Values are computed on demand, and polled for changes only while a client tracks them. The
+    underlying counters are never reset: clearing records a baseline that later reads subtract. See
+    Corosync's exec/stats.c.
+    """
 
-    def __init__(self, service: Service, client: ClientId, credentials: Credentials) -> None:
-        super().__init__(service, client, credentials)
-        self.map = Map.ICMAP
-        self.iterations: dict[int, list[tuple[str, ValueType, int]]] = {}
-        """The remaining (key, type, length) entries of each iteration, in reverse order."""
-        self.handles = count(1)
+    def __init__(self, context: ServiceContext) -> None:
+        self._context = context
+        self._next_poll = Nanos(0)
+        self.sources: dict[str, Source] = {}
+        self.trackers = Trackers(lambda: self.read("stats."))
+
+    def read(self, prefix: str) -> dict[str, Value]:
+        """Return the statistics whose keys start with `prefix`."""
+        return {
+            name: (kind, value)
+            for source in self.sources.values()
+            for name, kind, value in source.keys(prefix)
+            if name.startswith(prefix)
+        }
+
+    def write(self, name: str) -> CsError:
+        """Clear the counters named by a `stats.clear.*` key. All other keys are read-only."""
+        if not name.startswith(CLEAR_PREFIX):
+            return CsError.ACCESS
+        part = name.removeprefix(CLEAR_PREFIX)
+        if part not in (*_STATISTICS_PARTS, "all"):
+            return CsError.NOT_SUPPORTED
+        for source_name, source in self.sources.items():
+            if part in (source_name, "all"):
+                source.clear()
+        return CsError.OK
+
+    # -- tracking ----------------------------------------------------------------------------------
+
+    def track(self, tracker: Tracker) -> int | None:
+        """Add a tracker and start polling. Return its handle, or None if it is a duplicate.
+
+        Prefix trackers are notified of added and deleted keys, but not of changed values.
+        """
+        if tracker.flags & Track.PREFIX:
+            tracker = tracker._replace(flags=tracker.flags & ~Track.MODIFY)
+        handle = self.trackers.add(tracker)
+        if handle is not None and self not in self._context.timed:
+            self._context.timed.append(self)
+            self._next_poll = Nanos(self._context.now + POLL_INTERVAL_NS)
+        return handle
+
+    def deadline(self) -> Nanos | None:
+        """Return the time of the next poll."""
+        return self._next_poll
+
+    def expire(self, now: Nanos) -> None:
+        """Notify trackers of changes, or stop polling if there are no trackers left."""
+        if self.trackers:
+            self.trackers.notify_changes()
+            self._next_poll = Nanos(now + POLL_INTERVAL_NS)
+        else:
+            self._context.timed.remove(self)
 
 
-# -- Link statistics -------------------------------------------------------------------------------
-# The `stats.knet.` CMAP keys, from which corosync-notifyd and other monitors learn about links.
-#
-# ust publishes them too, under the same names. See cs_knet_stats in Corosync's exec/stats.c.
+class Source(Protocol):
+    """A provider of one part of the statistics map."""
+
+    def keys(self, prefix: str) -> Keys:
+        """Return the current entries that start with `prefix`, and possibly others."""
+
+    def clear(self) -> None:
+        """Reset the reported counters to zero."""
 
 
-LINKS_PREFIX: Final = "stats.knet."
-_U32_MAX: Final = 0xFFFF_FFFF
+class RingStatistics:
+    """The source of the stats.srp keys, backed by `Totem.statistics`."""
+
+    def __init__(self, read_counters: Callable[[], Mapping[str, int]]) -> None:
+        self._read_counters = read_counters
+        self._baseline: Mapping[str, int] = dict.fromkeys(_COUNTER_NAMES.values(), 0)
+
+    def keys(self, prefix: str) -> Keys:
+        """Yield all stats.srp entries if any of them can match `prefix`."""
+        start = "stats.srp."
+        if not _overlaps(start, prefix):
+            return
+        counters, baseline = self._read_counters(), self._baseline
+        for name, counter in _COUNTER_NAMES.items():
+            yield start + name, U64, counters[counter] - baseline[counter]
+        timeouts = counters["consensus_timeouts_in_a_row"]
+        yield start + "continuous_gather", U32, timeouts
+        is_isolated = timeouts > _CONSENSUS_TIMEOUTS_MAX
+        yield start + "firewall_enabled_or_nic_failure", U8, int(is_isolated)
+        yield start + "mtt_rx_token", U32, counters["token_interval_ns"] // MS
+        yield start + "time_since_token_last_received", U64, counters["token_silence_ns"] // MS
+
+    def clear(self) -> None:
+        """Reset the reported counters to zero. Gauges are not affected."""
+        self._baseline = self._read_counters()
 
 
 class LinkStatistics:
-    """The source of the keys of each link, and of those of the whole transport."""
+    """The source of the `stats.knet.` keys of each link, and of those of the whole transport.
+
+    corosync-notifyd and other monitors learn about links from them. ust publishes them too, under
+    the same names. See cs_knet_stats in Corosync's exec/stats.c.
+    """
 
     def __init__(
         self,
@@ -318,9 +436,9 @@ class LinkStatistics:
     def clear(self) -> None:
         """Reset the reported counters to zero."""
         self._baseline = {
-            start + name: count
+            start + name: total
             for start, _, counters in self._groups("")
-            for name, count in counters.items()
+            for name, total in counters.items()
         }
 
     def _groups(self, prefix: str) -> Iterator[tuple[str, Keys, dict[str, int]]]:
@@ -349,7 +467,7 @@ def _gauges(state: LinkState) -> Keys:
         yield "latency_samples", U32, latency.samples
         times = {"min": latency.shortest_ns, "ave": latency.mean_ns, "max": latency.longest_ns}
         for name, time_ns in times.items():
-            yield f"latency_{name}", U32, min(time_ns // 1_000, _U32_MAX)
+            yield f"latency_{name}", U32, min(time_ns // 1_000, U32_MAX)
 
 
 def _type_of(counter: str) -> ValueType:
@@ -357,20 +475,23 @@ def _type_of(counter: str) -> ValueType:
     return U32 if is_short else U64
 
 
-# -- Trackers --------------------------------------------------------------------------------------
-# Change notifications for CMAP keys.
-#
-# Changes are detected by comparing snapshots, so `notify_changes` must be called after anything that
-# may have changed a key. A key that changes and reverts between two calls produces no event.
-#
-# Trackers of an exact key are notified first, then prefix trackers from longest to shortest, and the
-# newest first among equals. See icmap_notify and icmap_track_add in Corosync's exec/icmap.c.
+# -- Clients and their subscriptions ---------------------------------------------------------------
 
 
-MapReader = Callable[[], Mapping[str, Value]]
-"""A function that returns the current contents of a map."""
-_ABSENT: Final = (0, b"")
-_ALL: Final = Track.ADD | Track.MODIFY | Track.DELETE
+class CmapClient(Connection):
+    """A libcmap connection, with its selected map and open iterations.
+
+    An iteration returns a snapshot of the map, in ascending key order. See Corosync's exec/cmap.c.
+    """
+
+    __slots__ = ("handles", "iterations", "map")
+
+    def __init__(self, service: Service, client: ClientId, credentials: Credentials) -> None:
+        super().__init__(service, client, credentials)
+        self.map = Map.ICMAP
+        self.iterations: dict[int, list[tuple[str, ValueType, int]]] = {}
+        """The remaining (key, type, length) entries of each iteration, in reverse order."""
+        self.handles = count(1)
 
 
 class Tracker(NamedTuple):
@@ -390,7 +511,14 @@ class Tracker(NamedTuple):
 
 
 class Trackers:
-    """The trackers registered on one map."""
+    """The trackers registered on one map.
+
+    Changes are detected by comparing snapshots, so `notify_changes` must be called after anything
+    that may have changed a key. A key that changes and reverts between two calls produces no event.
+
+    Trackers of an exact key are notified first, then prefix trackers from longest to shortest, and
+    the newest first among equals. See icmap_notify and icmap_track_add in Corosync's exec/icmap.c.
+    """
 
     __slots__ = ("_by_handle", "_handles", "_read", "_snapshot")
 
@@ -436,7 +564,7 @@ class Trackers:
         """Remove and return a tracker, or return None if the handle is unknown."""
         return self._by_handle.pop(handle, None)
 
-    def notify_changes(self, kinds: Track = _ALL) -> None:
+    def notify_changes(self, kinds: Track = _ALL_CHANGES) -> None:
         """Send an event for each changed key, deferring changes that are not among `kinds`."""
         if not self._by_handle:
             return
@@ -475,143 +603,3 @@ def _changes(
         if old != new:
             event = Track.MODIFY if old[0] and new[0] else Track.ADD if new[0] else Track.DELETE
             yield Change(name.encode(), event, new, old)
-
-
-# -- Statistics ------------------------------------------------------------------------------------
-# The CMAP statistics map (stats.* in cmap_keys(7); Corosync: exec/stats.c).
-#
-# Values are computed on demand, and polled for changes only while a client tracks them. The
-# underlying counters are never reset: clearing records a baseline that later reads subtract.
-
-
-INTERVAL_NS: Final = 1_500 * MS
-"""The interval at which tracked statistics are polled, as in Corosync."""
-CLEAR_PREFIX: Final = "stats.clear."
-_PARTS: Final = ("totem", "ipc", "knet", "schedmiss")
-_CONSENSUS_TIMEOUTS_MAX: Final = 3
-"""More consecutive timeouts than this indicate a firewall or NIC failure (MAX_NO_CONT_GATHER)."""
-
-
-class Source(Protocol):
-    """A provider of one part of the statistics map."""
-
-    def keys(self, prefix: str) -> Keys:
-        """Return the current entries that start with `prefix`, and possibly others."""
-
-    def clear(self) -> None:
-        """Reset the reported counters to zero."""
-
-
-class Statistics:
-    """The statistics map. `sources` is indexed by the names used in `stats.clear.*` keys."""
-
-    def __init__(self, context: ServiceContext) -> None:
-        self._context = context
-        self._next_poll = Nanos(0)
-        self.sources: dict[str, Source] = {}
-        self.trackers = Trackers(lambda: self.read("stats."))
-
-    def read(self, prefix: str) -> dict[str, Value]:
-        """Return the statistics whose keys start with `prefix`."""
-        return {
-            name: (kind, value)
-            for source in self.sources.values()
-            for name, kind, value in source.keys(prefix)
-            if name.startswith(prefix)
-        }
-
-    def write(self, name: str) -> CsError:
-        """Clear the counters named by a `stats.clear.*` key. All other keys are read-only."""
-        if not name.startswith(CLEAR_PREFIX):
-            return CsError.ACCESS
-        part = name.removeprefix(CLEAR_PREFIX)
-        if part not in (*_PARTS, "all"):
-            return CsError.NOT_SUPPORTED
-        for source_name, source in self.sources.items():
-            if part in (source_name, "all"):
-                source.clear()
-        return CsError.OK
-
-    # -- tracking ----------------------------------------------------------------------------------
-
-    def track(self, tracker: Tracker) -> int | None:
-        """Add a tracker and start polling. Return its handle, or None if it is a duplicate.
-
-        Prefix trackers are notified of added and deleted keys, but not of changed values.
-        """
-        if tracker.flags & Track.PREFIX:
-            tracker = tracker._replace(flags=tracker.flags & ~Track.MODIFY)
-        handle = self.trackers.add(tracker)
-        if handle is not None and self not in self._context.timed:
-            self._context.timed.append(self)
-            self._next_poll = Nanos(self._context.now + INTERVAL_NS)
-        return handle
-
-    def deadline(self) -> Nanos | None:
-        """Return the time of the next poll."""
-        return self._next_poll
-
-    def expire(self, now: Nanos) -> None:
-        """Notify trackers of changes, or stop polling if there are no trackers left."""
-        if self.trackers:
-            self.trackers.notify_changes()
-            self._next_poll = Nanos(now + INTERVAL_NS)
-        else:
-            self._context.timed.remove(self)
-
-
-# -- ring statistics -------------------------------------------------------------------------------
-
-_COUNTER_NAMES: Final = {
-    "commit_entered": "commit_entered",
-    "commit_token_lost": "commit_token_lost",
-    "consensus_timeouts": "consensus_timeouts",
-    "gather_entered": "gather_entered",
-    "gather_token_lost": "gather_token_lost",
-    "mcast_retx": "retransmitted",
-    "mcast_rx": "messages_received",
-    "mcast_tx": "messages_sent",
-    "memb_commit_token_rx": "commit_tokens_received",
-    "memb_commit_token_tx": "commit_tokens_sent",
-    "memb_join_rx": "joins_received",
-    "memb_join_tx": "joins_sent",
-    "memb_merge_detect_rx": "merge_detects_received",
-    "memb_merge_detect_tx": "merge_detects_sent",
-    "operational_entered": "operational_entered",
-    "operational_token_lost": "operational_token_lost",
-    "orf_token_rx": "token_visits",
-    "orf_token_tx": "tokens_originated",
-    "recovery_entered": "recovery_entered",
-    "recovery_token_lost": "recovery_token_lost",
-    "rx_msg_dropped": "messages_unexpected",
-    "token_hold_cancel_rx": "hold_cancels_received",
-    "token_hold_cancel_tx": "hold_cancels_sent",
-}
-"""The ring's counter for each of Corosync's stats.srp keys."""
-
-
-class RingStatistics:
-    """The source of the stats.srp keys, backed by `Totem.statistics`."""
-
-    def __init__(self, read_counters: Callable[[], Mapping[str, int]]) -> None:
-        self._read_counters = read_counters
-        self._baseline: Mapping[str, int] = dict.fromkeys(_COUNTER_NAMES.values(), 0)
-
-    def keys(self, prefix: str) -> Keys:
-        """Yield all stats.srp entries if any of them can match `prefix`."""
-        start = "stats.srp."
-        if not (prefix.startswith(start) or start.startswith(prefix)):
-            return
-        counters, baseline = self._read_counters(), self._baseline
-        for name, counter in _COUNTER_NAMES.items():
-            yield start + name, U64, counters[counter] - baseline[counter]
-        timeouts = counters["consensus_timeouts_in_a_row"]
-        yield start + "continuous_gather", U32, timeouts
-        is_isolated = timeouts > _CONSENSUS_TIMEOUTS_MAX
-        yield start + "firewall_enabled_or_nic_failure", U8, int(is_isolated)
-        yield start + "mtt_rx_token", U32, counters["token_interval_ns"] // MS
-        yield start + "time_since_token_last_received", U64, counters["token_silence_ns"] // MS
-
-    def clear(self) -> None:
-        """Reset the reported counters to zero. Gauges are not affected."""
-        self._baseline = self._read_counters()

@@ -1,4 +1,19 @@
-"""The CPG service: closed process groups for libcpg and Unisono clients."""
+"""The CPG service (id 2): totally ordered joins, leaves and messages for process groups.
+
+Joins and leaves take effect on delivery, so every node applies them in the same order. After a
+membership change, the join lists are authoritative and replace whatever was known about other
+nodes' processes. A client can join only under the pid that the kernel reports for it, and cannot
+claim more payload than it has sent.
+
+`Cpg` handles libcpg's requests as in Corosync's exec/cpg.c. It collects the `Joinlists` while the
+services synchronise, and pauses the senders to `HeldGroups`. The table of groups is in the module
+`groups`, `stream` handles Unisono's own protocol, and the IPC server manages zero-copy buffers.
+
+A busy libcpg client's messages arrive by the hundred. Dispatching each of them through the IPC
+layer, the core and the services would cost more than everything else that a daemon does.
+`encode_run` and `find_run` therefore convert consecutive multicasts in one pass, from requests and
+into DELIVER events.
+"""
 
 from collections import Counter
 from collections.abc import Collection, Iterable
@@ -46,19 +61,19 @@ from unisono.engine.wire.stream_protocol import Batch, batch_header, encode_batc
 if TYPE_CHECKING:
     from unisono.engine.status import GroupMember, Status
 
-
-# -- Client ----------------------------------------------------------------------------------------
-# Per-connection state of libcpg clients (struct cpg_pd in Corosync's exec/cpg.c).
+_SAFE: Final = ipc.GUARANTEE_SAFE
+_AGREED: Final = Guarantee.AGREED
+_IterationEntry = tuple[bytes, NodeId, Pid]
 
 
 class CpgClient(LocalMember):
-    """A libcpg connection."""
+    """A libcpg connection (struct cpg_pd in Corosync's exec/cpg.c)."""
 
     __slots__ = ("changes", "changes_at_first_fragment", "handles", "iterations")
 
     def __init__(self, service: Service, client: ClientId, credentials: Credentials) -> None:
         super().__init__(service, client, credentials)
-        self.iterations: dict[int, list[tuple[bytes, NodeId, Pid]]] = {}
+        self.iterations: dict[int, list[_IterationEntry]] = {}
         self.handles = count(1)
         self.changes = 0
         """The number of group changes sent to the client. A fragmented message must not span one.
@@ -87,249 +102,6 @@ class CpgClient(LocalMember):
 
     def flush_changes(self, quorate: bool | None) -> None:
         """Do nothing: libcpg views carry no quorum state, so they are never deferred."""
-
-
-# -- Joinlists -------------------------------------------------------------------------------------
-# The join lists that nodes exchange during CPG synchronisation.
-#
-# Lists are accepted only while the phase is open, and those of an aborted phase are discarded. A node
-# that was missing from any configuration since the last complete synchronisation counts as down, even
-# if it has since returned.
-#
-# See joinlist_messages and my_old_member_list in Corosync's exec/cpg.c.
-
-
-class Joinlists:
-    """The join lists of the current phase, and the nodes that survived any aborted phases."""
-
-    __slots__ = ("_is_open", "_left", "_lists", "old_members", "survivors")
-
-    def __init__(self) -> None:
-        self.old_members: frozenset[NodeId] = frozenset()
-        """The members at the last complete synchronisation."""
-        self.survivors: frozenset[NodeId] = frozenset()
-        """The `old_members` that have been in every configuration since then."""
-        self._lists: dict[NodeId, set[Process]] = {}
-        self._left: set[tuple[NodeId, Process]] = set()
-        """The leaves delivered in this phase. An older join list must not revive these processes.
-        """
-        self._is_open = False
-
-    @property
-    def down(self) -> frozenset[NodeId]:
-        """The nodes that have left since the last complete synchronisation."""
-        return self.old_members - self.survivors
-
-    def begin(self, survivors: frozenset[NodeId]) -> None:
-        """Update the survivors for a new regular configuration."""
-        assert not self._is_open, (
-            "the previous phase must be finished or aborted before a new configuration"
-        )
-        self.survivors &= survivors
-
-    def open(self) -> None:
-        """Start accepting join lists."""
-        self._is_open = True
-
-    def close(self) -> dict[NodeId, set[Process]]:
-        """End the phase and return the collected processes, by node."""
-        lists = self._lists
-        self._lists = {}
-        self._left = set()
-        self._is_open = False
-        return lists
-
-    def install(self, members: frozenset[NodeId]) -> None:
-        """Record the membership of a completed synchronisation."""
-        self.old_members = members
-        self.survivors = members
-
-    def listed(self, origin: NodeId, processes: list[Process]) -> bool:
-        """Add a node's join list. Return False if it is stale or exceeds the process limit."""
-        count = sum(map(len, self._lists.values())) + len(processes)
-        if not self._is_open or count > CPG_PROCESSES_MAX:
-            return False
-        alive = {process for process in processes if (origin, process) not in self._left}
-        self._lists.setdefault(origin, set()).update(alive)
-        return True
-
-    def joined(self, origin: NodeId, process: Process) -> None:
-        """Add a process to its node's list if the phase is open."""
-        if self._is_open:
-            self._left.discard((origin, process))
-            self._lists.setdefault(origin, set()).add(process)
-
-    def left(self, origin: NodeId, process: Process) -> None:
-        """Remove a process from its node's list if the phase is open."""
-        if self._is_open:
-            self._left.add((origin, process))
-            self._lists.get(origin, set()).discard(process)
-
-
-# -- Held groups -----------------------------------------------------------------------------------
-# Per-group back-pressure: senders are paused while any member of the group is lagging.
-#
-# Each node announces the groups in which it has lagging clients; such a group is *held*. A local
-# client that sends to a held group is paused after that message, so no messages are buffered here. A
-# node's holds last through membership changes, and end when it leaves the ring.
-#
-# Corosync has no equivalent: it ignores the announcements, and buffers whatever its clients do not
-# read.
-
-
-class HeldGroups:
-    """The set of held groups, and the local clients that are paused because of them."""
-
-    __slots__ = (
-        "_announced", "_by_node", "_context", "_local_names", "_paused", "_paused_pids", "names",
-    )  # fmt: skip
-
-    def __init__(self, context: ServiceContext) -> None:
-        self._context = context
-        self._local_names: frozenset[bytes] = frozenset()
-        """The groups in which this node has lagging clients."""
-        self._announced: frozenset[bytes] = frozenset()
-        """The groups in this node's latest announcement."""
-        self._by_node: dict[NodeId, frozenset[bytes]] = {}
-        """The groups that each of the other nodes holds."""
-        self._paused: dict[LocalMember, bytes] = {}
-        """The paused local clients, and the group that each one sends to."""
-        self._paused_pids: Counter[Pid] = Counter()
-        self.names: frozenset[bytes] = frozenset()
-
-    @property
-    def lagging_nodes(self) -> list[int]:
-        """The nodes that hold at least one group, in ascending order."""
-        by_node = self._by_node | {self._context.node_id: self._local_names}
-        return sorted(node for node, names in by_node.items() if names)
-
-    def report(self, names: Collection[bytes]) -> None:
-        """Replace the groups in which this node has lagging clients, and announce any change."""
-        self._local_names = frozenset(sorted(names)[:HELD_GROUPS_MAX])
-        self._release()
-        if self._local_names != self._announced and self._context.is_synced:
-            self._announce()
-
-    def record(self, node: NodeId, names: frozenset[bytes]) -> None:
-        """Record the groups that `node` holds."""
-        if node != self._context.node_id:
-            self._by_node[node] = names
-            self._release()
-
-    def begin(self, survivors: frozenset[NodeId]) -> None:
-        """Drop the holds of the nodes that were not in the previous configuration too."""
-        self._by_node = {node: names for node, names in self._by_node.items() if node in survivors}
-        self._release()
-
-    def resumed(self) -> None:
-        """Tell new members about this node's holds, and all members about recent changes."""
-        if self._local_names or self._announced:
-            self._announce()
-
-    def hold(self, member: LocalMember) -> None:
-        """Pause a client that has sent to a held group."""
-        if member not in self._paused:
-            self._paused[member] = member.name
-            self._paused_pids[member.pid] += 1
-            self._context.effects.append(HoldClient(member.client))
-
-    def is_blocked(self, pid: Pid) -> bool:
-        """Return True if any connection of the process is paused."""
-        return pid in self._paused_pids
-
-    def forget(self, member: LocalMember) -> None:
-        """Release a client if it is paused."""
-        if self._paused.pop(member, None) is None:
-            return
-        self._paused_pids[member.pid] -= 1
-        if not self._paused_pids[member.pid]:
-            del self._paused_pids[member.pid]
-        self._context.effects.append(ReleaseClient(member.client))
-
-    def _announce(self) -> None:
-        self._announced = self._local_names
-        held = extension.encode_held(sorted(self._announced))
-        self._context.effects.append(Multicast(GROUP_EXTENSION, held))
-
-    def _release(self) -> None:
-        self.names = self._local_names.union(*self._by_node.values())
-        for member, name in list(self._paused.items()):
-            if name not in self.names:
-                self.forget(member)
-
-
-# -- Runs ------------------------------------------------------------------------------------------
-# Conversion of consecutive CPG multicasts in one pass, from requests and into DELIVER events.
-#
-# A busy libcpg client's messages arrive by the hundred. Dispatching each of them through the IPC
-# layer, the core and the services would cost more than everything else that a daemon does.
-
-
-def encode_run(headers: wire.McastHeaders, requests: Iterable[memoryview]) -> list[bytes]:
-    """Return the ring messages for `requests`, up to the first that is not an agreed multicast."""
-    messages = []
-    for request in requests:
-        payload = agreed_payload(request)
-        if payload is None:
-            break
-        messages.append(headers.header(len(payload)) + payload)
-    return messages
-
-
-def find_run(
-    groups: Groups, messages: list[Delivered], start: int
-) -> tuple[Group | None, list[tuple[Buffer, Buffer]]]:
-    """Return the group that `messages[start]` is for, and events for it and its successors.
-
-    The result is (None, []) if that message needs the general path.
-    """
-    events: list[tuple[Buffer, Buffer]] = []
-    group, header, previous = None, b"", None
-    for index in range(start, len(messages)):
-        message = messages[index]
-        if message.group != GROUP_SERVICES:
-            break
-        data = message.payload
-        envelope = message.origin, len(data), data[:MCAST_BYTES].tobytes()
-        if envelope != previous:
-            route = _route(groups, message)
-            if route is None or (events and route[0] is not group):
-                break
-            (group, header), previous = route, envelope
-        events.append((header, data[MCAST_BYTES:]))
-    return group, events
-
-
-def _route(groups: Groups, message: Delivered) -> tuple[Group, bytes] | None:
-    """Return the group and DELIVER header of a valid multicast without stream recipients."""
-    data = message.payload
-    if len(data) < MCAST_BYTES or ID.unpack_from(data)[0] != wire.MCAST:
-        return None
-    try:
-        field, pid, payload = wire.decode_mcast(data)
-    except WireError:
-        return None
-    group = groups.by_field.get(field)
-    if group is None or group.stream or message.origin not in group.nodes:
-        return None
-    return group, group.headers.header(message.origin, pid, len(payload))
-
-
-# -- Service ---------------------------------------------------------------------------------------
-# The CPG service (id 2): totally ordered joins, leaves and messages for process groups.
-#
-# Joins and leaves take effect on delivery, so every node applies them in the same order. After a
-# membership change, the join lists are authoritative and replace whatever was known about other
-# nodes' processes. A client can join only under the pid that the kernel reports for it, and cannot
-# claim more payload than it has sent.
-#
-# This module handles libcpg's requests as in Corosync's exec/cpg.c. The IPC server manages zero-copy
-# buffers, and the `stream` package handles Unisono's own protocol.
-
-
-_SAFE: Final = ipc.GUARANTEE_SAFE
-_AGREED: Final = Guarantee.AGREED
-_IterationEntry = tuple[bytes, NodeId, Pid]
 
 
 class Cpg(Service):
@@ -477,7 +249,7 @@ class Cpg(Service):
         self, connection: CpgClient, message: memoryview, try_fast_send: FastSend, now: Nanos
     ) -> list[Any] | None:
         """Order and locally deliver an agreed MCAST in one step."""
-        payload, headers = ipc.agreed_payload(message), connection.headers
+        payload, headers = agreed_payload(message), connection.headers
         group, me = self.groups.by_name.get(connection.name), self.context.node_id
         if (
             payload is None
@@ -494,7 +266,7 @@ class Cpg(Service):
             return None
         self.delivered += 1
         header = group.headers.header(me, connection.pid, len(payload))
-        buffers: list[Buffer] = [header, effects[0].payload[wire.MCAST_BYTES :]]
+        buffers: list[Buffer] = [header, effects[0].payload[MCAST_BYTES:]]
         effects[1:1] = [Notify(client, buffers) for client in group.libcpg]
         return effects
 
@@ -632,7 +404,7 @@ class Cpg(Service):
         """Add a process to its group and notify the local members."""
         origin, change = event.origin, wire.decode_process(event.payload)
         name, pid = change.name, change.pid
-        self._joinlists.joined(origin, wire.Process(name, pid))
+        self._joinlists.joined(origin, Process(name, pid))
         own = self._pending_member(origin, name, pid, MemberState.JOIN_STARTED)
         if self.groups.add(name, origin, pid) is None:
             self.context.on_log(LogEvent.GROUP_JOIN_IGNORED, origin, pid)
@@ -649,7 +421,7 @@ class Cpg(Service):
     def on_procleave(self, event: Delivered) -> None:
         """Remove a process that left or disconnected, and notify the local members."""
         origin, change = event.origin, wire.decode_process(event.payload)
-        self._joinlists.left(origin, wire.Process(change.name, change.pid))
+        self._joinlists.left(origin, Process(change.name, change.pid))
         own = self._pending_member(origin, change.name, change.pid, MemberState.LEAVE_STARTED)
         group = self.groups.remove(change.name, origin, change.pid)
         if group is not None:
@@ -806,7 +578,7 @@ class Cpg(Service):
         self._joinlists.open()
         own = self.context.node_id
         processes = [
-            wire.Process(name, member.pid)
+            Process(name, member.pid)
             for name, member in self.groups.processes()
             if member.node_id == own
         ]
@@ -847,7 +619,7 @@ class Cpg(Service):
             self._announce(group, left=departed_members)
 
     def _add_listed_processes(
-        self, joinlists: dict[NodeId, set[wire.Process]], members: frozenset[NodeId]
+        self, joinlists: dict[NodeId, set[Process]], members: frozenset[NodeId]
     ) -> None:
         joined: dict[Group, list[Member]] = {}
         for node_id in sorted(joinlists.keys() & members - {self.context.node_id}):
@@ -858,13 +630,227 @@ class Cpg(Service):
         for group in sorted(joined, key=lambda group: group.name):
             self._announce(group, joined=joined[group])
 
-    def _remove_unlisted_processes(self, joinlists: dict[NodeId, set[wire.Process]]) -> None:
+    def _remove_unlisted_processes(self, joinlists: dict[NodeId, set[Process]]) -> None:
         for name, member in list(self.groups.processes()):
             node_id, pid, _ = member
             if node_id == self.context.node_id:
                 continue
-            if wire.Process(name, pid) not in joinlists.get(node_id, ()):
+            if Process(name, pid) not in joinlists.get(node_id, ()):
                 group = self.groups.remove(name, node_id, pid)
                 assert group is not None
                 self.context.on_log(LogEvent.GHOST_REMOVED, node_id, pid)
                 self._announce(group, left=[Member(node_id, pid, Reason.PROCDOWN)])
+
+
+class Joinlists:
+    """The join lists of the current phase, and the nodes that survived any aborted phases.
+
+    Lists are accepted only while the phase is open, and those of an aborted phase are discarded. A
+    node that was missing from any configuration since the last complete synchronisation counts as
+    down, even if it has since returned.
+
+    See joinlist_messages and my_old_member_list in Corosync's exec/cpg.c.
+    """
+
+    __slots__ = ("_is_open", "_left", "_lists", "old_members", "survivors")
+
+    def __init__(self) -> None:
+        self.old_members: frozenset[NodeId] = frozenset()
+        """The members at the last complete synchronisation."""
+        self.survivors: frozenset[NodeId] = frozenset()
+        """The `old_members` that have been in every configuration since then."""
+        self._lists: dict[NodeId, set[Process]] = {}
+        self._left: set[tuple[NodeId, Process]] = set()
+        """The leaves delivered in this phase. An older join list must not revive these processes.
+        """
+        self._is_open = False
+
+    @property
+    def down(self) -> frozenset[NodeId]:
+        """The nodes that have left since the last complete synchronisation."""
+        return self.old_members - self.survivors
+
+    def begin(self, survivors: frozenset[NodeId]) -> None:
+        """Update the survivors for a new regular configuration."""
+        assert not self._is_open, (
+            "the previous phase must be finished or aborted before a new configuration"
+        )
+        self.survivors &= survivors
+
+    def open(self) -> None:
+        """Start accepting join lists."""
+        self._is_open = True
+
+    def close(self) -> dict[NodeId, set[Process]]:
+        """End the phase and return the collected processes, by node."""
+        lists = self._lists
+        self._lists = {}
+        self._left = set()
+        self._is_open = False
+        return lists
+
+    def install(self, members: frozenset[NodeId]) -> None:
+        """Record the membership of a completed synchronisation."""
+        self.old_members = members
+        self.survivors = members
+
+    def listed(self, origin: NodeId, processes: list[Process]) -> bool:
+        """Add a node's join list. Return False if it is stale or exceeds the process limit."""
+        total = sum(map(len, self._lists.values())) + len(processes)
+        if not self._is_open or total > CPG_PROCESSES_MAX:
+            return False
+        alive = {process for process in processes if (origin, process) not in self._left}
+        self._lists.setdefault(origin, set()).update(alive)
+        return True
+
+    def joined(self, origin: NodeId, process: Process) -> None:
+        """Add a process to its node's list if the phase is open."""
+        if self._is_open:
+            self._left.discard((origin, process))
+            self._lists.setdefault(origin, set()).add(process)
+
+    def left(self, origin: NodeId, process: Process) -> None:
+        """Remove a process from its node's list if the phase is open."""
+        if self._is_open:
+            self._left.add((origin, process))
+            self._lists.get(origin, set()).discard(process)
+
+
+class HeldGroups:
+    """The set of held groups, and the local clients that are paused because of them.
+
+    This is per-group back-pressure: senders are paused while any member of the group is lagging.
+    Each node announces the groups in which it has lagging clients; such a group is *held*. A local
+    client that sends to a held group is paused after that message, so no messages are buffered
+    here. A node's holds last through membership changes, and end when it leaves the ring.
+
+    Corosync has no equivalent: it ignores the announcements, and buffers whatever its clients do
+    not read.
+    """
+
+    __slots__ = (
+        "_announced", "_by_node", "_context", "_local_names", "_paused", "_paused_pids", "names",
+    )  # fmt: skip
+
+    def __init__(self, context: ServiceContext) -> None:
+        self._context = context
+        self._local_names: frozenset[bytes] = frozenset()
+        """The groups in which this node has lagging clients."""
+        self._announced: frozenset[bytes] = frozenset()
+        """The groups in this node's latest announcement."""
+        self._by_node: dict[NodeId, frozenset[bytes]] = {}
+        """The groups that each of the other nodes holds."""
+        self._paused: dict[LocalMember, bytes] = {}
+        """The paused local clients, and the group that each one sends to."""
+        self._paused_pids: Counter[Pid] = Counter()
+        self.names: frozenset[bytes] = frozenset()
+
+    @property
+    def lagging_nodes(self) -> list[int]:
+        """The nodes that hold at least one group, in ascending order."""
+        by_node = self._by_node | {self._context.node_id: self._local_names}
+        return sorted(node for node, names in by_node.items() if names)
+
+    def report(self, names: Collection[bytes]) -> None:
+        """Replace the groups in which this node has lagging clients, and announce any change."""
+        self._local_names = frozenset(sorted(names)[:HELD_GROUPS_MAX])
+        self._release()
+        if self._local_names != self._announced and self._context.is_synced:
+            self._announce()
+
+    def record(self, node: NodeId, names: frozenset[bytes]) -> None:
+        """Record the groups that `node` holds."""
+        if node != self._context.node_id:
+            self._by_node[node] = names
+            self._release()
+
+    def begin(self, survivors: frozenset[NodeId]) -> None:
+        """Drop the holds of the nodes that were not in the previous configuration too."""
+        self._by_node = {node: names for node, names in self._by_node.items() if node in survivors}
+        self._release()
+
+    def resumed(self) -> None:
+        """Tell new members about this node's holds, and all members about recent changes."""
+        if self._local_names or self._announced:
+            self._announce()
+
+    def hold(self, member: LocalMember) -> None:
+        """Pause a client that has sent to a held group."""
+        if member not in self._paused:
+            self._paused[member] = member.name
+            self._paused_pids[member.pid] += 1
+            self._context.effects.append(HoldClient(member.client))
+
+    def is_blocked(self, pid: Pid) -> bool:
+        """Return True if any connection of the process is paused."""
+        return pid in self._paused_pids
+
+    def forget(self, member: LocalMember) -> None:
+        """Release a client if it is paused."""
+        if self._paused.pop(member, None) is None:
+            return
+        self._paused_pids[member.pid] -= 1
+        if not self._paused_pids[member.pid]:
+            del self._paused_pids[member.pid]
+        self._context.effects.append(ReleaseClient(member.client))
+
+    def _announce(self) -> None:
+        self._announced = self._local_names
+        held = extension.encode_held(sorted(self._announced))
+        self._context.effects.append(Multicast(GROUP_EXTENSION, held))
+
+    def _release(self) -> None:
+        self.names = self._local_names.union(*self._by_node.values())
+        for member, name in list(self._paused.items()):
+            if name not in self.names:
+                self.forget(member)
+
+
+def encode_run(headers: wire.McastHeaders, requests: Iterable[memoryview]) -> list[bytes]:
+    """Return the ring messages for `requests`, up to the first that is not an agreed multicast."""
+    messages = []
+    for request in requests:
+        payload = agreed_payload(request)
+        if payload is None:
+            break
+        messages.append(headers.header(len(payload)) + payload)
+    return messages
+
+
+def find_run(
+    groups: Groups, messages: list[Delivered], start: int
+) -> tuple[Group | None, list[tuple[Buffer, Buffer]]]:
+    """Return the group that `messages[start]` is for, and events for it and its successors.
+
+    The result is (None, []) if that message needs the general path.
+    """
+    events: list[tuple[Buffer, Buffer]] = []
+    group, header, previous = None, b"", None
+    for index in range(start, len(messages)):
+        message = messages[index]
+        if message.group != GROUP_SERVICES:
+            break
+        data = message.payload
+        envelope = message.origin, len(data), data[:MCAST_BYTES].tobytes()
+        if envelope != previous:
+            route = _route(groups, message)
+            if route is None or (events and route[0] is not group):
+                break
+            (group, header), previous = route, envelope
+        events.append((header, data[MCAST_BYTES:]))
+    return group, events
+
+
+def _route(groups: Groups, message: Delivered) -> tuple[Group, bytes] | None:
+    """Return the group and DELIVER header of a valid multicast without stream recipients."""
+    data = message.payload
+    if len(data) < MCAST_BYTES or ID.unpack_from(data)[0] != wire.MCAST:
+        return None
+    try:
+        field, pid, payload = wire.decode_mcast(data)
+    except WireError:
+        return None
+    group = groups.by_field.get(field)
+    if group is None or group.stream or message.origin not in group.nodes:
+        return None
+    return group, group.headers.header(message.origin, pid, len(payload))

@@ -1,10 +1,12 @@
-"""The table of process groups and their members, which is identical on every node.
+"""The table of process groups, which is identical on every node, and their local members.
 
 Members are sorted by (node id, pid), and empty groups are removed. The total number of processes is
 limited, and every node reaches the limit at the same point in the message order.
 
-This corresponds to the process_info list in Corosync's exec/cpg.c. Messages and connection states
-are handled in `service` and `member`.
+`LocalMember` holds the state that libcpg and stream connections share. A connection belongs to at
+most one group. Joins and leaves are decided in the module `cpg`.
+
+See the process_info list, struct cpg_pd and enum cpd_state in Corosync's exec/cpg.c.
 """
 
 from abc import ABC, abstractmethod
@@ -30,9 +32,6 @@ from unisono.engine.wire.ipc.cpg import (
 from unisono.engine.wire.service.cpg import McastHeaders
 from unisono.engine.wire.stream_protocol import Member as StreamMember
 from unisono.engine.wire.stream_protocol import View, encode_view
-
-# -- Groups ----------------------------------------------------------------------------------------
-
 
 _FIELDS_MAX: Final = 4_096
 """The size at which the cache of raw name fields is cleared."""
@@ -132,13 +131,6 @@ class Groups:
         for name in sorted(self.by_name):
             for member in self.by_name[name].members[:]:
                 yield name, member
-
-
-# -- Member ----------------------------------------------------------------------------------------
-# The group membership state that libcpg and stream connections share.
-#
-# A connection belongs to at most one group. Joins and leaves are decided in `cpg.service`. See struct
-# cpg_pd and enum cpd_state in Corosync's exec/cpg.c.
 
 
 class MemberState(Enum):

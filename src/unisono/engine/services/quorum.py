@@ -1,4 +1,9 @@
-"""The quorum service, through which clients query and track the quorum state."""
+"""The service behind libquorum, through which clients query and track quorum and membership.
+
+Without a quorum provider, the partition is always quorate and the quorum type is "free". The
+service sends no ring messages of its own, but has a synchronisation phase. See Corosync's
+exec/vsf_quorum.c.
+"""
 
 from typing import Final
 
@@ -12,14 +17,6 @@ from unisono.engine.services.service import Connection, Handler, Service, Servic
 from unisono.engine.wire.ipc import quorum as ipc
 from unisono.engine.wire.ipc.qb import encode_status
 from unisono.engine.wire.ipc.quorum import Request, Response
-
-# -- Service ---------------------------------------------------------------------------------------
-# The service behind libquorum, which reports the quorum state and membership to clients.
-#
-# Without a quorum provider, the partition is always quorate and the quorum type is "free". The
-# service sends no ring messages of its own, but has a synchronisation phase. See Corosync's
-# exec/vsf_quorum.c.
-
 
 _QUORUM_LOG_LINES: Final = {
     True: "This node is within the primary component and will provide service.",

@@ -3,11 +3,13 @@
 If all members run Unisono, a reload is atomic. One node proposes it (see `wire.service.reload`),
 and every member reads its file and multicasts a report. When the last report is delivered, each
 member applies the new settings, or leaves if they no longer list it. If any report amounts to a
-veto (see `reload_reports`), nothing changes anywhere. The requester receives every member's report.
+veto (see `decide`), nothing changes anywhere. The requester receives every member's report.
 When a ring forms, the members compare fingerprints and either converge on the same settings or log
 which nodes differ.
 
-A setting that cannot change at run time keeps its value, and is listed as awaiting a restart.
+A setting that cannot change at run time keeps its value, and is listed as awaiting a restart. A
+node refuses a valid file only if it is a danger to quorum or communication. Corosync applies what
+it can and ignores the rest, so this node also refuses on its behalf.
 
 A partition can leave a member in doubt: it has voted for a file, and does not know whether the
 others have applied it. It then needs a quorum under both files, as in Raft's joint consensus
@@ -19,6 +21,8 @@ file first, and a member that refuses a valid file also needs a quorum under bot
 
 The daemon reads the files, so that disk I/O never blocks the ring.
 """
+
+from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
@@ -59,13 +63,11 @@ from unisono.engine.wire.service.cfg import encode_crypto_reconfig, encode_reloa
 from unisono.engine.wire.service.header import GROUP_EXTENSION
 from unisono.engine.wire.service.reload import Report, decode_reload, encode_proposal, encode_report
 
-# -- Reload checks ---------------------------------------------------------------------------------
-# The reasons for which a node refuses a valid file.
-#
-# Each of them is a danger to quorum or communication. Corosync applies what it can and ignores the
-# rest, so this node also refuses on its behalf.
-
-
+UNCOORDINATED_READS_MAX: Final = 2
+LOST_QUORUM: Final = (
+    "the file changes the quorum rules, and this partition lost quorum during the reload; reload "
+    "again when the other nodes are back, or when you are sure that they are down"
+)
 _FIXED_IN_COROSYNC: Final = {
     "quorum.auto_tie_breaker": ("quorum.auto_tie_breaker_node", "quorum.wait_for_all"),
     "quorum.last_man_standing": ("quorum.last_man_standing_window", "quorum.wait_for_all"),
@@ -75,53 +77,15 @@ _FIXED_IN_COROSYNC: Final = {
 Corosync reads them only at start-up (votequorum_readconfig in exec/votequorum.c). Members that
 disagree on them can make both sides of a partition quorate.
 """
-LOST_QUORUM: Final = (
-    "the file changes the quorum rules, and this partition lost quorum during the reload; reload "
-    "again when the other nodes are back, or when you are sure that they are down"
-)
-
-
-def hazard_problems(changes: Changes) -> Iterator[str]:
-    """Yield a message for each change that can neither be applied nor await a restart."""
-    for change, hazard in changes.refused.items():
-        yield (
-            f"{change.summary} is refused, because {hazard.value}; undo this change, or stop "
-            "unisonod on all nodes, then start it again"
-        )
-
-
-def corosync_problems(running: Settings, changes: Changes) -> Iterator[str]:
-    """Yield a message for each change of the quorum rules that Corosync would ignore."""
-    # Corosync does follow what the nodelist or two_node implies for these options.
-    before, after = running.keys, changes.settings.keys
-    fixed = {
-        key
-        for option, related in _FIXED_IN_COROSYNC.items()
-        if any(option in keys and keys[option].value for keys in (before, after))
-        for key in (option, *related)
-        if before.get(key) != after.get(key)
-    }
-    for change in changes.applied:
-        if schema_name(change.directive) in fixed:
-            yield (
-                f"{change.summary} would be ignored by the members that run Corosync, so two "
-                "partitions could be quorate; stop all nodes, then start them again"
-            )
-
-
-# -- Reload reports --------------------------------------------------------------------------------
-# The report that each member makes on a reload, and the decision that follows from all of them.
-#
-# The decision is a function of the reports alone, so every member reaches the same one. A reload is
-# vetoed unless all nodes that stay have a valid file, compute quorum alike, can still communicate and
-# know every setting that changes.
-
-
-_CRYPTO_SALT: Final = b"unisono/reload/knet"
-_CRYPTO_BYTES: Final = 8
+_ERROR_LENGTH_MAX: Final = 1000
+"""The characters of `Reload.error`, which must fit in a CMAP value."""
 _LISTED_NODES_MAX: Final = 16
 _LISTED_PROBLEMS_MAX: Final = 3
+_CRYPTO_SALT: Final = b"unisono/reload/knet"
+_CRYPTO_BYTES: Final = 8
 Reports: TypeAlias = Mapping[NodeId, Report]
+ReloadCallback: TypeAlias = Callable[[CsError, dict[str, Any]], None]
+"""A callback that receives a reload's result (OK, INVALID_PARAM or TRY_AGAIN) and node reports."""
 
 
 class Decision(NamedTuple):
@@ -133,210 +97,7 @@ class Decision(NamedTuple):
     """The members that the new nodelist leaves out."""
 
 
-def make_report(
-    leader: NodeId, number: int, result: ConfigurationRead, members: Collection[NodeId]
-) -> Report:
-    """Build this node's report on reload `number` of node `leader`."""
-    body: dict[str, Any] = {
-        "applied": [],
-        "pending": [],
-        "problems": list(result.problems),
-        "is_unlisted": result.is_unlisted,
-        "unknown": list(result.unknown),
-        "release": VERSION,
-    }
-    if result.changes is not None:
-        settings = result.changes.settings
-        body |= {
-            "applied": [list(change) for change in result.changes.applied],
-            "pending": [list(change) for change in result.changes.pending],
-            "settings": fingerprint(result.changes.configured),
-            "crypto": _crypto_fingerprint(settings),
-            "votes": _votes_fingerprint(settings),
-            "votes_summary": _summarize_votes(settings),
-            "config_version": settings.config_version,
-            "removes": sorted(set(members) - {node.node_id for node in settings.nodes}),
-        }
-    return Report(leader, number, result.changes is not None, body)
-
-
-def decide(leader: NodeId, reports: Reports) -> Decision:
-    """Decide a reload from the reports of all members.
-
-    A node that is being removed has no veto if it consents, by having the new file, or if a
-    majority of the members does. One stale file therefore cannot remove the healthy nodes.
-    """
-    valid = {node: report for node, report in reports.items() if report.is_valid}
-    if not valid:
-        return Decision(dict(sorted(_invalid_files(reports))), frozenset())
-    reference = _select_reference(leader, valid)
-    votes = valid[reference].body["votes"]
-    removed = frozenset(reports).intersection(valid[reference].body["removes"])
-    consenting = {node for node, report in valid.items() if report.body["votes"] == votes}
-    consenting |= {node for node in removed if reports[node].body["is_unlisted"]}
-    leaving = removed if 2 * len(consenting) > len(reports) else removed & consenting
-    staying = {node: report for node, report in reports.items() if node not in leaving}
-    vetoes = (
-        *_unknown_settings(staying),
-        *_different_crypto(staying),
-        *_different_votes(staying, reference),
-        *_invalid_files(staying),
-    )
-    return Decision(dict(sorted(dict(vetoes).items())), removed)
-
-
-def may_remove(reports: Reports, node: NodeId) -> bool:
-    """Return True if any of the files reported so far leaves out `node`, which has reported."""
-    is_unlisted: bool = reports[node].body["is_unlisted"]
-    return is_unlisted or any(node in report.body["removes"] for report in reports.values())
-
-
-def may_succeed_elsewhere(reports: Reports, survivors: Collection[NodeId]) -> bool:
-    """Return True if the members that were cut off from `survivors` may have applied the reload."""
-    return reports.keys() >= set(survivors) and all(
-        report.is_valid or may_remove(reports, node) for node, report in reports.items()
-    )
-
-
-def _select_reference(leader: NodeId, valid: Reports) -> NodeId:
-    """Return the node whose file counts: the newest, else the most common, else the leader's."""
-    counts = Counter(report.body["votes"] for report in valid.values())
-
-    def rank(node: NodeId) -> tuple[int, int, bool, int]:
-        body = valid[node].body
-        return body["config_version"], counts[body["votes"]], node == leader, -node
-
-    return max(valid, key=rank)
-
-
-def _invalid_files(reports: Reports) -> Iterator[tuple[NodeId, str]]:
-    for node, report in reports.items():
-        if not report.is_valid:
-            problems = join_truncated(report.body["problems"], _LISTED_PROBLEMS_MAX)
-            yield node, f"invalid configuration: {problems or 'see the log of that node'}"
-
-
-def _unknown_settings(reports: Reports) -> Iterator[tuple[NodeId, str]]:
-    """Yield the nodes that would ignore a change which a later release on another node applies."""
-    changed = {
-        schema_name(directive)
-        for report in reports.values()
-        for directive, _, _ in report.body["applied"]
-    }
-    for node, report in reports.items():
-        if names := sorted(changed.intersection(report.body["unknown"])):
-            reason = (
-                f"its release {clean_release(report.body['release'])} does not have the setting "
-                f"{join_truncated(names, _LISTED_PROBLEMS_MAX)}; upgrade all nodes first"
-            )
-            yield node, reason
-
-
-def _different_votes(reports: Reports, reference: NodeId) -> Iterator[tuple[NodeId, str]]:
-    if reference not in reports:
-        return
-    expected = reports[reference].body
-    for node, report in reports.items():
-        if report.body["votes"] not in (0, expected["votes"]) and expected["votes"]:
-            reason = (
-                f"its file has {report.body['votes_summary']}, but the file of node {reference} "
-                f"has {expected['votes_summary']}; copy the same file to all nodes"
-            )
-            yield node, reason
-
-
-def _different_crypto(reports: Reports) -> Iterator[tuple[NodeId, str]]:
-    crypto = {node: value for node, report in reports.items() if (value := report.body["crypto"])}
-    most_common = max(sorted(crypto.values()), key=Counter(crypto.values()).__getitem__, default="")
-    reason = "knet crypto_cipher, crypto_hash or key would differ from the rest of the cluster"
-    return ((node, reason) for node, value in crypto.items() if value != most_common)
-
-
-def _votes_fingerprint(settings: Settings) -> int:
-    """Return a non-zero checksum of the reloadable settings that determine quorum."""
-    return crc32(repr(quorum_rules(settings)).encode()) or 1
-
-
-def _summarize_votes(settings: Settings) -> str:
-    """Describe the votes, as in `nodes 1, 2 (3 votes), 3 and 5 expected votes`."""
-    quorum = settings.quorum
-    nodes = [
-        str(node.node_id) if node.votes == 1 else f"{node.node_id} ({node.votes} votes)"
-        for node in sorted(settings.nodes, key=lambda node: node.node_id)
-    ]
-    options = ", two_node" * quorum.two_node + ", a quorum device" * bool(quorum.device_votes)
-    options += ", wait_for_all" * quorum.wait_for_all
-    if quorum.auto_tie_breaker:
-        breaker = quorum.auto_tie_breaker_node
-        words = [breaker] if isinstance(breaker, str) else [*map(str, breaker)]
-        options += f", auto_tie_breaker ({join_truncated(words, _LISTED_NODES_MAX)})"
-    if quorum.last_man_standing:
-        options += f", last_man_standing ({quorum.last_man_standing_window_ns // MS} ms)"
-    listed = join_truncated(nodes, _LISTED_NODES_MAX)
-    return f"nodes {listed}{options} and {quorum.expected_votes} expected votes"
-
-
-def _crypto_fingerprint(settings: Settings) -> str:
-    """Return a digest of the knet crypto settings, or "" if the transport is not knet."""
-    knet = settings.transport.knet
-    if knet is None:
-        return ""
-    from unisono._base.crypto import hmac_sha256  # needs `cryptography`, as knet does
-
-    return hmac_sha256(_CRYPTO_SALT, repr(knet.crypto).encode())[:_CRYPTO_BYTES].hex()
-
-
-# -- Reload ----------------------------------------------------------------------------------------
-
-
-UNCOORDINATED_READS_MAX: Final = 2
-_ERROR_LENGTH_MAX: Final = 1000
-"""The characters of `Reload.error`, which must fit in a CMAP value."""
 _NO_DECISION: Final = Decision({}, frozenset())
-ReloadCallback: TypeAlias = Callable[[CsError, dict[str, Any]], None]
-"""A callback that receives a reload's result (OK, INVALID_PARAM or TRY_AGAIN) and node reports."""
-
-
-class _OpenProposal(Agreement[Report]):
-    """A proposed reload. Only `ticket` and `changes` differ between members."""
-
-    __slots__ = ("changes", "number", "ticket")
-
-    def __init__(self, members: tuple[NodeId, ...], number: int, ticket: int) -> None:
-        super().__init__(members)
-        self.number = number
-        self.ticket = ticket
-        """The id of the local configuration read for this proposal."""
-        self.changes: Changes | None = None
-        """The result of the local read, or None if it is pending or the file is invalid."""
-
-
-class _ReloadRequest:
-    """A reload that was requested on this node."""
-
-    __slots__ = ("attempts", "callbacks", "check_ticket", "number", "reports", "was_quorate")
-
-    def __init__(self, callbacks: list[ReloadCallback], *, was_quorate: bool) -> None:
-        self.was_quorate = was_quorate
-        self.check_ticket = 0
-        """The id of the pending read that precedes a reload with Corosync members, or 0."""
-        self.callbacks = callbacks
-        self.number = 0
-        """The proposal number, or 0 while the request waits for synchronisation to finish."""
-        self.reports: dict[NodeId, Report] = {}
-        self.attempts = 1
-
-    @property
-    def unchanged(self) -> str:
-        """What a refusal guarantees. An interrupted attempt may have succeeded elsewhere."""
-        return "nothing was changed " + ("on any node" if self.attempts == 1 else "by the retry")
-
-
-class _Write(NamedTuple):
-    """A write to the CMAP keys that back settings. A value of None deletes the key."""
-
-    values: dict[str, str | None]
-    callback: Callable[[CsError], None]
 
 
 class Reload:
@@ -758,3 +519,239 @@ class Reload:
         previous = fingerprints.active if active != fingerprints.active else fingerprints.previous
         in_doubt = fingerprint(self._in_doubt.configured) if self._in_doubt is not None else 0
         self._context.settings_held = extension.SettingsFingerprints(active, in_doubt, previous)
+
+
+class _OpenProposal(Agreement[Report]):
+    """A proposed reload. Only `ticket` and `changes` differ between members."""
+
+    __slots__ = ("changes", "number", "ticket")
+
+    def __init__(self, members: tuple[NodeId, ...], number: int, ticket: int) -> None:
+        super().__init__(members)
+        self.number = number
+        self.ticket = ticket
+        """The id of the local configuration read for this proposal."""
+        self.changes: Changes | None = None
+        """The result of the local read, or None if it is pending or the file is invalid."""
+
+
+class _ReloadRequest:
+    """A reload that was requested on this node."""
+
+    __slots__ = ("attempts", "callbacks", "check_ticket", "number", "reports", "was_quorate")
+
+    def __init__(self, callbacks: list[ReloadCallback], *, was_quorate: bool) -> None:
+        self.was_quorate = was_quorate
+        self.check_ticket = 0
+        """The id of the pending read that precedes a reload with Corosync members, or 0."""
+        self.callbacks = callbacks
+        self.number = 0
+        """The proposal number, or 0 while the request waits for synchronisation to finish."""
+        self.reports: dict[NodeId, Report] = {}
+        self.attempts = 1
+
+    @property
+    def unchanged(self) -> str:
+        """What a refusal guarantees. An interrupted attempt may have succeeded elsewhere."""
+        return "nothing was changed " + ("on any node" if self.attempts == 1 else "by the retry")
+
+
+class _Write(NamedTuple):
+    """A write to the CMAP keys that back settings. A value of None deletes the key."""
+
+    values: dict[str, str | None]
+    callback: Callable[[CsError], None]
+
+
+# -- Why a node refuses a valid file ---------------------------------------------------------------
+
+
+def hazard_problems(changes: Changes) -> Iterator[str]:
+    """Yield a message for each change that can neither be applied nor await a restart."""
+    for change, hazard in changes.refused.items():
+        yield (
+            f"{change.summary} is refused, because {hazard.value}; undo this change, or stop "
+            "unisonod on all nodes, then start it again"
+        )
+
+
+def corosync_problems(running: Settings, changes: Changes) -> Iterator[str]:
+    """Yield a message for each change of the quorum rules that Corosync would ignore."""
+    # Corosync does follow what the nodelist or two_node implies for these options.
+    before, after = running.keys, changes.settings.keys
+    fixed = {
+        key
+        for option, related in _FIXED_IN_COROSYNC.items()
+        if any(option in keys and keys[option].value for keys in (before, after))
+        for key in (option, *related)
+        if before.get(key) != after.get(key)
+    }
+    for change in changes.applied:
+        if schema_name(change.directive) in fixed:
+            yield (
+                f"{change.summary} would be ignored by the members that run Corosync, so two "
+                "partitions could be quorate; stop all nodes, then start them again"
+            )
+
+
+# -- A member's report -----------------------------------------------------------------------------
+
+
+def make_report(
+    leader: NodeId, number: int, result: ConfigurationRead, members: Collection[NodeId]
+) -> Report:
+    """Build this node's report on reload `number` of node `leader`."""
+    body: dict[str, Any] = {
+        "applied": [],
+        "pending": [],
+        "problems": list(result.problems),
+        "is_unlisted": result.is_unlisted,
+        "unknown": list(result.unknown),
+        "release": VERSION,
+    }
+    if result.changes is not None:
+        settings = result.changes.settings
+        body |= {
+            "applied": [list(change) for change in result.changes.applied],
+            "pending": [list(change) for change in result.changes.pending],
+            "settings": fingerprint(result.changes.configured),
+            "crypto": _crypto_fingerprint(settings),
+            "votes": _votes_fingerprint(settings),
+            "votes_summary": _summarize_votes(settings),
+            "config_version": settings.config_version,
+            "removes": sorted(set(members) - {node.node_id for node in settings.nodes}),
+        }
+    return Report(leader, number, result.changes is not None, body)
+
+
+def _votes_fingerprint(settings: Settings) -> int:
+    """Return a non-zero checksum of the reloadable settings that determine quorum."""
+    return crc32(repr(quorum_rules(settings)).encode()) or 1
+
+
+def _summarize_votes(settings: Settings) -> str:
+    """Describe the votes, as in `nodes 1, 2 (3 votes), 3 and 5 expected votes`."""
+    quorum = settings.quorum
+    nodes = [
+        str(node.node_id) if node.votes == 1 else f"{node.node_id} ({node.votes} votes)"
+        for node in sorted(settings.nodes, key=lambda node: node.node_id)
+    ]
+    options = ", two_node" * quorum.two_node + ", a quorum device" * bool(quorum.device_votes)
+    options += ", wait_for_all" * quorum.wait_for_all
+    if quorum.auto_tie_breaker:
+        breaker = quorum.auto_tie_breaker_node
+        words = [breaker] if isinstance(breaker, str) else [*map(str, breaker)]
+        options += f", auto_tie_breaker ({join_truncated(words, _LISTED_NODES_MAX)})"
+    if quorum.last_man_standing:
+        options += f", last_man_standing ({quorum.last_man_standing_window_ns // MS} ms)"
+    listed = join_truncated(nodes, _LISTED_NODES_MAX)
+    return f"nodes {listed}{options} and {quorum.expected_votes} expected votes"
+
+
+def _crypto_fingerprint(settings: Settings) -> str:
+    """Return a digest of the knet crypto settings, or "" if the transport is not knet."""
+    knet = settings.transport.knet
+    if knet is None:
+        return ""
+    from unisono._base.crypto import hmac_sha256  # needs `cryptography`, as knet does
+
+    return hmac_sha256(_CRYPTO_SALT, repr(knet.crypto).encode())[:_CRYPTO_BYTES].hex()
+
+
+# -- The decision that follows from all reports ----------------------------------------------------
+
+
+def decide(leader: NodeId, reports: Reports) -> Decision:
+    """Decide a reload from the reports of all members.
+
+    A node that is being removed has no veto if it consents, by having the new file, or if a
+    majority of the members does. One stale file therefore cannot remove the healthy nodes.
+
+    The decision is a function of the reports alone, so every member reaches the same one. A reload
+    is vetoed unless all nodes that stay have a valid file, compute quorum alike, can still
+    communicate and know every setting that changes.
+    """
+    valid = {node: report for node, report in reports.items() if report.is_valid}
+    if not valid:
+        return Decision(dict(sorted(_invalid_files(reports))), frozenset())
+    reference = _select_reference(leader, valid)
+    votes = valid[reference].body["votes"]
+    removed = frozenset(reports).intersection(valid[reference].body["removes"])
+    consenting = {node for node, report in valid.items() if report.body["votes"] == votes}
+    consenting |= {node for node in removed if reports[node].body["is_unlisted"]}
+    leaving = removed if 2 * len(consenting) > len(reports) else removed & consenting
+    staying = {node: report for node, report in reports.items() if node not in leaving}
+    vetoes = (
+        *_unknown_settings(staying),
+        *_different_crypto(staying),
+        *_different_votes(staying, reference),
+        *_invalid_files(staying),
+    )
+    return Decision(dict(sorted(dict(vetoes).items())), removed)
+
+
+def may_remove(reports: Reports, node: NodeId) -> bool:
+    """Return True if any of the files reported so far leaves out `node`, which has reported."""
+    is_unlisted: bool = reports[node].body["is_unlisted"]
+    return is_unlisted or any(node in report.body["removes"] for report in reports.values())
+
+
+def may_succeed_elsewhere(reports: Reports, survivors: Collection[NodeId]) -> bool:
+    """Return True if the members that were cut off from `survivors` may have applied the reload."""
+    return reports.keys() >= set(survivors) and all(
+        report.is_valid or may_remove(reports, node) for node, report in reports.items()
+    )
+
+
+def _select_reference(leader: NodeId, valid: Reports) -> NodeId:
+    """Return the node whose file counts: the newest, else the most common, else the leader's."""
+    counts = Counter(report.body["votes"] for report in valid.values())
+
+    def rank(node: NodeId) -> tuple[int, int, bool, int]:
+        body = valid[node].body
+        return body["config_version"], counts[body["votes"]], node == leader, -node
+
+    return max(valid, key=rank)
+
+
+def _invalid_files(reports: Reports) -> Iterator[tuple[NodeId, str]]:
+    for node, report in reports.items():
+        if not report.is_valid:
+            problems = join_truncated(report.body["problems"], _LISTED_PROBLEMS_MAX)
+            yield node, f"invalid configuration: {problems or 'see the log of that node'}"
+
+
+def _unknown_settings(reports: Reports) -> Iterator[tuple[NodeId, str]]:
+    """Yield the nodes that would ignore a change which a later release on another node applies."""
+    changed = {
+        schema_name(directive)
+        for report in reports.values()
+        for directive, _, _ in report.body["applied"]
+    }
+    for node, report in reports.items():
+        if names := sorted(changed.intersection(report.body["unknown"])):
+            reason = (
+                f"its release {clean_release(report.body['release'])} does not have the setting "
+                f"{join_truncated(names, _LISTED_PROBLEMS_MAX)}; upgrade all nodes first"
+            )
+            yield node, reason
+
+
+def _different_votes(reports: Reports, reference: NodeId) -> Iterator[tuple[NodeId, str]]:
+    if reference not in reports:
+        return
+    expected = reports[reference].body
+    for node, report in reports.items():
+        if report.body["votes"] not in (0, expected["votes"]) and expected["votes"]:
+            reason = (
+                f"its file has {report.body['votes_summary']}, but the file of node {reference} "
+                f"has {expected['votes_summary']}; copy the same file to all nodes"
+            )
+            yield node, reason
+
+
+def _different_crypto(reports: Reports) -> Iterator[tuple[NodeId, str]]:
+    crypto = {node: value for node, report in reports.items() if (value := report.body["crypto"])}
+    most_common = max(sorted(crypto.values()), key=Counter(crypto.values()).__getitem__, default="")
+    reason = "knet crypto_cipher, crypto_hash or key would differ from the rest of the cluster"
+    return ((node, reason) for node, value in crypto.items() if value != most_common)

@@ -1,4 +1,4 @@
-"""The base class of all services, and the context that they share.
+"""The base class of all services, the context that they share, and access control for clients.
 
 A service declares handler tables for client requests, ring messages and daemon reports, and
 overrides the synchronisation and timer hooks that it needs. Effects are emitted in the order in
@@ -6,6 +6,8 @@ which the services request them. New services must be listed in `manager.SERVICE
 
 This corresponds to struct corosync_service_engine in Corosync's include/corosync/coroapi.h.
 """
+
+from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from enum import Enum
@@ -60,44 +62,8 @@ from unisono.engine.wire.service.header import GROUP_SERVICES
 if TYPE_CHECKING:
     from unisono.engine.status import Diagnosis, PauseCounts, Status
 
-
-# -- Access ----------------------------------------------------------------------------------------
-# Access control for local clients.
-#
-# Only the effective uid and gid are checked; supplementary groups are ignored. A grant applies to all
-# services. See cs_ipcs_connection_accept in Corosync's exec/ipc_glue.c.
-
-
-class Role(Enum):
-    """The privilege level that a request requires."""
-
-    READ = 1
-    """Permission to query state."""
-    WRITE = 2
-    """Permission to join groups, send messages and do what Corosync allows any connected client."""
-    ADMIN = 3
-    """Permission to change keys or settings, and to make the daemon write files."""
-
-
-def is_allowed(
-    credentials: Credentials, service: int, role: Role, access: AccessSettings, owner: int
-) -> bool:
-    """Return True if a client with these credentials holds `role`.
-
-    Root and `owner`, the daemon's effective uid, hold every role, since they could kill the daemon
-    anyway. Group 0 and the ids listed in uidgid rules hold READ and WRITE.
-    """
-    del service  # uidgid rules in corosync.conf(5) are not per service
-    if credentials.uid in (0, owner):
-        return True
-    if role is Role.ADMIN:
-        return False
-    return credentials.gid == 0 or credentials.uid in access.uids or credentials.gid in access.gids
-
-
-# -- Service ---------------------------------------------------------------------------------------
-
-
+EXIT_KILLED: Final = 255
+"""The exit status after a kill command or a configuration version mismatch."""
 Effect: TypeAlias = (
     Multicast
     | SyncFinished
@@ -126,8 +92,6 @@ Effect: TypeAlias = (
     | CryptoReloaded
     | CryptoStepDue
 )
-EXIT_KILLED: Final = 255
-"""The exit status after a kill command or a configuration version mismatch."""
 HandlerFunction: TypeAlias = Callable[[Any, memoryview], Buffer | None]
 """A request handler. It returns the reply, or None if it has none yet, and may raise WireError."""
 FastSend: TypeAlias = Callable[[bytes, Buffer, Nanos], list[Any] | None]
@@ -135,17 +99,145 @@ FastSend: TypeAlias = Callable[[bytes, Buffer, Nanos], list[Any] | None]
 S = TypeVar("S", bound="Service")
 
 
-def _noop(*_: object) -> None: ...
+class Role(Enum):
+    """The privilege level that a request requires."""
+
+    READ = 1
+    """Permission to query state."""
+    WRITE = 2
+    """Permission to join groups, send messages and do what Corosync allows any connected client."""
+    ADMIN = 3
+    """Permission to change keys or settings, and to make the daemon write files."""
 
 
-class Timed(Protocol):
-    """An object with a timer."""
+class Handler(NamedTuple):
+    """A request handler and the role that it requires."""
+
+    handle: HandlerFunction
+    role: Role = Role.READ
+    response: int = 0
+    """The id of the ACCESS response that is sent to clients without the role."""
+
+
+class Connection:
+    """A local client's connection to a service. Services subclass it to keep per-client state."""
+
+    __slots__ = ("client", "credentials", "handlers", "read_header", "roles", "service")
+
+    def __init__(self, service: Service, client: ClientId, credentials: Credentials) -> None:
+        self.service = service
+        self.client = client
+        self.credentials = credentials
+        self.read_header = service.header.unpack_from
+        access, owner = service.context.access, service.context.owner
+        self.roles = {
+            role for role in Role if is_allowed(credentials, service.id, role, access, owner)
+        }
+        self.handlers: dict[int, HandlerFunction] = {}
+        """The handlers that the client may use, precomputed to avoid per-request access checks."""
+        self.set_handlers(service.requests)
+
+    def set_handlers(self, requests: Mapping[int, Handler]) -> None:
+        """Replace the client's handlers with those of `requests` that its roles permit."""
+        self.handlers = {
+            handler_id: handler.handle
+            for handler_id, handler in requests.items()
+            if handler.role in self.roles
+        }
+
+
+class Service:
+    """The base class of services. All hooks do nothing by default."""
+
+    id: ClassVar[int]
+    """The service id, used both over IPC and on the ring."""
+    header: ClassVar[Struct] = REQUEST_HEADER
+    """The layout of the request header, whose first field is the request id."""
+    connection: ClassVar[type[Connection]] = Connection
+    requests: Mapping[int, Handler] = {}
+    """The handlers of client requests, by request id."""
+    messages: Mapping[int, Callable[[Delivered], None]] = {}
+    """The handlers of ring messages, by message id. They raise WireError on malformed input."""
+    reports: Mapping[type, Callable[[Any], None]] = {}
+    """The handlers of reports from the daemon, by report type."""
+    has_phase = False
+    """Whether the service has a phase in synchronisation."""
+    holds_phase = False
+    """Whether the phase stays open after `sync_process`, until `context.end_phase` is called."""
+
+    def __init__(self, context: ServiceContext) -> None:
+        self.context = context
+
+    # -- local clients -----------------------------------------------------------------------------
+
+    def connected(self, connection: Any) -> None:
+        """Handle a new client connection."""
+
+    def disconnected(self, connection: Any) -> None:
+        """Clean up after a client has disconnected."""
+
+    def relay(
+        self, connection: Any, message: memoryview, try_fast_send: FastSend, now: Nanos
+    ) -> list[Any] | None:
+        """Try to send a group message through the ring's fast path, and return the effects.
+
+        Return None, without side effects, if the request is not a group message or must wait for
+        earlier ones.
+        """
+        del connection, message, try_fast_send, now
+        return None
+
+    def reject(self, connection: Connection, handler_id: int) -> Buffer:
+        """Return the error reply to an unknown or unauthorised request.
+
+        Overrides may raise WireError to disconnect the client instead.
+        """
+        if handler_id in self.requests:
+            return encode_status(self.requests[handler_id].response, CsError.ACCESS)
+        self.context.on_log(LogEvent.CLIENT_REQUEST_UNKNOWN, connection.client, handler_id)
+        return encode_status(0, CsError.INVALID_PARAM)
+
+    def on_dumped(self, connection: Any, report: DumpReport) -> None:
+        """Handle the result of a blackbox dump that this client requested."""
+
+    # -- synchronisation ---------------------------------------------------------------------------
+
+    def sync_init(self, survivors: frozenset[NodeId]) -> None:
+        """Prepare for a new regular configuration. `survivors` were also in the previous one."""
+
+    def sync_process(self) -> None:
+        """Start this service's phase by multicasting the state that other nodes need."""
+
+    def sync_activate(self) -> None:
+        """Complete this service's phase, once all members' messages have been delivered."""
+
+    def sync_abort(self) -> None:
+        """Discard the state of an interrupted synchronisation, whichever phase it had reached."""
+
+    def quorum_known(self) -> None:
+        """Handle the quorum state, after synchronisation and whenever `is_quorate` changes."""
+
+    def resumed(self) -> None:
+        """Resume after synchronisation. Messages sent from now on do not overtake queued ones."""
+
+    # -- time and state ----------------------------------------------------------------------------
 
     def deadline(self) -> Nanos | None:
         """Return the time at which `expire` should be called, or None."""
+        return None
 
     def expire(self, now: Nanos) -> None:
         """Handle the expiry of the deadline."""
+
+    def discard_overrides(self) -> None:
+        """Undo what administrators have changed at run time. `reconfigure` follows immediately."""
+
+    def reconfigure(self) -> None:
+        """Apply the new `context.settings`."""
+
+    def status(self) -> Status:
+        """Return this service's part of `unisono status`, as JSON-compatible values."""
+        return {}
 
 
 class ServiceContext:
@@ -282,40 +374,23 @@ class ServiceContext:
         self.effects.append(Notify(client, [message]))
 
 
-class Connection:
-    """A local client's connection to a service. Services subclass it to keep per-client state."""
+def is_allowed(
+    credentials: Credentials, service: int, role: Role, access: AccessSettings, owner: int
+) -> bool:
+    """Return True if a client with these credentials holds `role`.
 
-    __slots__ = ("client", "credentials", "handlers", "read_header", "roles", "service")
+    Root and `owner`, the daemon's effective uid, hold every role, since they could kill the daemon
+    anyway. Group 0 and the ids listed in uidgid rules hold READ and WRITE.
 
-    def __init__(self, service: "Service", client: ClientId, credentials: Credentials) -> None:
-        self.service = service
-        self.client = client
-        self.credentials = credentials
-        self.read_header = service.header.unpack_from
-        access, owner = service.context.access, service.context.owner
-        self.roles = {
-            role for role in Role if is_allowed(credentials, service.id, role, access, owner)
-        }
-        self.handlers: dict[int, HandlerFunction] = {}
-        """The handlers that the client may use, precomputed to avoid per-request access checks."""
-        self.set_handlers(service.requests)
-
-    def set_handlers(self, requests: Mapping[int, "Handler"]) -> None:
-        """Replace the client's handlers with those of `requests` that its roles permit."""
-        self.handlers = {
-            handler_id: handler.handle
-            for handler_id, handler in requests.items()
-            if handler.role in self.roles
-        }
-
-
-class Handler(NamedTuple):
-    """A request handler and the role that it requires."""
-
-    handle: HandlerFunction
-    role: Role = Role.READ
-    response: int = 0
-    """The id of the ACCESS response that is sent to clients without the role."""
+    Only the effective uid and gid are checked; supplementary groups are ignored. A grant applies to
+    all services. See cs_ipcs_connection_accept in Corosync's exec/ipc_glue.c.
+    """
+    del service  # uidgid rules in corosync.conf(5) are not per service
+    if credentials.uid in (0, owner):
+        return True
+    if role is Role.ADMIN:
+        return False
+    return credentials.gid == 0 or credentials.uid in access.uids or credentials.gid in access.gids
 
 
 def constant_reply(response: int, error: CsError) -> Handler:
@@ -324,95 +399,14 @@ def constant_reply(response: int, error: CsError) -> Handler:
     return Handler(lambda _connection, _message: reply)
 
 
-class Service:
-    """The base class of services. All hooks do nothing by default."""
-
-    id: ClassVar[int]
-    """The service id, used both over IPC and on the ring."""
-    header: ClassVar[Struct] = REQUEST_HEADER
-    """The layout of the request header, whose first field is the request id."""
-    connection: ClassVar[type[Connection]] = Connection
-    requests: Mapping[int, Handler] = {}
-    """The handlers of client requests, by request id."""
-    messages: Mapping[int, Callable[[Delivered], None]] = {}
-    """The handlers of ring messages, by message id. They raise WireError on malformed input."""
-    reports: Mapping[type, Callable[[Any], None]] = {}
-    """The handlers of reports from the daemon, by report type."""
-    has_phase = False
-    """Whether the service has a phase in synchronisation."""
-    holds_phase = False
-    """Whether the phase stays open after `sync_process`, until `context.end_phase` is called."""
-
-    def __init__(self, context: ServiceContext) -> None:
-        self.context = context
-
-    # -- local clients -----------------------------------------------------------------------------
-
-    def connected(self, connection: Any) -> None:
-        """Handle a new client connection."""
-
-    def disconnected(self, connection: Any) -> None:
-        """Clean up after a client has disconnected."""
-
-    def relay(
-        self, connection: Any, message: memoryview, try_fast_send: FastSend, now: Nanos
-    ) -> list[Any] | None:
-        """Try to send a group message through the ring's fast path, and return the effects.
-
-        Return None, without side effects, if the request is not a group message or must wait for
-        earlier ones.
-        """
-        del connection, message, try_fast_send, now
-        return None
-
-    def reject(self, connection: Connection, handler_id: int) -> Buffer:
-        """Return the error reply to an unknown or unauthorised request.
-
-        Overrides may raise WireError to disconnect the client instead.
-        """
-        if handler_id in self.requests:
-            return encode_status(self.requests[handler_id].response, CsError.ACCESS)
-        self.context.on_log(LogEvent.CLIENT_REQUEST_UNKNOWN, connection.client, handler_id)
-        return encode_status(0, CsError.INVALID_PARAM)
-
-    def on_dumped(self, connection: Any, report: DumpReport) -> None:
-        """Handle the result of a blackbox dump that this client requested."""
-
-    # -- synchronisation ---------------------------------------------------------------------------
-
-    def sync_init(self, survivors: frozenset[NodeId]) -> None:
-        """Prepare for a new regular configuration. `survivors` were also in the previous one."""
-
-    def sync_process(self) -> None:
-        """Start this service's phase by multicasting the state that other nodes need."""
-
-    def sync_activate(self) -> None:
-        """Complete this service's phase, once all members' messages have been delivered."""
-
-    def sync_abort(self) -> None:
-        """Discard the state of an interrupted synchronisation, whichever phase it had reached."""
-
-    def quorum_known(self) -> None:
-        """Handle the quorum state, after synchronisation and whenever `is_quorate` changes."""
-
-    def resumed(self) -> None:
-        """Resume after synchronisation. Messages sent from now on do not overtake queued ones."""
-
-    # -- time and state ----------------------------------------------------------------------------
+class Timed(Protocol):
+    """An object with a timer."""
 
     def deadline(self) -> Nanos | None:
         """Return the time at which `expire` should be called, or None."""
-        return None
 
     def expire(self, now: Nanos) -> None:
         """Handle the expiry of the deadline."""
 
-    def discard_overrides(self) -> None:
-        """Undo what administrators have changed at run time. `reconfigure` follows immediately."""
 
-    def reconfigure(self) -> None:
-        """Apply the new `context.settings`."""
-
-    def status(self) -> "Status":
-        """Return this service's part of `unisono status`, as JSON-compatible values."""
-        return {}
+def _noop(*_: object) -> None: ...

@@ -1,4 +1,14 @@
-"""The stream service: Unisono's batched client protocol, sharing process groups with libcpg."""
+"""The stream service: Unisono's batched client protocol, sharing process groups with libcpg.
+
+While all members run Unisono, a batch crosses the ring as one opaque message. If a batch is ordered
+on any other ring, all nodes ignore it and the sender resends its contents as CPG messages. Group
+semantics are those of Corosync's exec/cpg.c.
+
+Besides `Stream`, which orders messages, `Relay` carries unordered datagrams between the replicas in
+a group. The formats are defined in `wire.stream_protocol` and `wire.service.extension`.
+"""
+
+from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable
@@ -59,16 +69,30 @@ from unisono.engine.wire.stream_protocol import (
 if TYPE_CHECKING:
     from unisono.engine.status import Diagnosis, Status
 
-
-# -- Client ----------------------------------------------------------------------------------------
-# Per-connection state of stream clients.
-#
-# Each view is sent together with the quorum state that applies to it, so views are deferred while the
-# services synchronise.
+_BATCH_MESSAGES_MAX: Final = (BATCH_BYTES_MAX - BATCH_HEADER_BYTES) // BATCH_WORD_BYTES
+"""The largest number of messages that fit in a batch, even if all are empty."""
+_KEYS_REFUSED: Final = b'{"text":"only root and the daemon\'s own user may change keys"}'
+DIAGNOSIS_BYTES_MAX: Final = 800 * KIB
+RELAY_WINDOW_BYTES: Final = MIB
+"""The cost of the datagrams that may be in flight to one node."""
+OVERHEAD_BYTES: Final = 2048
+"""What a datagram costs in addition to its size."""
+POLL_BYTES: Final = RELAY_WINDOW_BYTES // 4
+POLL_INTERVAL_NS: Final = 10 * MS
+"""The least time between two polls while the window is full."""
+UNREAD_BYTES_MAX: Final = 2 * MIB
+"""The backlog at which a client's datagrams are dropped, long before its group would wait."""
+_OFFSET_MASK: Final = 0xFFFF_FFFF
+_Query: TypeAlias = Callable[["StreamClient", stream.Query], bytes | None]
+"""A query handler. It returns the response body, or None if the response is deferred."""
 
 
 class StreamClient(LocalMember):
-    """A connection that speaks the stream protocol."""
+    """A connection that speaks the stream protocol.
+
+    Each view is sent together with the quorum state that applies to it, so views are deferred while
+    the services synchronise.
+    """
 
     __slots__ = ("_deferred", "_sent_quorate", "group", "is_direct", "uses_relay")
 
@@ -146,182 +170,6 @@ class StreamClient(LocalMember):
         self.context.effects.append(DirectEvent(self.client, record))
 
 
-# -- Diagnosis size --------------------------------------------------------------------------------
-# Truncation of the diagnosis of a large cluster, so that the status fits in one response.
-
-
-DIAGNOSIS_BYTES_MAX: Final = 800 * KIB
-
-
-def limit_size(diagnosis: "Diagnosis", local_node: int) -> "Diagnosis":
-    """Drop the first half of the largest list until `diagnosis` fits, and return it.
-
-    The row of `local_node` is always kept.
-    """
-    local_rows = [row for row in diagnosis["matrix"] if row["node"] == local_node]
-    peer_rows = [row for row in diagnosis["matrix"] if row["node"] != local_node]
-    lists: list[list[Any]] = [
-        diagnosis["series"]["links"],
-        diagnosis["observations"],
-        diagnosis["incidents"],
-        peer_rows,
-    ]
-    sizes = [_size(entries) for entries in lists]
-    bytes_max = DIAGNOSIS_BYTES_MAX - _size(local_rows)
-    while sum(sizes) > bytes_max:
-        largest = sizes.index(max(sizes))
-        del lists[largest][: (len(lists[largest]) + 1) // 2]
-        sizes[largest] = _size(lists[largest])
-        diagnosis["is_truncated"] = True
-    diagnosis["matrix"] = sorted(local_rows + peer_rows, key=lambda row: row["node"])
-    return diagnosis
-
-
-def _size(entries: list[Any]) -> int:
-    return len(dumps(entries, separators=(",", ":")))
-
-
-# -- Relay -----------------------------------------------------------------------------------------
-# The relay of unordered, unreliable datagrams between the replicas in a process group.
-#
-# They share the ring's transport but bypass the ring and the node core. The sender's daemon supplies
-# its PID and group, and the transport its node.
-#
-# Nothing is queued for the network. Credit-based flow control (Kung, Blackwell and Chapman, 1994)
-# limits what can be ahead of the token in another daemon's socket, and the excess is dropped.
-
-
-WINDOW_BYTES: Final = MIB
-"""The cost of the datagrams that may be in flight to one node."""
-OVERHEAD_BYTES: Final = 2048
-"""What a datagram costs in addition to its size."""
-POLL_BYTES: Final = WINDOW_BYTES // 4
-POLL_INTERVAL_NS: Final = 10 * MS
-"""The least time between two polls while the window is full."""
-UNREAD_BYTES_MAX: Final = 2 * MIB
-"""The backlog at which a client's datagrams are dropped, long before its group would wait."""
-_OFFSET_MASK: Final = 0xFFFF_FFFF
-
-
-@dataclass(slots=True)
-class _Window:
-    offset: int = 0
-    in_flight: int = 0
-    next_poll_ns: int = 0
-
-
-class Relay:
-    """One daemon's relay."""
-
-    def __init__(
-        self,
-        context: ServiceContext,
-        transmit: Callable[[NodeId, bytes], None],
-        deliver: Callable[[ClientId, bytes], None],
-        clock: Callable[[], int],
-    ) -> None:
-        """Offer the relay to the replicas that connect from now on.
-
-        Args:
-            context: The state of the daemon's services.
-            transmit: Sends a packet to another node's relay.
-            deliver: Sends a frame to a client, unless it has `UNREAD_BYTES_MAX` unread.
-            clock: Returns the monotonic time in nanoseconds.
-        """
-        self._context = context
-        self._cpg = context.find(Cpg)
-        self._transmit = transmit
-        self._deliver = deliver
-        self._clock = clock
-        self._windows: defaultdict[NodeId, _Window] = defaultdict(_Window)
-        self._counts = context.relayed = {"sent": 0, "received": 0, "dropped": 0, "malformed": 0}
-
-    def on_frame(self, client: ClientId, frame: memoryview) -> None:
-        """Forward or drop a client's DATAGRAM frame. Raises WireError if it is invalid."""
-        sender, payload = self._cpg.members.get(client), frame[DATAGRAM_FRAME.size :]
-        if sender is None:  # a daemon that is stopping has dismissed this replica
-            self._counts["dropped"] += 1
-            return
-        if type(sender) is not StreamClient or not sender.uses_relay:
-            raise WireError("unexpected DATAGRAM frame: the client has not asked for the relay")
-        if not 0 < (size := len(payload)) <= RELAY_PAYLOAD_BYTES_MAX:
-            raise WireError(
-                f"invalid datagram size {size}: expected 1 to {RELAY_PAYLOAD_BYTES_MAX} bytes"
-            )
-        _, _, node, pid = DATAGRAM_FRAME.unpack_from(frame)
-        context, group = self._context, sender.group
-        if group is None or node not in group.nodes:
-            self._counts["dropped"] += 1
-        elif node == context.node_id:
-            self._pass_to_client(group.name, pid, node, sender.pid, payload)
-        elif context.is_synced and context.all_unisono:
-            self._send(sender, node, pid, payload)
-        else:
-            self._counts["dropped"] += 1
-
-    def _send(self, sender: StreamClient, node: NodeId, pid: Pid, payload: memoryview) -> None:
-        window, cost = self._windows[node], len(payload) + OVERHEAD_BYTES
-        if window.in_flight + cost <= WINDOW_BYTES:
-            window.in_flight += cost
-            window.offset = window.offset + cost & _OFFSET_MASK
-            head = RELAY_PACKET.pack(RELAY_DATA, len(sender.name), window.offset, sender.pid, pid)
-            self._transmit(node, head + sender.name + payload)
-            self._counts["sent"] += 1
-            must_poll = window.offset % POLL_BYTES < cost
-        else:
-            self._counts["dropped"] += 1
-            must_poll = self._clock() >= window.next_poll_ns
-        if must_poll:
-            window.next_poll_ns = self._clock() + POLL_INTERVAL_NS
-            self._transmit(node, RELAY_PACKET.pack(RELAY_POLL, 0, window.offset, 0, 0))
-
-    def on_packet(self, packet: memoryview, node: NodeId) -> None:
-        """Process a packet from another node's relay."""
-        if len(packet) < RELAY_PACKET.size:
-            self._counts["malformed"] += 1
-            return
-        kind, name_bytes, offset, sender, target = RELAY_PACKET.unpack_from(packet)
-        start = RELAY_PACKET.size + name_bytes
-        if kind == RELAY_DATA and start < len(packet):
-            name = bytes(packet[RELAY_PACKET.size : start])
-            self._pass_to_client(name, target, node, sender, packet[start:])
-        elif kind == RELAY_POLL:
-            self._transmit(node, RELAY_PACKET.pack(RELAY_CREDIT, 0, offset, 0, 0))
-        elif kind == RELAY_CREDIT and (window := self._windows.get(node)):
-            window.in_flight = min(window.in_flight, window.offset - offset & _OFFSET_MASK)
-        else:
-            self._counts["malformed"] += 1
-
-    def _pass_to_client(
-        self, name: bytes, pid: Pid, node: NodeId, sender: Pid, payload: memoryview
-    ) -> None:
-        target = self._cpg.local(name, pid)
-        group = target.group if type(target) is StreamClient and target.uses_relay else None
-        if target is None or group is None or node not in group.nodes:
-            self._counts["dropped"] += 1
-            return
-        self._counts["received"] += 1
-        head = DATAGRAM_FRAME.pack(DATAGRAM_FRAME.size + len(payload), DATAGRAM_KIND, node, sender)
-        self._deliver(target.client, head + payload)
-
-
-# -- Service ---------------------------------------------------------------------------------------
-# The service for clients that speak Unisono's batched stream protocol.
-#
-# While all members run Unisono, a batch crosses the ring as one opaque message. If a batch is ordered
-# on any other ring, all nodes ignore it and the sender resends its contents as CPG messages. Group
-# semantics are those of Corosync's exec/cpg.c.
-#
-# The formats are defined in `wire.stream_protocol` and `wire.service.extension`.
-
-
-_BATCH_MESSAGES_MAX: Final = (BATCH_BYTES_MAX - BATCH_HEADER_BYTES) // BATCH_WORD_BYTES
-"""The largest number of messages that fit in a batch, even if all are empty."""
-_KEYS_REFUSED: Final = b'{"text":"only root and the daemon\'s own user may change keys"}'
-_Query: TypeAlias = Callable[[StreamClient, stream.Query], bytes | None]
-"""A query handler. It returns the response body, or None if the response is deferred."""
-
-
 class Stream(Service):
     """The service that handles stream clients and tracks this node's in-flight batches."""
 
@@ -389,7 +237,7 @@ class Stream(Service):
         self.context.holds_clients = self.in_flight > 0 and not self.context.all_unisono
         self._publish_vote()
 
-    def status(self) -> "Status":
+    def status(self) -> Status:
         """Return the numbers of CPG messages and batches received, and the supported levels."""
         return {
             "messages": {"cpg": self._cpg.delivered, "batches": self.delivered},
@@ -605,15 +453,15 @@ class Stream(Service):
         """Return the status as JSON, omitting entries until it fits in one response."""
         status = self.context.status()
         if query.argument == stream.WITH_DIAGNOSIS and self.context.diagnosis is not None:
-            status["diagnosis"] = limit_size(self.context.diagnosis(), status["node_id"])
-        body, groups = _encode(status), status["groups"]
+            status["diagnosis"] = limit_diagnosis(self.context.diagnosis(), status["node_id"])
+        body, groups = _encode_status(status), status["groups"]
         shown = len(groups)
         while len(body) > stream.ANSWER_BYTES_MAX and shown:
             shown //= 2
             status["groups"] = dict(islice(groups.items(), shown))
             status["groups_left_out"] = len(groups) - shown
             status["groups_held"] = status["groups_held"][:shown]
-            body = _encode(status)
+            body = _encode_status(status)
         return body
 
     def _on_members(self, _client: StreamClient, query: stream.Query) -> bytes:
@@ -667,13 +515,151 @@ class Stream(Service):
         self._reload.start(answer)
 
 
-def _encode(status: "Status") -> bytes:
-    return dumps(status, separators=(",", ":")).encode()
-
-
 def _fragments(payload: memoryview) -> list[tuple[Fragment, memoryview]]:
     """Split a payload that exceeds CPG_ATOMIC_BYTES_MAX into fragments of at most that size."""
     step: Final = CPG_ATOMIC_BYTES_MAX
     buffers = [payload[index : index + step] for index in range(0, len(payload), step)]
     kinds = [Fragment.FIRST] + [Fragment.CONTINUED] * (len(buffers) - 2) + [Fragment.LAST]
     return list(zip(kinds, buffers, strict=True))
+
+
+def _encode_status(status: Status) -> bytes:
+    return dumps(status, separators=(",", ":")).encode()
+
+
+def limit_diagnosis(diagnosis: Diagnosis, local_node: int) -> Diagnosis:
+    """Drop the first half of the largest list until `diagnosis` fits, and return it.
+
+    Otherwise the status of a large cluster would not fit in one response. The row of `local_node`
+    is always kept.
+    """
+    local_rows = [row for row in diagnosis["matrix"] if row["node"] == local_node]
+    peer_rows = [row for row in diagnosis["matrix"] if row["node"] != local_node]
+    lists: list[list[Any]] = [
+        diagnosis["series"]["links"],
+        diagnosis["observations"],
+        diagnosis["incidents"],
+        peer_rows,
+    ]
+    sizes = [_json_size(entries) for entries in lists]
+    bytes_max = DIAGNOSIS_BYTES_MAX - _json_size(local_rows)
+    while sum(sizes) > bytes_max:
+        largest = sizes.index(max(sizes))
+        del lists[largest][: (len(lists[largest]) + 1) // 2]
+        sizes[largest] = _json_size(lists[largest])
+        diagnosis["is_truncated"] = True
+    diagnosis["matrix"] = sorted(local_rows + peer_rows, key=lambda row: row["node"])
+    return diagnosis
+
+
+def _json_size(entries: list[Any]) -> int:
+    return len(dumps(entries, separators=(",", ":")))
+
+
+class Relay:
+    """One daemon's relay of unordered, unreliable datagrams between the replicas in a group.
+
+    They share the ring's transport but bypass the ring and the node core. The sender's daemon
+    supplies its PID and group, and the transport its node.
+
+    Nothing is queued for the network. Credit-based flow control (Kung, Blackwell and Chapman, 1994)
+    limits what can be ahead of the token in another daemon's socket, and the excess is dropped.
+    """
+
+    def __init__(
+        self,
+        context: ServiceContext,
+        transmit: Callable[[NodeId, bytes], None],
+        deliver: Callable[[ClientId, bytes], None],
+        clock: Callable[[], int],
+    ) -> None:
+        """Offer the relay to the replicas that connect from now on.
+
+        Args:
+            context: The state of the daemon's services.
+            transmit: Sends a packet to another node's relay.
+            deliver: Sends a frame to a client, unless it has `UNREAD_BYTES_MAX` unread.
+            clock: Returns the monotonic time in nanoseconds.
+        """
+        self._context = context
+        self._cpg = context.find(Cpg)
+        self._transmit = transmit
+        self._deliver = deliver
+        self._clock = clock
+        self._windows: defaultdict[NodeId, _Window] = defaultdict(_Window)
+        self._counts = context.relayed = {"sent": 0, "received": 0, "dropped": 0, "malformed": 0}
+
+    def on_frame(self, client: ClientId, frame: memoryview) -> None:
+        """Forward or drop a client's DATAGRAM frame. Raises WireError if it is invalid."""
+        sender, payload = self._cpg.members.get(client), frame[DATAGRAM_FRAME.size :]
+        if sender is None:  # a daemon that is stopping has dismissed this replica
+            self._counts["dropped"] += 1
+            return
+        if type(sender) is not StreamClient or not sender.uses_relay:
+            raise WireError("unexpected DATAGRAM frame: the client has not asked for the relay")
+        if not 0 < (size := len(payload)) <= RELAY_PAYLOAD_BYTES_MAX:
+            raise WireError(
+                f"invalid datagram size {size}: expected 1 to {RELAY_PAYLOAD_BYTES_MAX} bytes"
+            )
+        _, _, node, pid = DATAGRAM_FRAME.unpack_from(frame)
+        context, group = self._context, sender.group
+        if group is None or node not in group.nodes:
+            self._counts["dropped"] += 1
+        elif node == context.node_id:
+            self._pass_to_client(group.name, pid, node, sender.pid, payload)
+        elif context.is_synced and context.all_unisono:
+            self._send(sender, node, pid, payload)
+        else:
+            self._counts["dropped"] += 1
+
+    def _send(self, sender: StreamClient, node: NodeId, pid: Pid, payload: memoryview) -> None:
+        window, cost = self._windows[node], len(payload) + OVERHEAD_BYTES
+        if window.in_flight + cost <= RELAY_WINDOW_BYTES:
+            window.in_flight += cost
+            window.offset = window.offset + cost & _OFFSET_MASK
+            head = RELAY_PACKET.pack(RELAY_DATA, len(sender.name), window.offset, sender.pid, pid)
+            self._transmit(node, head + sender.name + payload)
+            self._counts["sent"] += 1
+            must_poll = window.offset % POLL_BYTES < cost
+        else:
+            self._counts["dropped"] += 1
+            must_poll = self._clock() >= window.next_poll_ns
+        if must_poll:
+            window.next_poll_ns = self._clock() + POLL_INTERVAL_NS
+            self._transmit(node, RELAY_PACKET.pack(RELAY_POLL, 0, window.offset, 0, 0))
+
+    def on_packet(self, packet: memoryview, node: NodeId) -> None:
+        """Process a packet from another node's relay."""
+        if len(packet) < RELAY_PACKET.size:
+            self._counts["malformed"] += 1
+            return
+        kind, name_bytes, offset, sender, target = RELAY_PACKET.unpack_from(packet)
+        start = RELAY_PACKET.size + name_bytes
+        if kind == RELAY_DATA and start < len(packet):
+            name = bytes(packet[RELAY_PACKET.size : start])
+            self._pass_to_client(name, target, node, sender, packet[start:])
+        elif kind == RELAY_POLL:
+            self._transmit(node, RELAY_PACKET.pack(RELAY_CREDIT, 0, offset, 0, 0))
+        elif kind == RELAY_CREDIT and (window := self._windows.get(node)):
+            window.in_flight = min(window.in_flight, window.offset - offset & _OFFSET_MASK)
+        else:
+            self._counts["malformed"] += 1
+
+    def _pass_to_client(
+        self, name: bytes, pid: Pid, node: NodeId, sender: Pid, payload: memoryview
+    ) -> None:
+        target = self._cpg.local(name, pid)
+        group = target.group if type(target) is StreamClient and target.uses_relay else None
+        if target is None or group is None or node not in group.nodes:
+            self._counts["dropped"] += 1
+            return
+        self._counts["received"] += 1
+        head = DATAGRAM_FRAME.pack(DATAGRAM_FRAME.size + len(payload), DATAGRAM_KIND, node, sender)
+        self._deliver(target.client, head + payload)
+
+
+@dataclass(slots=True)
+class _Window:
+    offset: int = 0
+    in_flight: int = 0
+    next_poll_ns: int = 0

@@ -37,35 +37,6 @@ if TYPE_CHECKING:
     from unisono.engine.status import ReleaseStatus, SyncStatus
 
 
-# -- Releases --------------------------------------------------------------------------------------
-# The negotiation of the ring level from the members' hellos, and its part of the status.
-#
-# The hellos are delivered in the same order everywhere, so all members choose the same level at the
-# same point. Nothing is stored: the level falls again as soon as an older release joins.
-
-
-def negotiate(hellos: Agreement[Hello]) -> int:
-    """Return the highest level that all members support, which may be `COROSYNC_LEVEL`."""
-    if not hellos.is_complete:
-        return COROSYNC_LEVEL
-    return common(hello.announcement.levels for hello in hellos.reports.values()) or COROSYNC_LEVEL
-
-
-def list_releases(hellos: Agreement[Hello]) -> "list[ReleaseStatus]":
-    """Return what each member runs, once the synchronisation has finished."""
-    return [_release(node, hellos.reports.get(node)) for node in hellos.members]
-
-
-def _release(node: NodeId, hello: Hello | None) -> "ReleaseStatus":
-    if hello is None:
-        return {"node": node, "software": "corosync", "release": "", "levels": [0, 0]}
-    levels, release = hello.announcement
-    return {"node": node, "software": "unisono", "release": release, "levels": list(levels)}
-
-
-# -- Sync ------------------------------------------------------------------------------------------
-
-
 class SyncState(Enum):
     """The progress of synchronisation in the current configuration."""
 
@@ -222,7 +193,7 @@ class Sync:
         context = self._context
         self.state = SyncState.FINISHED
         self.releases = list_releases(context.hellos)
-        context.level = negotiate(context.hellos)
+        context.level = negotiate_level(context.hellos)
         context.all_unisono = context.level > COROSYNC_LEVEL
         context.all_unisono_ring = context.ring if context.all_unisono else NO_RING
         context.is_synced = True
@@ -232,3 +203,26 @@ class Sync:
         context.on_log(LogEvent.SYNC_FINISHED, context.ring.rep, context.ring.seq)
         for service in context.services:
             service.resumed()
+
+
+def negotiate_level(hellos: Agreement[Hello]) -> int:
+    """Return the highest level that all members support, which may be `COROSYNC_LEVEL`.
+
+    The hellos are delivered in the same order everywhere, so all members choose the same level at
+    the same point. Nothing is stored: the level falls again as soon as an older release joins.
+    """
+    if not hellos.is_complete:
+        return COROSYNC_LEVEL
+    return common(hello.announcement.levels for hello in hellos.reports.values()) or COROSYNC_LEVEL
+
+
+def list_releases(hellos: Agreement[Hello]) -> "list[ReleaseStatus]":
+    """Return what each member runs, once the synchronisation has finished."""
+    return [_release(node, hellos.reports.get(node)) for node in hellos.members]
+
+
+def _release(node: NodeId, hello: Hello | None) -> "ReleaseStatus":
+    if hello is None:
+        return {"node": node, "software": "corosync", "release": "", "levels": [0, 0]}
+    levels, release = hello.announcement
+    return {"node": node, "software": "unisono", "release": release, "levels": list(levels)}

@@ -1,7 +1,12 @@
-"""The votequorum service, which decides whether a partition is quorate by counting votes.
+"""The votequorum service (id 5), which decides whether a partition is quorate by counting votes.
 
-`state` tracks the votes and applies the rules in `_base.quorum`, and `device` models the quorum
-device. `commands` and `trackers` serve local clients, and `service` ties them to the ring.
+`Votequorum` exchanges votes between the nodes and counts them in `votes.QuorumState`, which applies
+the rules in `engine.quorum`. `Commands` and `Trackers` serve libvotequorum clients.
+
+A node must send its own nodeinfo before any nodeinfo for node 0, the quorum device; otherwise
+Corosync peers abort. The quorum state is never published while votes are still being collected.
+
+See votequorum(5) and Corosync's exec/votequorum.c.
 """
 
 from collections import deque
@@ -38,11 +43,9 @@ from unisono.engine.wire.service.votequorum import NodeInfo, Parameter, Reconfig
 if TYPE_CHECKING:
     from unisono.engine.status import Status
 
-
-# -- Trackers --------------------------------------------------------------------------------------
-# Notifications of node list, quorum and expected votes changes for libvotequorum clients.
-#
-# See votequorum_exec_send_*_notification in Corosync's exec/votequorum.c, and lib/votequorum.c.
+CMAP_PREFIX: Final = "runtime.votequorum."
+_DEVICE_FLAGS: Final = 0xF0
+"""The device bits of the nodeinfo flags. GETINFO reports them shifted left by two."""
 
 
 class VotequorumClient(Connection):
@@ -54,267 +57,6 @@ class VotequorumClient(Connection):
         super().__init__(service, client, credentials)
         self.is_tracking = False
         self.context = 0
-
-
-class Trackers:
-    """The connected clients and their subscriptions. `nodes` returns each known node's state."""
-
-    __slots__ = ("_context", "_nodes", "clients")
-
-    def __init__(
-        self, context: ServiceContext, nodes: Callable[[], list[tuple[NodeId, int]]]
-    ) -> None:
-        self._context = context
-        self._nodes = nodes
-        self.clients: dict[ClientId, VotequorumClient] = {}
-
-    def start(self, client: VotequorumClient, message: memoryview) -> bytes:
-        """Handle TRACKSTART. The current state is sent before the reply."""
-        client_context, flags = ipc.decode_trackstart(message)
-        if self._context.find(Quorum).is_in_doubt:
-            return encode_status(Response.STATUS, CsError.TRY_AGAIN)
-        if flags & (TRACK_CURRENT | TRACK_CHANGES):
-            self._notify(client, self._nodelist(client_context))
-            self._notify(client, self._quorum(client_context))
-        if client.is_tracking:
-            return encode_status(Response.STATUS, CsError.EXIST)
-        if flags & (TRACK_CHANGES | TRACK_CHANGES_ONLY):
-            client.is_tracking, client.context = True, client_context
-        return encode_status(Response.STATUS, CsError.OK)
-
-    def stop(self, client: VotequorumClient, message: memoryview) -> bytes:
-        """Handle TRACKSTOP."""
-        check_request(message, 16)
-        error = CsError.OK if client.is_tracking else CsError.NOT_EXIST
-        client.is_tracking = False
-        return encode_status(Response.STATUS, error)
-
-    def notify_nodelist(self) -> None:
-        """Send the new ring's node list to all trackers."""
-        self._notify_all(self._nodelist)
-
-    def notify_quorum(self) -> None:
-        """Send the quorum state to all trackers."""
-        self._notify_all(self._quorum)
-
-    def notify_expected(self, votes: int) -> None:
-        """Send the new expected votes to all trackers."""
-        self._notify_all(lambda client_context: ipc.encode_expectedvotes(client_context, votes))
-
-    def _notify_all(self, event: Callable[[int], bytes]) -> None:
-        for client in self.clients.values():
-            if client.is_tracking:
-                self._notify(client, event(client.context))
-
-    def _notify(self, client: VotequorumClient, event: bytes) -> None:
-        self._context.notify(client.client, event)
-
-    def _nodelist(self, client_context: int) -> bytes:
-        return ipc.encode_nodelist(client_context, self._context.ring, self._context.members)
-
-    def _quorum(self, client_context: int) -> bytes:
-        return ipc.encode_quorum(client_context, self._context.is_quorate, self._nodes())
-
-
-# -- Commands --------------------------------------------------------------------------------------
-# Client commands that change votes or control the quorum device.
-#
-# A command that affects the whole ring is answered only once it has been delivered. Each client
-# therefore has at most one in flight and cannot fill the send queue. Corosync replies immediately
-# instead (message_handler_req_lib_votequorum_* in exec/votequorum.c).
-
-
-def status(error: CsError) -> bytes:
-    """Encode the STATUS response that all commands use."""
-    return encode_status(Response.STATUS, error)
-
-
-class Commands:
-    """The handlers of SETEXPECTED, SETVOTES and the quorum device requests.
-
-    `on_registered` is called when the local device has registered, and `on_device_changed` whenever
-    its flags may have changed afterwards.
-    """
-
-    __slots__ = (
-        "_changes",
-        "_context",
-        "_on_device_changed",
-        "_on_registered",
-        "_registering",
-        "_renames",
-        "_state",
-    )
-
-    def __init__(
-        self,
-        context: ServiceContext,
-        state: QuorumState,
-        *,
-        on_registered: Callable[[], None],
-        on_device_changed: Callable[[], None],
-    ) -> None:
-        self._context = context
-        self._state = state
-        self._on_registered = on_registered
-        self._on_device_changed = on_device_changed
-        self._changes: deque[ClientId | None] = deque()
-        """The client waiting for each of this node's in-flight reconfigure messages, if any."""
-        self._renames: deque[ClientId] = deque()
-        self._registering: tuple[VotequorumClient, bytes] | None = None
-
-    @property
-    def _device(self) -> QuorumDevice:
-        return self._state.device
-
-    # -- votes -------------------------------------------------------------------------------------
-
-    def change(
-        self, parameter: Parameter, value: int, node: NodeId, client: ClientId | None = None
-    ) -> None:
-        """Multicast a change, and reply to `client` when it has been applied."""
-        self._changes.append(client)
-        payload = wire.encode_reconfigure(Reconfigure(node, value, parameter))
-        self._context.multicast(payload)
-
-    def changed(self) -> None:
-        """Reply to the client whose change has just been applied."""
-        client = self._changes.popleft() if self._changes else None
-        if client is not None:
-            self._context.reply(client, status(CsError.OK))
-
-    def set_expected(self, client: VotequorumClient, message: memoryview) -> bytes | None:
-        """Handle SETEXPECTED, rejecting values that are below the votes present or lose quorum."""
-        votes, state = ipc.decode_setexpected(message), self._state
-        total = state.total_votes
-        if votes < total or (state.verdict.quorate and not state.is_enough(total, votes)):
-            return status(CsError.INVALID_PARAM)
-        self.change(Parameter.EXPECTED_VOTES, votes, state.node_id, client.client)
-        return None
-
-    def set_votes(self, client: VotequorumClient, message: memoryview) -> bytes | None:
-        """Handle SETVOTES, rejecting values that would leave the partition without quorum."""
-        votes, node = ipc.decode_setvotes(message)
-        state = self._state
-        voter = state.voters.get(node)
-        if voter is None and (node != 0 or not state.options.device_model):
-            return status(CsError.NAME_NOT_FOUND)
-        total = state.total_votes
-        if voter is None:
-            total += votes - self._device.votes if self._device.votes_cast else 0
-        elif node in state.members:
-            total += votes - voter.votes
-        if total > U32_MAX or not state.is_enough(total, state.expected_votes):
-            return status(CsError.INVALID_PARAM)
-        self.change(Parameter.NODE_VOTES, votes, node, client.client)
-        return None
-
-    # -- the quorum device -------------------------------------------------------------------------
-
-    def register(self, client: VotequorumClient, message: memoryview) -> bytes | None:
-        """Handle QDEVICE_REGISTER. The reply is deferred until the registration is delivered."""
-        name, device = ipc.decode_device_name(message), self._device
-        if not device.is_allowed:
-            return status(CsError.ACCESS)
-        if device.flags & REGISTERED:
-            return status(CsError.OK if name == device.name else CsError.EXIST)
-        if self._registering is not None:
-            return status(CsError.TRY_AGAIN)
-        self._registering = client, name
-        self._context.multicast(wire.encode_qdevice_reg(wire.QdeviceReg(1, name)))
-        return None
-
-    def registered(self, name: bytes) -> None:
-        """Complete this node's registration, unless the cluster uses another device name."""
-        if self._registering is None or self._registering[1] != name:
-            return
-        client, _ = self._registering
-        self._registering = None
-        if self._device.name in (b"", name):
-            self._device.register(name)
-            self._on_registered()
-            result = CsError.OK
-        else:
-            result = CsError.EXIST
-        self._context.reply(client.client, status(result))
-
-    def disconnected(self, client: VotequorumClient) -> None:
-        """Cancel a disconnected client's pending registration."""
-        if self._registering is not None and self._registering[0] is client:
-            self._registering = None
-
-    def unregister(self, _client: VotequorumClient, message: memoryview) -> bytes:
-        """Handle QDEVICE_UNREGISTER."""
-        name = ipc.decode_device_name(message)
-        error_reply = self._check_device(name)
-        if error_reply is not None:
-            return error_reply
-        self._device.unregister()
-        self._on_device_changed()
-        self._context.multicast(wire.encode_qdevice_reg(wire.QdeviceReg(0, name)))
-        return status(CsError.OK)
-
-    def rename(self, client: VotequorumClient, message: memoryview) -> bytes | None:
-        """Handle QDEVICE_UPDATE. The reply is deferred until the new name is delivered."""
-        old, new = ipc.decode_update(message)
-        error_reply = self._check_device(old)
-        if error_reply is not None:
-            return error_reply
-        self._renames.append(client.client)
-        payload = wire.encode_qdevice_reconfigure(wire.QdeviceReconfigure(old, new))
-        self._context.multicast(payload)
-        return None
-
-    def renamed(self) -> None:
-        """Reply to the client whose rename has just been delivered."""
-        if self._renames:
-            self._context.reply(self._renames.popleft(), status(CsError.OK))
-
-    def poll(self, _client: VotequorumClient, message: memoryview) -> bytes:
-        """Handle QDEVICE_POLL, rejecting a vote that was cast for a different ring."""
-        poll, context = ipc.decode_poll(message), self._context
-        if not self._device.is_allowed:
-            return status(CsError.ACCESS)
-        if self._device.flags & REGISTERED and poll.ring != context.ring:
-            return status(CsError.MESSAGE_ERROR)
-        error_reply = self._check_device(poll.name)
-        if error_reply is not None:
-            return error_reply
-        self._device.poll(context.now, casts_vote=poll.casts_vote)
-        self._on_device_changed()
-        return status(CsError.OK)
-
-    def master_wins(self, _client: VotequorumClient, message: memoryview) -> bytes:
-        """Handle QDEVICE_MASTER_WINS."""
-        name, allow = ipc.decode_master_wins(message)
-        if not self._device.is_allowed:
-            return status(CsError.ACCESS)
-        error_reply = self._check_device(name)
-        if error_reply is not None:
-            return error_reply
-        flags = self._device.flags & ~MASTER_WINS
-        self._device.flags = flags | (MASTER_WINS if allow else 0)
-        self._on_device_changed()
-        return status(CsError.OK)
-
-    def _check_device(self, name: bytes) -> bytes | None:
-        if not self._device.flags & REGISTERED:
-            return status(CsError.NOT_EXIST)
-        return status(CsError.INVALID_PARAM) if name != self._device.name else None
-
-
-# -- Service ---------------------------------------------------------------------------------------
-# The votequorum service (id 5): vote exchange between nodes and libvotequorum requests.
-#
-# A node must send its own nodeinfo before any nodeinfo for node 0, the quorum device; otherwise
-# Corosync peers abort. The quorum state is never published while votes are still being collected.
-#
-# See votequorum(5) and Corosync's exec/votequorum.c.
-
-
-PREFIX: Final = "runtime.votequorum."
-_DEVICE_FLAGS: Final = 0xF0
-"""The device bits of the nodeinfo flags. GETINFO reports them shifted left by two."""
 
 
 class Votequorum(Service):
@@ -389,7 +131,7 @@ class Votequorum(Service):
     def reject(self, connection: Connection, handler_id: int) -> Buffer:
         """Reject a request, with NOT_SUPPORTED if votequorum is not configured."""
         if not self.has_phase:
-            return encode_status(Response.STATUS, CsError.NOT_SUPPORTED)
+            return _status_reply(CsError.NOT_SUPPORTED)
         return super().reject(connection, handler_id)
 
     def _on_getinfo(self, _client: VotequorumClient, message: memoryview) -> bytes:
@@ -475,23 +217,23 @@ class Votequorum(Service):
         if not self.has_phase:
             return
         state, options = self.state, self.state.options
-        yield PREFIX + "this_node_id", U32, state.node_id
-        yield PREFIX + "two_node", U8, int(options.two_node)
-        yield PREFIX + "ev_barrier", U32, state.configured_votes
+        yield CMAP_PREFIX + "this_node_id", U32, state.node_id
+        yield CMAP_PREFIX + "two_node", U8, int(options.two_node)
+        yield CMAP_PREFIX + "ev_barrier", U32, state.configured_votes
         breakers = {"lowest": 1, "highest": 2}
         kind = breakers.get(str(options.auto_tie_breaker_node), 3)
-        yield PREFIX + "atb_type", U32, kind if options.auto_tie_breaker else 0
+        yield CMAP_PREFIX + "atb_type", U32, kind if options.auto_tie_breaker else 0
         if state.verdict.quorate:
-            yield PREFIX + "lowest_node_id", U32, min(state.members)
-            yield PREFIX + "highest_node_id", U32, max(state.members)
+            yield CMAP_PREFIX + "lowest_node_id", U32, min(state.members)
+            yield CMAP_PREFIX + "highest_node_id", U32, max(state.members)
         if options.wait_for_all:
-            yield PREFIX + "wait_for_all_status", U8, int(state.waits_for_all)
+            yield CMAP_PREFIX + "wait_for_all_status", U8, int(state.waits_for_all)
         if options.expected_votes_tracking:
-            yield PREFIX + "ev_tracking_barrier", U32, state.highest_expected
+            yield CMAP_PREFIX + "ev_tracking_barrier", U32, state.highest_expected
         if options.device_model:
-            yield PREFIX + "qdevice_can_operate", U8, int(state.device.is_allowed)
+            yield CMAP_PREFIX + "qdevice_can_operate", U8, int(state.device.is_allowed)
             wins = int(bool(state.device.flags & MASTER_WINS))
-            yield PREFIX + "qdevice_master_wins", U8, wins
+            yield CMAP_PREFIX + "qdevice_master_wins", U8, wins
 
     def cancel_wait_for_all(self) -> None:
         """Make all members stop waiting for absent nodes (quorum.cancel_wait_for_all)."""
@@ -768,7 +510,7 @@ class Votequorum(Service):
             self._published_quorate = state.verdict.quorate
             context.find(Quorum).set_quorate(state.verdict.quorate)
         self._log_shortage()
-        context.keys_changed(PREFIX)
+        context.keys_changed(CMAP_PREFIX)
 
     def _on_stored(self, report: ExpectedVotesStored) -> None:
         if report.votes >= self._stored_expected:
@@ -785,3 +527,250 @@ class Votequorum(Service):
             else:
                 self.context.on_log(LogEvent.QUORUM_MISSING, votes, expected, shortage)
         self._logged_shortage = shortage
+
+
+class Commands:
+    """The handlers of SETEXPECTED, SETVOTES and the quorum device requests.
+
+    `on_registered` is called when the local device has registered, and `on_device_changed` whenever
+    its flags may have changed afterwards.
+
+    A command that affects the whole ring is answered only once it has been delivered. Each client
+    therefore has at most one in flight and cannot fill the send queue. Corosync replies immediately
+    instead (message_handler_req_lib_votequorum_* in exec/votequorum.c).
+    """
+
+    __slots__ = (
+        "_changes",
+        "_context",
+        "_on_device_changed",
+        "_on_registered",
+        "_registering",
+        "_renames",
+        "_state",
+    )
+
+    def __init__(
+        self,
+        context: ServiceContext,
+        state: QuorumState,
+        *,
+        on_registered: Callable[[], None],
+        on_device_changed: Callable[[], None],
+    ) -> None:
+        self._context = context
+        self._state = state
+        self._on_registered = on_registered
+        self._on_device_changed = on_device_changed
+        self._changes: deque[ClientId | None] = deque()
+        """The client waiting for each of this node's in-flight reconfigure messages, if any."""
+        self._renames: deque[ClientId] = deque()
+        self._registering: tuple[VotequorumClient, bytes] | None = None
+
+    @property
+    def _device(self) -> QuorumDevice:
+        return self._state.device
+
+    # -- votes -------------------------------------------------------------------------------------
+
+    def change(
+        self, parameter: Parameter, value: int, node: NodeId, client: ClientId | None = None
+    ) -> None:
+        """Multicast a change, and reply to `client` when it has been applied."""
+        self._changes.append(client)
+        payload = wire.encode_reconfigure(Reconfigure(node, value, parameter))
+        self._context.multicast(payload)
+
+    def changed(self) -> None:
+        """Reply to the client whose change has just been applied."""
+        client = self._changes.popleft() if self._changes else None
+        if client is not None:
+            self._context.reply(client, _status_reply(CsError.OK))
+
+    def set_expected(self, client: VotequorumClient, message: memoryview) -> bytes | None:
+        """Handle SETEXPECTED, rejecting values that are below the votes present or lose quorum."""
+        votes, state = ipc.decode_setexpected(message), self._state
+        total = state.total_votes
+        if votes < total or (state.verdict.quorate and not state.is_enough(total, votes)):
+            return _status_reply(CsError.INVALID_PARAM)
+        self.change(Parameter.EXPECTED_VOTES, votes, state.node_id, client.client)
+        return None
+
+    def set_votes(self, client: VotequorumClient, message: memoryview) -> bytes | None:
+        """Handle SETVOTES, rejecting values that would leave the partition without quorum."""
+        votes, node = ipc.decode_setvotes(message)
+        state = self._state
+        voter = state.voters.get(node)
+        if voter is None and (node != 0 or not state.options.device_model):
+            return _status_reply(CsError.NAME_NOT_FOUND)
+        total = state.total_votes
+        if voter is None:
+            total += votes - self._device.votes if self._device.votes_cast else 0
+        elif node in state.members:
+            total += votes - voter.votes
+        if total > U32_MAX or not state.is_enough(total, state.expected_votes):
+            return _status_reply(CsError.INVALID_PARAM)
+        self.change(Parameter.NODE_VOTES, votes, node, client.client)
+        return None
+
+    # -- the quorum device -------------------------------------------------------------------------
+
+    def register(self, client: VotequorumClient, message: memoryview) -> bytes | None:
+        """Handle QDEVICE_REGISTER. The reply is deferred until the registration is delivered."""
+        name, device = ipc.decode_device_name(message), self._device
+        if not device.is_allowed:
+            return _status_reply(CsError.ACCESS)
+        if device.flags & REGISTERED:
+            return _status_reply(CsError.OK if name == device.name else CsError.EXIST)
+        if self._registering is not None:
+            return _status_reply(CsError.TRY_AGAIN)
+        self._registering = client, name
+        self._context.multicast(wire.encode_qdevice_reg(wire.QdeviceReg(1, name)))
+        return None
+
+    def registered(self, name: bytes) -> None:
+        """Complete this node's registration, unless the cluster uses another device name."""
+        if self._registering is None or self._registering[1] != name:
+            return
+        client, _ = self._registering
+        self._registering = None
+        if self._device.name in (b"", name):
+            self._device.register(name)
+            self._on_registered()
+            result = CsError.OK
+        else:
+            result = CsError.EXIST
+        self._context.reply(client.client, _status_reply(result))
+
+    def disconnected(self, client: VotequorumClient) -> None:
+        """Cancel a disconnected client's pending registration."""
+        if self._registering is not None and self._registering[0] is client:
+            self._registering = None
+
+    def unregister(self, _client: VotequorumClient, message: memoryview) -> bytes:
+        """Handle QDEVICE_UNREGISTER."""
+        name = ipc.decode_device_name(message)
+        error_reply = self._check_device(name)
+        if error_reply is not None:
+            return error_reply
+        self._device.unregister()
+        self._on_device_changed()
+        self._context.multicast(wire.encode_qdevice_reg(wire.QdeviceReg(0, name)))
+        return _status_reply(CsError.OK)
+
+    def rename(self, client: VotequorumClient, message: memoryview) -> bytes | None:
+        """Handle QDEVICE_UPDATE. The reply is deferred until the new name is delivered."""
+        old, new = ipc.decode_update(message)
+        error_reply = self._check_device(old)
+        if error_reply is not None:
+            return error_reply
+        self._renames.append(client.client)
+        payload = wire.encode_qdevice_reconfigure(wire.QdeviceReconfigure(old, new))
+        self._context.multicast(payload)
+        return None
+
+    def renamed(self) -> None:
+        """Reply to the client whose rename has just been delivered."""
+        if self._renames:
+            self._context.reply(self._renames.popleft(), _status_reply(CsError.OK))
+
+    def poll(self, _client: VotequorumClient, message: memoryview) -> bytes:
+        """Handle QDEVICE_POLL, rejecting a vote that was cast for a different ring."""
+        poll, context = ipc.decode_poll(message), self._context
+        if not self._device.is_allowed:
+            return _status_reply(CsError.ACCESS)
+        if self._device.flags & REGISTERED and poll.ring != context.ring:
+            return _status_reply(CsError.MESSAGE_ERROR)
+        error_reply = self._check_device(poll.name)
+        if error_reply is not None:
+            return error_reply
+        self._device.poll(context.now, casts_vote=poll.casts_vote)
+        self._on_device_changed()
+        return _status_reply(CsError.OK)
+
+    def master_wins(self, _client: VotequorumClient, message: memoryview) -> bytes:
+        """Handle QDEVICE_MASTER_WINS."""
+        name, allow = ipc.decode_master_wins(message)
+        if not self._device.is_allowed:
+            return _status_reply(CsError.ACCESS)
+        error_reply = self._check_device(name)
+        if error_reply is not None:
+            return error_reply
+        flags = self._device.flags & ~MASTER_WINS
+        self._device.flags = flags | (MASTER_WINS if allow else 0)
+        self._on_device_changed()
+        return _status_reply(CsError.OK)
+
+    def _check_device(self, name: bytes) -> bytes | None:
+        if not self._device.flags & REGISTERED:
+            return _status_reply(CsError.NOT_EXIST)
+        return _status_reply(CsError.INVALID_PARAM) if name != self._device.name else None
+
+
+class Trackers:
+    """The connected clients and their subscriptions. `nodes` returns each known node's state.
+
+    They are notified of changes of the node list, quorum and expected votes. See
+    votequorum_exec_send_*_notification in Corosync's exec/votequorum.c, and lib/votequorum.c.
+    """
+
+    __slots__ = ("_context", "_nodes", "clients")
+
+    def __init__(
+        self, context: ServiceContext, nodes: Callable[[], list[tuple[NodeId, int]]]
+    ) -> None:
+        self._context = context
+        self._nodes = nodes
+        self.clients: dict[ClientId, VotequorumClient] = {}
+
+    def start(self, client: VotequorumClient, message: memoryview) -> bytes:
+        """Handle TRACKSTART. The current state is sent before the reply."""
+        client_context, flags = ipc.decode_trackstart(message)
+        if self._context.find(Quorum).is_in_doubt:
+            return _status_reply(CsError.TRY_AGAIN)
+        if flags & (TRACK_CURRENT | TRACK_CHANGES):
+            self._notify(client, self._nodelist(client_context))
+            self._notify(client, self._quorum(client_context))
+        if client.is_tracking:
+            return _status_reply(CsError.EXIST)
+        if flags & (TRACK_CHANGES | TRACK_CHANGES_ONLY):
+            client.is_tracking, client.context = True, client_context
+        return _status_reply(CsError.OK)
+
+    def stop(self, client: VotequorumClient, message: memoryview) -> bytes:
+        """Handle TRACKSTOP."""
+        check_request(message, 16)
+        error = CsError.OK if client.is_tracking else CsError.NOT_EXIST
+        client.is_tracking = False
+        return _status_reply(error)
+
+    def notify_nodelist(self) -> None:
+        """Send the new ring's node list to all trackers."""
+        self._notify_all(self._nodelist)
+
+    def notify_quorum(self) -> None:
+        """Send the quorum state to all trackers."""
+        self._notify_all(self._quorum)
+
+    def notify_expected(self, votes: int) -> None:
+        """Send the new expected votes to all trackers."""
+        self._notify_all(lambda client_context: ipc.encode_expectedvotes(client_context, votes))
+
+    def _notify_all(self, event: Callable[[int], bytes]) -> None:
+        for client in self.clients.values():
+            if client.is_tracking:
+                self._notify(client, event(client.context))
+
+    def _notify(self, client: VotequorumClient, event: bytes) -> None:
+        self._context.notify(client.client, event)
+
+    def _nodelist(self, client_context: int) -> bytes:
+        return ipc.encode_nodelist(client_context, self._context.ring, self._context.members)
+
+    def _quorum(self, client_context: int) -> bytes:
+        return ipc.encode_quorum(client_context, self._context.is_quorate, self._nodes())
+
+
+def _status_reply(error: CsError) -> bytes:
+    """Encode the STATUS response, which answers most requests."""
+    return encode_status(Response.STATUS, error)
