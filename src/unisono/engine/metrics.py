@@ -24,7 +24,7 @@ from unisono._daemon.metrics import (
 )
 
 RING_STATES: Final = ("starting", "operational", "gather", "commit", "recovery", "left")
-"""The values of Totem's `State`, duplicated because clients must not import the engine."""
+"""The values of Totem's `State`, duplicated because clients must not import Totem."""
 SYNC_STATES: Final = ("waiting", "building", "running", "finished")
 """The values of the engine's `SyncState`, duplicated for the same reason as `RING_STATES`."""
 PEER_STATES: Final = ("healthy", "suspect", "excluded", "absent")

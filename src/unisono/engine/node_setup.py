@@ -2,6 +2,8 @@
 
 A running daemon reports this about itself. For one that does not respond, `unisono doctor` derives
 it from the configuration file.
+
+At start-up, the daemon also waits briefly for one of its addresses to become usable.
 """
 
 import asyncio
@@ -20,7 +22,6 @@ from unisono.engine.config.settings import Settings
 if TYPE_CHECKING:
     from unisono.engine.status import SetupStatus
 
-
 SHARED_MEMORY: Final = Path("/dev/shm")  # noqa: S108  where libqb keeps its rings
 CLIENT_BYTES: Final = 4 * IPC_MESSAGE_BYTES_MAX
 """The shared memory for one more libqb connection: three rings and their headers."""
@@ -28,6 +29,8 @@ FREE_BYTES_MIN: Final = 16 * MIB
 """Less than this is nearly full, unless it is still a tenth of the file system."""
 FREE_INODES_MIN: Final = 8
 """A libqb connection takes seven."""
+ADDRESS_ATTEMPTS_MAX: Final = 10
+ADDRESS_RETRY_SECONDS: Final = 0.1
 
 
 def describe_setup(settings: Settings) -> "SetupStatus":
@@ -88,10 +91,6 @@ def _shortage(directory: Path, needed_bytes: int = 0) -> str:
     if usage.f_files and usage.f_favail < FREE_INODES_MIN:
         return f"is out of inodes ({usage.f_favail} of {usage.f_files:,} free)"
     return ""
-
-
-ADDRESS_ATTEMPTS_MAX: Final = 10
-ADDRESS_RETRY_SECONDS: Final = 0.1
 
 
 async def await_addresses(settings: Settings, stopped: "asyncio.Future[int]") -> None:

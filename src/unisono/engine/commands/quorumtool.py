@@ -4,6 +4,8 @@ With `-s`, the exit status is 0 only in a quorate partition. With a command that
 is 0 only if the change was made. See tools/corosync-quorumtool.c and corosync-quorumtool(8).
 """
 
+from __future__ import annotations
+
 import argparse
 import socket
 import time
@@ -32,17 +34,32 @@ from unisono.engine.commands.options import (
 from unisono.engine.wire.ipc import cfg, qb, quorum, votequorum
 from unisono.engine.wire.ipc.votequorum import InfoFlag
 
-# -- Quorum view -----------------------------------------------------------------------------------
-# Queries for the quorum state, votes and node names that corosync-quorumtool shows.
-#
-# The quorum flag, ring ID and member list come from a single event, so they are consistent with each
-# other. It is an error if the daemon does not report the votes of a member. Corosync's counterparts
-# are lib/quorum.c, lib/votequorum.c and lib/cfg.c.
-
-
+EXIT_NOT_QUORATE: Final = 2
+VOTES_MAX: Final = 0x7FFF_FFFF
 VOTES_PROVIDER: Final = "corosync_votequorum"
 _MODEL: Final = 1
 """The version of the quorum API whose notifications include the ring ID."""
+_EXPECTED: Final = integer_type(
+    1, VOTES_MAX, "New expected votes value was not valid, try a positive number"
+)
+_VOTES: Final = integer_type(
+    0, VOTES_MAX, "New votes value was not valid, try a positive number or zero"
+)
+_NODE: Final = integer_type(1, U32_MAX, "The nodeid was not valid, try a positive number")
+_FLAGS: Final = {
+    InfoFlag.TWO_NODE: "2Node",
+    InfoFlag.QUORATE: "Quorate",
+    InfoFlag.WAIT_FOR_ALL: "WaitForAll",
+    InfoFlag.LAST_MAN_STANDING: "LastManStanding",
+    InfoFlag.AUTO_TIE_BREAKER: "AutoTieBreaker",
+    InfoFlag.ALLOW_DOWNSCALE: "AllowDownscale",
+    InfoFlag.QDEVICE_REGISTERED: "Qdevice",
+}
+_SORT_KEYS: Final[dict[str, Callable[[Node], Any] | None]] = {
+    "a": None,
+    "i": lambda node: node.node_id,
+    "n": lambda node: node.name,
+}
 
 
 @event
@@ -68,128 +85,6 @@ class QuorumView:
     def local_info(self) -> votequorum.Info | None:
         """The vote information of the local node, or None without votequorum."""
         return next((node.info for node in self.nodes if node.node_id == self.local), None)
-
-
-class QuorumServices:
-    """Connections to the CMAP, quorum, CFG and votequorum services, as a context manager."""
-
-    def __init__(self, instance: str | None) -> None:
-        """Connect to the services. Raises UsageError with the exact messages that pcs parses."""
-        with ExitStack() as stack:
-            with _fail_with("Cannot initialize CMAP service"):
-                self._keys = stack.enter_context(CmapClient(instance))
-            with _fail_with("Cannot initialize QUORUM service"):
-                self._quorum = stack.enter_context(Service("quorum", instance))
-            with _fail_with("Cannot initialise CFG service"):
-                self.cfg = stack.enter_context(Service("cfg", instance))
-            self._provider = self._keys.text("quorum.provider")
-            self.votes: Service | None = None
-            if self._provider == VOTES_PROVIDER:
-                with _fail_with("Cannot initialise VOTEQUORUM service"):
-                    self.votes = stack.enter_context(Service("votequorum", instance))
-            self.local = self.cfg.query(cfg.encode_local_get(), cfg.decode_local_get_reply)
-            self._stack = stack.pop_all()
-
-    def __enter__(self) -> "QuorumServices":
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._stack.close()
-
-    def views(self, *, follow: bool = False, addresses: "AddressFormat") -> Iterator[QuorumView]:
-        """Yield the current view and, if `follow` is set, a new one after every change."""
-        self._quorum.query(quorum.encode_model_gettype(_MODEL), quorum.decode_gettype_reply)
-        flags = quorum.TRACK_CHANGES if follow else quorum.TRACK_CURRENT
-        await_verdict(partial(self._quorum.execute, quorum.encode_trackstart(flags)))
-        while True:
-            message = self._quorum.wait_for_event(inf if follow else CALL_SECONDS_MAX)
-            if qb.message_id(message) != quorum.Response.V1_QUORUM:
-                continue
-            notification = quorum.decode_v1_quorum(message)
-            nodes = [
-                Node(node, self._name(node, addresses), self.info(node))
-                for node in notification.nodes
-            ]
-            yield QuorumView(
-                self._provider, self.local, notification.quorate, notification.ring, nodes
-            )
-            if not follow:
-                return
-
-    def info(self, node: int) -> votequorum.Info | None:
-        """Return the vote information of a node, or None without votequorum."""
-        if self.votes is None:
-            return None
-        request = votequorum.encode_getinfo(node)
-        with report_errors_as(f"Unable to get node {node} info: "):
-            return await_verdict(
-                partial(self.votes.query, request, votequorum.decode_getinfo_reply)
-            )
-
-    def _name(self, node: int, addresses: "AddressFormat") -> str:
-        """Return the display name of a node.
-
-        Its nodelist name takes the place of the first address.
-        """
-        with report_errors_as(f"Unable to get node address for nodeid {node}: "):
-            node_ips = node_addresses(self.cfg, node)
-        nodelist_name = None if addresses.numeric else node_name(self._keys, node)
-        labels = [nodelist_name or addresses.show(node_ips[0])] if node_ips or nodelist_name else []
-        if addresses.show_all:
-            labels += map(addresses.show, node_ips[1:])
-        return ", ".join(labels)
-
-
-class AddressFormat:
-    """Address display options: numeric or resolved, and the first address or all of them."""
-
-    def __init__(self, *, numeric: bool = False, show_all: bool = False) -> None:
-        self.numeric = numeric
-        self.show_all = show_all
-
-    def show(self, address: str) -> str:
-        """Format an address, falling back to the numeric form if it cannot be resolved."""
-        if not self.numeric:
-            with suppress(OSError):
-                return socket.getnameinfo((address, 0), 0)[0]
-        return address
-
-
-@contextmanager
-def _fail_with(text: str) -> Iterator[None]:
-    """Convert a ClusterError raised inside the block to a UsageError with the given text."""
-    try:
-        yield
-    except ClusterError as error:
-        raise UsageError(text) from error
-
-
-# -- Quorumtool ------------------------------------------------------------------------------------
-
-
-EXIT_NOT_QUORATE: Final = 2
-VOTES_MAX: Final = 0x7FFF_FFFF
-_EXPECTED: Final = integer_type(
-    1, VOTES_MAX, "New expected votes value was not valid, try a positive number"
-)
-_VOTES: Final = integer_type(
-    0, VOTES_MAX, "New votes value was not valid, try a positive number or zero"
-)
-_NODE: Final = integer_type(1, U32_MAX, "The nodeid was not valid, try a positive number")
-_FLAGS: Final = {
-    InfoFlag.TWO_NODE: "2Node",
-    InfoFlag.QUORATE: "Quorate",
-    InfoFlag.WAIT_FOR_ALL: "WaitForAll",
-    InfoFlag.LAST_MAN_STANDING: "LastManStanding",
-    InfoFlag.AUTO_TIE_BREAKER: "AutoTieBreaker",
-    InfoFlag.ALLOW_DOWNSCALE: "AllowDownscale",
-    InfoFlag.QDEVICE_REGISTERED: "Qdevice",
-}
-_SORT_KEYS: Final[dict[str, Callable[[Node], Any] | None]] = {
-    "a": None,
-    "i": lambda node: node.node_id,
-    "n": lambda node: node.name,
-}
 
 
 def parser() -> CommandParser:
@@ -236,7 +131,173 @@ def parser() -> CommandParser:
     return parser
 
 
-# -- text --------------------------------------------------------------------------------------
+def run(arguments: Sequence[str]) -> int:
+    """Run the selected action and return the exit status."""
+    options = parser().parse_args(arguments)
+    if options.action == "version":
+        print(f"corosync-quorumtool version: {VERSION} (Unisono)")
+        return 0
+    if options.order not in _SORT_KEYS:
+        return fail("Invalid ordering option. valid orders are a(address), i(node ID) or n(name)")
+    try:
+        with QuorumServices(options.instance) as services:
+            change = _CHANGES.get(options.action)
+            if change is None:
+                return _show(options, services)
+            if services.votes is None:
+                return fail(f"Cannot change votes: quorum.provider is not {VOTES_PROVIDER}")
+            change(options, services.votes, services.local)
+    except UnisonoError as error:
+        return fail(str(error), as_json=options.json)
+    return 0
+
+
+# -- Actions ---------------------------------------------------------------------------------------
+
+
+def _show(options: argparse.Namespace, services: QuorumServices) -> int:
+    """Run the `-s`, `-l` or `-m` action and return the exit status."""
+    addresses = AddressFormat(numeric=options.numeric, show_all=options.show_all)
+    follow = options.action == "monitor"
+    status = 0
+    for view in services.views(follow=follow, addresses=addresses):
+        if options.json:
+            print_json(to_json(view, options.order), indent=None if follow else 2)
+        elif options.action == "nodes":
+            print("\n".join(describe_nodes(view, options)))
+        else:
+            print("\n".join(describe(view, options)) + "\n" * follow, flush=True)
+        status = 0 if view.quorate or options.action == "nodes" else EXIT_NOT_QUORATE
+    return status
+
+
+def _set_expected_votes(options: argparse.Namespace, votes: Service, _: int) -> None:
+    with report_errors_as("Unable to set expected votes: "):
+        votes.execute(votequorum.encode_setexpected(options.expected))
+
+
+def _set_votes(options: argparse.Namespace, votes: Service, local: int) -> None:
+    node = options.node or local
+    with report_errors_as(f"Unable to set votes {options.votes} for nodeid: {node}: "):
+        votes.execute(votequorum.encode_setvotes(options.votes, node))
+
+
+def _unregister(_: argparse.Namespace, votes: Service, local: int) -> None:
+    with report_errors_as("Unable to get quorum device info: "):
+        request = votequorum.encode_getinfo(local)
+        info = await_verdict(lambda: votes.query(request, votequorum.decode_getinfo_reply))
+    if info is not None and _has_device(info):
+        kind = votequorum.Request.QDEVICE_UNREGISTER
+        with report_errors_as("Unable to unregister quorum device: "):
+            votes.execute(votequorum.encode_device_name(kind, info.device_name))
+
+
+_CHANGES: Final = {"expect": _set_expected_votes, "vote": _set_votes, "unregister": _unregister}
+
+
+# -- Queries ---------------------------------------------------------------------------------------
+
+
+class QuorumServices:
+    """Connections to the CMAP, quorum, CFG and votequorum services, as a context manager.
+
+    The quorum flag, ring ID and member list come from a single event, so they are consistent with
+    each other. It is an error if the daemon does not report the votes of a member. Corosync's
+    counterparts are lib/quorum.c, lib/votequorum.c and lib/cfg.c.
+    """
+
+    def __init__(self, instance: str | None) -> None:
+        """Connect to the services. Raises UsageError with the exact messages that pcs parses."""
+        with ExitStack() as stack:
+            with _fail_with("Cannot initialize CMAP service"):
+                self._keys = stack.enter_context(CmapClient(instance))
+            with _fail_with("Cannot initialize QUORUM service"):
+                self._quorum = stack.enter_context(Service("quorum", instance))
+            with _fail_with("Cannot initialise CFG service"):
+                self.cfg = stack.enter_context(Service("cfg", instance))
+            self._provider = self._keys.text("quorum.provider")
+            self.votes: Service | None = None
+            if self._provider == VOTES_PROVIDER:
+                with _fail_with("Cannot initialise VOTEQUORUM service"):
+                    self.votes = stack.enter_context(Service("votequorum", instance))
+            self.local = self.cfg.query(cfg.encode_local_get(), cfg.decode_local_get_reply)
+            self._stack = stack.pop_all()
+
+    def __enter__(self) -> QuorumServices:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stack.close()
+
+    def views(self, *, follow: bool = False, addresses: AddressFormat) -> Iterator[QuorumView]:
+        """Yield the current view and, if `follow` is set, a new one after every change."""
+        self._quorum.query(quorum.encode_model_gettype(_MODEL), quorum.decode_gettype_reply)
+        flags = quorum.TRACK_CHANGES if follow else quorum.TRACK_CURRENT
+        await_verdict(partial(self._quorum.execute, quorum.encode_trackstart(flags)))
+        while True:
+            message = self._quorum.wait_for_event(inf if follow else CALL_SECONDS_MAX)
+            if qb.message_id(message) != quorum.Response.V1_QUORUM:
+                continue
+            notification = quorum.decode_v1_quorum(message)
+            nodes = [
+                Node(node, self._name(node, addresses), self.info(node))
+                for node in notification.nodes
+            ]
+            yield QuorumView(
+                self._provider, self.local, notification.quorate, notification.ring, nodes
+            )
+            if not follow:
+                return
+
+    def info(self, node: int) -> votequorum.Info | None:
+        """Return the vote information of a node, or None without votequorum."""
+        if self.votes is None:
+            return None
+        request = votequorum.encode_getinfo(node)
+        with report_errors_as(f"Unable to get node {node} info: "):
+            return await_verdict(
+                partial(self.votes.query, request, votequorum.decode_getinfo_reply)
+            )
+
+    def _name(self, node: int, addresses: AddressFormat) -> str:
+        """Return the display name of a node.
+
+        Its nodelist name takes the place of the first address.
+        """
+        with report_errors_as(f"Unable to get node address for nodeid {node}: "):
+            node_ips = node_addresses(self.cfg, node)
+        nodelist_name = None if addresses.numeric else node_name(self._keys, node)
+        labels = [nodelist_name or addresses.show(node_ips[0])] if node_ips or nodelist_name else []
+        if addresses.show_all:
+            labels += map(addresses.show, node_ips[1:])
+        return ", ".join(labels)
+
+
+class AddressFormat:
+    """Address display options: numeric or resolved, and the first address or all of them."""
+
+    def __init__(self, *, numeric: bool = False, show_all: bool = False) -> None:
+        self.numeric = numeric
+        self.show_all = show_all
+
+    def show(self, address: str) -> str:
+        """Format an address, falling back to the numeric form if it cannot be resolved."""
+        if not self.numeric:
+            with suppress(OSError):
+                return socket.getnameinfo((address, 0), 0)[0]
+        return address
+
+
+@contextmanager
+def _fail_with(text: str) -> Iterator[None]:
+    """Convert a ClusterError raised inside the block to a UsageError with the given text."""
+    try:
+        yield
+    except ClusterError as error:
+        raise UsageError(text) from error
+
+
+# -- Output ----------------------------------------------------------------------------------------
 
 
 def describe(view: QuorumView, options: argparse.Namespace) -> Iterator[str]:
@@ -358,67 +419,3 @@ def to_json(view: QuorumView, order: str) -> dict[str, Any]:
         "votequorum": votes,
         "nodes": nodes,
     }
-
-
-# -- actions -----------------------------------------------------------------------------------
-
-
-def _show(options: argparse.Namespace, services: QuorumServices) -> int:
-    """Run the `-s`, `-l` or `-m` action and return the exit status."""
-    addresses = AddressFormat(numeric=options.numeric, show_all=options.show_all)
-    follow = options.action == "monitor"
-    status = 0
-    for view in services.views(follow=follow, addresses=addresses):
-        if options.json:
-            print_json(to_json(view, options.order), indent=None if follow else 2)
-        elif options.action == "nodes":
-            print("\n".join(describe_nodes(view, options)))
-        else:
-            print("\n".join(describe(view, options)) + "\n" * follow, flush=True)
-        status = 0 if view.quorate or options.action == "nodes" else EXIT_NOT_QUORATE
-    return status
-
-
-def _set_expected_votes(options: argparse.Namespace, votes: Service, _: int) -> None:
-    with report_errors_as("Unable to set expected votes: "):
-        votes.execute(votequorum.encode_setexpected(options.expected))
-
-
-def _set_votes(options: argparse.Namespace, votes: Service, local: int) -> None:
-    node = options.node or local
-    with report_errors_as(f"Unable to set votes {options.votes} for nodeid: {node}: "):
-        votes.execute(votequorum.encode_setvotes(options.votes, node))
-
-
-def _unregister(_: argparse.Namespace, votes: Service, local: int) -> None:
-    with report_errors_as("Unable to get quorum device info: "):
-        request = votequorum.encode_getinfo(local)
-        info = await_verdict(lambda: votes.query(request, votequorum.decode_getinfo_reply))
-    if info is not None and _has_device(info):
-        kind = votequorum.Request.QDEVICE_UNREGISTER
-        with report_errors_as("Unable to unregister quorum device: "):
-            votes.execute(votequorum.encode_device_name(kind, info.device_name))
-
-
-_CHANGES: Final = {"expect": _set_expected_votes, "vote": _set_votes, "unregister": _unregister}
-
-
-def run(arguments: Sequence[str]) -> int:
-    """Run the selected action and return the exit status."""
-    options = parser().parse_args(arguments)
-    if options.action == "version":
-        print(f"corosync-quorumtool version: {VERSION} (Unisono)")
-        return 0
-    if options.order not in _SORT_KEYS:
-        return fail("Invalid ordering option. valid orders are a(address), i(node ID) or n(name)")
-    try:
-        with QuorumServices(options.instance) as services:
-            change = _CHANGES.get(options.action)
-            if change is None:
-                return _show(options, services)
-            if services.votes is None:
-                return fail(f"Cannot change votes: quorum.provider is not {VOTES_PROVIDER}")
-            change(options, services.votes, services.local)
-    except UnisonoError as error:
-        return fail(str(error), as_json=options.json)
-    return 0

@@ -4,6 +4,8 @@ This corresponds to the initialisation in Corosync's exec/main.c. The caller add
 specific to its host process: client servers, persistent state, logging and effect handlers.
 """
 
+from __future__ import annotations
+
 import asyncio
 import os
 import random
@@ -30,44 +32,6 @@ if TYPE_CHECKING:
     from unisono.engine.status import DaemonStatus, Status
 
 
-# -- Member services -------------------------------------------------------------------------------
-# The service manager, extended with the status of its host process.
-
-
-class MemberServices(ServiceManager):
-    """A service manager whose status report includes a section about the host process."""
-
-    __slots__ = ("_get_settings", "_get_status")
-
-    def __init__(
-        self,
-        settings: Settings,
-        get_settings: Callable[[], Settings],
-        get_status: "Callable[[], DaemonStatus]",
-        highest_expected: int = 0,
-    ) -> None:
-        """Create the services.
-
-        `get_settings` returns the current settings with the real node list, and `get_status` the
-        "daemon" section of the status report.
-        """
-        super().__init__(settings, owner=os.geteuid(), highest_expected=highest_expected)
-        self._get_settings = get_settings
-        self._get_status = get_status
-
-    def status(self) -> "Status":
-        """Return the JSON-serialisable report that `unisono status` displays."""
-        settings, status = self._get_settings(), super().status()
-        names = {str(node.node_id): node.label for node in settings.nodes}
-        if settings.transport.secure and settings.transport.secure.accepts_unlisted:
-            # The services of an embedded member count votes in a list of placeholders.
-            status["nodes"] = sorted(node.node_id for node in settings.nodes)
-        return {**status, "names": names, "daemon": self._get_status()}
-
-
-# -- Builder ---------------------------------------------------------------------------------------
-
-
 @dataclass(frozen=True, slots=True)
 class NodeComponents:
     """The connected components of one ring member."""
@@ -86,7 +50,7 @@ def build_node(
     *,
     observer: ObserverDriver,
     ring_seq: int,
-    get_status: "Callable[[], DaemonStatus]",
+    get_status: Callable[[], DaemonStatus],
     on_log: Callable[[Log], None],
     on_failure: Callable[[Exception], None],
     clock: Callable[[], int],
@@ -164,6 +128,37 @@ def build_node(
     )
     driver.register_handler(reloader.read, ReadConfiguration)
     return NodeComponents(totem, services, core, driver, network, reloader)
+
+
+class MemberServices(ServiceManager):
+    """A service manager whose status report includes a section about the host process."""
+
+    __slots__ = ("_get_settings", "_get_status")
+
+    def __init__(
+        self,
+        settings: Settings,
+        get_settings: Callable[[], Settings],
+        get_status: Callable[[], DaemonStatus],
+        highest_expected: int = 0,
+    ) -> None:
+        """Create the services.
+
+        `get_settings` returns the current settings with the real node list, and `get_status` the
+        "daemon" section of the status report.
+        """
+        super().__init__(settings, owner=os.geteuid(), highest_expected=highest_expected)
+        self._get_settings = get_settings
+        self._get_status = get_status
+
+    def status(self) -> Status:
+        """Return the JSON-serialisable report that `unisono status` displays."""
+        settings, status = self._get_settings(), super().status()
+        names = {str(node.node_id): node.label for node in settings.nodes}
+        if settings.transport.secure and settings.transport.secure.accepts_unlisted:
+            # The services of an embedded member count votes in a list of placeholders.
+            status["nodes"] = sorted(node.node_id for node in settings.nodes)
+        return {**status, "names": names, "daemon": self._get_status()}
 
 
 def _take_reading(settings: Settings, totem: Totem, network: Network, core: NodeCore) -> Reading:

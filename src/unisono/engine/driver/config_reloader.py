@@ -1,9 +1,15 @@
-"""Background reloading of the configuration.
+"""Loading of the configuration file: at start-up, and in the background on a reload.
 
-The reloader answers each `ReadConfiguration` effect with a `ConfigurationRead` request that holds
-either the changes or the errors. Unlike Corosync (exec/totemconfig.c), it reads in a separate
+`ConfigReloader` answers each `ReadConfiguration` effect with a `ConfigurationRead` request that
+holds either the changes or the errors. Unlike Corosync (exec/totemconfig.c), it reads in a separate
 thread, so the ring never waits for a disk or a name server. At most one such thread runs at a time.
+The daemon gives it the `Load` function from `make_config_loader`.
+
+Relative paths are resolved against the directory in which the daemon was started, even after it has
+changed directory. See Corosync's exec/main.c (-c, COROSYNC_MAIN_CONFIG_FILE) and exec/coroparse.c.
 """
+
+from __future__ import annotations
 
 import asyncio
 import os
@@ -40,22 +46,16 @@ from unisono.engine.driver.start_checks import (
 )
 from unisono.engine.limits import PENDING_RELOADS_MAX
 
-# -- Config reloader -------------------------------------------------------------------------------
-
-
 RELOAD_TIMEOUT_SECONDS: Final = 10.0
 """Time after which a reload fails. A result that arrives later is discarded."""
+CONFIG_BYTES_MAX: Final = 16 * 1024 * 1024
 Load: TypeAlias = Callable[[ReadConfiguration], LoadedConfig]
 """A blocking function that loads and validates the configuration.
 
 It may raise ConfigErrors, UnisonoError or OSError.
 """
-
-
-class _LoadResult(NamedTuple):
-    loaded: LoadedConfig | None
-    problems: tuple[str, ...]
-    is_unlisted: bool = False
+Files: TypeAlias = tuple[Path, Load]
+"""The path of the configuration file and the function that reloads it."""
 
 
 class ConfigReloader:
@@ -193,26 +193,23 @@ class ConfigReloader:
         self._start()
 
 
+class _LoadResult(NamedTuple):
+    loaded: LoadedConfig | None
+    problems: tuple[str, ...]
+    is_unlisted: bool = False
+
+
 def _can_share_reload(first: ReadConfiguration, other: ReadConfiguration) -> bool:
     """Return True if a single reload can answer both requests."""
     return first.written == other.written and first.running is other.running
 
 
+# -- Reading the file ------------------------------------------------------------------------------
+
+
 def no_config_file(_request: ReadConfiguration) -> LoadedConfig:
     """Fail a reload. This is the `Load` function of a node without a configuration file."""
     raise UnisonoError("cannot reload: this node was started without a configuration file")
-
-
-# -- Config files ----------------------------------------------------------------------------------
-# Loading of the configuration file, at start-up and on reload.
-#
-# Relative paths are resolved against the directory in which the daemon was started, even after it has
-# changed directory. See Corosync's exec/main.c (-c, COROSYNC_MAIN_CONFIG_FILE) and exec/coroparse.c.
-
-
-CONFIG_BYTES_MAX: Final = 16 * 1024 * 1024
-Files: TypeAlias = tuple[Path, Load]
-"""The path of the configuration file and the function that reloads it."""
 
 
 def read_configuration(

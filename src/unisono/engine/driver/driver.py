@@ -5,6 +5,8 @@ all deadlines. After an unexpected exception the driver stops for good, because 
 be inconsistent. The counterpart in Corosync is exec/main.c.
 """
 
+from __future__ import annotations
+
 import asyncio
 import os
 from collections.abc import Callable, Iterable, Sequence
@@ -34,36 +36,6 @@ from unisono.engine.net.links.events import DIRECT_PREFIX
 from unisono.engine.net.sockets.interface import Transport
 from unisono.engine.ring_interface import Discard, SendAll, SendTo
 from unisono.engine.totem.wire import is_loaded_token
-
-# -- Local clients ---------------------------------------------------------------------------------
-# The driver's transport-independent view of local clients.
-#
-# The counterpart in Corosync is exec/ipc_glue.c.
-
-
-class LocalClients(Protocol):
-    """The clients of one member, whether in other processes or in its own."""
-
-    @property
-    def clients(self) -> Clients:
-        """The table of connected clients."""
-        ...
-
-    def pause(self) -> None:
-        """Stop reading requests until `resume` is called."""
-        ...
-
-    def answer(self) -> None:
-        """Resume reading requests only for services that do not depend on the ring's state."""
-        ...
-
-    def resume(self) -> None:
-        """Resume reading all requests."""
-        ...
-
-
-# -- Driver ----------------------------------------------------------------------------------------
-
 
 YIELD_IDLE_NS: Final = 1_000_000
 """Idle time after which the driver yields to a woken client before it sends datagrams.
@@ -346,3 +318,28 @@ class NodeDriver:
 
     def _discard(self, _effect: Discard) -> None:
         self._on_log(Log(LogEvent.UNREAD_DISCARDED, self.transport.discard_unread()))
+
+
+class LocalClients(Protocol):
+    """The clients of one member, whether in other processes or in its own.
+
+    This is the driver's view of them, whatever their transport. The counterpart in Corosync is
+    exec/ipc_glue.c.
+    """
+
+    @property
+    def clients(self) -> Clients:
+        """The table of connected clients."""
+        ...
+
+    def pause(self) -> None:
+        """Stop reading requests until `resume` is called."""
+        ...
+
+    def answer(self) -> None:
+        """Resume reading requests only for services that do not depend on the ring's state."""
+        ...
+
+    def resume(self) -> None:
+        """Resume reading all requests."""
+        ...

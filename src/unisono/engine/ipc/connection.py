@@ -1,9 +1,14 @@
-"""Base classes for the server side of a client connection.
+"""The server side of a client connection, and the resources that it holds.
 
 Every transport carries whole messages: requests from the client, and replies and events to it.
 Replies stay in order, as do events, and the amount of unread output is bounded. The counterpart in
 libqb is struct qb_ipcs_connection in lib/ipcs.c.
+
+A `Connection` passes its requests to the `Handler` of its server. Its descriptors, including those
+of libcpg's `ZeroCopyBuffers`, are charged to a `DescriptorBudget`.
 """
+
+from __future__ import annotations
 
 import asyncio
 import os
@@ -45,236 +50,6 @@ from unisono.engine.limits import (
 from unisono.engine.wire.ipc import cpg, qb
 from unisono.engine.wire.ipc.qb import encode_status
 
-# -- Handler ---------------------------------------------------------------------------------------
-# The interface between the IPC servers and their owner.
-#
-# It corresponds to libqb's struct qb_ipcs_service_handlers. Each `ClientConnected` is matched by one
-# `ClientDisconnected`.
-
-
-class Handler(Protocol):
-    """The owner of the servers, which admits clients and processes their requests."""
-
-    def admit(self, service: Service, credentials: Credentials) -> int:
-        """Return 0 to admit the client, or an errno (EAGAIN, EACCES, ENOSYS) to reject it."""
-        ...
-
-    def submit(
-        self,
-        request: ClientConnected
-        | ClientRequest
-        | DirectRequest
-        | ClientDisconnected
-        | ClientBehind,
-    ) -> None:
-        """Process one request. This may call back into the server for any client."""
-        ...
-
-    def submit_run(self, client: ClientId, messages: Iterable[memoryview]) -> int:
-        """Process any number of the leading requests at once, and return that number.
-
-        Their headers have not been validated. The server passes the other requests to `submit`.
-        """
-        ...
-
-    def end_batch(self) -> None:
-        """Signal that all requests from one read have been submitted."""
-        ...
-
-
-def ignore_log(_on_log: Log) -> None:
-    """Discard a log event."""
-
-
-# -- Budget ----------------------------------------------------------------------------------------
-# Accounting for the file descriptors that local clients consume.
-#
-# All servers of a daemon share one budget, which excludes the descriptors that the daemon needs for
-# itself. A user may hold at most as many descriptors as remain free, so greedy users always leave
-# room for the next one. Corosync has no equivalent.
-
-
-REFUSED: Final = -1
-"""Pseudo-uid charged for peers that will be rejected once their handshake completes."""
-
-
-class Handshake(Protocol):
-    """A peer that has connected but not yet completed its handshake."""
-
-    def abort(self) -> None:
-        """Close the peer's socket and call `remove_handshake`."""
-
-
-class DescriptorBudget:
-    """The file descriptors available to clients, and each user's share of them."""
-
-    __slots__ = ("_handshakes", "_held", "free", "limit")
-
-    def __init__(self, limit: int = CLIENT_DESCRIPTORS_MAX) -> None:
-        self.limit = limit
-        """Maximum number of descriptors for all clients combined."""
-        self.free = limit
-        self._held: Counter[int] = Counter()
-        self._handshakes: dict[int, dict[Handshake, None]] = {}
-
-    @classmethod
-    def for_process(cls) -> "DescriptorBudget":
-        """Create a budget from RLIMIT_NOFILE, less a reserve for the daemon itself."""
-        limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-        if limit == resource.RLIM_INFINITY:
-            return cls()
-        return cls(min(limit - min(DESCRIPTORS_RESERVED, limit // 2), CLIENT_DESCRIPTORS_MAX))
-
-    def can_acquire(self, uid: int, descriptors: int) -> bool:
-        """Return True if `uid` may acquire this many additional descriptors."""
-        return self._held[uid] + descriptors <= self.free - descriptors
-
-    def acquire(self, uid: int, descriptors: int) -> bool:
-        """Charge `descriptors` to `uid`, or return False if that would exceed its share."""
-        if not self.can_acquire(uid, descriptors):
-            return False
-        self._held[uid] += descriptors
-        self.free -= descriptors
-        return True
-
-    def release(self, uid: int, descriptors: int) -> None:
-        """Return descriptors charged to `uid` to the budget."""
-        self.free += descriptors
-        self._held[uid] -= descriptors
-        if not self._held[uid]:
-            del self._held[uid]
-
-    def add_handshake(self, handshake: Handshake, uid: int) -> bool:
-        """Register a pending handshake, or return False if `uid` has no descriptor left for it.
-
-        The user's oldest pending handshakes are aborted to make room, so that idle peers cannot
-        lock out new ones.
-        """
-        count_max, cost = _limits(uid)
-        while (waiting := self._handshakes.get(uid)) and (
-            len(waiting) >= count_max or not self.can_acquire(uid, cost)
-        ):
-            next(iter(waiting)).abort()
-        if not self.acquire(uid, cost):
-            return False
-        self._handshakes.setdefault(uid, {})[handshake] = None
-        return True
-
-    def remove_handshake(self, handshake: Handshake, uid: int) -> None:
-        """Unregister a handshake that has completed or been aborted."""
-        waiting = self._handshakes[uid]
-        del waiting[handshake]
-        if not waiting:
-            del self._handshakes[uid]
-        self.release(uid, _limits(uid)[1])
-
-
-def _limits(uid: int) -> tuple[int, int]:
-    """Return the maximum number of pending handshakes for `uid` and the cost of each."""
-    return (UNAUTHORIZED_HANDSHAKES_MAX, 0) if uid == REFUSED else (HANDSHAKES_PER_UID_MAX, 1)
-
-
-# -- Zero copy -------------------------------------------------------------------------------------
-# Support for libcpg's zero-copy buffers, which hold a message in a file until it is sent.
-#
-# This implements the CPG requests ZC_ALLOC, ZC_FREE and ZC_EXECUTE; see zcb_alloc in Corosync's
-# exec/cpg.c and cpg_zcb_alloc in lib/cpg.c. Corosync removed the feature after 3.1.10.
-#
-# Only a file directly in /dev/shm that has libcpg's name format and belongs to the client's user is
-# accepted. It is unlinked immediately, even if the request then fails. It is read rather than mapped,
-# so a client that truncates it merely gets an error. Buffer tokens are valid for one client only.
-
-
-_FILE: Final = re.compile(rf"{SHARED_MEMORY}/corosync_zerocopy-[A-Za-z0-9]{{6}}")
-_REPLY: Final = 0
-"""Message ID of the replies to ZC_ALLOC and ZC_FREE. libcpg ignores it."""
-_OPEN: Final = os.O_RDWR | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK
-
-
-class ZeroCopyBuffers:
-    """The zero-copy buffers of one client."""
-
-    __slots__ = ("_budget", "_files", "_uid")
-
-    def __init__(self, uid: int, budget: DescriptorBudget) -> None:
-        self._uid = uid
-        self._budget = budget
-        self._files: dict[int, int] = {}
-        """Open file descriptors by buffer token."""
-
-    def allocate(self, message: memoryview) -> bytes:
-        """Handle ZC_ALLOC and return the reply. Raises WireError if the request is malformed."""
-        map_bytes, path = cpg.decode_zc_alloc(message)
-        error = CsError.INVALID_PARAM
-        name = path.decode("ascii", "replace")
-        if _FILE.fullmatch(name):
-            with suppress(OSError):
-                error = self._claim_file(name, map_bytes)
-        return encode_status(_REPLY, error)
-
-    def _claim_file(self, path: str, map_bytes: int) -> CsError:
-        descriptor = os.open(path, _OPEN)
-        token = 0
-        try:
-            file_stat = os.fstat(descriptor)
-            if not stat.S_ISREG(file_stat.st_mode) or file_stat.st_uid != self._uid:
-                return CsError.ACCESS
-            Path(path).unlink()
-            if file_stat.st_size != map_bytes or map_bytes < cpg.ZC_MESSAGE_OFFSET:
-                return CsError.INVALID_PARAM
-            is_full = len(self._files) >= ZERO_COPY_BUFFERS_MAX
-            if is_full or not self._budget.acquire(self._uid, 1):
-                return CsError.NO_RESOURCES
-            token = int.from_bytes(os.urandom(8)) >> 1 | 1
-            self._files[token] = descriptor
-            os.pwrite(descriptor, token.to_bytes(8, "little"), cpg.ZC_TOKEN_OFFSET)
-            return CsError.OK
-        finally:
-            if token not in self._files:
-                os.close(descriptor)
-
-    def free(self, message: memoryview) -> bytes:
-        """Handle ZC_FREE and return the reply. Raises WireError if the request is malformed."""
-        is_known = self._close(cpg.decode_zc_free(message))
-        return encode_status(_REPLY, CsError.OK if is_known else CsError.NOT_EXIST)
-
-    def read(self, message: memoryview) -> bytes:
-        """Convert a ZC_EXECUTE request into one that contains the buffer's current message.
-
-        Raises:
-            WireError: If the buffer is unknown or its message is incomplete.
-        """
-        descriptor = self._files.get(cpg.decode_zc_execute(message))
-        if descriptor is None:
-            raise WireError("ZC_EXECUTE refers to an unknown zero-copy buffer")
-        header = os.pread(descriptor, cpg.MCAST_HEADER_BYTES, cpg.ZC_MESSAGE_OFFSET)
-        guarantee, payload_bytes = cpg.decode_zc_header(header)
-        offset = cpg.ZC_MESSAGE_OFFSET + cpg.MCAST_HEADER_BYTES
-        payload = os.pread(descriptor, payload_bytes, offset)
-        if len(payload) != payload_bytes:
-            raise WireError(
-                f"truncated zero-copy buffer: got {len(payload)} bytes, expected {payload_bytes}"
-            )
-        return cpg.encode_zc_send(payload, guarantee)
-
-    def close(self) -> None:
-        """Release all buffers."""
-        for token in list(self._files):
-            self._close(token)
-
-    def _close(self, token: int) -> bool:
-        descriptor = self._files.pop(token, None)
-        if descriptor is None:
-            return False
-        with suppress(OSError):
-            os.close(descriptor)
-        self._budget.release(self._uid, 1)
-        return True
-
-
-# -- Connection ------------------------------------------------------------------------------------
-
-
 COPIED_BYTES_MAX: Final = 16 * 1024
 """Size below which a backlogged message is copied out of its datagram.
 
@@ -282,32 +57,15 @@ A datagram has at most 64 KiB, so a larger message pins at most four times its o
 """
 HANGUP_POLL_SECONDS: Final = 0.25
 """Interval at which a held client's socket is polled for a hang-up."""
-_ZERO_COPY: Final = frozenset((cpg.Request.ZC_ALLOC, cpg.Request.ZC_FREE, cpg.Request.ZC_EXECUTE))
-
-
-class ConnectionOwner(Protocol):
-    """The server interface that a connection relies on."""
-
-    handler: Handler
-    loop: asyncio.AbstractEventLoop
-    paused: bool
-    service: Service
-
-    def drop(self, connection: "Connection", event: LogEvent, reason: str) -> None:
-        """Close the connection. None of its methods is called afterwards."""
-        ...
-
-    def retry(self, connection: "Connection") -> None:
-        """Schedule another `flush` of the connection in a few milliseconds."""
-        ...
-
-    def end_batch(self) -> None:
-        """Flush all connections with new events and tell the handler that the batch is complete."""
-        ...
-
-    def on_log(self, event: LogEvent, connection: "Connection", reason: str) -> None:
-        """Emit a log event about a client."""
-        ...
+REFUSED: Final = -1
+"""Pseudo-uid charged for peers that will be rejected once their handshake completes."""
+_ZERO_COPY_REQUESTS: Final = frozenset(
+    (cpg.Request.ZC_ALLOC, cpg.Request.ZC_FREE, cpg.Request.ZC_EXECUTE)
+)
+_ZERO_COPY_FILE: Final = re.compile(rf"{SHARED_MEMORY}/corosync_zerocopy-[A-Za-z0-9]{{6}}")
+_ZERO_COPY_REPLY: Final = 0
+"""Message ID of the replies to ZC_ALLOC and ZC_FREE. libcpg ignores it."""
+_ZERO_COPY_OPEN_FLAGS: Final = os.O_RDWR | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK
 
 
 class Connection(ABC):
@@ -560,7 +318,7 @@ class QbConnection(SocketConnection):
         if message_id == qb.DISCONNECT:
             self.fail(LogEvent.CLIENT_GONE, "client requested a disconnect")
             return
-        if self.zero_copy is not None and message_id in _ZERO_COPY:
+        if self.zero_copy is not None and message_id in _ZERO_COPY_REQUESTS:
             self._serve_zero_copy(self.zero_copy, message_id, message)
             return
         self.owner.handler.submit(ClientRequest(self.client, message, has_more))
@@ -585,3 +343,243 @@ class QbConnection(SocketConnection):
             size += queue.popleft()[0]
         self.output_bytes -= size
         self.taken_bytes += size
+
+
+# -- What a connection relies on -------------------------------------------------------------------
+
+
+class ConnectionOwner(Protocol):
+    """The server interface that a connection relies on."""
+
+    handler: Handler
+    loop: asyncio.AbstractEventLoop
+    paused: bool
+    service: Service
+
+    def drop(self, connection: Connection, event: LogEvent, reason: str) -> None:
+        """Close the connection. None of its methods is called afterwards."""
+        ...
+
+    def retry(self, connection: Connection) -> None:
+        """Schedule another `flush` of the connection in a few milliseconds."""
+        ...
+
+    def end_batch(self) -> None:
+        """Flush all connections with new events and tell the handler that the batch is complete."""
+        ...
+
+    def on_log(self, event: LogEvent, connection: Connection, reason: str) -> None:
+        """Emit a log event about a client."""
+        ...
+
+
+class Handler(Protocol):
+    """The owner of the servers, which admits clients and processes their requests.
+
+    It corresponds to libqb's struct qb_ipcs_service_handlers. Each `ClientConnected` is matched by
+    one `ClientDisconnected`.
+    """
+
+    def admit(self, service: Service, credentials: Credentials) -> int:
+        """Return 0 to admit the client, or an errno (EAGAIN, EACCES, ENOSYS) to reject it."""
+        ...
+
+    def submit(
+        self,
+        request: ClientConnected
+        | ClientRequest
+        | DirectRequest
+        | ClientDisconnected
+        | ClientBehind,
+    ) -> None:
+        """Process one request. This may call back into the server for any client."""
+        ...
+
+    def submit_run(self, client: ClientId, messages: Iterable[memoryview]) -> int:
+        """Process any number of the leading requests at once, and return that number.
+
+        Their headers have not been validated. The server passes the other requests to `submit`.
+        """
+        ...
+
+    def end_batch(self) -> None:
+        """Signal that all requests from one read have been submitted."""
+        ...
+
+
+def ignore_log(_on_log: Log) -> None:
+    """Discard a log event."""
+
+
+# -- What a connection holds -----------------------------------------------------------------------
+
+
+class DescriptorBudget:
+    """The file descriptors available to clients, and each user's share of them.
+
+    All servers of a daemon share one budget, which excludes the descriptors that the daemon needs
+    for itself. A user may hold at most as many descriptors as remain free, so greedy users always
+    leave room for the next one. Corosync has no equivalent.
+    """
+
+    __slots__ = ("_handshakes", "_held", "free", "limit")
+
+    def __init__(self, limit: int = CLIENT_DESCRIPTORS_MAX) -> None:
+        self.limit = limit
+        """Maximum number of descriptors for all clients combined."""
+        self.free = limit
+        self._held: Counter[int] = Counter()
+        self._handshakes: dict[int, dict[PendingHandshake, None]] = {}
+
+    @classmethod
+    def for_process(cls) -> DescriptorBudget:
+        """Create a budget from RLIMIT_NOFILE, less a reserve for the daemon itself."""
+        limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+        if limit == resource.RLIM_INFINITY:
+            return cls()
+        return cls(min(limit - min(DESCRIPTORS_RESERVED, limit // 2), CLIENT_DESCRIPTORS_MAX))
+
+    def can_acquire(self, uid: int, descriptors: int) -> bool:
+        """Return True if `uid` may acquire this many additional descriptors."""
+        return self._held[uid] + descriptors <= self.free - descriptors
+
+    def acquire(self, uid: int, descriptors: int) -> bool:
+        """Charge `descriptors` to `uid`, or return False if that would exceed its share."""
+        if not self.can_acquire(uid, descriptors):
+            return False
+        self._held[uid] += descriptors
+        self.free -= descriptors
+        return True
+
+    def release(self, uid: int, descriptors: int) -> None:
+        """Return descriptors charged to `uid` to the budget."""
+        self.free += descriptors
+        self._held[uid] -= descriptors
+        if not self._held[uid]:
+            del self._held[uid]
+
+    def add_handshake(self, handshake: PendingHandshake, uid: int) -> bool:
+        """Register a pending handshake, or return False if `uid` has no descriptor left for it.
+
+        The user's oldest pending handshakes are aborted to make room, so that idle peers cannot
+        lock out new ones.
+        """
+        count_max, cost = _handshake_limits(uid)
+        while (waiting := self._handshakes.get(uid)) and (
+            len(waiting) >= count_max or not self.can_acquire(uid, cost)
+        ):
+            next(iter(waiting)).abort()
+        if not self.acquire(uid, cost):
+            return False
+        self._handshakes.setdefault(uid, {})[handshake] = None
+        return True
+
+    def remove_handshake(self, handshake: PendingHandshake, uid: int) -> None:
+        """Unregister a handshake that has completed or been aborted."""
+        waiting = self._handshakes[uid]
+        del waiting[handshake]
+        if not waiting:
+            del self._handshakes[uid]
+        self.release(uid, _handshake_limits(uid)[1])
+
+
+class PendingHandshake(Protocol):
+    """A peer that has connected but not yet completed its handshake."""
+
+    def abort(self) -> None:
+        """Close the peer's socket and call `remove_handshake`."""
+
+
+def _handshake_limits(uid: int) -> tuple[int, int]:
+    """Return the maximum number of pending handshakes for `uid` and the cost of each."""
+    return (UNAUTHORIZED_HANDSHAKES_MAX, 0) if uid == REFUSED else (HANDSHAKES_PER_UID_MAX, 1)
+
+
+class ZeroCopyBuffers:
+    """The zero-copy buffers of one libcpg client, which hold a message in a file until it is sent.
+
+    This implements the CPG requests ZC_ALLOC, ZC_FREE and ZC_EXECUTE; see zcb_alloc in Corosync's
+    exec/cpg.c and cpg_zcb_alloc in lib/cpg.c. Corosync removed the feature after 3.1.10.
+
+    Only a file directly in /dev/shm that has libcpg's name format and belongs to the client's user
+    is accepted. It is unlinked immediately, even if the request then fails. It is read rather than
+    mapped, so a client that truncates it merely gets an error. Buffer tokens are valid for one
+    client only.
+    """
+
+    __slots__ = ("_budget", "_files", "_uid")
+
+    def __init__(self, uid: int, budget: DescriptorBudget) -> None:
+        self._uid = uid
+        self._budget = budget
+        self._files: dict[int, int] = {}
+        """Open file descriptors by buffer token."""
+
+    def allocate(self, message: memoryview) -> bytes:
+        """Handle ZC_ALLOC and return the reply. Raises WireError if the request is malformed."""
+        map_bytes, path = cpg.decode_zc_alloc(message)
+        error = CsError.INVALID_PARAM
+        name = path.decode("ascii", "replace")
+        if _ZERO_COPY_FILE.fullmatch(name):
+            with suppress(OSError):
+                error = self._claim_file(name, map_bytes)
+        return encode_status(_ZERO_COPY_REPLY, error)
+
+    def _claim_file(self, path: str, map_bytes: int) -> CsError:
+        descriptor = os.open(path, _ZERO_COPY_OPEN_FLAGS)
+        token = 0
+        try:
+            file_stat = os.fstat(descriptor)
+            if not stat.S_ISREG(file_stat.st_mode) or file_stat.st_uid != self._uid:
+                return CsError.ACCESS
+            Path(path).unlink()
+            if file_stat.st_size != map_bytes or map_bytes < cpg.ZC_MESSAGE_OFFSET:
+                return CsError.INVALID_PARAM
+            is_full = len(self._files) >= ZERO_COPY_BUFFERS_MAX
+            if is_full or not self._budget.acquire(self._uid, 1):
+                return CsError.NO_RESOURCES
+            token = int.from_bytes(os.urandom(8)) >> 1 | 1
+            self._files[token] = descriptor
+            os.pwrite(descriptor, token.to_bytes(8, "little"), cpg.ZC_TOKEN_OFFSET)
+            return CsError.OK
+        finally:
+            if token not in self._files:
+                os.close(descriptor)
+
+    def free(self, message: memoryview) -> bytes:
+        """Handle ZC_FREE and return the reply. Raises WireError if the request is malformed."""
+        is_known = self._close(cpg.decode_zc_free(message))
+        return encode_status(_ZERO_COPY_REPLY, CsError.OK if is_known else CsError.NOT_EXIST)
+
+    def read(self, message: memoryview) -> bytes:
+        """Convert a ZC_EXECUTE request into one that contains the buffer's current message.
+
+        Raises:
+            WireError: If the buffer is unknown or its message is incomplete.
+        """
+        descriptor = self._files.get(cpg.decode_zc_execute(message))
+        if descriptor is None:
+            raise WireError("ZC_EXECUTE refers to an unknown zero-copy buffer")
+        header = os.pread(descriptor, cpg.MCAST_HEADER_BYTES, cpg.ZC_MESSAGE_OFFSET)
+        guarantee, payload_bytes = cpg.decode_zc_header(header)
+        offset = cpg.ZC_MESSAGE_OFFSET + cpg.MCAST_HEADER_BYTES
+        payload = os.pread(descriptor, payload_bytes, offset)
+        if len(payload) != payload_bytes:
+            raise WireError(
+                f"truncated zero-copy buffer: got {len(payload)} bytes, expected {payload_bytes}"
+            )
+        return cpg.encode_zc_send(payload, guarantee)
+
+    def close(self) -> None:
+        """Release all buffers."""
+        for token in list(self._files):
+            self._close(token)
+
+    def _close(self, token: int) -> bool:
+        descriptor = self._files.pop(token, None)
+        if descriptor is None:
+            return False
+        with suppress(OSError):
+            os.close(descriptor)
+        self._budget.release(self._uid, 1)
+        return True

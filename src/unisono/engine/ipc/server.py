@@ -1,11 +1,14 @@
-"""The protocol-independent part of an IPC server: handshakes, limits, pausing and shutdown.
+"""The protocol-independent part of the IPC servers: handshakes, limits, pausing and shutdown.
 
 A peer that stalls during its handshake occupies one socket for at most five seconds. Connections
 are limited per user and in total. When a client is dropped, its `ClientDisconnected` is submitted
 exactly once, in a later event-loop iteration.
 
-See libqb's lib/ipcs.c and Corosync's exec/ipc_glue.c.
+All servers of a daemon share one table of `Clients`, whose `ClientProcesses` notice a client's
+exit. See libqb's lib/ipcs.c and Corosync's exec/ipc_glue.c.
 """
+
+from __future__ import annotations
 
 import asyncio
 import os
@@ -35,166 +38,6 @@ from unisono.engine.ipc.connection import (
 )
 from unisono.engine.ipc_interface import ClientConnected, ClientDisconnected, Service
 
-# -- Processes -------------------------------------------------------------------------------------
-# Detection of client processes that exit while a forked child still holds their sockets.
-#
-# When a process exits, its connections are closed once its remaining requests have been served. In
-# Corosync, by contrast, a libqb client lives as long as any process forked from it.
-#
-# Each process costs one pidfd, regardless of its number of connections. Without pidfd_open(2) (Linux
-# 5.3), or when the budget is exhausted, only EOF on the stream reveals that a client is gone.
-
-
-class ClientProcesses:
-    """A monitor for the processes of a daemon's clients, shared by all its servers."""
-
-    __slots__ = ("_budget", "_connections", "_descriptors")
-
-    def __init__(self, budget: DescriptorBudget) -> None:
-        self._budget = budget
-        self._connections: dict[Pid, dict[Connection, socket.socket]] = {}
-        self._descriptors: dict[Pid, tuple[int, int]] = {}
-        """Each process's pidfd and the uid that it is charged to."""
-
-    @property
-    def descriptor_count(self) -> int:
-        """The number of open pidfds, which is one per monitored process."""
-        return len(self._descriptors)
-
-    def watch(self, connection: SocketConnection) -> None:
-        """Arrange for the connection to close when the process that opened it exits."""
-        pid, loop = connection.credentials.pid, connection.owner.loop
-        self._connections.setdefault(pid, {})[connection] = connection.stream
-        uid = connection.credentials.uid
-        if pid in self._descriptors or not self._budget.acquire(uid, 1):
-            return
-        try:
-            descriptor = pidfd_open(pid)
-        except OSError as error:  # old kernel, sandbox or other pid namespace
-            self._budget.release(uid, 1)
-            if isinstance(error, ProcessLookupError):
-                _shut_down_reading(connection.stream)
-        else:
-            self._descriptors[pid] = descriptor, uid
-            loop.add_reader(descriptor, self._on_exit, pid, loop)
-
-    def unwatch(self, connection: Connection) -> None:
-        """Stop monitoring a closed connection."""
-        pid = connection.credentials.pid
-        connections = self._connections[pid]
-        connections.pop(connection, None)
-        if not connections:
-            del self._connections[pid]
-            self._close(pid, connection.owner.loop)
-
-    def _on_exit(self, pid: Pid, loop: asyncio.AbstractEventLoop) -> None:
-        self._close(pid, loop)
-        for stream in self._connections[pid].values():
-            _shut_down_reading(stream)
-
-    def _close(self, pid: Pid, loop: asyncio.AbstractEventLoop) -> None:
-        if pid in self._descriptors:
-            descriptor, uid = self._descriptors.pop(pid)
-            loop.remove_reader(descriptor)
-            os.close(descriptor)
-            self._budget.release(uid, 1)
-
-
-def process_name(pid: int) -> str:
-    """Return a process's name with unprintable characters masked, or "" if it has exited."""
-    try:
-        name = Path(f"/proc/{pid}/comm").read_bytes().removesuffix(b"\n")
-    except OSError:
-        return ""
-    return "".join(char if char.isprintable() else "?" for char in name.decode(errors="replace"))
-
-
-def _shut_down_reading(stream: socket.socket) -> None:
-    """Make `stream` report EOF once its buffered data has been read."""
-    with suppress(OSError):
-        stream.shutdown(socket.SHUT_RD)
-
-
-# -- Clients ---------------------------------------------------------------------------------------
-# The table of connected clients, shared by all servers of a daemon.
-#
-# The driver uses it to send replies and events by client ID, like qb_ipcs_response_sendv and
-# qb_ipcs_event_sendv in libqb's lib/ipcs.c. Client IDs are never reused. Events queued by `notify`
-# are sent by the next `flush`.
-
-
-class Clients:
-    """The connected clients of all servers. Calls for a disconnected client are ignored."""
-
-    __slots__ = ("_last_id", "_to_flush", "budget", "connections", "processes")
-
-    def __init__(self, budget: DescriptorBudget | None = None) -> None:
-        self.budget = budget or DescriptorBudget()
-        self.processes = ClientProcesses(self.budget)
-        self.connections: dict[ClientId, Connection] = {}
-        """Connections by client ID. Only the servers modify this table."""
-        self._last_id = 0
-        self._to_flush: dict[Connection, None] = {}
-
-    @property
-    def total_count(self) -> int:
-        """The number of clients that have ever connected."""
-        return self._last_id
-
-    def next_client_id(self) -> ClientId:
-        """Allocate an ID for a new client."""
-        self._last_id += 1
-        return ClientId(self._last_id)
-
-    def reply(self, client: ClientId, message: Buffer) -> None:
-        """Send the reply to the oldest unanswered request of `client`."""
-        connection = self.connections.get(client)
-        if connection is not None:
-            connection.reply(message)
-
-    def notify(self, client: ClientId, pieces: Sequence[Buffer]) -> None:
-        """Queue an event for `client`. The caller must not modify `pieces` afterwards."""
-        connection = self.connections.get(client)
-        if connection is not None:
-            connection.notify(pieces)
-            self._to_flush[connection] = None
-
-    def notify_all(self, client: ClientId, events: Sequence[tuple[Buffer, Buffer]]) -> None:
-        """Queue one or more events for `client`, each given as a header and a payload."""
-        connection = self.connections.get(client)
-        if connection is not None:
-            connection.notify_all(events)
-            self._to_flush[connection] = None
-
-    def flush(self) -> bool:
-        """Send queued events without blocking, and return True if any were queued."""
-        if not self._to_flush:
-            return False
-        waiting, self._to_flush = self._to_flush, {}
-        for connection in waiting:
-            connection.flush_or_drop()
-        return True
-
-    def hold(self, client: ClientId, is_held: bool) -> None:
-        """Add or release one hold. The requests of `client` are read only while it has none."""
-        connection = self.connections.get(client)
-        if connection is not None:
-            connection.holds += 1 if is_held else -1
-            connection.hold(connection.holds > 0)
-
-    def disconnect(
-        self, client: ClientId, reason: str, event: LogEvent = LogEvent.CLIENT_MALFORMED
-    ) -> None:
-        """Flush as much output as `client` accepts, then close its connection."""
-        connection = self.connections.get(client)
-        if connection is not None:
-            connection.flush_or_drop()
-            connection.fail(event, reason)
-
-
-# -- Server ----------------------------------------------------------------------------------------
-
-
 RETRY_SECONDS: Final = (0.001, 0.002, *(0.005,) * 200, 0.05)
 """Successive delays between attempts to flush to a client that has no room.
 
@@ -213,7 +56,7 @@ class Handshake(ABC):
 
     __slots__ = ("charged_uid", "owner", "refusal", "stream", "timer")
 
-    owner: "Server[Any]"
+    owner: Server[Any]
 
     def __init__(self, stream: socket.socket) -> None:
         self.stream = stream
@@ -461,3 +304,156 @@ class Server(ABC, Generic[_HandshakeT]):
         self.loop.remove_reader(handshake.stream)
         if handshake.timer is not None:
             handshake.timer.cancel()
+
+
+class Clients:
+    """The connected clients of all servers. Calls for a disconnected client are ignored.
+
+    The driver uses it to send replies and events by client ID, like qb_ipcs_response_sendv and
+    qb_ipcs_event_sendv in libqb's lib/ipcs.c. Client IDs are never reused. Events queued by
+    `notify` are sent by the next `flush`.
+    """
+
+    __slots__ = ("_last_id", "_to_flush", "budget", "connections", "processes")
+
+    def __init__(self, budget: DescriptorBudget | None = None) -> None:
+        self.budget = budget or DescriptorBudget()
+        self.processes = ClientProcesses(self.budget)
+        self.connections: dict[ClientId, Connection] = {}
+        """Connections by client ID. Only the servers modify this table."""
+        self._last_id = 0
+        self._to_flush: dict[Connection, None] = {}
+
+    @property
+    def total_count(self) -> int:
+        """The number of clients that have ever connected."""
+        return self._last_id
+
+    def next_client_id(self) -> ClientId:
+        """Allocate an ID for a new client."""
+        self._last_id += 1
+        return ClientId(self._last_id)
+
+    def reply(self, client: ClientId, message: Buffer) -> None:
+        """Send the reply to the oldest unanswered request of `client`."""
+        connection = self.connections.get(client)
+        if connection is not None:
+            connection.reply(message)
+
+    def notify(self, client: ClientId, pieces: Sequence[Buffer]) -> None:
+        """Queue an event for `client`. The caller must not modify `pieces` afterwards."""
+        connection = self.connections.get(client)
+        if connection is not None:
+            connection.notify(pieces)
+            self._to_flush[connection] = None
+
+    def notify_all(self, client: ClientId, events: Sequence[tuple[Buffer, Buffer]]) -> None:
+        """Queue one or more events for `client`, each given as a header and a payload."""
+        connection = self.connections.get(client)
+        if connection is not None:
+            connection.notify_all(events)
+            self._to_flush[connection] = None
+
+    def flush(self) -> bool:
+        """Send queued events without blocking, and return True if any were queued."""
+        if not self._to_flush:
+            return False
+        waiting, self._to_flush = self._to_flush, {}
+        for connection in waiting:
+            connection.flush_or_drop()
+        return True
+
+    def hold(self, client: ClientId, is_held: bool) -> None:
+        """Add or release one hold. The requests of `client` are read only while it has none."""
+        connection = self.connections.get(client)
+        if connection is not None:
+            connection.holds += 1 if is_held else -1
+            connection.hold(connection.holds > 0)
+
+    def disconnect(
+        self, client: ClientId, reason: str, event: LogEvent = LogEvent.CLIENT_MALFORMED
+    ) -> None:
+        """Flush as much output as `client` accepts, then close its connection."""
+        connection = self.connections.get(client)
+        if connection is not None:
+            connection.flush_or_drop()
+            connection.fail(event, reason)
+
+
+class ClientProcesses:
+    """A monitor for the processes of a daemon's clients, shared by all its servers.
+
+    It detects a client that exits while a forked child still holds its sockets. When a process
+    exits, its connections are closed once its remaining requests have been served. In Corosync, by
+    contrast, a libqb client lives as long as any process forked from it.
+
+    Each process costs one pidfd, regardless of its number of connections. Without pidfd_open(2)
+    (Linux 5.3), or when the budget is exhausted, only EOF on the stream reveals that a client is
+    gone.
+    """
+
+    __slots__ = ("_budget", "_connections", "_descriptors")
+
+    def __init__(self, budget: DescriptorBudget) -> None:
+        self._budget = budget
+        self._connections: dict[Pid, dict[Connection, socket.socket]] = {}
+        self._descriptors: dict[Pid, tuple[int, int]] = {}
+        """Each process's pidfd and the uid that it is charged to."""
+
+    @property
+    def descriptor_count(self) -> int:
+        """The number of open pidfds, which is one per monitored process."""
+        return len(self._descriptors)
+
+    def watch(self, connection: SocketConnection) -> None:
+        """Arrange for the connection to close when the process that opened it exits."""
+        pid, loop = connection.credentials.pid, connection.owner.loop
+        self._connections.setdefault(pid, {})[connection] = connection.stream
+        uid = connection.credentials.uid
+        if pid in self._descriptors or not self._budget.acquire(uid, 1):
+            return
+        try:
+            descriptor = pidfd_open(pid)
+        except OSError as error:  # old kernel, sandbox or other pid namespace
+            self._budget.release(uid, 1)
+            if isinstance(error, ProcessLookupError):
+                _shut_down_reading(connection.stream)
+        else:
+            self._descriptors[pid] = descriptor, uid
+            loop.add_reader(descriptor, self._on_exit, pid, loop)
+
+    def unwatch(self, connection: Connection) -> None:
+        """Stop monitoring a closed connection."""
+        pid = connection.credentials.pid
+        connections = self._connections[pid]
+        connections.pop(connection, None)
+        if not connections:
+            del self._connections[pid]
+            self._close(pid, connection.owner.loop)
+
+    def _on_exit(self, pid: Pid, loop: asyncio.AbstractEventLoop) -> None:
+        self._close(pid, loop)
+        for stream in self._connections[pid].values():
+            _shut_down_reading(stream)
+
+    def _close(self, pid: Pid, loop: asyncio.AbstractEventLoop) -> None:
+        if pid in self._descriptors:
+            descriptor, uid = self._descriptors.pop(pid)
+            loop.remove_reader(descriptor)
+            os.close(descriptor)
+            self._budget.release(uid, 1)
+
+
+def _shut_down_reading(stream: socket.socket) -> None:
+    """Make `stream` report EOF once its buffered data has been read."""
+    with suppress(OSError):
+        stream.shutdown(socket.SHUT_RD)
+
+
+def process_name(pid: int) -> str:
+    """Return a process's name with unprintable characters masked, or "" if it has exited."""
+    try:
+        name = Path(f"/proc/{pid}/comm").read_bytes().removesuffix(b"\n")
+    except OSError:
+        return ""
+    return "".join(char if char.isprintable() else "?" for char in name.decode(errors="replace"))

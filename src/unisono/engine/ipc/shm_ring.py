@@ -5,7 +5,12 @@ peer is untrusted, so we never access the shared pages directly: data moves with
 and shared words change through futex(2). We keep a private copy of our own index and validate the
 peer's. The peer therefore cannot crash us by truncating or overwriting the files.
 `engine/ipc/DESIGN.md` has the full argument.
+
+`SharedWords` makes those system calls. Only a client, which trusts its server, waits on the
+`Semaphore` in the shared pages.
 """
+
+from __future__ import annotations
 
 import ctypes
 import mmap
@@ -33,179 +38,6 @@ from unisono.engine.wire.ipc.qb import (
     ring_data_bytes,
 )
 
-# -- Futex -----------------------------------------------------------------------------------------
-# Atomic 32-bit operations on shared memory that cannot raise SIGBUS.
-#
-# The operations use FUTEX_WAKE_OP and FUTEX_CMP_REQUEUE (see futex(2)), so only the kernel touches
-# the mapping. If the peer truncates the file, the system call fails instead of killing this process.
-
-
-_NUMBERS: Final = {"x86_64": 202, "aarch64": 98, "riscv64": 98, "ppc64le": 221, "loongarch64": 98}
-"""The futex system call number on each supported architecture."""
-_HAS_FUTEX: Final = os.uname().machine in _NUMBERS
-# Converting the constant arguments to ctypes objects in advance halves the cost of a call.
-_FUTEX: Final = ctypes.c_long(_NUMBERS.get(os.uname().machine, 0))
-_CMP_REQUEUE: Final = ctypes.c_long(4)
-_WAKE_OP: Final = ctypes.c_long(5)
-_NONE: Final = ctypes.c_long(0)
-_OP_SET: Final = 0 << 28
-_OP_ADD: Final = 1 << 28
-ADD_MAX: Final = 2_047
-"""Largest operand of one FUTEX_WAKE_OP (12 bits, signed)."""
-
-_libc: Final = ctypes.CDLL(None, use_errno=True)
-_syscall = ctypes.PyDLL(None).syscall
-"""These calls never block, so PyDLL avoids the cost of releasing the GIL."""
-_syscall.restype = ctypes.c_long
-# `argtypes` would slow every call. Without it, a plain integer is passed as 32 bits.
-_mmap = _libc.mmap
-_mmap.restype = ctypes.c_void_p
-_mmap.argtypes = [
-    ctypes.c_void_p,
-    ctypes.c_size_t,
-    ctypes.c_int,
-    ctypes.c_int,
-    ctypes.c_int,
-    ctypes.c_long,
-]
-_munmap = _libc.munmap
-_munmap.restype = ctypes.c_int
-_munmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t]
-_MAP_FAILED: Final = ctypes.c_void_p(-1).value
-
-
-class SharedWords:
-    """A shared file mapping whose 32-bit words are accessed only through futex(2).
-
-    The methods return False if the word no longer exists because the file was truncated.
-    """
-
-    __slots__ = ("_bytes", "_words", "address")
-
-    def __init__(self, fd: int, length: int) -> None:
-        """Map the first `length` bytes of `fd`. Raise OSError if that fails or is unsupported."""
-        if not _HAS_FUTEX:
-            raise OSError(
-                38,
-                f"unsupported architecture {os.uname().machine}: the futex system call number "
-                "is unknown",
-            )
-        protection = mmap.PROT_READ | mmap.PROT_WRITE
-        address = _mmap(None, length, protection, mmap.MAP_SHARED, fd, 0)
-        if address is None or address == _MAP_FAILED:
-            code = ctypes.get_errno()
-            raise OSError(code, os.strerror(code))
-        self.address: int = address
-        self._bytes = length
-        self._words: dict[int, ctypes.c_long] = {}
-
-    def add(self, offset: int, amount: int, wake: int = 0) -> bool:
-        """Atomically add `amount` (-2048..2047) to a word, then wake up to `wake` waiters."""
-        word = self._words.get(offset) or self._word(offset)
-        operation = _OP_ADD | (amount & 0xFFF) << 12
-        return bool(_syscall(_FUTEX, word, _WAKE_OP, wake, _NONE, word, operation) >= 0)
-
-    def add_once(self, offset: int, amount: int, results: list[int]) -> None:
-        """Add `amount`, wake that many waiters, and append the result (negative on failure).
-
-        The system call and the append happen in one C call, so an exception from a signal handler
-        cannot separate them.
-        """
-        word = self._word(offset)
-        operation = _OP_ADD | (amount & 0xFFF) << 12
-        arguments = (_FUTEX, word, _WAKE_OP, max(amount, 0), _NONE, word, operation)
-        results.extend(starmap(_syscall, (arguments,)))
-
-    def clear(self, offset: int) -> bool:
-        """Atomically set a word to 0."""
-        word = self._word(offset)
-        return bool(_syscall(_FUTEX, word, _WAKE_OP, _NONE, _NONE, word, _OP_SET) >= 0)
-
-    def equals(self, offset: int, value: int) -> bool:
-        """Atomically test whether a word equals `value`, without waking any waiter."""
-        word = self._word(offset)
-        return bool(_syscall(_FUTEX, word, _CMP_REQUEUE, _NONE, _NONE, word, value) >= 0)
-
-    def _word(self, offset: int) -> ctypes.c_long:
-        """Return the address of a word as a cached ctypes object."""
-        word = self._words.get(offset)
-        if word is None:
-            word = self._words[offset] = ctypes.c_long(self.address + offset)
-        return word
-
-    def close(self) -> None:
-        """Unmap the file. This is idempotent; no other method may be called afterwards."""
-        if self.address:
-            _munmap(self.address, self._bytes)
-            self.address = 0
-
-
-# -- Semaphore -------------------------------------------------------------------------------------
-# Process-shared POSIX semaphores, as used by libqb's lib/ringbuffer_helper.c.
-#
-# These functions access the memory directly, so use them only if its owner is trusted. A server uses
-# `futex` on its clients' memory instead.
-
-
-_semaphore_libc: Final = ctypes.CDLL(None, use_errno=True)
-
-
-class _Timespec(ctypes.Structure):
-    _fields_ = (("seconds", ctypes.c_long), ("nanoseconds", ctypes.c_long))
-
-
-def initial_semaphore() -> bytes:
-    """Return the C library's in-memory representation of a process-shared semaphore of value 0."""
-    memory = ctypes.create_string_buffer(SEMAPHORE_BYTES)
-    if _semaphore_libc.sem_init(memory, 1, 0) != 0:
-        _raise()
-    return memory.raw
-
-
-class Semaphore:
-    """A semaphore at `address`, in a mapping that must outlive this object."""
-
-    __slots__ = ("_address",)
-
-    def __init__(self, address: int) -> None:
-        self._address = ctypes.c_void_p(address)
-
-    def try_wait(self) -> bool:
-        """Decrement the semaphore without blocking. Return False if it is zero."""
-        while _semaphore_libc.sem_trywait(self._address) != 0:
-            if ctypes.get_errno() == EAGAIN:
-                return False
-            if ctypes.get_errno() != EINTR:
-                _raise()
-        return True
-
-    def timed_wait(self, seconds: float) -> bool:
-        """Wait up to `seconds` to decrement the semaphore. Return False on timeout or EINTR."""
-        end_ns = time.time_ns() + int(seconds * 1e9)
-        limit = _Timespec(*divmod(end_ns, 1_000_000_000))
-        if _semaphore_libc.sem_timedwait(self._address, ctypes.byref(limit)) == 0:
-            return True
-        if ctypes.get_errno() not in (ETIMEDOUT, EINTR):
-            _raise()
-        return False
-
-    @property
-    def value(self) -> int:
-        """The current value of the semaphore."""
-        value = ctypes.c_int()
-        if _semaphore_libc.sem_getvalue(self._address, ctypes.byref(value)) != 0:
-            _raise()
-        return value.value
-
-
-def _raise() -> None:
-    code = ctypes.get_errno()
-    raise OSError(code, os.strerror(code))
-
-
-# -- Shm ring --------------------------------------------------------------------------------------
-
-
 WINDOW_BYTES: Final = 64 * 1024
 """Maximum number of bytes per read, unless a single chunk is larger."""
 JOIN_BYTES_MAX: Final = 64 * 1024
@@ -213,9 +45,9 @@ JOIN_BYTES_MAX: Final = 64 * 1024
 IOVEC_COUNT_MAX: Final = 1_000
 """Maximum number of buffers per pwritev call. IOV_MAX is 1024."""
 INDEX_ATTEMPTS_MAX: Final = 8
+ADD_MAX: Final = 2_047
+"""Largest operand of one FUTEX_WAKE_OP (12 bits, signed)."""
 _PAGE_BYTES: Final = os.sysconf("SC_PAGESIZE")
-
-
 Message: TypeAlias = tuple[int, Sequence[Buffer]]
 """A message to write: its total length in bytes and its buffers."""
 
@@ -543,3 +375,167 @@ class Producer:
         if free < self._free:
             raise RingBroken(f"read index moved backwards to {read}")
         self._free = free
+
+
+# -- Access to the shared pages --------------------------------------------------------------------
+
+_FUTEX_NUMBERS: Final = {
+    "x86_64": 202,
+    "aarch64": 98,
+    "riscv64": 98,
+    "ppc64le": 221,
+    "loongarch64": 98,
+}
+"""The futex system call number on each supported architecture."""
+_HAS_FUTEX: Final = os.uname().machine in _FUTEX_NUMBERS
+# Converting the constant arguments to ctypes objects in advance halves the cost of a call.
+_FUTEX: Final = ctypes.c_long(_FUTEX_NUMBERS.get(os.uname().machine, 0))
+_CMP_REQUEUE: Final = ctypes.c_long(4)
+_WAKE_OP: Final = ctypes.c_long(5)
+_NONE: Final = ctypes.c_long(0)
+_OP_SET: Final = 0 << 28
+_OP_ADD: Final = 1 << 28
+_libc: Final = ctypes.CDLL(None, use_errno=True)
+_syscall = ctypes.PyDLL(None).syscall
+"""These calls never block, so PyDLL avoids the cost of releasing the GIL."""
+_syscall.restype = ctypes.c_long
+# `argtypes` would slow every call. Without it, a plain integer is passed as 32 bits.
+_mmap = _libc.mmap
+_mmap.restype = ctypes.c_void_p
+_mmap.argtypes = [
+    ctypes.c_void_p,
+    ctypes.c_size_t,
+    ctypes.c_int,
+    ctypes.c_int,
+    ctypes.c_int,
+    ctypes.c_long,
+]
+_munmap = _libc.munmap
+_munmap.restype = ctypes.c_int
+_munmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t]
+_MAP_FAILED: Final = ctypes.c_void_p(-1).value
+
+
+class SharedWords:
+    """A shared file mapping with atomic operations on 32-bit words that cannot raise SIGBUS.
+
+    The operations use FUTEX_WAKE_OP and FUTEX_CMP_REQUEUE (see futex(2)), so only the kernel
+    touches the mapping. If the peer truncates the file, the system call fails instead of killing
+    this process. The methods then return False.
+    """
+
+    __slots__ = ("_bytes", "_words", "address")
+
+    def __init__(self, fd: int, length: int) -> None:
+        """Map the first `length` bytes of `fd`. Raise OSError if that fails or is unsupported."""
+        if not _HAS_FUTEX:
+            raise OSError(
+                38,
+                f"unsupported architecture {os.uname().machine}: the futex system call number "
+                "is unknown",
+            )
+        protection = mmap.PROT_READ | mmap.PROT_WRITE
+        address = _mmap(None, length, protection, mmap.MAP_SHARED, fd, 0)
+        if address is None or address == _MAP_FAILED:
+            code = ctypes.get_errno()
+            raise OSError(code, os.strerror(code))
+        self.address: int = address
+        self._bytes = length
+        self._words: dict[int, ctypes.c_long] = {}
+
+    def add(self, offset: int, amount: int, wake: int = 0) -> bool:
+        """Atomically add `amount` (-2048..2047) to a word, then wake up to `wake` waiters."""
+        word = self._words.get(offset) or self._word(offset)
+        operation = _OP_ADD | (amount & 0xFFF) << 12
+        return bool(_syscall(_FUTEX, word, _WAKE_OP, wake, _NONE, word, operation) >= 0)
+
+    def add_once(self, offset: int, amount: int, results: list[int]) -> None:
+        """Add `amount`, wake that many waiters, and append the result (negative on failure).
+
+        The system call and the append happen in one C call, so an exception from a signal handler
+        cannot separate them.
+        """
+        word = self._word(offset)
+        operation = _OP_ADD | (amount & 0xFFF) << 12
+        arguments = (_FUTEX, word, _WAKE_OP, max(amount, 0), _NONE, word, operation)
+        results.extend(starmap(_syscall, (arguments,)))
+
+    def clear(self, offset: int) -> bool:
+        """Atomically set a word to 0."""
+        word = self._word(offset)
+        return bool(_syscall(_FUTEX, word, _WAKE_OP, _NONE, _NONE, word, _OP_SET) >= 0)
+
+    def equals(self, offset: int, value: int) -> bool:
+        """Atomically test whether a word equals `value`, without waking any waiter."""
+        word = self._word(offset)
+        return bool(_syscall(_FUTEX, word, _CMP_REQUEUE, _NONE, _NONE, word, value) >= 0)
+
+    def _word(self, offset: int) -> ctypes.c_long:
+        """Return the address of a word as a cached ctypes object."""
+        word = self._words.get(offset)
+        if word is None:
+            word = self._words[offset] = ctypes.c_long(self.address + offset)
+        return word
+
+    def close(self) -> None:
+        """Unmap the file. This is idempotent; no other method may be called afterwards."""
+        if self.address:
+            _munmap(self.address, self._bytes)
+            self.address = 0
+
+
+class Semaphore:
+    """A process-shared POSIX semaphore at `address`, in a mapping that must outlive this object.
+
+    It accesses the memory directly, so use it only if the owner of the memory is trusted. A server
+    uses `SharedWords` on its clients' memory instead. See libqb's lib/ringbuffer_helper.c.
+    """
+
+    __slots__ = ("_address",)
+
+    def __init__(self, address: int) -> None:
+        self._address = ctypes.c_void_p(address)
+
+    def try_wait(self) -> bool:
+        """Decrement the semaphore without blocking. Return False if it is zero."""
+        while _libc.sem_trywait(self._address) != 0:
+            if ctypes.get_errno() == EAGAIN:
+                return False
+            if ctypes.get_errno() != EINTR:
+                _raise_errno()
+        return True
+
+    def timed_wait(self, seconds: float) -> bool:
+        """Wait up to `seconds` to decrement the semaphore. Return False on timeout or EINTR."""
+        end_ns = time.time_ns() + int(seconds * 1e9)
+        limit = _Timespec(*divmod(end_ns, 1_000_000_000))
+        if _libc.sem_timedwait(self._address, ctypes.byref(limit)) == 0:
+            return True
+        if ctypes.get_errno() not in (ETIMEDOUT, EINTR):
+            _raise_errno()
+        return False
+
+    @property
+    def value(self) -> int:
+        """The current value of the semaphore."""
+        value = ctypes.c_int()
+        if _libc.sem_getvalue(self._address, ctypes.byref(value)) != 0:
+            _raise_errno()
+        return value.value
+
+
+class _Timespec(ctypes.Structure):
+    _fields_ = (("seconds", ctypes.c_long), ("nanoseconds", ctypes.c_long))
+
+
+def initial_semaphore() -> bytes:
+    """Return the C library's in-memory representation of a process-shared semaphore of value 0."""
+    memory = ctypes.create_string_buffer(SEMAPHORE_BYTES)
+    if _libc.sem_init(memory, 1, 0) != 0:
+        _raise_errno()
+    return memory.raw
+
+
+def _raise_errno() -> None:
+    code = ctypes.get_errno()
+    raise OSError(code, os.strerror(code))
