@@ -21,7 +21,7 @@ CUTS: Final = (
         "Health reports from peers are ignored.",
         Gossip,
         "accept",
-        "self._stored[envelope.author] = _Stored(envelope, now)",
+        "self._stored[envelope.author] = _StoredReport(envelope, now)",
         "return False",
     ),
     Mutant(
