@@ -226,7 +226,8 @@ def describe_blackbox() -> Iterator[str]:
             "line": dump.encode_record(1, 2, line),
         }
     )
-    yield from (_definitions("ring", dump), _definitions("dump", dump))
+    yield _definitions("ring", dump, end="PREAMBLE_LAYOUT")
+    yield f"{_definitions('dump', dump, 'PREAMBLE_LAYOUT')} {dump.CRC_LAYOUT.format}"
 
 
 def list_status_keys() -> Iterator[str]:
