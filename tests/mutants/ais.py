@@ -126,7 +126,7 @@ AIS_GROUP: Final = (
         "The challenge is constant, so proofs can be replayed.",
         ProvenMembers,
         "nonce",
-        "sha256(self.challenge + _MEMBER.pack(*member) + value).digest()",
+        "sha256(self.challenge + _PROCESS.pack(*member) + value).digest()",
         'b"always"',
     ),
     Mutant(

@@ -29,8 +29,8 @@ CUTS: Final = (
         "Health reports are never sent.",
         Gossip,
         "send",
-        "self.own), peers)",
-        "self.own), [])",
+        "self.own), peers",
+        "self.own), []",
     ),
     Mutant(
         "broken-pair-stays",
