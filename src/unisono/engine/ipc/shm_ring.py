@@ -160,7 +160,8 @@ def open_ring(base: str, message_bytes_max: int) -> Ring:
         raw = os.pread(header_fd, RING_HEADER.size, 0)
         if len(raw) < RING_HEADER.size:
             raise RingBroken(
-                f"{base}-header is truncated: {len(raw)} bytes, expected at least {RING_HEADER.size}"
+                f"{base}-header is truncated: {len(raw)} bytes, expected at least "
+                f"{RING_HEADER.size}"
             )
         fields = RING_HEADER.unpack(raw)
         data_path = fields[4].partition(b"\0")[0]
