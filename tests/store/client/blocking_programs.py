@@ -26,8 +26,9 @@ def stays_light() -> None:
     assert threading.active_count() == 1
     with cluster.lock("report"):
         assert threading.active_count() == 2
-    heavy = "asyncio", "ssl", "cryptography", "unisono.replication.interface"
-    assert not [name for name in sys.modules if name.startswith(heavy)]
+    heavy = "asyncio", "ssl", "cryptography", "unisono.replication."
+    loaded = {name for name in sys.modules if name.startswith(heavy)}
+    assert loaded <= {"unisono.replication.levels"}, loaded
     while threading.active_count() > 1:
         time.sleep(0.05)
 

@@ -53,7 +53,7 @@ from unisono.ais.wire.objects import (
 from unisono.ais.wire.records import encode
 from unisono.ais.wire.versions import CLIENT_LEVELS, GROUP_PROTOCOL, UnsupportedLevel
 from unisono.engine.client.aio.node import Node, connect
-from unisono.replication.interface import describe_cluster
+from unisono.replication.status import describe_cluster
 
 AUDIT: Final = "AUDIT"
 """The log subsystem of audit records."""

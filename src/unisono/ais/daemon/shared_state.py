@@ -78,17 +78,12 @@ from unisono.ais.wire.series import split_run
 from unisono.ais.wire.versions import LEVELS, NO_LEVEL, UnsupportedLevel, check_level
 from unisono.engine.values import Gap, View
 from unisono.replication.admin import AIS_LOG_NAME, LOG, NO_OBJECTS, LogAdmin, serve_admin
-from unisono.replication.interface import (
-    LogEntry,
-    Position,
-    ReplicaDriver,
-    SnapshotReceiver,
-    Synced,
-    ViewRecord,
-    Waiting,
-    create_driver,
-    open_store,
-)
+from unisono.replication.driver import ReplicaDriver
+from unisono.replication.events import Synced, Waiting
+from unisono.replication.protocol.executor import SnapshotReceiver
+from unisono.replication.protocol.log import LogEntry, Position, ViewRecord
+from unisono.replication.replica import create_driver
+from unisono.replication.store import open_store
 
 CHECKS_PER_TIMEOUT: Final = 4
 """The number of times that `RingProbe` checks for progress within the stall timeout."""

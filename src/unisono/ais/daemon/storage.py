@@ -11,7 +11,7 @@ from unisono._os.trusted_path import Role, explain_distrust
 from unisono.ais.paths import AIS_RUN_DIR
 from unisono.ais.services.configuration import DaemonSettings
 from unisono.ais.services.daemons import DaemonProcess, Daemons
-from unisono.replication.interface import ViewRecord
+from unisono.replication.protocol.log import ViewRecord
 
 STATE_DIR: Final = Path("/var/lib/unisono-aisd")
 INSTANCE_STATE_DIR: Final = "ais-state"

@@ -61,15 +61,10 @@ from unisono.fencing.daemon.owners_file import Disk, OwnersFile
 from unisono.fencing.daemon.sealed_hosts import GuestKeys, HostKeys, SealedHosts, exchange_versions
 from unisono.fencing.limits import FENCING_HOST_MACHINES_MAX
 from unisono.fencing.wire.protocol import OFF, ON, REBOOT
-from unisono.replication.interface import (
-    BufferedReceiver,
-    LogEntry,
-    ReplicaDriver,
-    Synced,
-    ViewRecord,
-    Waiting,
-    create_driver,
-)
+from unisono.replication.driver import ReplicaDriver
+from unisono.replication.events import Synced, Waiting
+from unisono.replication.protocol.log import LogEntry, ViewRecord
+from unisono.replication.replica import BufferedReceiver, create_driver
 from unisono.replication.takeover.sources import loop_time
 
 HEARTBEAT_INTERVAL_SECONDS: Final = 1.0
