@@ -22,7 +22,7 @@ from unisono._os.trusted_path import (
     is_trusted_server,
 )
 from unisono.ais.daemon.storage import check_directory
-from unisono.replication.takeover.sources import Command, Host
+from unisono.replication.takeover.sources import Command, WatchedHost
 from unisono.store.server.certificates import read_revoked
 from unisono.store.wire.tls import load_credentials
 
@@ -45,7 +45,7 @@ def test_every_kind_of_path_is_checked_with_its_parents(file: Path, tmp_path: Pa
         lambda: read_revoked(file.with_name("deleted")),
         lambda: load_credentials(file),
         lambda: Listener(f"unix:{file}.sock"),
-        lambda: asyncio.run(Command(str(file)).read(Host(1))),
+        lambda: asyncio.run(Command(str(file)).read(WatchedHost(1))),
     ):
         with pytest.raises((ConfigError, ListenError, OSError), match=f"chmod go-w {tmp_path}/a$"):
             use()

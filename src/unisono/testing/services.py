@@ -25,7 +25,7 @@ from unisono._base.ids import SECOND, NodeId, Pid
 from unisono._base.log_events import Level
 from unisono._os.socket_driver import Socket, WatchedSocket
 from unisono.ais.daemon.admission import Admission
-from unisono.ais.daemon.host import Host
+from unisono.ais.daemon.facilities import Facilities
 from unisono.ais.daemon.service import AisService
 from unisono.ais.services.configuration import load
 from unisono.ais.wire.clm import UNKNOWN_TIME, ClusterNode
@@ -132,7 +132,7 @@ class AisDaemons:
             await asyncio.wait([previous])  # it still owns the state directory
         text = CONFIGURATION.format(daemon.process.handle.__fspath__()) + self._sections
         settings, _ = load(text, "unisono.testing", _Accounts())
-        host = Host(
+        facilities = Facilities(
             admission=_Admission,
             boot_time=lambda: SECOND,
             is_running=lambda _pid, _process: False,
@@ -141,7 +141,7 @@ class AisDaemons:
         )
         log = self._logger_for(daemon.process.node)
         path = Path(self._directory.name, f"node{daemon.process.node}", "ais.sock")
-        daemon.service = AisService(settings, [b"key"], path, log, host)
+        daemon.service = AisService(settings, [b"key"], path, log, facilities)
         await daemon.service.serve()
 
     def _logger_for(self, node: int) -> Callable[[Level, str, str], None]:

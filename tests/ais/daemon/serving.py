@@ -11,7 +11,7 @@ from typing import Any, Self
 from tests.engine.daemon.conftest import Ring
 from unisono._base.errors import CsError
 from unisono._daemon.host import SystemResolver
-from unisono.ais.daemon.host import Host, Names
+from unisono.ais.daemon.facilities import Facilities, Names
 from unisono.ais.daemon.service import AisService
 from unisono.ais.services.configuration import load
 from unisono.ais.services.state import State
@@ -167,8 +167,8 @@ class Services:
         """Start one daemon without waiting for it."""
         text = FILE.format(f"instance: {self.ring.path(node)}\n {keys}", sections)
         settings, _ = load(text, "x", users or SystemResolver())
-        host = Host(Names(users.name, users.name)) if users else None
-        service = self.create_service(settings, [SECRET], self.path(node), self._log, host)
+        facilities = Facilities(Names(users.name, users.name)) if users else None
+        service = self.create_service(settings, [SECRET], self.path(node), self._log, facilities)
         self.services[node] = service
         self.tasks[node] = asyncio.create_task(service.serve())
 

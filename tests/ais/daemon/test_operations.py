@@ -22,7 +22,7 @@ from unisono._base.version import VERSION
 from unisono.ais import blocking
 from unisono.ais.commands import command
 from unisono.ais.commands.command import list_objects, read_status
-from unisono.ais.daemon.host import find_insecurity
+from unisono.ais.daemon.facilities import find_insecurity
 from unisono.ais.wire.versions import LEVELS
 from unisono.cli.admin import command as store
 from unisono.cli.demo.local_cluster import (

@@ -3,7 +3,7 @@
 from typing import Any
 
 from tests.support.cases import in_one_test
-from unisono.ais.daemon.host import find_insecurity
+from unisono.ais.daemon.facilities import find_insecurity
 
 
 @in_one_test(

@@ -77,7 +77,7 @@ class History:
     def __init__(self, world: GroundTruth) -> None:
         self._world = world
 
-    async def read(self, host: sources.Host) -> Reading:
+    async def read(self, host: sources.WatchedHost) -> Reading:
         await asyncio.sleep(self._world.random.uniform(0, 0.1))
         if (fenced := self._world.fencings.get(host.node)) is None:
             return Reading()

@@ -45,7 +45,7 @@ from unisono.replication.protocol.configuration import Authority
 from unisono.replication.protocol.log import ORIGIN, make_entry
 from unisono.replication.takeover import pair, sources
 from unisono.replication.takeover.evidence import Reading
-from unisono.replication.takeover.sources import Host
+from unisono.replication.takeover.sources import WatchedHost
 
 KEYS = HostKeys([b"key"])
 
@@ -180,7 +180,7 @@ class Manager:
         self.fencings = 1
         self.calls = 0
 
-    async def read(self, host: Host) -> Reading:
+    async def read(self, host: WatchedHost) -> Reading:
         self.calls += 1
         if self.calls == 1:
             raise OSError("busy")
@@ -371,7 +371,7 @@ async def test_confirm_tells_each_part_and_fails_if_one_refuses(
     told: list[str],
 ) -> None:
     path, confirmations = server
-    settings = pair.PairSettings(Authority.FENCING, Host(2, peer))
+    settings = pair.PairSettings(Authority.FENCING, WatchedHost(2, peer))
     report = pair.FencingReport(Nanos(5))
     monkeypatch.setattr(pair, "read_pair_settings", lambda _: settings)
     monkeypatch.setattr(pair, "prepare_confirmation", AsyncMock(return_value=report))

@@ -30,7 +30,7 @@ from unisono.replication.takeover.pair import (
     PairSettings,
     ReportFile,
 )
-from unisono.replication.takeover.sources import Command, Host, loop_time
+from unisono.replication.takeover.sources import Command, WatchedHost, loop_time
 
 Keys = dict[str, int | str]
 RING: Keys = {
@@ -81,7 +81,7 @@ def test_authority_follows_the_ring(
 
 def test_settings_name_the_peer_and_the_arbiter(monkeypatch: pytest.MonkeyPatch) -> None:
     settings = read_settings(monkeypatch, DEVICE | {"quorum.device.net.port": "6000"})
-    assert settings == (Authority.DEVICE, Host(7, "seven"), 6000, 3)
+    assert settings == (Authority.DEVICE, WatchedHost(7, "seven"), 6000, 3)
 
 
 def test_only_open_outgoing_connections_are_listed() -> None:

@@ -16,17 +16,17 @@ from unisono.replication.takeover.evidence import Evidence, Reading
 from unisono.replication.takeover.sources import (
     Command,
     FenceAgents,
-    Host,
     Ledgers,
     NotInUse,
     Pacemaker,
     Source,
     SourceWatch,
+    WatchedHost,
     make_sources,
     read_fence_agents,
 )
 
-HOST = Host(2, "host2", is_present=True)
+HOST = WatchedHost(2, "host2", is_present=True)
 HISTORY = """\
 <pacemaker-result api-version="2.25"><list name="fencing history" count="6">
   <fence_event action="reboot" target="two" client="a.1" origin="one" status="success"
@@ -70,7 +70,7 @@ async def test_history_of_a_node_is_found_by_its_id(tools: Path) -> None:
     (source,) = make_sources(None, "")[:1]
     assert await source.read(HOST) == Reading({"a.1@one": 2}, {"d.4@one"}, is_member=True)
     with pytest.raises(OSError, match="no node with the ID 7"):
-        await source.read(Host(7, "two"))
+        await source.read(WatchedHost(7, "two"))
 
 
 async def test_history_is_as_old_as_its_last_fencing_of_the_host(tools: Path) -> None:
@@ -83,8 +83,8 @@ async def test_history_is_as_old_as_its_last_fencing_of_the_host(tools: Path) ->
 async def test_host_of_a_separate_ring_is_found_only_by_a_listed_name(tools: Path) -> None:
     (tools / "--query").write_text(CIB.format('<node id="3" uname="node2"/>'))
     (source,) = make_sources(tools, "")
-    assert (await source.read(Host(1, "two"))).fencings == {"a.1@one": 2}
-    for host in (HOST, Host(2)):
+    assert (await source.read(WatchedHost(1, "two"))).fencings == {"a.1@one": 2}
+    for host in (HOST, WatchedHost(2)):
         with pytest.raises(OSError, match="separate ring"):
             await source.read(host)
 
@@ -193,7 +193,7 @@ async def test_agent_gets_secrets_on_stdin(tmp_path: Path) -> None:
     assert (tmp_path / "input").read_text() == "0\npassword=hu#nter=2\naction=status\n"
     assert await make_source(tmp_path, "echo Status: ON").read(HOST) == Reading()
     with pytest.raises(OSError, match=r"no section \[node3\]"):
-        await source.read(Host(3))
+        await source.read(WatchedHost(3))
 
 
 @pytest.mark.parametrize(
@@ -245,7 +245,7 @@ def test_agent_that_does_not_report_power_is_refused(tmp_path: Path, agent: str)
 
 @asynccontextmanager
 async def watching(
-    source: Source, hosts: list[Host], ledgers: Ledgers
+    source: Source, hosts: list[WatchedHost], ledgers: Ledgers
 ) -> AsyncIterator[SourceWatch]:
     source.interval_seconds = 0
     watch = SourceWatch([source], ledgers, lambda _: None)

@@ -27,7 +27,7 @@ from unisono._os.blocking_calls import BlockingCalls
 from unisono._os.wall_clock import wall_time
 from unisono.ais.daemon.admission import Admission, maps_all_uids
 from unisono.ais.daemon.client_connection import ClientConnection
-from unisono.ais.daemon.host import Host, UserNames
+from unisono.ais.daemon.facilities import Facilities, UserNames
 from unisono.ais.daemon.members import CLM_REQUESTS, Members
 from unisono.ais.daemon.sealed_group import AisNode
 from unisono.ais.daemon.shared_state import SharedState
@@ -84,7 +84,7 @@ class AisService:
         secrets: Sequence[bytes],
         path: Path,
         log: LogFunction,
-        host: Host | None = None,
+        facilities: Facilities | None = None,
     ) -> None:
         """Create the service.
 
@@ -93,7 +93,7 @@ class AisService:
             secrets: The group keys. The first is used for sending.
             path: The path of the client socket.
             log: The function that writes log messages.
-            host: The host facilities. By default, the real ones.
+            facilities: The host facilities. By default, the real ones.
         """
         self._settings = settings
         self._secrets = secrets
@@ -108,7 +108,7 @@ class AisService:
         self._sealed: AisNode | None = None
         self._unsupported_level: UnsupportedLevel | None = None
         self._started = time.monotonic()
-        self._host = host or Host()
+        self._facilities = facilities or Facilities()
         self._incarnation = wall_time() // 1_000_000
         self._connections = 0
         self._requests = 0
@@ -122,7 +122,7 @@ class AisService:
         self._members: Members
         self._admission: Admission | None = None
         self._calls = BlockingCalls("ring", 1)
-        self._names = UserNames(self._host.names, self._on_admitted)
+        self._names = UserNames(self._facilities.names, self._on_admitted)
         self.ready: asyncio.Future[str] = asyncio.get_running_loop().create_future()
 
     # -- Lifecycle ---------------------------------------------------------------------------------
@@ -173,7 +173,7 @@ class AisService:
     async def _check_protocol(self, node: Node) -> None:
         """Give a starting unisonod time to open its stream socket, which is faster than libqb."""
         if node.protocol != "qb" or not await self._calls.run(
-            self._host.is_unisonod, self._instance
+            self._facilities.is_unisonod, self._instance
         ):
             return
         self._fallbacks += 1
@@ -183,15 +183,17 @@ class AisService:
 
     async def _check_ring(self, node: Node) -> None:
         status = await node.status() if node.protocol == "stream" else None
-        nodes = await self._calls.run(self._host.read_nodes, self._instance)
+        nodes = await self._calls.run(self._facilities.read_nodes, self._instance)
         if len(nodes) < 2:
             return
-        if not await self._calls.run(self._host.has_quorum_provider, self._instance):
+        if not await self._calls.run(self._facilities.has_quorum_provider, self._instance):
             text = "The ring has no quorum provider, so clients may learn of a partition late"
             self._log(Level.WARNING, f"{text}; set quorum.provider")
         if self._settings.allow_insecure_ring:
             return
-        if insecurity := await self._calls.run(self._host.find_insecurity, self._instance, status):
+        if insecurity := await self._calls.run(
+            self._facilities.find_insecurity, self._instance, status
+        ):
             raise ConfigError(
                 f"the ring has no authentication ({insecurity}), so any host on its network could "
                 "impersonate any user: enable authentication, or set ais.allow_insecure_ring to "
@@ -201,23 +203,25 @@ class AisService:
     async def _run_replica(self, node: Node) -> None:
         settings, ident = self._settings, node.node_id
         self._audit = AuditLog(ident)
-        read_nodes = partial(self._host.read_nodes, self._instance)
+        read_nodes = partial(self._facilities.read_nodes, self._instance)
         self._members = Members(ident, read_nodes, self._deliver)
         self._state = SharedState(
             ident, self._incarnation, settings.common, self._deliver, self._log, self._may_respond,
-            self._members.watch, self._resume_reading, settings.rules, self._host.levels,
-            self._host.is_running,
+            self._members.watch, self._resume_reading, settings.rules, self._facilities.levels,
+            self._facilities.is_running,
         )  # fmt: skip
         self._state.configure(settings.common, settings.max_format_level, settings.state_id)
         self._state.leases.configured_seconds = settings.lease_seconds
         sealed = self._sealed = AisNode(
-            node, self._bind_rules(), self._host.boot_time(), self._members.record_boot_time,
+            node, self._bind_rules(), self._facilities.boot_time(), self._members.record_boot_time,
             partial(self._log, Level.WARNING), self._instance, self._state.on_ring_status,
-            self._host.levels,
+            self._facilities.levels,
         )  # fmt: skip
         has_names = find_rule(ident, settings.rules).has_names
         on_admitted = self._names.on_admitted if has_names else self._on_admitted
-        self._admission = self._host.admission(self._path, ident, on_admitted, self._on_rejected)
+        self._admission = self._facilities.admission(
+            self._path, ident, on_admitted, self._on_rejected
+        )
         self._configure_admission(settings)
         try:
             self._problem = "the daemon is loading its state"
@@ -297,8 +301,8 @@ class AisService:
             "rejected": state.state.rejected if state else 0,
             "differences": state.divergence.count if state else 0,
             **describe_health(
-                state, self._problem, self._state_dir, self._host.levels, self._list_mismatches(),
-                self._sealed.releases if self._sealed else {},
+                state, self._problem, self._state_dir, self._facilities.levels,
+                self._list_mismatches(), self._sealed.releases if self._sealed else {},
             ),
         }  # fmt: skip
         uptime = time.monotonic() - self._started

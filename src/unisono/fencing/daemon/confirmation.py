@@ -20,7 +20,7 @@ from unisono.fencing.core.operations import ConfirmationEnded, HostFenced
 from unisono.fencing.core.records import HostRecord
 from unisono.fencing.daemon.host_group import HostGroup
 from unisono.replication.takeover.evidence import NEVER, Evidence, Ledger
-from unisono.replication.takeover.sources import Host, Source, SourceWatch, loop_time
+from unisono.replication.takeover.sources import Source, SourceWatch, WatchedHost, loop_time
 
 CHECK_SECONDS: Final = 2.0
 """Interval between probes of the lost and the confirmed hosts."""
@@ -220,14 +220,14 @@ class Confirmer:
     def _is_lost(self, host: HostRecord) -> bool:
         return self._group.cluster.find_presence(host) is Presence.LOST and not host.is_retired
 
-    def _list_hosts(self) -> list[Host]:
+    def _list_hosts(self) -> list[WatchedHost]:
         """Return the other hosts, even before the table is merged, unless they are retired."""
         cluster, is_available = self._group.cluster, self._group.is_available
         hosts = cluster.records.hosts
         retired = {node for node, host in hosts.items() if host.is_retired}
         others = (cluster.configured | hosts.keys()) - cluster.ignored - retired - {cluster.node}
         return [
-            Host(
+            WatchedHost(
                 node,
                 cluster.names.get(node, ""),
                 max(cluster.heartbeats.get(node).born_at, cluster.find_doubt(node)),
@@ -242,7 +242,7 @@ class Confirmer:
         with suppress(CommitUnknown, UsageError):
             await self._check_return(host)
 
-    async def _on_reading(self, source: str, read: Host) -> None:
+    async def _on_reading(self, source: str, read: WatchedHost) -> None:
         """Keep a reading for the next daemon, and confirm the host if it is lost and fenced."""
         group, key = self._group, (source, read.node)
         ledger = group.cluster.ledgers.get(read.node, {}).get(source, Ledger())

@@ -26,9 +26,9 @@ from unisono.replication.takeover.pair import (
 )
 from unisono.replication.takeover.sources import (
     FENCE_AGENTS_FILE,
-    Host,
     Source,
     SourceWatch,
+    WatchedHost,
     find_agents_file,
     loop_time,
     make_sources,
@@ -124,7 +124,7 @@ class _Watcher:
                 seconds = SETTINGS_SECONDS
             await asyncio.sleep(seconds)
 
-    def _list_hosts(self) -> list[Host]:
+    def _list_hosts(self) -> list[WatchedHost]:
         peer, ring, since = self._settings.peer, self._quorum.latest, self._report.ring_since
         if self._settings.authority is not Authority.FENCING:
             return []
@@ -134,7 +134,7 @@ class _Watcher:
         is_lost = size == 1 and not is_fenced
         return [peer._replace(born_at=since, is_present=size > 1, is_lost=is_lost)]
 
-    async def _on_reading(self, source: str, host: Host) -> None:
+    async def _on_reading(self, source: str, host: WatchedHost) -> None:
         self._report.problems[source] = self._watch.problems[source, host.node]
         if host.is_lost and not any(each.is_lost for each in self._list_hosts()):
             LOG.info("%s reports that %s was fenced", source, host.name)

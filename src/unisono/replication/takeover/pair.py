@@ -31,7 +31,7 @@ from unisono.replication.interfaces import PairedReplica
 from unisono.replication.protocol.configuration import Authority
 from unisono.replication.protocol.pair import Right, Setup
 from unisono.replication.takeover.evidence import NEVER, Evidence, Ledger
-from unisono.replication.takeover.sources import Host, Ledgers, loop_time
+from unisono.replication.takeover.sources import Ledgers, WatchedHost, loop_time
 
 LOG: Final = logging.getLogger("unisono")
 PAIR_RUN_DIR: Final = Path("/run/unisono-pair")
@@ -66,7 +66,7 @@ class PairSettings(NamedTuple):
     """The part of the ring's configuration that decides which of two nodes continues."""
 
     authority: Authority = Authority.NONE
-    peer: Host = Host(0)
+    peer: WatchedHost = WatchedHost(0)
     device_port: int = 0
     hold_seconds: float = 0.0
 
@@ -226,7 +226,7 @@ def read_pair_settings(instance: Path | None) -> PairSettings:
         peer = min(others, default="nodelist.node.0")
         return PairSettings(
             _choose_authority(cmap, entries),
-            Host(_read_number(cmap, f"{peer}.nodeid", 0), cmap.text(f"{peer}.name") or ""),
+            WatchedHost(_read_number(cmap, f"{peer}.nodeid", 0), cmap.text(f"{peer}.name") or ""),
             _read_number(cmap, "quorum.device.net.port", QNETD_PORT),
             _read_number(cmap, "quorum.device.timeout", DEVICE_TIMEOUT_MS) * HOLD_SHARE / 1_000,
         )
@@ -308,7 +308,7 @@ class ReportFile:
             os.close(descriptor)
 
 
-async def prepare_confirmation(instance: Path | None, peer: Host) -> FencingReport:
+async def prepare_confirmation(instance: Path | None, peer: WatchedHost) -> FencingReport:
     """Return the report that the peer is off now; raise UsageError if it is on the ring."""
     now, changed = loop_time(), asyncio.Event()
     watch = QuorumWatch(None if instance is None else str(instance), changed.set)

@@ -92,7 +92,7 @@ class NotInUse(OSError):
     """A source that needs no set-up is installed, but is not running."""
 
 
-class Host(NamedTuple):
+class WatchedHost(NamedTuple):
     """Another node of the ring, as the caller currently sees it."""
 
     node: int
@@ -117,7 +117,7 @@ class Source(Protocol):
     interval_seconds: float
     """How often it may be read about a running host."""
 
-    async def read(self, host: Host) -> Reading:
+    async def read(self, host: WatchedHost) -> Reading:
         """Return what is known about the host.
 
         Raises:
@@ -138,19 +138,19 @@ class SourceWatch:
         """The sources that are installed but not running."""
         self._ledgers = ledgers
         self._log = log
-        self._off: dict[tuple[str, int], Host] = {}
+        self._off: dict[tuple[str, int], WatchedHost] = {}
         """The hosts that a source has reported as off while they were present."""
         self._mistaken: set[tuple[str, int]] = set()
 
     async def run(
         self,
-        list_hosts: Callable[[], Sequence[Host]],
-        on_reading: Callable[[str, Host], Awaitable[None]],
+        list_hosts: Callable[[], Sequence[WatchedHost]],
+        on_reading: Callable[[str, WatchedHost], Awaitable[None]],
     ) -> None:
         """Read regularly and whenever a host changes, until cancelled. No source delays another."""
-        polls: dict[tuple[str, int], tuple[Host, Nanos, asyncio.Task[None]]] = {}
+        polls: dict[tuple[str, int], tuple[WatchedHost, Nanos, asyncio.Task[None]]] = {}
 
-        async def poll(source: Source, host: Host) -> None:
+        async def poll(source: Source, host: WatchedHost) -> None:
             await self._read(source, host)
             await on_reading(source.name, host)
 
@@ -167,7 +167,7 @@ class SourceWatch:
                         polls[source.name, host.node] = host, now, task
                 await asyncio.sleep(TICK_SECONDS)
 
-    async def _read(self, source: Source, host: Host) -> None:
+    async def _read(self, source: Source, host: WatchedHost) -> None:
         key, began = (source.name, host.node), loop_time()
         try:
             reading = self._check_power(key, host, await source.read(host))
@@ -184,7 +184,7 @@ class SourceWatch:
                 self._log(problem)
         self.problems[key] = problem
 
-    def _check_power(self, key: tuple[str, int], host: Host, reading: Reading) -> Reading:
+    def _check_power(self, key: tuple[str, int], host: WatchedHost, reading: Reading) -> Reading:
         """Disregard a source that has twice called a running host off, until it says otherwise.
 
         Once is not enough, because a host that has just lost power is present for a few seconds.
@@ -243,7 +243,7 @@ class Pacemaker:
         self._had_device: dict[str, tuple[str, float]] = {}
         """For each node, the CIB's epoch and the time at which it last had a device."""
 
-    async def read(self, host: Host) -> Reading:
+    async def read(self, host: WatchedHost) -> Reading:
         """Return the host's history and state. The CIB is read last, so that it is not older."""
         # Without --verbose, only the oldest of several fencings by the same host is listed.
         history = await _run_xml(STONITH_ADMIN, "--history", "*", "--verbose", "--output-as=xml")
@@ -274,7 +274,7 @@ class Pacemaker:
             problem=problem,
         )
 
-    def _find_name(self, cib: ElementTree.Element, host: Host) -> str:
+    def _find_name(self, cib: ElementTree.Element, host: WatchedHost) -> str:
         """Return Pacemaker's name of a node, which is its `uname -n` if the node list has none.
 
         In another ring, the same ID or default name may be another host, whose fencing would prove
@@ -376,7 +376,7 @@ class Command:
         self._arguments = shlex.split(command)
         self.name = self._arguments[0]
 
-    async def read(self, host: Host) -> Reading:
+    async def read(self, host: WatchedHost) -> Reading:
         """Run the command and return the fencing that it prints, if any."""
         arguments = [*self._arguments, host.name, str(host.node)]
         result = await _execute(arguments, FENCING_SOURCE_SECONDS_MAX)
@@ -406,7 +406,7 @@ class FenceAgents:
     def __init__(self, path: Path) -> None:
         self._path = path
 
-    async def read(self, host: Host) -> Reading:
+    async def read(self, host: WatchedHost) -> Reading:
         """Return whether the host is off."""
         try:
             agents = await asyncio.to_thread(read_fence_agents, self._path)

@@ -1,6 +1,6 @@
 """The daemon's dependencies on its host: user names, the boot time and the ring's configuration.
 
-`Host`, at the end, collects them so that the simulator can replace them.
+`Facilities`, at the end, collects them so that the simulator can replace them.
 
 The queries about the ring block. They work with both unisonod and Corosync, and raise
 `ClusterError` if the ring daemon is unavailable. The `nodelist.node.N` and `totem` keys are
@@ -143,7 +143,7 @@ def find_insecurity(instance: str | None, status: dict[str, Any] | None) -> str:
     return "neither totem.crypto_hash nor totem.secauth is set"
 
 
-class Host(NamedTuple):
+class Facilities(NamedTuple):
     """The host facilities that the service uses. The defaults are the real ones."""
 
     names: Names = HOST_NAMES
