@@ -9,6 +9,7 @@ import pytest
 
 from tests.simulation.replication.ledger import Ledger
 from unisono.replication.driver import ReplicaDriver
+from unisono.replication.host import Host
 from unisono.replication.protocol import executor
 from unisono.replication.replica import create_driver
 from unisono.replication.store import open_store
@@ -37,13 +38,11 @@ async def replicas(
     async with AsyncExitStack() as stack:
         writers = []
         for number in nodes:
-            node, ledger = (
-                (await stack.enter_async_context(cluster.connect(number)))._node,
-                Ledger(),
-            )
+            connection = await stack.enter_async_context(cluster.connect(number))
+            host, ledger = Host(connection._node), Ledger()
             store = None if directory is None else open_store(directory / str(number), NAME)
-            driver = await create_driver(node, ledger, voters=1, store=store, is_mergeable=True)
-            await stack.enter_async_context(driver.run(node, NAME))
+            driver = await create_driver(host, ledger, voters=1, store=store, is_mergeable=True)
+            await stack.enter_async_context(driver.run(host, host.group(NAME)))
             writers.append(Writer(driver, ledger))
         yield writers
 

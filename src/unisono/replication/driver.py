@@ -12,10 +12,9 @@ import logging
 import re
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Mapping
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
-from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import (
@@ -26,6 +25,7 @@ from unisono._base.errors import (
     UnisonoError,
     UsageError,
 )
+from unisono._base.ids import default_host_name
 from unisono._base.limits import MIB
 from unisono._os import forks
 from unisono._os.entropy import random_bytes
@@ -33,17 +33,18 @@ from unisono._os.wall_clock import wall_time
 from unisono.engine.values import Batch, BatchEvent, Gap, Reason, Ring, View
 from unisono.replication.envelope import SEALED_HELLO, unwrap, wrap
 from unisono.replication.events import Synced, Waiting, Watch
-from unisono.replication.interfaces import GroupProvider, OrderedGroup, Store
+from unisono.replication.host import Host
+from unisono.replication.interfaces import OrderedGroup, Store
 from unisono.replication.latency import LatencyMeter
 from unisono.replication.limits import READS_MAX
 from unisono.replication.link_protocol import MARKER
 from unisono.replication.links import Links
 from unisono.replication.pacing import run_in_slices
 from unisono.replication.protocol.client import CommitCallback
-from unisono.replication.protocol.configuration import Authority, ProcessId
+from unisono.replication.protocol.configuration import ProcessId
 from unisono.replication.protocol.executor import StateMachine
 from unisono.replication.protocol.log import Position, ViewRecord
-from unisono.replication.protocol.pair import BOTH_WROTE, Setup
+from unisono.replication.protocol.pair import BOTH_WROTE
 from unisono.replication.protocol.planning import check_level
 from unisono.replication.protocol.replica import Established, Mismatch, ReplicaCore
 from unisono.replication.protocol.settings import BATCH_SECONDS, TICK_SECONDS, ReplicaSettings
@@ -525,9 +526,9 @@ class ReplicaDriver:
 
     @asynccontextmanager
     async def run(
-        self, node: GroupProvider, name: str | bytes, *, defers_replay: bool = False
+        self, host: Host, group: OrderedGroup, *, defers_replay: bool = False
     ) -> AsyncGenerator[None, None]:
-        """Load the store, join the group `name` and replicate for the duration of the block.
+        """Load the store, join `group` on `host` and replicate for the duration of the block.
 
         If the replica fails, the block is cancelled and the error is raised. With `defers_replay`,
         the stored entries are executed during the block, instead of before it.
@@ -536,23 +537,23 @@ class ReplicaDriver:
         try:
             if self._store is not None:
                 await self._store.open(partial(self._load, self._store, defers_replay))
-            await self._read_names(node)
+            await self._read_names(host)
             async with AsyncExitStack() as stack:
                 tasks = await stack.enter_async_context(asyncio.TaskGroup())
                 writer = self._disk and tasks.create_task(self._disk.run())
-                async with _replica_group(node, name) as group:
+                async with group:
                     self.me = group.me
                     group._on_lost = self.on_daemon_lost
-                    with self._links.open(node, group, name):
+                    with self._links.open(host.open_direct(group, self._links)):
                         running = [
-                            tasks.create_task(self._receive(group, node.protocol)),
-                            tasks.create_task(self._watch_pair(node)),
+                            tasks.create_task(self._receive(host, group)),
+                            tasks.create_task(self._watch_pair(host)),
                             tasks.create_task(self._multicast(group)),
                         ]
                         if self._store is not None:
                             running.append(tasks.create_task(self._store.watch()))
                         if self.names.nodes:
-                            running.append(tasks.create_task(self._follow_names(node)))
+                            running.append(tasks.create_task(self._follow_names(host)))
                         self._is_running = True
                         try:
                             yield
@@ -647,35 +648,31 @@ class ReplicaDriver:
 
     # -- tasks -------------------------------------------------------------------------------------
 
-    async def _read_names(self, node: GroupProvider) -> None:
-        with suppress(UnisonoError, OSError, RuntimeError):  # RuntimeError: no thread can start
-            self.names = HostNames(await node._read_host_names())
+    async def _read_names(self, host: Host) -> None:
+        with suppress(UnisonoError, OSError):
+            names = await host.read_names()
+            self.names = HostNames({node: names[node] or default_host_name(node) for node in names})
 
-    async def _follow_names(self, node: GroupProvider) -> None:
+    async def _follow_names(self, host: Host) -> None:
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(NAMES_SECONDS):
                     await self._has_new_node.wait()
             self._has_new_node.clear()
-            await self._read_names(node)
+            await self._read_names(host)
 
-    async def _watch_pair(self, node: GroupProvider) -> None:
+    async def _watch_pair(self, host: Host) -> None:
         if not self.core.settings.is_mergeable:
             if self.core.settings.size != 2:
                 await self._has_two_voters.wait()
-            if not await node._watch_pair(self._monitor_pair):
-                self.pair.setup = Setup(Authority.NONE)
+            await host.watch_pair(self)
 
-    async def _monitor_pair(self, instance: Path | None) -> None:
-        from unisono.replication.takeover.pair import PairMonitor
-
-        await PairMonitor(instance, self).run()
-
-    async def _receive(self, group: OrderedGroup, protocol: str) -> None:
+    async def _receive(self, host: Host, group: OrderedGroup) -> None:
+        reports_transitional = not host.uses_libqb
         async for event in group.batches():
             if type(event) is Batch:
                 self._has_sent_last = event.sender == self.me
-                is_safe = protocol != "qb" and not event.transitional  # libqb cannot tell
+                is_safe = reports_transitional and not event.transitional
                 for data in event.payloads:
                     if (message := unwrap(data, event.sender)) is None:
                         self._on_unreadable(data)
@@ -773,16 +770,6 @@ class ReplicaDriver:
             if messages:
                 await group.send_many([wrap(each, self.me) for each in messages], safe=is_safe)
             await self._may_multicast.wait()
-
-
-def _replica_group(
-    node: GroupProvider, name: str | bytes
-) -> AbstractAsyncContextManager[OrderedGroup]:
-    """Return the group to join, marked so that the other replicas do not wait if this one hangs."""
-    group = node.group(name, rings=True)
-    if hasattr(group, "_is_replica"):  # a `unisono.Group`, which this layer cannot import
-        group._is_replica = True
-    return group
 
 
 def _finish(future: asyncio.Future[None], unknown: CommitUnknown | None) -> None:

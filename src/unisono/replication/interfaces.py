@@ -1,15 +1,16 @@
-"""The interfaces through which replicas use a node and its process groups.
+"""The interfaces through which a replica uses its process group, its direct channel and its store.
 
-The client's `Node` and `unisono.Group` implement all of them. The AIS daemon implements
-`GroupProvider` and `OrderedGroup` with a group that authenticates its members.
+`unisono.Group` and `sealed.group.SealedGroup` both implement `OrderedGroup`.
 """
+
+from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
-from pathlib import Path
-from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
+from typing import Final, Protocol, TypeAlias
 
 from unisono._base.errors import StorageError
+from unisono.engine.client.aio.node import Node
 from unisono.engine.values import BatchEvent, GroupMember
 from unisono.replication.protocol.client import CommitCallback
 from unisono.replication.protocol.configuration import ProcessId
@@ -21,11 +22,16 @@ DIRECT_BYTES_MAX: Final = 60_000
 """The largest datagram of a `DirectChannel`. It leaves room for the headers of the layers below."""
 
 
-class OrderedGroup(Protocol):
-    """A joined process group. See `unisono.Group` for the semantics of each method."""
+class OrderedGroup(AbstractAsyncContextManager[object], Protocol):
+    """A process group, joined during an `async with` block. See `unisono.Group` for details."""
 
     _on_lost: Callable[[], object]
     """Called when the connection to the daemon is lost, before the group reconnects."""
+
+    @property
+    def name(self) -> bytes:
+        """The name of the group."""
+        ...
 
     @property
     def me(self) -> GroupMember:
@@ -38,6 +44,10 @@ class OrderedGroup(Protocol):
 
     def batches(self) -> AsyncIterator[BatchEvent]:
         """Iterate over the group's events."""
+        ...
+
+    def _open_direct(self, receiver: DirectReceiver) -> DirectChannel | None:
+        """Open the channel through the daemon, which outlasts reconnections, if there is one."""
         ...
 
 
@@ -69,17 +79,6 @@ class DirectReceiver(Protocol):
         ...
 
 
-@runtime_checkable
-class DirectProvider(Protocol):
-    """A node or a joined group that can bypass the ring. The node is asked first."""
-
-    def _open_direct(
-        self, name: bytes, me: ProcessId, receiver: DirectReceiver
-    ) -> DirectChannel | None:
-        """Open the channel of the group `name`, which outlasts reconnections, if there is one."""
-        ...
-
-
 class PairedReplica(Protocol):
     """One of two voters, as seen by the monitor of its ring."""
 
@@ -94,52 +93,11 @@ class PairedReplica(Protocol):
         ...
 
 
-class GroupProvider(Protocol):
-    """The part of a node that `replicate` needs."""
-
-    def group(self, name: str | bytes, *, rings: bool) -> AbstractAsyncContextManager[OrderedGroup]:
-        """Return a context manager that joins and leaves the group `name`."""
-        ...
-
-    @property
-    def protocol(self) -> str:
-        """The IPC protocol in use: "stream" or "qb"."""
-        ...
-
-    async def _member_name(self) -> str:
-        """Return the name under which replicas on this node appear in the list of voters."""
-        ...
-
-    async def _read_host_names(self) -> dict[int, str]:
-        """Return the names in the daemon's node list, by node ID."""
-        ...
-
-    async def _count_nodes(self) -> int:
-        """Return the number of configured nodes."""
-        ...
-
-    async def _watch_pair(self, monitor: Callable[[Path | None], Awaitable[None]]) -> bool:
-        """Run `monitor`, or return False if the ring can have no quorum device or fencing."""
-        ...
-
-
 class RingUser(Protocol):
     """The part of `unisono.Cluster` that `replicate` needs."""
 
     @property
-    def _node(self) -> GroupProvider: ...
-
-
-class MemberHost(GroupProvider, Protocol):
-    """The part of a node that replicated objects and locks need."""
-
-    async def status(self, *, diagnosis: bool = False) -> dict[str, Any]:
-        """Return the status of the ring."""
-        ...
-
-    async def _exclusion_seconds(self) -> float:
-        """Return the time after which the ring removes a silent node, or 0 if it is unknown."""
-        ...
+    def _node(self) -> Node: ...
 
 
 Loader: TypeAlias = Callable[[Contents], Awaitable[None]]

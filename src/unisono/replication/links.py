@@ -14,7 +14,7 @@ from typing import Final
 from unisono._base.errors import UsageError, WireError
 from unisono._base.limits import MIB
 from unisono._os.entropy import random_bytes
-from unisono.replication.interfaces import DirectProvider, OrderedGroup
+from unisono.replication.interfaces import DirectChannel
 from unisono.replication.link_protocol import (
     BACKLOG_BYTES_MAX,
     LENGTH,
@@ -76,13 +76,8 @@ class Links:
         self._timer: asyncio.TimerHandle | None = None
 
     @contextmanager
-    def open(self, node: object, group: OrderedGroup, name: str | bytes) -> Iterator[None]:
-        """Use the direct channel of the node or the joined group, if any, during the block."""
-        channel = None
-        scope = name.encode() if isinstance(name, str) else name
-        for provider in (node, group):
-            if channel is None and isinstance(provider, DirectProvider):
-                channel = provider._open_direct(scope, group.me, self)
+    def open(self, channel: DirectChannel | None) -> Iterator[None]:
+        """Use a direct channel to this receiver, if there is one, and close it after the block."""
         self._outputs.send = None if channel is None else channel.send
         try:
             yield

@@ -15,7 +15,8 @@ from unisono._base.limits import REPLICA_GROUP_PREFIX
 from unisono.engine.values import GroupMember
 from unisono.replication.driver import ReplicaDriver
 from unisono.replication.events import Waiting, Watch
-from unisono.replication.interfaces import GroupProvider, RingUser, Store
+from unisono.replication.host import Host, create_host
+from unisono.replication.interfaces import RingUser, Store
 from unisono.replication.protocol.executor import StateMachine
 from unisono.replication.protocol.log import LogEntry, ViewRecord
 from unisono.replication.protocol.settings import ReplicaSettings
@@ -81,7 +82,7 @@ async def replicate(
             cluster; or if the other replicas differ in their use of `data_dir` or `merge`.
         UsageError: If an argument is invalid.
     """
-    node, machine = cluster._node, _Adapter(state, merge)
+    host, machine = create_host(cluster._node), _Adapter(state, merge)
     log_name = name.encode() if isinstance(name, str) else name
     if log_name.startswith(REPLICA_GROUP_PREFIX):
         raise UsageError(f"cannot replicate {name!r}: that prefix is reserved for the store")
@@ -89,7 +90,7 @@ async def replicate(
         raise UsageError(f"voters must be at least 1, got {voters}")
     is_mergeable = merge is not None
     driver = await create_driver(
-        node,
+        host,
         machine,
         voters=voters,
         store=None if data_dir is None else _open_data_dir(data_dir, log_name),
@@ -104,7 +105,7 @@ async def replicate(
 
     driver.on_status = report_storage_error
     # `apply` may use the `Replica`, which the caller has only inside the block.
-    async with driver.run(node, name, defers_replay=True):
+    async with driver.run(host, host.group(name), defers_replay=True):
         yield Replica(driver, machine)
 
 
@@ -117,7 +118,7 @@ def _open_data_dir(data_dir: str | os.PathLike[str], log_name: bytes) -> Store:
 
 
 async def create_driver(
-    node: GroupProvider,
+    host: Host,
     machine: StateMachine,
     *,
     voters: int | None = None,
@@ -126,10 +127,10 @@ async def create_driver(
     is_mergeable: bool = False,
     needs_ring_quorum: bool = False,
 ) -> ReplicaDriver:
-    """Return a driver for the replica of `machine` on `node`. It is not running yet.
+    """Return a driver for the replica of `machine` on `host`. It is not running yet.
 
     Args:
-        node: An open node.
+        host: The connection to the ring.
         machine: The state machine, in its initial state.
         voters: The number of nodes that hold a replica. Defaults to all configured nodes.
         store: The result of `open_store`, or None to keep the log in memory.
@@ -138,8 +139,8 @@ async def create_driver(
         needs_ring_quorum: Whether to pause while the daemon reports that it has no quorum.
     """
     settings = ReplicaSettings(
-        await node._member_name(),
-        voters or await node._count_nodes(),
+        host.name,
+        voters or await host.count_nodes(),
         is_durable=store is not None,
         is_mergeable=is_mergeable,
     )

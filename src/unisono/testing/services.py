@@ -137,7 +137,6 @@ class AisDaemons:
             boot_time=lambda: SECOND,
             is_running=lambda _pid, _process: False,
             read_nodes=lambda _instance: self._nodes,
-            has_quorum_provider=lambda _instance: True,
         )
         log = self._logger_for(daemon.process.node)
         path = Path(self._directory.name, f"node{daemon.process.node}", "ais.sock")

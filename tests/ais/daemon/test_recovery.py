@@ -13,7 +13,7 @@ from tests.support.hanging import HungNodes
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
 from unisono.ais.daemon import shared_state
-from unisono.ais.daemon.sealed_group import AisNode
+from unisono.ais.daemon.sealed_group import AisGroup
 from unisono.ais.daemon.shared_state import SharedState
 from unisono.ais.wire import ckpt, lck
 from unisono.ais.wire.messages import decode_message, encode_message
@@ -28,6 +28,8 @@ from unisono.ais.wire.objects import (
     Reply,
     Settings,
 )
+from unisono.replication.host import Host
+from unisono.replication.keys import GroupKeys
 from unisono.testing import Cluster, Process
 from unisono.testing.simulator.cluster import ring_settings
 
@@ -56,8 +58,8 @@ class Daemon:
                 node.node_id, self.incarnation, Settings(), self._deliver, lambda *_: None
             )
             self.is_started = True
-            sealed = AisNode(node, [b"key"], 0, lambda *_: None, print, "/nowhere")
-            await self.shared.run(sealed, "ais")
+            group = AisGroup(Host(node, GroupKeys([b"key"])), "ais", 0, lambda *_: None, print)
+            await self.shared.run(group)
 
     @property
     def is_serving(self) -> bool:

@@ -4,15 +4,14 @@ import asyncio
 import itertools
 from collections.abc import Callable, Iterator
 from random import Random
-from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
 import unisono
 from unisono._base.errors import CsError
 from unisono._base.ids import NodeId, Pid
-from unisono.ais.daemon.sealed_group import AisNode
+from unisono.ais.daemon.sealed_group import AisGroup
 from unisono.ais.daemon.shared_state import SharedState
 from unisono.ais.wire.ckpt import CheckpointAttributes, OpenCheckpoint, Overwrite, Range, Read
 from unisono.ais.wire.lck import Lock, LockMode, OpenResource, Unlock
@@ -27,7 +26,9 @@ from unisono.ais.wire.objects import (
     Reply,
     Settings,
 )
-from unisono.replication import replicate
+from unisono.replication.host import Host
+from unisono.replication.keys import GroupKeys
+from unisono.replication.replica import _Adapter, create_driver
 from unisono.testing import Cluster, Process
 
 ATTRIBUTES = CheckpointAttributes(1, 9, END, 1, 9, 0)
@@ -76,9 +77,9 @@ class Counter:
             self.shared = SharedState(
                 node.node_id, 1, Settings(version=1), self.deliver, lambda _, text: self.log(text)
             )
-            sealed = AisNode(node, [b"key"], 0, lambda *_: None, self.log, "/nowhere")
+            group = AisGroup(Host(node, GroupKeys([b"key"])), "ais", 0, lambda *_: None, self.log)
             async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self.shared.run(sealed, "ais"))
+                tasks.create_task(self.shared.run(group))
                 tasks.create_task(self.count())
 
     def log(self, text: str) -> None:
@@ -184,10 +185,11 @@ class Words:
 
     async def replicate(self, instance: Process, word: bytes) -> None:
         async with instance._node(reconnect=True) as node:
-            sealed = AisNode(node, [b"key"], 0, lambda *_: None, lambda _: None, "/nowhere")
-            ring = cast("unisono.Cluster", SimpleNamespace(_node=sealed))
-            async with replicate(ring, "ais", self, watch=self.watch) as replica:
-                await replica.commit(word)
+            host = Host(node, GroupKeys([b"key"]))
+            group = AisGroup(host, "ais", 0, lambda *_: None, lambda _: None)
+            driver = await create_driver(host, _Adapter(self, None), watch=self.watch)
+            async with driver.run(host, group):
+                await driver.commit(word)
                 await asyncio.Event().wait()
 
 

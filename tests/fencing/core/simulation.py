@@ -26,8 +26,8 @@ from unisono.fencing.daemon.confirmation import Confirmer
 from unisono.fencing.daemon.hook import Acquisition, keep_current
 from unisono.fencing.daemon.host_group import HostGroup
 from unisono.fencing.daemon.owners_file import COPY_NAME
-from unisono.fencing.daemon.sealed_hosts import HostKeys
 from unisono.fencing.wire.protocol import EXPLAIN, OFF, ON, REBOOT, STATUS
+from unisono.replication.keys import GroupKeys
 from unisono.replication.takeover import sources
 from unisono.replication.takeover.evidence import Reading
 from unisono.replication.takeover.sources import HISTORY_SECONDS
@@ -128,7 +128,7 @@ class FencingNode:
         self.disk = Disk()
         self.version = HostVersion()
         """The release that is installed."""
-        self.keys = HostKeys([b"key"])
+        self.keys = GroupKeys([b"key"])
 
     def kill(self) -> None:
         """Kill the daemon, as SIGKILL would."""

@@ -21,8 +21,8 @@ from unisono.fencing.daemon.cluster import ClusterBackend
 from unisono.fencing.daemon.confirmation import Confirmer
 from unisono.fencing.daemon.hook import Acquisition
 from unisono.fencing.daemon.host_group import HostGroup
-from unisono.fencing.daemon.sealed_hosts import HostKeys
 from unisono.fencing.wire.protocol import OFF, REBOOT
+from unisono.replication.keys import GroupKeys
 from unisono.testing import Process
 
 pytestmark = pytest.mark.long
@@ -60,7 +60,7 @@ class Site(Simulation):
         """Start a daemon that has another key and no VMs, and that waits for no other host."""
         hypervisor = Hypervisor(GroundTruth(3, 0, self.random, self.world.now), number)
         settings = ClusterSettings(hosts=1)
-        group = HostGroup(hypervisor, settings, HostKeys([b"guess"]), Disk(), print)
+        group = HostGroup(hypervisor, settings, GroupKeys([b"guess"]), Disk(), print)
         self.cluster.spawn(number, group.run)
         await asyncio.sleep(4)
         assert group.is_available

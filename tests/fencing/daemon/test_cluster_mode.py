@@ -38,16 +38,16 @@ from unisono.fencing.daemon.cluster_mode import ClusterMode, serve_commands
 from unisono.fencing.daemon.confirmation import Confirmer
 from unisono.fencing.daemon.host_group import HostGroup
 from unisono.fencing.daemon.local_backend import LocalBackend
-from unisono.fencing.daemon.sealed_hosts import HostKeys
 from unisono.fencing.paths import fenced_control_path
 from unisono.fencing.wire.protocol import OFF
+from unisono.replication.keys import GroupKeys
 from unisono.replication.protocol.configuration import Authority
 from unisono.replication.protocol.log import ORIGIN, make_entry
 from unisono.replication.takeover import pair, sources
 from unisono.replication.takeover.evidence import Reading
 from unisono.replication.takeover.sources import WatchedHost
 
-KEYS = HostKeys([b"key"])
+KEYS = GroupKeys([b"key"])
 
 
 # -- Confirmations ---------------------------------------------------------------------------------

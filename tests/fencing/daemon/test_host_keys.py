@@ -9,14 +9,14 @@ from unisono._base.config.grammar import ConfigErrors
 from unisono._os.linux.key_file import write_key_file
 from unisono.fencing.core.configuration import load
 from unisono.fencing.daemon.config_file import read_configuration
-from unisono.fencing.daemon.sealed_hosts import HostKeys
+from unisono.replication.keys import GroupKeys
 
 AGENTS, HOSTS = b"a" * 256, b"h" * 256
 FILE = """fence_virtd {{ listener = "tcp"; backend = "null"; {} }}
 listeners {{ tcp {{ key_file = "agents"; }} }} cluster {{ key_file = "hosts"; {} }}"""
 
 
-def read(directory: Path, key: bytes | None, mode: int = 0o400) -> HostKeys | None:
+def read(directory: Path, key: bytes | None, mode: int = 0o400) -> GroupKeys | None:
     write_key_file(directory / "agents", AGENTS, replace=True)
     if key is not None:
         write_key_file(directory / "hosts", key, replace=True)
@@ -44,12 +44,13 @@ def test_unusable_key_is_refused(tmp_path: Path, key: bytes | None, mode: int, w
 async def test_refresh_takes_a_new_key_only_if_it_is_usable(tmp_path: Path) -> None:
     keys = await asyncio.to_thread(read, tmp_path, b"o" * 256)
     assert keys is not None
-    lines: list[str] = []
+    errors: list[Exception] = []
+    keys.on_error = errors.append
     for key in (HOSTS, AGENTS, AGENTS):
         await asyncio.to_thread(write_key_file, tmp_path / "hosts", key, replace=True)
-        await keys.refresh(lines.append)
+        await keys.refresh()
         assert keys.secrets == (HOSTS,)
-    assert len(lines) == 1
+    assert len(errors) == 1
 
 
 def test_fence_virtd_group_needs_explicit_consent() -> None:

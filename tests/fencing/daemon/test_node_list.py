@@ -8,6 +8,7 @@ import pytest
 
 from tests.cli.conftest import instance
 from unisono._base.errors import ClusterError
+from unisono.engine.client.cmap_client import ListedNode
 from unisono.fencing.daemon import host_group
 from unisono.fencing.daemon.host_group import read_addresses
 
@@ -16,7 +17,8 @@ __all__ = ["instance"]
 
 @pytest.mark.long
 async def test_name_comes_with_the_address_that_the_daemon_resolved(instance: Path) -> None:
-    with patch.object(host_group, "read_node_addresses", return_value={1: ["host1.invalid"]}):
+    listed = [ListedNode(1, "", ("host1.invalid",))]
+    with patch.object(host_group, "read_node_list", return_value=listed):
         name, address = await read_addresses(1, str(instance))
     assert name == "host1.invalid"
     assert ip_address(address).is_loopback

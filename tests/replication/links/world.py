@@ -65,8 +65,7 @@ class Process:
                 on_multicasts=lambda: self.world.scheduler.after(0, self.run, self._multicast),
                 counters=self.counters,
             )
-        group: Any = self
-        self.stack.enter_context(self.links.open(None, group, "log"))
+        self.stack.enter_context(self.links.open(self if self.has_channel else None))
 
     def see(self, *nodes: int) -> None:
         self.links.on_members(self.me, [(node, PID) for node in nodes])
@@ -87,9 +86,6 @@ class Process:
         timer, due = Timer(callback), ceil(when * SECOND) + self._boot_ns
         self.world.scheduler.at(due, self.run, lambda: timer.callback())  # noqa: PLW0108  it may be cancelled
         return timer
-
-    def _open_direct(self, *_arguments: object) -> "Process | None":
-        return self if self.has_channel else None
 
     def send(self, target: ProcessId, datagram: bytes) -> None:
         assert len(datagram) <= DIRECT_BYTES_MAX

@@ -12,6 +12,7 @@ import pytest
 from tests.replication.storage.model import replace_in
 from unisono._base.errors import StorageError
 from unisono.replication.driver import ReplicaDriver
+from unisono.replication.host import Host
 from unisono.replication.protocol.configuration import Configuration
 from unisono.replication.replica import _Adapter, create_driver
 from unisono.replication.storage import maintenance
@@ -53,11 +54,11 @@ class Members:
         async with AsyncExitStack() as stack:
             for number in numbers:
                 node = await stack.enter_async_context(self.cluster.process(number)._node())
-                self.states[number] = Words()
+                host, self.states[number] = Host(node), Words()
                 machine = _Adapter(self.states[number], None)
                 store = open_store(self.directory(number), NAME)
-                self.drivers[number] = await create_driver(node, machine, voters=size, store=store)
-                await stack.enter_async_context(self.drivers[number].run(node, NAME))
+                self.drivers[number] = await create_driver(host, machine, voters=size, store=store)
+                await stack.enter_async_context(self.drivers[number].run(host, host.group(NAME)))
             yield
 
     async def write(self, number: int, *words: bytes) -> list[bytes]:

@@ -9,7 +9,7 @@ from itertools import pairwise
 from random import Random
 from types import FrameType
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import patch
 
 import pytest
 
@@ -25,6 +25,8 @@ from tests.store.support.lease_model import (
 )
 from unisono import CommitUnknown, LeaseLost, Unavailable
 from unisono._base.holds import FAILURE_DETECTION_SECONDS, default_lease
+from unisono.engine.client.aio.node import Node
+from unisono.replication.host import Host
 from unisono.store import limits
 from unisono.store.client.keeper import Keeper
 from unisono.store.server import lease_expiry
@@ -261,9 +263,8 @@ async def test_waiter_holds_back_after_the_cluster_has_lost_its_data(
     "error", [RuntimeError("can't start new thread"), OSError(errno.EMFILE, "Too many open files")]
 )
 async def test_default_lease_is_long_if_the_daemon_cannot_be_queried(error: Exception) -> None:
-    node = AsyncMock()
-    node._failure_detection_seconds.side_effect = node._exclusion_seconds.side_effect = error
-    lease = await choose_lease(node)
+    with patch("asyncio.to_thread", side_effect=error):
+        lease = await choose_lease(Host(Node(None, protocol="qb", reconnect=False, timeout=1)))
     assert lease > default_lease(FAILURE_DETECTION_SECONDS)
 
 

@@ -17,6 +17,7 @@ from unisono import (
     Dict,
     StorageError,
 )
+from unisono.replication.host import create_host
 from unisono.replication.replica import create_driver
 from unisono.replication.storage import maintenance
 from unisono.replication.store import ThreadedStore, open_store
@@ -216,8 +217,9 @@ def test_voter_restarted_without_its_data_dir_is_warned(
     async def run_replica(process: Process, has_store: bool) -> None:
         store = open_store(tmp_path / str(process.node), b"log") if has_store else None
         async with process.connect() as connection:
-            driver = await create_driver(connection._node, Catalog(), store=store)
-            async with driver.run(connection._node, b"log"):
+            host = create_host(connection._node)
+            driver = await create_driver(host, Catalog(), store=store)
+            async with driver.run(host, host.group(b"log")):
                 await asyncio.Event().wait()
 
     async def main() -> None:

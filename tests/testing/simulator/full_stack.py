@@ -26,6 +26,7 @@ from unisono._base.ids import MS, SECOND, NodeId
 from unisono.engine.config.settings import RingSettings
 from unisono.replication import replica as replica_module
 from unisono.replication.driver import ReplicaDriver
+from unisono.replication.host import create_host
 from unisono.replication.links import Links
 from unisono.replication.protocol.local_state import LocalState
 from unisono.replication.protocol.log import Position, ViewRecord
@@ -172,10 +173,11 @@ class MergingApplication(Application):
         name = log_name("default")
         async with process.connect(reconnect=True) as cluster:
             store = None if data_dir is None else open_store(data_dir, name)
+            host = create_host(cluster._node)
             self._driver = await replica_module.create_driver(
-                cluster._node, self._ledger, voters=size, store=store, is_mergeable=True
+                host, self._ledger, voters=size, store=store, is_mergeable=True
             )
-            async with self._driver.run(cluster._node, name), asyncio.TaskGroup() as tasks:
+            async with self._driver.run(host, host.group(name)), asyncio.TaskGroup() as tasks:
                 self.core = self._driver.core
                 while True:
                     tasks.create_task((await self.jobs.get())(cluster))

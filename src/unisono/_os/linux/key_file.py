@@ -12,6 +12,7 @@ import base64
 import binascii
 import os
 import stat
+from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final
@@ -174,15 +175,17 @@ def read_cluster_key(path: Path) -> bytes:
     return key
 
 
-def read_cluster_keys(path: Path) -> dict[str, bytes]:
+def read_cluster_keys(
+    path: Path, read: Callable[[Path], bytes] = read_cluster_key
+) -> dict[str, bytes]:
     """Return the active key, and any next or previous one beside it. Raises ConfigError."""
     keys = {"active": b""}
     # Keys move through the files in this order, so a concurrent rotation cannot hide one.
     with suppress(MissingKeyFile):
-        keys["next"] = read_cluster_key(next_path(path))
-    keys["active"] = read_cluster_key(path)
+        keys["next"] = read(next_path(path))
+    keys["active"] = read(path)
     with suppress(MissingKeyFile):
-        keys["previous"] = read_cluster_key(previous_path(path))
+        keys["previous"] = read(previous_path(path))
     return keys
 
 

@@ -3,8 +3,8 @@
 `Facilities`, at the end, collects them so that the simulator can replace them.
 
 The queries about the ring block. They work with both unisonod and Corosync, and raise
-`ClusterError` if the ring daemon is unavailable. The `nodelist.node.N` and `totem` keys are
-described in cmap_keys(7) and corosync.conf(5).
+`ClusterError` if the ring daemon is unavailable. The `totem` keys are described in cmap_keys(7) and
+corosync.conf(5).
 """
 
 import asyncio
@@ -23,9 +23,8 @@ from unisono.ais.daemon.admission import Admission, is_running
 from unisono.ais.wire.clm import UNKNOWN_TIME, ClusterNode
 from unisono.ais.wire.objects import Principal
 from unisono.ais.wire.versions import LEVELS
-from unisono.engine.client.cmap_client import CmapClient
+from unisono.engine.client.cmap_client import CmapClient, read_node_list
 
-NODELIST: Final = "nodelist.node."
 LOOKUPS_MAX: Final = 4
 """The maximum number of concurrent name lookups."""
 
@@ -90,33 +89,12 @@ def boot_time() -> int:
 
 def read_nodes(instance: str | None) -> dict[int, ClusterNode]:
     """Return the configured nodes, by node ID."""
-    by_position: dict[str, dict[str, Any]] = {}
-    with CmapClient(instance) as keys:
-        for key, value in keys.items(NODELIST):
-            position, _, name = key.removeprefix(NODELIST).partition(".")
-            by_position.setdefault(position, {})[name] = value.content
     nodes = {}
-    for attributes in by_position.values():
-        ident = int(attributes.get("nodeid", 0))
-        addresses = [attributes[name] for name in sorted(attributes) if name.startswith("ring")]
-        name = str(attributes.get("name") or default_host_name(ident))
-        texts = tuple(str(address).encode(errors="surrogateescape") for address in addresses)
-        nodes[ident] = ClusterNode(
-            ident, name.encode(errors="surrogateescape"), texts, False, UNKNOWN_TIME, 0
-        )
+    for node, name, addresses in read_node_list(instance):
+        texts = name or default_host_name(node), *addresses
+        label, *links = (text.encode(errors="surrogateescape") for text in texts)
+        nodes[node] = ClusterNode(node, label, tuple(links), False, UNKNOWN_TIME, 0)
     return nodes
-
-
-def is_unisonod(instance: str | None) -> bool:
-    """Return True if the ring daemon reports the transport that only unisonod has."""
-    with CmapClient(instance) as keys:
-        return keys.text("totem.transport") == "ust"
-
-
-def has_quorum_provider(instance: str | None) -> bool:
-    """Return True if the ring is configured with a quorum provider."""
-    with CmapClient(instance) as keys:
-        return bool(keys.text("quorum.provider"))
 
 
 def find_insecurity(instance: str | None, status: dict[str, Any] | None) -> str:
@@ -154,6 +132,4 @@ class Facilities(NamedTuple):
     """The format levels that the installed release supports."""
     # Blocking queries to the ring daemon of the given instance:
     read_nodes: Callable[[str | None], dict[int, ClusterNode]] = read_nodes
-    is_unisonod: Callable[[str | None], bool] = is_unisonod
-    has_quorum_provider: Callable[[str | None], bool] = has_quorum_provider
     find_insecurity: Callable[[str | None, dict[str, Any] | None], str] = find_insecurity

@@ -39,7 +39,7 @@ from unisono.ais.daemon.service import AisService, LogFunction
 from unisono.ais.daemon.storage import STATE_DIR, find_state_dir
 from unisono.ais.paths import ais_endpoint, ais_status_endpoint
 from unisono.ais.services.configuration import DaemonSettings, load
-from unisono.replication.sealed.group import read_group_keys
+from unisono.replication.keys import read_group_keys
 
 NAME: Final = "unisono-aisd"
 DEFAULT_FILE: Final = "/etc/unisono-aisd.conf"

@@ -15,7 +15,6 @@ from socket import socket
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
-import unisono.engine.client.cmap_client  # noqa: F401  an upgrade may replace it before its first use
 from unisono._base.crypto import hmac_sha256
 from unisono._base.errors import ClusterError, ConfigError, CsError
 from unisono._base.ids import SECOND
@@ -29,7 +28,7 @@ from unisono.ais.daemon.admission import Admission, maps_all_uids
 from unisono.ais.daemon.client_connection import ClientConnection
 from unisono.ais.daemon.facilities import Facilities, UserNames
 from unisono.ais.daemon.members import CLM_REQUESTS, Members
-from unisono.ais.daemon.sealed_group import AisNode
+from unisono.ais.daemon.sealed_group import AisGroup
 from unisono.ais.daemon.shared_state import SharedState
 from unisono.ais.daemon.storage import MEMORY_ONLY, check_directory, find_state_dir
 from unisono.ais.daemon.supervision import supervise
@@ -52,7 +51,9 @@ from unisono.ais.wire.objects import (
 )
 from unisono.ais.wire.records import encode
 from unisono.ais.wire.versions import CLIENT_LEVELS, GROUP_PROTOCOL, UnsupportedLevel
-from unisono.engine.client.aio.node import Node, connect
+from unisono.engine.client.aio.node import connect
+from unisono.replication.host import Host
+from unisono.replication.keys import GroupKeys
 from unisono.replication.status import describe_cluster
 
 AUDIT: Final = "AUDIT"
@@ -105,7 +106,7 @@ class AisService:
         """Why the replica is not running, or an empty string."""
         self._last_logged_problem = ""
         self._fallbacks = 0
-        self._sealed: AisNode | None = None
+        self._group: AisGroup | None = None
         self._unsupported_level: UnsupportedLevel | None = None
         self._started = time.monotonic()
         self._facilities = facilities or Facilities()
@@ -158,9 +159,10 @@ class AisService:
         """Serve clients, or return if the ring daemon is not ready or stops during start-up."""
         try:
             async with connect(self._instance, reconnect=True) as node:
-                await self._check_protocol(node)
-                await self._check_ring(node)
-                await self._run_replica(node)
+                host = Host(node, GroupKeys(self._bind_rules()))
+                await self._check_protocol(host)
+                await self._check_ring(host)
+                await self._run_replica(host)
         except ClusterError as error:
             if self.ready.done() or error.code in (CsError.ACCESS, CsError.SECURITY):
                 raise
@@ -170,23 +172,20 @@ class AisService:
                 self._log(Level.WARNING, f"Waiting for the ring daemon: {error}")
             self._problem = problem
 
-    async def _check_protocol(self, node: Node) -> None:
+    async def _check_protocol(self, host: Host) -> None:
         """Give a starting unisonod time to open its stream socket, which is faster than libqb."""
-        if node.protocol != "qb" or not await self._calls.run(
-            self._facilities.is_unisonod, self._instance
-        ):
+        if not await host.has_fallen_back():
             return
         self._fallbacks += 1
         if self._fallbacks <= FALLBACKS_MAX:
             raise ClusterError(CsError.TRY_AGAIN, "unisonod has not opened its stream socket yet")
         self._log(Level.WARNING, "The stream socket of unisonod does not answer; using libqb")
 
-    async def _check_ring(self, node: Node) -> None:
-        status = await node.status() if node.protocol == "stream" else None
-        nodes = await self._calls.run(self._facilities.read_nodes, self._instance)
-        if len(nodes) < 2:
+    async def _check_ring(self, host: Host) -> None:
+        status, configuration = await host.read_status(), await host.read_configuration()
+        if len(configuration.nodes) < 2:
             return
-        if not await self._calls.run(self._facilities.has_quorum_provider, self._instance):
+        if not configuration.has_quorum_provider:
             text = "The ring has no quorum provider, so clients may learn of a partition late"
             self._log(Level.WARNING, f"{text}; set quorum.provider")
         if self._settings.allow_insecure_ring:
@@ -200,8 +199,8 @@ class AisService:
                 "yes"
             )
 
-    async def _run_replica(self, node: Node) -> None:
-        settings, ident = self._settings, node.node_id
+    async def _run_replica(self, host: Host) -> None:
+        settings, ident = self._settings, host.node.node_id
         self._audit = AuditLog(ident)
         read_nodes = partial(self._facilities.read_nodes, self._instance)
         self._members = Members(ident, read_nodes, self._deliver)
@@ -212,11 +211,11 @@ class AisService:
         )  # fmt: skip
         self._state.configure(settings.common, settings.max_format_level, settings.state_id)
         self._state.leases.configured_seconds = settings.lease_seconds
-        sealed = self._sealed = AisNode(
-            node, self._bind_rules(), self._facilities.boot_time(), self._members.record_boot_time,
-            partial(self._log, Level.WARNING), self._instance, self._state.on_ring_status,
-            self._facilities.levels,
+        group = self._group = AisGroup(
+            host, settings.group, self._facilities.boot_time(), self._members.record_boot_time,
+            partial(self._log, Level.WARNING), self._facilities.levels,
         )  # fmt: skip
+        group.on_ring_status = self._state.on_ring_status
         has_names = find_rule(ident, settings.rules).has_names
         on_admitted = self._names.on_admitted if has_names else self._on_admitted
         self._admission = self._facilities.admission(
@@ -226,13 +225,8 @@ class AisService:
         try:
             self._problem = "the daemon is loading its state"
             with supervise(self._flush_audit()):
-                await self._state.run(
-                    sealed,
-                    settings.group,
-                    settings.nodes or None,
-                    self._state_dir,
-                    self._on_started,
-                )
+                nodes = settings.nodes or None
+                await self._state.run(group, nodes, self._state_dir, self._on_started)
         finally:
             self._admission.close()
             for client in tuple(self._clients.values()):
@@ -302,7 +296,7 @@ class AisService:
             "differences": state.divergence.count if state else 0,
             **describe_health(
                 state, self._problem, self._state_dir, self._facilities.levels,
-                self._list_mismatches(), self._sealed.releases if self._sealed else {},
+                self._list_mismatches(), self._group.releases if self._group else {},
             ),
         }  # fmt: skip
         uptime = time.monotonic() - self._started
@@ -313,7 +307,7 @@ class AisService:
             return [str(self._unsupported_level)]
         driver = self._state.driver if self._state else None
         replication = driver.mismatches if driver else ()
-        return [*(self._sealed.mismatches if self._sealed else ()), *replication]
+        return [*(self._group.mismatches if self._group else ()), *replication]
 
     def work(self) -> int:
         """Return the number of requests received so far."""

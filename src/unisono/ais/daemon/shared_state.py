@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import CommitUnknown, CsError
+from unisono._base.holds import FAILURE_DETECTION_SECONDS, default_lease
 from unisono._base.inline_calls import run_inline
 from unisono._base.levels import Levels
 from unisono._base.log_events import Level
@@ -35,7 +36,7 @@ from unisono.ais.daemon.reasons import (
     TOO_FEW_DAEMONS,
     WRONG_STATE,
 )
-from unisono.ais.daemon.sealed_group import AisNode
+from unisono.ais.daemon.sealed_group import AisGroup
 from unisono.ais.daemon.storage import describe_daemons
 from unisono.ais.daemon.supervision import supervise
 from unisono.ais.limits import AIS_BATCH_BYTES_MAX, AIS_DEFERRED_OUTPUTS_MAX
@@ -176,7 +177,7 @@ class SharedState:
         self.leases = Leases(node, self.state, self._write_own)
         self._probe = RingProbe(self._request_tick, self._on_stall)
         self.driver: ReplicaDriver | None = None
-        self._node: AisNode
+        self._group: AisGroup
 
     @property
     def position(self) -> Position | None:
@@ -198,7 +199,7 @@ class SharedState:
 
     def _add_hint(self, reason: str) -> str:
         """Add what the operator can do while a new cluster is waiting for all of its daemons."""
-        if not self.driver or not self.driver.is_blocked or self._node.mismatches:
+        if not self.driver or not self.driver.is_blocked or self._group.mismatches:
             return reason
         if not self.driver.has_history:
             return f"{reason}. {FIRST_START}"
@@ -301,8 +302,7 @@ class SharedState:
 
     async def run(
         self,
-        node: AisNode,
-        group: str,
+        group: AisGroup,
         nodes: int | None = None,
         state_dir: Path | None = None,
         on_started: Callable[[], None] = lambda: None,
@@ -310,8 +310,7 @@ class SharedState:
         """Load the state, join the group and replicate until cancelled.
 
         Args:
-            node: The connection to the ring daemon.
-            group: The name of the process group.
+            group: The daemons' process group, not yet joined.
             nodes: The number of nodes that run a daemon, or None for all configured nodes.
             state_dir: The directory in which to store the state, or None to keep it in memory.
             on_started: Called once the state is loaded and the group is joined.
@@ -320,25 +319,28 @@ class SharedState:
             StorageError: If the directory is unusable, or the state cannot be used with the
                 cluster's or with this release.
         """
+        host = group.host
         driver = self.driver = await create_driver(
-            node,
+            host,
             self,
             voters=nodes,
             store=None if state_dir is None else open_store(state_dir, AIS_LOG_NAME),
             watch=self._handle_group_event,
             needs_ring_quorum=True,
         )
-        driver.on_status, self._node = self._on_status, node
-        stall_timeout = self.leases.stall_timeout = await node.read_stall_timeout()
+        driver.on_status, self._group = self._on_status, group
+        seconds = await host.read_failure_detection_seconds() or FAILURE_DETECTION_SECONDS
+        # Within this time, a working ring delivers a message despite a failure.
+        stall_timeout = self.leases.stall_timeout = default_lease(seconds)
         jobs = supervise(
             self.divergence.run(self._is_leader),
             self._probe.run(stall_timeout),
-            self.leases.follow_ring(node.node._exclusion_seconds),
+            self.leases.follow_ring(host.read_exclusion_seconds),
             self.leases.expire(),
         )
         try:
             with jobs:
-                async with driver.run(node, group), serve_admin_socket(state_dir, driver):
+                async with driver.run(host, group), serve_admin_socket(state_dir, driver):
                     on_started()
                     # After a normal exit from the block, the driver writes a final snapshot.
                     with suppress(asyncio.CancelledError):

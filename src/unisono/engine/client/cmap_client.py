@@ -9,11 +9,10 @@ import re
 import socket
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from unisono._base.config.directive import ValueType
 from unisono._base.errors import ClusterError, CsError, UsageError
-from unisono._base.ids import default_host_name
 from unisono.engine.client.service import CALL_SECONDS_MAX, Service, check
 from unisono.engine.wire.ipc import cfg, cmap
 
@@ -33,7 +32,8 @@ TYPE_NAMES: Final = {
 }
 """Value types by the names that corosync-cmapctl uses."""
 _NAMES: Final = {int(kind): name for name, kind in TYPE_NAMES.items()}
-_NODE_KEY: Final = re.compile(r"nodelist\.node\.(\d+)\.")
+_NODE_LIST: Final = "nodelist.node."
+_ADDRESS_KEY: Final = re.compile(r"ring\d+_addr")
 
 
 class Value(NamedTuple):
@@ -59,7 +59,9 @@ class CmapClient(Service):
     Methods raise ServiceError if the daemon rejects a request.
     """
 
-    def __init__(self, instance: str | None = None, map_id: cmap.Map = cmap.Map.ICMAP) -> None:
+    def __init__(
+        self, instance: str | Path | None = None, map_id: cmap.Map = cmap.Map.ICMAP
+    ) -> None:
         super().__init__("cmap", instance)
         if map_id is not cmap.Map.ICMAP:
             self.execute(cmap.encode_set_current_map(map_id))
@@ -143,17 +145,40 @@ class CmapClient(Service):
 # -- Nodes and timeouts of a running daemon --------------------------------------------------------
 
 
+class ListedNode(NamedTuple):
+    """An entry of the node list."""
+
+    node: int
+    """The node ID, or 0 if the entry has none."""
+    name: str
+    """The name, or "" if the entry has none."""
+    addresses: tuple[str, ...]
+    """The configured address or host name of each link."""
+
+
+def read_node_list(instance: str | Path | None) -> list[ListedNode]:
+    """Return the entries of the daemon's node list. The call blocks."""
+    entries: dict[str, dict[str, Any]] = {}
+    with CmapClient(instance) as keys:
+        for key, value in keys.items(_NODE_LIST):
+            position, _, name = key.removeprefix(_NODE_LIST).partition(".")
+            entries.setdefault(position, {})[name] = value.content
+    return [
+        ListedNode(
+            int(entry.get("nodeid", 0)),
+            str(entry.get("name", "")),
+            tuple(str(entry[key]) for key in sorted(entry) if _ADDRESS_KEY.fullmatch(key)),
+        )
+        for entry in entries.values()
+    ]
+
+
 def node_name(keys: CmapClient, node: int) -> str | None:
     """Return the name of a node in the nodelist, or None if it has no name."""
-    for key in keys.keys("nodelist.node."):
+    for key in keys.keys(_NODE_LIST):
         if key.endswith(".nodeid") and keys.number(key) == node:
             return keys.text(key.removesuffix("nodeid") + "name")
     return None
-
-
-def host_name(keys: CmapClient, node: int) -> str:
-    """Return the name by which fencing, the pair and AIS know a node."""
-    return node_name(keys, node) or default_host_name(node)
 
 
 def node_addresses(service: Service, node: int) -> list[str]:
@@ -176,9 +201,10 @@ def count_configured_nodes(instance: Path | None) -> int:
 
     The size of the current ring would not do: each partition would start a cluster of its own.
     """
-    with CmapClient(None if instance is None else str(instance)) as cmap:
-        entries = {found[1] for key in cmap.keys("nodelist.") if (found := _NODE_KEY.match(key))}
-        count = len(entries) or cmap.number("quorum.expected_votes")
+    count: int | None = len(read_node_list(instance))
+    if not count:
+        with CmapClient(instance) as cmap:
+            count = cmap.number("quorum.expected_votes")
     if not count:
         raise UsageError(
             "the daemon has no node list: pass the number of members as `voters` or --size"
@@ -186,34 +212,9 @@ def count_configured_nodes(instance: Path | None) -> int:
     return count
 
 
-def read_node_addresses(instance: str | None) -> dict[int, list[str]]:
-    """Return the ring addresses of each node in the node list, by node ID. The call blocks."""
-    with CmapClient(instance) as cmap:
-        addresses: dict[int, list[str]] = {}
-        for key in list(cmap.keys("nodelist.")):
-            if (found := _NODE_KEY.match(key)) and key.endswith("_addr"):
-                node, address = cmap.number(f"{found[0]}nodeid"), cmap.text(key)
-                if node and address:
-                    addresses.setdefault(node, []).append(address)
-        return addresses
-
-
-def read_host_names(instance: Path | None) -> dict[int, str]:
-    """Return the name of each node in the node list, by node ID. The call blocks."""
-    with CmapClient(None if instance is None else str(instance)) as cmap:
-        keys = [key for key in cmap.keys("nodelist.node.") if key.endswith(".nodeid")]
-        return {node: host_name(cmap, node) for node in map(cmap.number, keys) if node}
-
-
 def read_failure_detection_ms(instance: Path | None) -> int:
     """Return the token timeout plus the consensus timeout, or 0 if unknown. The call blocks."""
-    with CmapClient(None if instance is None else str(instance)) as cmap:
+    with CmapClient(instance) as cmap:
         return sum(
             cmap.number(f"runtime.config.totem.{key}") or 0 for key in ("token", "consensus")
         )
-
-
-def read_failover_timeout_ms(instance: Path | None) -> int:
-    """Return the failover timeout that is in force, or 0 if there is none. The call blocks."""
-    with CmapClient(None if instance is None else str(instance)) as cmap:
-        return cmap.number("runtime.config.totem.failover_timeout") or 0

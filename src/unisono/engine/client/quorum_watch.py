@@ -7,6 +7,7 @@ Each one therefore applies only to the ring that it names.
 
 import threading
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import ClusterError, CsError, UsageError, WireError
@@ -31,7 +32,9 @@ class QuorumWatch:
             group reports that loss only after it has reconnected.
     """
 
-    def __init__(self, instance: str | None, on_change: Callable[[], None] = lambda: None) -> None:
+    def __init__(
+        self, instance: str | Path | None, on_change: Callable[[], None] = lambda: None
+    ) -> None:
         self._instance = instance
         self._on_change = on_change
         self._latest: quorum.Notification | None = None

@@ -8,6 +8,7 @@ import select
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Final, Self, TypeVar
 
 from unisono._base.errors import (
@@ -86,7 +87,7 @@ def await_verdict(question: Callable[[], _T]) -> _T:
 class Service:
     """A connection to one libqb service: cmap, cfg, cpg, quorum or votequorum."""
 
-    def __init__(self, name: str, instance: str | None = None) -> None:
+    def __init__(self, name: str, instance: str | Path | None = None) -> None:
         """Connect to the service `name`. The instance defaults to `$UNISONO_INSTANCE`."""
         directory = find_instance(instance)
         endpoint = instance_endpoint(directory, name) if directory else default_endpoint(name)

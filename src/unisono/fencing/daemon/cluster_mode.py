@@ -31,10 +31,10 @@ from unisono.fencing.daemon.host_group import HostGroup, read_addresses
 from unisono.fencing.daemon.local_backend import LocalBackend
 from unisono.fencing.daemon.owners_file import StateDirectory
 from unisono.fencing.daemon.reachability import is_reachable, may_probe
-from unisono.fencing.daemon.sealed_hosts import HostKeys
 from unisono.fencing.daemon.virtd_peer import VirtdPeer
 from unisono.fencing.limits import FENCING_CONTROL_CLIENTS_MAX, FENCING_CONTROL_SECONDS_MAX
 from unisono.fencing.paths import FENCED_RUN_DIR, fenced_suffix, unused_hook_path
+from unisono.replication.keys import GroupKeys
 from unisono.replication.takeover.sources import make_sources
 
 CLOSE_SECONDS_MAX: Final = 5.0
@@ -55,7 +55,7 @@ class ClusterMode:
         self,
         local: LocalBackend,
         settings: ClusterSettings,
-        keys: HostKeys,
+        keys: GroupKeys,
         control_socket: Path,
         state_dir: Path,
         log: Callable[[str], None],

@@ -27,9 +27,8 @@ from unisono.engine.client.instance import find_instance
 from unisono.fencing.core.admission import Key
 from unisono.fencing.core.configuration import load
 from unisono.fencing.core.schema import FencingSettings, KeySettings, SerialSettings, SignedSettings
-from unisono.fencing.daemon.sealed_hosts import HostKeys
 from unisono.fencing.wire.protocol import KEY_BYTES_MAX
-from unisono.replication.sealed.group import read_group_keys
+from unisono.replication.keys import GroupKeys, read_group_keys
 from unisono.replication.takeover.sources import Command, find_agents_file, read_fence_agents
 
 LIBVIRT_MISSING: Final = (
@@ -47,7 +46,7 @@ class Configuration(NamedTuple):
     settings: FencingSettings
     keys: dict[str, list[Key]]
     warnings: list[str]
-    host_keys: HostKeys | None
+    host_keys: GroupKeys | None
     """The keys of cluster mode, or None for a standalone host."""
 
 
@@ -90,7 +89,7 @@ def read_configuration(
         shared = {key.secret for key in chain(machines, *keys.values())}
         read = partial(_read_host_keys, directory / settings.cluster.key_file, shared)
         try:
-            host_keys = HostKeys(read(), read)
+            host_keys = GroupKeys(read(), read)
         except ConfigError as error:
             errors.append(f"cluster.key_file, which authenticates the hosts: {error}")
     errors += _check_fence_agents(settings) + _missing_packages(settings)

@@ -3,37 +3,30 @@
 `HostGroup` keeps a replica of the cluster records and executes the jobs addressed to this host. It
 sends a heartbeat every second, announces the inventory whenever it changes, and saves the table
 in the background.
-
-It works with both unisonod and Corosync. Corosync reports quorum through a separate service.
 """
 
 import asyncio
 import secrets
 import time
-from collections.abc import Callable, Coroutine, Iterable, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from unisono._base.errors import (
     ClusterError,
     CommitUnknown,
-    CsError,
     StorageError,
     UsageError,
     WireError,
 )
-from unisono._base.inline_calls import run_inline
 from unisono._base.levels import Levels
-from unisono.engine.client.aio.node import Node, connect
+from unisono.engine.client.aio.node import connect
 from unisono.engine.client.cmap_client import (
-    CmapClient,
     node_addresses,
-    node_name,
-    read_node_addresses,
+    read_node_list,
 )
-from unisono.engine.client.quorum_watch import QuorumWatch
 from unisono.engine.client.service import Service, ServiceError
 from unisono.engine.values import Gap, Reason, Ring, View
 from unisono.fencing.core.backend import DISCARD, Outcome
@@ -58,13 +51,22 @@ from unisono.fencing.core.versions import HostVersion, UnsupportedLevel
 from unisono.fencing.daemon.local_backend import LocalBackend
 from unisono.fencing.daemon.local_host import LocalHost, Scan
 from unisono.fencing.daemon.owners_file import Disk, OwnersFile
-from unisono.fencing.daemon.sealed_hosts import GuestKeys, HostKeys, SealedHosts, exchange_versions
+from unisono.fencing.daemon.sealed_hosts import (
+    GuestKeys,
+    RecordsGroup,
+    VersionsGroup,
+    exchange_versions,
+)
 from unisono.fencing.limits import FENCING_HOST_MACHINES_MAX
 from unisono.fencing.wire.protocol import OFF, ON, REBOOT
 from unisono.replication.driver import ReplicaDriver
 from unisono.replication.events import Synced, Waiting
+from unisono.replication.host import Host, query_in_thread
+from unisono.replication.keys import GroupKeys
 from unisono.replication.protocol.log import LogEntry, ViewRecord
 from unisono.replication.replica import BufferedReceiver, create_driver
+from unisono.replication.sealed.group import describe_exclusion
+from unisono.replication.sealed.members import Process
 from unisono.replication.takeover.sources import loop_time
 
 HEARTBEAT_INTERVAL_SECONDS: Final = 1.0
@@ -99,7 +101,6 @@ NO_PROVIDER: Final = (
     "quorum.provider (see corosync.conf(5))"
 )
 ACTIONS: Final = {OFF: "off", REBOOT: "reboot", ON: "on", DISCARD: "discard"}
-_Result = TypeVar("_Result")
 
 
 class HostGroup:
@@ -109,7 +110,7 @@ class HostGroup:
         self,
         local: LocalBackend,
         settings: ClusterSettings,
-        keys: HostKeys,
+        keys: GroupKeys,
         disk: Disk,
         log: Callable[[str], None],
         clock: Callable[[], int] = time.time_ns,
@@ -136,12 +137,13 @@ class HostGroup:
         """The reason why there is no replicated state, or "" if there is."""
         self._last_logged = SYNCHRONIZING
         self._quorate: bool | None = False
-        self._quorum: QuorumWatch | None = None
-        """Quorum tracker for Corosync, whose group views do not include quorum."""
         self._has_provider = True
         self._settings = settings
         self._keys = keys
-        self._sealed: SealedHosts | None = None
+        keys.on_error = lambda error: log(f"still using the previous cluster.key_file: {error}")
+        self._group: RecordsGroup | None = None
+        self._claimed_mismatches: dict[Process, str] = {}
+        """The `VersionsGroup.mismatches` of the current connection."""
         self._replica: ReplicaDriver | None = None
         self._client_id = b""
         self._tasks: asyncio.TaskGroup | None = None
@@ -169,9 +171,8 @@ class HostGroup:
     @property
     def _has_quorum(self) -> bool | None:
         """Whether the ring has quorum, or None until Corosync has reported that."""
-        ring = self.cluster.ring
-        if self._quorate is None and self._quorum is not None and self._quorum.is_known(ring):
-            return self._quorum.is_quorate(ring)
+        if self._quorate is None and self._group is not None:
+            return self._group.host.find_quorum(self.cluster.ring)
         return self._quorate
 
     @property
@@ -184,13 +185,17 @@ class HostGroup:
     def mismatches(self) -> list[str]:
         """A description of each daemon whose formats or replication protocol are incompatible."""
         replication = self._replica.mismatches if self._replica else ()
-        claimed = self._sealed.mismatches.values() if self._sealed else ()
+        claimed = self._claimed_mismatches.values()
         return sorted({*self.cluster.roster.incompatible.values(), *claimed, *replication})
 
     @property
     def authentication_warning(self) -> str:
-        """A description of the processes in the group that have not authenticated, or ""."""
-        return self._sealed.warning if self._sealed else ""
+        """A description of the excluded processes that no version mismatch explains, or ""."""
+        excluded = self._group.excluded if self._group else frozenset()
+        if not (processes := excluded - self._claimed_mismatches.keys()):
+            return ""
+        hint = "if it is unisono-fenced, it hangs or its cluster.key_file differs from this host's"
+        return f"{describe_exclusion(processes)}; {hint}"
 
     @property
     def guest_keys_warning(self) -> str:
@@ -211,9 +216,9 @@ class HostGroup:
             UsageError: If the daemon is shutting down.
         """
         try:
-            while self._replica is None or self._sealed is None:
+            while self._replica is None or self._group is None:
                 await self.next_change()
-            replica, barrier = self._replica, self._sealed.barrier
+            replica, barrier = self._replica, self._group.barrier
             await replica.wait_for_space()
         except BaseException:
             self._announced, self._has_sent_table = None, False  # they may have been included
@@ -302,23 +307,23 @@ class HostGroup:
             self._is_leaving.clear()
             try:
                 async with connect(instance, reconnect=True) as node:
-                    await self._join(node, instance)
+                    await self._join(Host(node, self._keys))
             except* ClusterError as errors:
                 reason = f"cannot connect to the cluster daemon: {errors.exceptions[0]}"
                 await self._pause(reason, CONNECT_SECONDS)
             except* (StorageError, CommitUnknown, UsageError) as errors:
                 await self._pause(f"the replica stopped: {errors.exceptions[0]}", REJOIN_SECONDS)
 
-    async def _join(self, node: Node, instance: Any) -> None:
-        roster = self.cluster.roster
-        sealed = self._sealed = SealedHosts(node, self._keys, self.log)
-        async with exchange_versions(
-            sealed, self._settings.group, roster, self.guest_keys, self._on_versions
-        ):
+    async def _join(self, host: Host) -> None:
+        roster, name = self.cluster.roster, self._settings.group
+        group = self._group = RecordsGroup(host, name)
+        versions = VersionsGroup(host, name, roster.own)
+        self._claimed_mismatches = versions.mismatches
+        async with exchange_versions(versions, roster, self.guest_keys, self._on_versions):
             while (refusal := roster.refusal) and not self._is_leaving.is_set():
                 await self._pause(refusal, CONNECT_SECONDS)
             if not self._is_leaving.is_set():
-                await self._participate(sealed, instance)
+                await self._participate(host, group)
 
     def _on_versions(self) -> None:
         self._compact()
@@ -349,18 +354,16 @@ class HostGroup:
         self._notify(is_change=True)
         await _wait(self._is_stopping, seconds)
 
-    async def _participate(self, sealed: SealedHosts, instance: Any) -> None:
-        node, cluster, settings = sealed.node, self.cluster, self._settings
-        cluster.node = node.node_id
+    async def _participate(self, host: Host, group: RecordsGroup) -> None:
+        cluster, settings = self.cluster, self._settings
+        cluster.node = host.node.node_id
         cluster.incarnation += 1  # the log may replay what the previous replica announced
         is_new = cluster.tenure.standing is Standing.BLANK
         self._set_table_aside()
         cluster.on_gap()
-        if node.protocol != "qb":
-            self._check_provider("votes" in await node.status())
-        await self._read_node_list(node, instance)
+        await self._read_node_list(host)
         replica = await create_driver(
-            node,
+            host,
             self,
             voters=max(1, settings.hosts) if is_new else 1,
             is_mergeable=True,
@@ -369,7 +372,7 @@ class HostGroup:
         )
         replica.on_status = lambda: self._notify(is_change=True)
         self._client_id = replica.client_id
-        async with replica.run(sealed, settings.group):
+        async with replica.run(host, group):
             self._replica = replica
             self._notify(is_change=True)
             try:
@@ -380,19 +383,17 @@ class HostGroup:
                         self._announce_returns(),
                         self._keep_saved(),
                         self._follow_versions(),
-                        self._follow_node_list(node, instance),
+                        self._follow_node_list(host),
+                        host.watch_quorum(partial(self._notify, is_change=True)),
                     ]
-                    if node.protocol == "qb":
-                        self._quorum = QuorumWatch(instance, self._on_quorum_change)
-                        running.append(self._quorum.run())
                     started = [tasks.create_task(coroutine) for coroutine in running]
                     await self._is_leaving.wait()
                     for task in started:
                         task.cancel()
                     await self._resign()
             finally:
-                sealed.barrier.close()
-                self._replica = self._tasks = self._quorum = None
+                group.barrier.close()
+                self._replica = self._tasks = None
                 self._notify(is_change=True)
 
     def _set_table_aside(self) -> None:
@@ -404,17 +405,21 @@ class HostGroup:
         self._table = self._table or records.split_table()
         self._announced, self._has_sent_table, self._has_resigned = None, False, False
 
-    async def _read_node_list(self, node: Node, instance: Any) -> None:
-        configuration = await read_voters(node, instance)
-        self.cluster.names |= await read_names(configuration[0], instance)
-        self.cluster.configured, self.cluster.may_have_quorum_device = configuration
-        self.cluster.roster.expect(self.cluster.expected_nodes)
+    async def _read_node_list(self, host: Host) -> None:
+        cluster, configuration = self.cluster, await host.read_configuration()
+        if self._has_provider and not configuration.has_quorum_provider:
+            self.log(NO_PROVIDER)
+        self._has_provider = configuration.has_quorum_provider
+        cluster.names |= configuration.names
+        cluster.configured = configuration.nodes
+        cluster.may_have_quorum_device = configuration.may_have_quorum_device
+        cluster.roster.expect(cluster.expected_nodes)
 
-    async def _follow_node_list(self, node: Node, instance: Any) -> None:
+    async def _follow_node_list(self, host: Host) -> None:
         while True:
             await asyncio.sleep(NODE_LIST_SECONDS)
             with suppress(ClusterError):
-                await self._read_node_list(node, instance)
+                await self._read_node_list(host)
             self._log_silent_members()
 
     def _log_silent_members(self) -> None:
@@ -430,17 +435,6 @@ class HostGroup:
 
     def _peers(self) -> str:
         return ", ".join(map(str, sorted(self.cluster.members - {self.cluster.node})))
-
-    def _on_quorum_change(self) -> None:
-        """Handle a quorum notification from Corosync."""
-        if self._quorum is not None:
-            self._check_provider(self._quorum.has_provider)
-        self._notify(is_change=True)
-
-    def _check_provider(self, has_provider: bool) -> None:
-        if self._has_provider and not has_provider:
-            self.log(NO_PROVIDER)
-        self._has_provider = has_provider
 
     # -- Replicated state --------------------------------------------------------------------------
 
@@ -677,33 +671,9 @@ async def _wait(event: asyncio.Event, seconds: float | None) -> None:
             await event.wait()
 
 
-async def read_voters(node: Node, instance: Any) -> tuple[frozenset[int], bool]:
-    """Return the IDs in the node list, and whether there may be a quorum device.
-
-    Assuming a device costs nothing with Corosync, which keeps its quorum while a ring is forming.
-
-    Raises:
-        ClusterError: If the daemon does not respond.
-    """
-    if node.protocol == "qb":
-        return frozenset(await _in_thread(read_node_addresses, instance)), True
-    status = await node.status()
-    return frozenset(status["nodes"]), "quorum_device" in status
-
-
-async def read_names(nodes: Iterable[int], instance: Any) -> dict[int, str]:
-    """Return each node's name in the node list, or ""; raise ClusterError if that fails."""
-
-    def read() -> dict[int, str]:
-        with CmapClient(instance) as keys:
-            return {node: node_name(keys, node) or "" for node in nodes}
-
-    return {} if run_inline.get() else await _in_thread(read)  # simulations have no CMAP
-
-
 async def read_addresses(node_id: int, instance: str | None) -> list[str]:
     """Return a node's ring addresses; raise ClusterError if the daemon does not respond."""
-    return await _in_thread(_read_addresses, node_id, instance)
+    return await query_in_thread(_read_addresses, node_id, instance)
 
 
 def _read_addresses(node_id: int, instance: str | None) -> list[str]:
@@ -712,14 +682,8 @@ def _read_addresses(node_id: int, instance: str | None) -> list[str]:
     A name alone is useless while the name server is down, and it may have run on the lost host.
     The daemon's reply alone is incomplete, because it holds only one address family.
     """
-    addresses = read_node_addresses(instance).get(node_id, [])
+    listed = {each.node: each.addresses for each in read_node_list(instance)}
+    addresses = [*listed.get(node_id, ())]
     with Service("cfg", instance) as cfg, suppress(ServiceError):  # it has no address for the node
         addresses += node_addresses(cfg, node_id)
     return list(dict.fromkeys(addresses))
-
-
-async def _in_thread(function: Callable[..., _Result], *arguments: object) -> _Result:
-    try:
-        return await asyncio.to_thread(function, *arguments)
-    except RuntimeError as error:  # no thread can start
-        raise ClusterError(CsError.NO_RESOURCES, f"cannot read the node list: {error}") from error

@@ -17,11 +17,9 @@ from typing import Final
 
 import msgspec
 
-from unisono._base.errors import ClusterError, CommitUnknown, ConfigError, UsageError
+from unisono._base.errors import ClusterError, CommitUnknown, UsageError
 from unisono._base.ids import default_host_name
 from unisono._base.levels import common
-from unisono._os.entropy import random_bytes
-from unisono.engine.client.aio.node import Node
 from unisono.engine.values import Batch, Gap, Ring, View
 from unisono.fencing.core.admission import Key
 from unisono.fencing.core.schema import (
@@ -32,9 +30,10 @@ from unisono.fencing.core.schema import (
 )
 from unisono.fencing.core.versions import HostVersion, Roster
 from unisono.fencing.wire.protocol import HASH_NAMES
+from unisono.replication.host import Host
 from unisono.replication.limits import SEALED_AUTH_TIMEOUT_SECONDS
-from unisono.replication.sealed.group import SealedGroup, SealedNode, describe_exclusion
-from unisono.replication.sealed.members import Process, ProvenView, SealedMembers
+from unisono.replication.sealed.group import SealedGroup
+from unisono.replication.sealed.members import Process, ProvenView
 
 GROUP_PURPOSE: Final = b"unisono-fenced group "
 """Followed by the group's name, this separates its keys from all other uses of the key file."""
@@ -45,101 +44,26 @@ PREFIX_BYTES_MAX: Final = 100
 MARKER: Final = b"b"
 """The type byte of a marker, which is not sealed: a daemon accepts only its own."""
 FINGERPRINT_BYTES: Final = 8
-KEY_READ_SECONDS_MAX: Final = 0.25
-"""How long authentication waits for the disk, which leaves it most of its timeout."""
 SETTLE_SECONDS_MAX: Final = 3 * SEALED_AUTH_TIMEOUT_SECONDS
 """How long a daemon waits for the others' announcements. One that hangs sends none."""
 
 
-class SealedHosts(SealedNode):
-    """One connection to the ring daemon, and what it has seen of unauthenticated processes."""
-
-    def __init__(self, node: Node, keys: HostKeys, log: Callable[[str], None]) -> None:
-        super().__init__(node)
-        self.keys = keys
-        self.log = log
-        self.barrier = RingBarrier()
-        self.all_members: frozenset[Process] = frozenset()
-        """All members of the records' group, authenticated or not."""
-        self.excluded: frozenset[Process] = frozenset()
-        """Those that have failed to authenticate in time."""
-        self.mismatches: dict[Process, str] = {}
-        """The processes that claim to be incompatible daemons. Use this for diagnostics only."""
-
-    @property
-    def warning(self) -> str:
-        """A description of the excluded processes that no version mismatch explains, or ""."""
-        if not (processes := self.excluded - self.mismatches.keys()):
-            return ""
-        hint = "if it is unisono-fenced, it hangs or its cluster.key_file differs from this host's"
-        return f"{describe_exclusion(processes)}; {hint}"
-
-    def group(self, name: str | bytes, *, rings: bool) -> SealedGroup:
-        """Return the records' group, without joining it."""
-        return _RecordsGroup(self, name, rings=rings)
-
-
-class HostsGroup(SealedGroup):
-    """A sealed group that reads the key again when a process joins, which may have a newer one."""
-
-    def __init__(self, hosts: SealedHosts, name: str | bytes, *, rings: bool) -> None:
-        super().__init__(hosts.node.group(name, rings=rings))
-        self._hosts = hosts
-        self._purpose = GROUP_PURPOSE + os.fsencode(name)
-
-    async def _on_view(self, event: View) -> ProvenView | None:
-        if event.joined:
-            await self._hosts.keys.refresh(self._hosts.log)
-            self._members.rekey(self._hosts.keys.secrets)
-        return await super()._on_view(event)
-
-
-class HostKeys:
-    """The contents of `cluster.key_file`, which may be rotated while the daemon runs."""
-
-    def __init__(
-        self, secrets: Sequence[bytes], read: Callable[[], Sequence[bytes]] | None = None
-    ) -> None:
-        """Start with `secrets`. `read` returns the current ones, or raises ConfigError."""
-        self.secrets = secrets
-        self._read = read
-        self._reading: asyncio.Task[None] | None = None
-        self._error = ""
-
-    async def refresh(self, log: Callable[[str], None]) -> None:
-        """Read the keys again. Keep the previous ones if the disk is slow or a file is invalid."""
-        if self._read is not None:
-            if self._reading is None or self._reading.done():
-                self._reading = asyncio.create_task(self._replace(self._read, log))
-            await asyncio.wait([self._reading], timeout=KEY_READ_SECONDS_MAX)
-
-    async def _replace(
-        self, read: Callable[[], Sequence[bytes]], log: Callable[[str], None]
-    ) -> None:
-        try:
-            self.secrets, self._error = await asyncio.to_thread(read), ""
-        except (ConfigError, OSError, RuntimeError) as error:  # RuntimeError: no thread can start
-            if str(error) != self._error:
-                self._error = str(error)
-                log(f"still using the previous cluster.key_file: {error}")
-
-
-class _RecordsGroup(HostsGroup):
+class RecordsGroup(SealedGroup):
     """The group that replicates the records.
 
     After rings have merged, it sends nothing until the daemons have authenticated. Each side would
     otherwise commit on its own, with the quorum of the whole ring.
     """
 
-    def __init__(self, hosts: SealedHosts, name: str | bytes, *, rings: bool) -> None:
-        super().__init__(hosts, name, rings=rings)
+    def __init__(self, host: Host, name: str) -> None:
+        super().__init__(host, name, GROUP_PURPOSE + os.fsencode(name))
+        self.barrier = RingBarrier(partial(self._send_unsealed, safe=True))
+        self.excluded: frozenset[Process] = frozenset()
+        """The members that have failed to authenticate in time."""
         self._may_send = asyncio.Event()
-        hosts.barrier.send = partial(self._send_unsealed, safe=True)
-
-    def _create_protocol(self) -> SealedMembers:
-        return SealedMembers(self._hosts.keys.secrets, self._purpose, self.me, random_bytes)
 
     async def send_many(self, payloads: Sequence[bytes], *, safe: bool = False) -> None:
+        """Seal and multicast messages, once the daemons have authenticated."""
         await self._may_send.wait()
         await super().send_many(payloads, safe=safe)
 
@@ -147,22 +71,21 @@ class _RecordsGroup(HostsGroup):
         if not payload.startswith(MARKER):
             return super()._receive(payload, batch)
         if batch.sender == self.me and not batch.transitional:
-            self._hosts.barrier.on_marker(payload)
+            self.barrier.on_marker(payload)
         return None
 
     async def _on_ring(self, ring: Ring) -> None:
-        self._hosts.barrier.resend()  # a reconnection also reports the ring
+        self.barrier.resend()  # a reconnection also reports the ring
         if not self._members.is_complete:
             self._may_send.clear()
 
     def _on_progress(self) -> None:
-        self._hosts.all_members = self._members.all_members
-        self._hosts.excluded &= self._members.unauthenticated
+        self.excluded &= self._members.unauthenticated
         if self._members.is_complete:
             self._may_send.set()
 
     def _on_excluded(self, processes: frozenset[Process]) -> None:
-        self._hosts.excluded = processes
+        self.excluded = processes
 
 
 class RingBarrier:
@@ -176,8 +99,8 @@ class RingBarrier:
     At most one marker is in flight. The callers that arrive meanwhile share the next.
     """
 
-    def __init__(self) -> None:
-        self.send: Callable[[bytes], None] = lambda marker: None
+    def __init__(self, send: Callable[[bytes], None]) -> None:
+        self._send = send
         self._returned = self._requested = 0
         self._is_closed = False
         self._changed = asyncio.Event()
@@ -201,7 +124,7 @@ class RingBarrier:
     def resend(self) -> None:
         """Send the marker that is awaited, if any."""
         if self._requested > self._returned:
-            self.send(self._next_marker())
+            self._send(self._next_marker())
 
     def on_marker(self, marker: bytes) -> None:
         """Handle this daemon's own marker, delivered in a regular configuration."""
@@ -221,27 +144,26 @@ class RingBarrier:
 
 @asynccontextmanager
 async def exchange_versions(
-    hosts: SealedHosts,
-    name: str,
+    group: VersionsGroup,
     roster: Roster,
     guest_keys: GuestKeys,
     on_change: Callable[[], None],
 ) -> AsyncGenerator[None, None]:
-    """Keep `roster` and `guest_keys` current during the block. `name` is the records' group."""
+    """Keep `roster` and `guest_keys` current by taking part in `group` during the block."""
     is_settled = asyncio.Event()
 
-    async def announce(group: _VersionsGroup) -> None:
+    async def announce() -> None:
         while await guest_keys.is_stale.wait():
             guest_keys.is_stale.clear()
             with suppress(ClusterError, UsageError):  # the view after a reconnection repeats it
                 await group.send_many([guest_keys.encode()])
 
-    async def receive(group: _VersionsGroup) -> None:
+    async def receive() -> None:
         async for event in group.batches():
             match event:
                 case View(members=members):
                     roster.on_view(members)
-                    guest_keys.on_view([each.node_id for each in members], hosts.keys.secrets)
+                    guest_keys.on_view([each.node_id for each in members], group.keys.secrets)
                     for member in members:
                         roster.on_announcement(member.node_id, group.versions[member])
                 case Batch(sender=sender, payloads=[*_, latest]):
@@ -255,8 +177,8 @@ async def exchange_versions(
 
     roster.on_view(())
     try:
-        async with _VersionsGroup(hosts, name, roster.own) as group, asyncio.TaskGroup() as tasks:
-            running = [tasks.create_task(each(group)) for each in (receive, announce)]
+        async with group, asyncio.TaskGroup() as tasks:
+            running = [tasks.create_task(each()) for each in (receive, announce)]
             with suppress(TimeoutError):
                 async with asyncio.timeout(SETTLE_SECONDS_MAX):
                     await is_settled.wait()
@@ -267,7 +189,7 @@ async def exchange_versions(
         raise errors.exceptions[0] from None
 
 
-class _VersionsGroup(HostsGroup):
+class VersionsGroup(SealedGroup):
     """Announces this daemon's version to the other hosts, and collects theirs.
 
     The announcement that counts is the claim in a daemon's proof. Each daemon also sends it in the
@@ -276,27 +198,27 @@ class _VersionsGroup(HostsGroup):
     The group's sealed messages are the announcements of `GuestKeys`, which older releases ignore.
     """
 
-    def __init__(self, hosts: SealedHosts, name: str, own: HostVersion) -> None:
-        super().__init__(hosts, os.fsencode(name)[:PREFIX_BYTES_MAX] + VERSIONS_SUFFIX, rings=False)
+    def __init__(self, host: Host, records_group: str, own: HostVersion) -> None:
+        name = os.fsencode(records_group)[:PREFIX_BYTES_MAX] + VERSIONS_SUFFIX
+        super().__init__(host, name, GROUP_PURPOSE + name, rings=False, claim=own.encode())
         self._own = own
         self.versions: dict[Process, HostVersion] = {}
         """The authenticated announcements."""
+        self.mismatches: dict[Process, str] = {}
+        """The processes that claim to be incompatible daemons. Use this for diagnostics only."""
 
-    def _create_protocol(self) -> SealedMembers:
+    def _on_gap(self) -> None:
+        super()._on_gap()
         self.versions.clear()
-        self._hosts.mismatches.clear()
-        return SealedMembers(
-            self._hosts.keys.secrets, self._purpose, self.me, random_bytes,
-            claim=self._own.encode(), on_claim=self._on_claim,
-        )  # fmt: skip
+        self.mismatches.clear()
 
     def _on_claim(self, sender: Process, claim: bytes) -> None:
         self.versions[sender] = HostVersion.decode(claim)
 
     async def _on_view(self, event: View) -> ProvenView | None:
-        for member in {*self.versions, *self._hosts.mismatches}.difference(event.members):
+        for member in {*self.versions, *self.mismatches}.difference(event.members):
             self.versions.pop(member, None)
-            self._hosts.mismatches.pop(member, None)
+            self.mismatches.pop(member, None)
         if event.joined:
             self._send_unsealed(self._own.encode())
         return await super()._on_view(event)
@@ -307,7 +229,7 @@ class _VersionsGroup(HostsGroup):
         peer, sender = HostVersion.decode(payload), batch.sender
         if sender in self._members.all_members and not common([peer.levels, self._own.levels]):
             name = f"unisono-fenced on node {sender.node_id}"
-            self._hosts.mismatches[sender] = self._own.describe_mismatch(name, peer)
+            self.mismatches[sender] = self._own.describe_mismatch(name, peer)
         return None
 
 

@@ -1,13 +1,17 @@
-"""A process group that hides the processes without the key, and the reader of that key.
+"""Process groups that hide the processes without the host's key.
 
-`SealedGroup` is the asyncio driver of the protocol in `members`.
+`SealedGroup` is the asyncio driver of the protocol in `members`, and each service derives its own
+group from it. `MembersGroup` is that of the store. `QuorumGroup` adds the ring's quorum to views
+that lack it.
 """
 
+from __future__ import annotations
+
 import asyncio
-from abc import ABC, abstractmethod
+import logging
+import os
 from collections.abc import (
     AsyncGenerator,
-    Awaitable,
     Callable,
     Coroutine,
     Iterable,
@@ -15,59 +19,54 @@ from collections.abc import (
     Sequence,
 )
 from contextlib import suppress
-from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Self
 
-from unisono._base.crypto import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN
-from unisono._base.errors import ClusterError, ConfigError, UsageError, WireError
+from unisono._base.errors import ClusterError, UsageError, WireError
 from unisono._base.ids import NodeId, Pid
-from unisono._os.linux.key_file import MissingKeyFile, next_path, previous_path, read_key_file
-from unisono.engine.client.aio.group import Group
-from unisono.engine.client.aio.node import Node
+from unisono._os.entropy import random_bytes
 from unisono.engine.client.aio.stream import DatagramReceiver
 from unisono.engine.values import Batch, BatchEvent, Gap, GroupMember, Reason, Ring, View
+from unisono.replication.envelope import SEALED_HELLO
+from unisono.replication.host import Host
 from unisono.replication.limits import SEALED_AUTH_TIMEOUT_SECONDS
 from unisono.replication.sealed.members import Process, ProvenView, SealedMembers
 
+LOG: Final = logging.getLogger("unisono")
 HALVINGS_MAX: Final = 6
 """How often the authentication timeout can be halved. The minimum of 16 ms fits a few messages."""
 NAMED_PROCESSES_MAX: Final = 8
+MEMBERS_PURPOSE: Final = b"unisono member group "
+"""Followed by the group's name, this separates its keys from all other uses of the key file."""
+QUORUM_MARKER: Final = b"l"
+"""The message with which a member gives its quorum update a position in the total order."""
+QUORUM_WAIT_SECONDS: Final = 2.0
 
 
-class SealedNode:
-    """A replica's node, with no channel that bypasses the seal. Subclasses add `group`."""
-
-    def __init__(self, node: Node) -> None:
-        self.node = node
-
-    @property
-    def protocol(self) -> str:
-        """The IPC protocol of the connection to the ring daemon."""
-        return self.node.protocol
-
-    async def _member_name(self) -> str:
-        return await self.node._member_name()
-
-    async def _read_host_names(self) -> dict[int, str]:
-        return await self.node._read_host_names()
-
-    async def _count_nodes(self) -> int:
-        return await self.node._count_nodes()
-
-    async def _watch_pair(self, monitor: Callable[[Path | None], Awaitable[None]]) -> bool:
-        return await self.node._watch_pair(monitor)
-
-
-class SealedGroup(ABC):
+class SealedGroup:
     """A process group in which only the members with the key, and their messages, are visible.
 
     A member that the others have stopped waiting for receives an empty view without quorum, and is
-    added again once it has authenticated.
+    added again once it has authenticated. No channel bypasses the seal.
     """
 
-    def __init__(self, group: Group) -> None:
-        self._group = group
+    def __init__(
+        self,
+        host: Host,
+        name: str | bytes,
+        purpose: bytes,
+        *,
+        rings: bool = True,
+        hello: bytes = b"",
+        claim: bytes = b"",
+    ) -> None:
+        """Prepare a group on a host with keys. See `SealedMembers` and `Node.group`."""
+        assert host.keys is not None
+        self.host = host
+        self.keys = host.keys
+        self._purpose, self._hello, self._claim = purpose, hello, claim
+        self._group = group = host.node.group(name, rings=rings)
+        self.name = group.name
         group._is_replica = True
         self._on_lost: Callable[[], object] = lambda: None
         group._on_lost = lambda: self._on_lost()  # noqa: PLW0108  # the replica replaces it
@@ -85,21 +84,32 @@ class SealedGroup(ABC):
         self.refused = 0
         """The number of messages that failed authentication."""
 
-    @abstractmethod
     def _create_protocol(self) -> SealedMembers:
         """Return the authentication state for a new connection to the ring daemon."""
+        return SealedMembers(
+            self.keys.secrets, self._purpose, self.me, random_bytes,
+            hello=self._hello, claim=self._claim, on_claim=self._on_claim,
+        )  # fmt: skip
 
-    def _on_progress(self) -> None:  # noqa: B027  # optional
+    def _on_claim(self, sender: Process, claim: bytes) -> None:
+        """Handle a member's authenticated claim. This may raise WireError to refuse it."""
+
+    def _on_progress(self) -> None:
         """Handle a change of the group's members or of their authentication."""
 
-    def _on_excluded(self, processes: frozenset[Process]) -> None:  # noqa: B027  # optional
+    def _on_excluded(self, processes: frozenset[Process]) -> None:
         """Report the members, if any, that have had enough time and have not authenticated."""
 
     async def __aenter__(self) -> Self:
         await self._group.join()
         self._members = self._create_protocol()
         self._spawn(self._send_control_messages())
+        self.keys.on_change.append(self._rotate)
         return self
+
+    def _rotate(self) -> None:
+        self._members.rotate(self.keys.secrets)
+        self._changed.set()
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         self._tasks.append(asyncio.create_task(work))
@@ -111,6 +121,7 @@ class SealedGroup(ABC):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        self.keys.on_change.remove(self._rotate)
         if self._timer is not None:
             self._timer.cancel()
         for task in self._tasks:
@@ -129,11 +140,8 @@ class SealedGroup(ABC):
         """Seal and multicast messages."""
         await self._group.send_many([*map(self._members.seal, payloads)], safe=safe)
 
-    def _open_direct(
-        self, name: bytes, me: Process, receiver: DatagramReceiver
-    ) -> "_SealedChannel | None":
+    def _open_direct(self, receiver: DatagramReceiver) -> _SealedChannel | None:
         """Open the replica's channel for sealed datagrams, if the connection has one."""
-        del name, me
         channel = _SealedChannel(self, receiver)
         return channel if self._group._relay.open(channel) else None
 
@@ -175,6 +183,9 @@ class SealedGroup(ABC):
                     yield event
 
     async def _on_view(self, event: View) -> ProvenView | None:
+        if event.joined:  # a new process may have a newer key
+            await self.keys.refresh()
+            self._members.rekey(self.keys.secrets)
         self._view_changes = 0 if self._members.is_complete else self._view_changes + 1
         self._members.prepare_view(event.members)
         self._changed.set()  # the others are waiting for our nonce
@@ -247,6 +258,85 @@ class SealedGroup(ABC):
             self._arm_auth_timer()
 
 
+class MembersGroup(SealedGroup):
+    """Keeps a daemon's other users out of the log of the store's members on its ring."""
+
+    def __init__(self, host: Host, name: str | bytes) -> None:
+        super().__init__(host, name, MEMBERS_PURPOSE + os.fsencode(name), hello=SEALED_HELLO)
+        self._reported: frozenset[Process] = frozenset()
+
+    def _on_excluded(self, processes: frozenset[Process]) -> None:
+        if new := processes - self._reported:
+            LOG.warning("%s; all members need the same --key-file", describe_exclusion(new))
+        self._reported = processes
+
+
+class QuorumGroup(SealedGroup):
+    """A sealed group whose views always report quorum, and which notices a lost daemon early.
+
+    Over libqb, the quorum comes from the quorum service. A change that no new ring accompanies
+    takes effect when this member's marker returns, which gives it a position in the total order.
+    """
+
+    def __init__(
+        self, host: Host, name: str | bytes, purpose: bytes, *, hello: bytes, claim: bytes
+    ) -> None:
+        super().__init__(host, name, purpose, hello=hello, claim=claim)
+        self.on_ring_status: Callable[[bool], None] = lambda is_there: None
+        """Called with False as soon as the daemon appears lost, and with True if it was not."""
+        self._ring = 0
+        self._is_lost = False
+        """Whether the ring daemon appears to be lost, although the group has not noticed yet."""
+        self._quorum_changed = asyncio.Event()
+
+    async def __aenter__(self) -> Self:
+        await super().__aenter__()
+        self._spawn(self.host.watch_quorum(self._on_quorum_change, always=True))
+        return self
+
+    def _on_quorum_change(self) -> None:
+        self._quorum_changed.set()
+        if not self.host.quorum.has_notification:
+            self._is_lost = True
+            self.on_ring_status(False)
+        elif self._is_lost or self.host.uses_libqb:
+            self._send_unsealed(QUORUM_MARKER, safe=True)
+
+    def _receive(self, payload: bytes, batch: Batch) -> bytes | ProvenView | None:
+        if payload != QUORUM_MARKER:
+            return super()._receive(payload, batch)
+        if batch.sender != self.me:
+            return None
+        if self._is_lost and not batch.transitional:
+            self._is_lost = False  # false alarm: the group is still connected
+            self.on_ring_status(True)
+        # The quorum service may already have reported a ring that the group has yet to deliver.
+        if not self.host.uses_libqb or (quorate := self.host.find_quorum(self._ring)) is None:
+            return None
+        return self._members.view(self._members.all_members, quorate=quorate)
+
+    async def _on_ring(self, ring: Ring) -> ProvenView | None:
+        self._ring = ring.ring_id.seq
+        if not self.host.uses_libqb:
+            return None
+        quorate = await self._find_quorum(None)
+        return self._members.view(self._members.all_members, quorate=quorate)
+
+    async def _find_quorum(self, from_view: bool | None) -> bool:
+        if from_view is not None:
+            return from_view
+        with suppress(TimeoutError):
+            async with asyncio.timeout(QUORUM_WAIT_SECONDS):
+                while self.host.find_quorum(self._ring) is None:
+                    self._quorum_changed.clear()
+                    await self._quorum_changed.wait()
+        return bool(self.host.find_quorum(self._ring))
+
+    def _on_gap(self) -> None:
+        super()._on_gap()
+        self._is_lost = False
+
+
 class _SealedChannel:
     """Seals the datagrams between a replica and the ring daemon's relay, in both directions."""
 
@@ -280,32 +370,7 @@ def describe_exclusion(processes: Iterable[Process]) -> str:
     return f"{', '.join(names)} joined the daemons' group without authenticating and was excluded"
 
 
-def _raise_error(task: "asyncio.Task[None]") -> None:
+def _raise_error(task: asyncio.Task[None]) -> None:
     """Re-raise a task's unexpected exception, so that the event loop reports it."""
     if not task.cancelled() and (error := task.exception()) is not None:
         raise error
-
-
-def read_group_keys(path: Path) -> tuple[bytes, ...]:
-    """Return the current key, followed by the next or previous one during a rotation.
-
-    Raises:
-        ConfigError: If the key is missing, or a file is invalid or accessible to other users.
-    """
-    try:
-        keys = [_read_key(path)]
-    except MissingKeyFile as error:
-        hint = f"copy it from another node, or generate it with `unisono auth keygen -k {path}`"
-        raise ConfigError(f"{error}: {hint}") from error
-    for other in (next_path(path), previous_path(path)):
-        with suppress(MissingKeyFile):
-            keys.append(_read_key(other))
-    return tuple(keys)
-
-
-def _read_key(path: Path) -> bytes:
-    secret = read_key_file(path, AUTHKEY_BYTES_MAX)
-    if not AUTHKEY_BYTES_MIN <= len(secret) <= AUTHKEY_BYTES_MAX:
-        allowed = f"expected {AUTHKEY_BYTES_MIN} to {AUTHKEY_BYTES_MAX}"
-        raise ConfigError(f"key file {path} has {len(secret)} bytes: {allowed}")
-    return secret

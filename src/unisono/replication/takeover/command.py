@@ -98,7 +98,7 @@ class _Watcher:
 
     def __init__(self, instance: Path | None, sources: Sequence[Source]) -> None:
         self._instance = instance
-        self._quorum = QuorumWatch(None if instance is None else str(instance), self._on_ring)
+        self._quorum = QuorumWatch(instance, self._on_ring)
         self._settings = PairSettings()
         self._file = ReportFile(instance, WATCHED)
         self._report = FencingReport()

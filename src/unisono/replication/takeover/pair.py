@@ -91,7 +91,7 @@ class PairMonitor:
         self._driver = driver
         self._pair = driver.pair
         self._now = asyncio.get_running_loop().time
-        self._quorum = QuorumWatch(None if instance is None else str(instance), self._on_quorum)
+        self._quorum = QuorumWatch(instance, self._on_quorum)
         self._settings = PairSettings()
         self._read_at = -inf
         self._error = ""
@@ -216,7 +216,7 @@ class PairMonitor:
 
 def read_pair_settings(instance: Path | None) -> PairSettings:
     """Read the local daemon's settings. The call blocks, and raises UnisonoError if it fails."""
-    with CmapClient(None if instance is None else str(instance)) as cmap:
+    with CmapClient(instance) as cmap:
         entries = {key.rpartition(".")[0] for key in cmap.keys("nodelist.node.")}
         me = cmap.number("runtime.votequorum.this_node_id")
         if me is None or (len(entries) or _read_number(cmap, "quorum.expected_votes", 0)) != 2:
@@ -270,7 +270,7 @@ def list_connections(port: int) -> frozenset[int]:
 
 def is_device_voting(instance: Path | None) -> bool:
     """Return True if the device casts its vote for this node. The call blocks."""
-    with Service("votequorum", None if instance is None else str(instance)) as service:
+    with Service("votequorum", instance) as service:
         request = votequorum.encode_getinfo(0)
         info = await_verdict(lambda: service.query(request, votequorum.decode_getinfo_reply))
     return info is not None and bool(info.flags & votequorum.InfoFlag.QDEVICE_CAST_VOTE)
@@ -311,7 +311,7 @@ class ReportFile:
 async def prepare_confirmation(instance: Path | None, peer: WatchedHost) -> FencingReport:
     """Return the report that the peer is off now; raise UsageError if it is on the ring."""
     now, changed = loop_time(), asyncio.Event()
-    watch = QuorumWatch(None if instance is None else str(instance), changed.set)
+    watch = QuorumWatch(instance, changed.set)
     task = asyncio.create_task(watch.run())
     with suppress(TimeoutError):
         await asyncio.wait_for(changed.wait(), QUERY_SECONDS_MAX)

@@ -1,11 +1,9 @@
-"""A node whose ring member runs in this process."""
+"""A node whose ring member runs in this process, and the host of the replicas on it."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from pathlib import Path
 from types import TracebackType
 
 from unisono._base.errors import ClusterError, ConnectionLost, UsageError
@@ -14,8 +12,15 @@ from unisono.engine.client.aio.backend import Connection, now
 from unisono.engine.client.aio.node import Node
 from unisono.engine.client.aio.session import handshake
 from unisono.engine.ring_interface import StoreVote
-from unisono.replication.interfaces import DirectChannel, DirectReceiver
-from unisono.replication.protocol.configuration import ProcessId
+from unisono.replication.host import Host
+from unisono.replication.interfaces import (
+    DirectChannel,
+    DirectReceiver,
+    OrderedGroup,
+    PairedReplica,
+)
+from unisono.replication.protocol.configuration import Authority
+from unisono.replication.protocol.pair import Setup
 from unisono.store.embedded.running_member import MemberSpec, RunningMember, start_member, starter
 
 
@@ -83,33 +88,9 @@ class EmbeddedNode(Node):
         if member is not None and not self._process.is_ancestor():
             self._stop_task = asyncio.ensure_future(member.stop())
 
-    def report_vote(self, quorum: int) -> None:
-        """Pass the store's `ReplicaCore.voting_quorum` on to the ring."""
-        if self._ring_member is not None:
-            self._ring_member.report_vote(StoreVote(quorum))
-
-    async def _cluster_name(self) -> str:
-        return self._spec.name
-
-    async def _member_name(self) -> str:
-        """Return this member's entry in the peer list, which outlasts changes of its address."""
-        return self._spec.members.local_name or await super()._member_name()
-
-    async def _read_host_names(self) -> dict[int, str]:
-        """Return no names, since those in the peer list need no translation."""
-        return {}
-
-    def _open_direct(self, name: bytes, me: ProcessId, receiver: DirectReceiver) -> DirectChannel:
-        """Open the channel through which the replicas in a group bypass the ring."""
-        return self._running.direct.open(name, me, receiver)
-
-    async def _count_nodes(self) -> int:
-        """Return the configured size of the cluster."""
-        return self._spec.members.count
-
-    async def _watch_pair(self, monitor: Callable[[Path | None], Awaitable[None]]) -> bool:
-        """Report that this ring has neither a quorum device nor fencing."""
-        return False
+    def create_host(self) -> Host:
+        """Return the host for a replica on this member's ring."""
+        return EmbeddedHost(self)
 
     async def _open_connection(self, deadline: float) -> Connection:
         """Open a connection to the member and complete its handshake. Each group has its own."""
@@ -122,3 +103,35 @@ class EmbeddedNode(Node):
         if self._ring_member is None:
             raise ConnectionLost("the embedded member is not running: start it with `async with`")
         return self._ring_member
+
+
+class EmbeddedHost(Host):
+    """The host of a replica whose ring member runs in this process, with no daemon to ask."""
+
+    node: EmbeddedNode
+
+    @property
+    def name(self) -> str:
+        """This member's entry in the peer list, which outlasts changes of its address."""
+        return self.node._spec.members.local_name or super().name
+
+    def open_direct(self, group: OrderedGroup, receiver: DirectReceiver) -> DirectChannel:
+        """Open the ring member's own channel."""
+        return self.node._running.direct.open(group.name, group.me, receiver)
+
+    async def read_names(self) -> dict[int, str]:
+        """Return no names, since those in the peer list need no translation."""
+        return {}
+
+    async def count_nodes(self) -> int:
+        """Return the configured size of the cluster."""
+        return self.node._spec.members.count
+
+    async def watch_pair(self, replica: PairedReplica) -> None:
+        """Report that this ring has neither a quorum device nor fencing."""
+        replica.pair.setup = Setup(Authority.NONE)
+
+    def report_vote(self, quorum: int) -> None:
+        """Pass the store's `ReplicaCore.voting_quorum` straight to the ring member."""
+        if self.node._ring_member is not None:
+            self.node._ring_member.report_vote(StoreVote(quorum))

@@ -6,18 +6,16 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Self
+from typing import TYPE_CHECKING, Self
 
 from unisono._base.errors import ClusterError, CsError, UsageError
 from unisono._os.linux.key_file import choose_key
 from unisono.engine.client.aio.node import Node
-from unisono.engine.client.core import Core
-from unisono.engine.client.stream import BatchingCore
+from unisono.replication.host import Host, create_host
 from unisono.store.client.member_options import DEFAULT_NAMESPACE, parse_member_options
 from unisono.store.client.url import DAEMON, TIMEOUT_SECONDS, Url, resolve_url
 from unisono.store.embedded.node import EmbeddedNode
@@ -28,12 +26,8 @@ from unisono.store.server.clients import ServeOptions
 from unisono.store.server.keyring import Keyring
 
 if TYPE_CHECKING:
-    from unisono.replication.interfaces import MemberHost
     from unisono.store.server.gateway.server import Gateway
     from unisono.store.server.member import Member
-
-LOG: Final = logging.getLogger("unisono")
-VOTE_RETRY_SECONDS: Final = 1.0
 
 
 class Server:
@@ -104,40 +98,37 @@ class Server:
         self.member = None
         await self._stack.aclose()
 
-    async def _open_host(self, stack: AsyncExitStack) -> MemberHost:
+    async def _open_host(self, stack: AsyncExitStack) -> Host:
         """Seal the log on a daemon's ring, which other users can join, if there is a key."""
         keyring = self._keyring
         if isinstance(self.node, EmbeddedNode) or not keyring.source:
-            return self.node
-        from unisono.store.embedded.sealed import SealedHost
-
-        if self.node.protocol != "qb":  # fingerprints should match the daemon's
-            keyring.cluster = (await self.node.status()).get("daemon", {}).get("cluster_name") or ""
+            return create_host(self.node)
+        host = Host(self.node, keyring)
+        if status := await host.read_status():  # fingerprints should match the daemon's
+            keyring.cluster = status.get("daemon", {}).get("cluster_name") or ""
         await stack.enter_async_context(keyring.follow_source())
-        return SealedHost(self.node, keyring)
+        return host
 
     async def _start_member(self, stack: AsyncExitStack, data_dir: Path) -> Member:
         from unisono.store.server.member import Member, MemberSettings, choose_lease
 
         host = await self._open_host(stack)
         namespace = self.options.namespace
+        spec = self.node._spec if isinstance(self.node, EmbeddedNode) else None
         settings = MemberSettings(
             data_dir,
             namespace,
-            name=await host._member_name(),
-            voters=self.options.voters or await host._count_nodes(),
-            cluster_name=await self.node._cluster_name(),
-            failure_detection_seconds=await self.node._failure_detection_seconds(),
+            name=host.name,
+            voters=self.options.voters or await host.count_nodes(),
+            # It is empty on a daemon, since the members on a mixed ring's Corosync nodes have none.
+            cluster_name=spec.name if spec else "",
+            failure_detection_seconds=await host.read_failure_detection_seconds(),
             lease_seconds=await choose_lease(host),
-            follows_node_list=not (self.options.voters or isinstance(self.node, EmbeddedNode)),
+            follows_node_list=not (self.options.voters or spec),
         )
         member = Member(host, settings, self._keyring, self._read_blackbox)
-        if isinstance(self.node, EmbeddedNode):
-            member.driver.on_vote = self.node.report_vote
-        elif self.node.protocol != "qb":
-            vote = DaemonVote(self.node)
-            member.driver.on_vote = vote.report
-            stack.callback(asyncio.create_task(vote.run()).cancel)
+        member.driver.on_vote = host.report_vote
+        stack.callback(asyncio.create_task(host.send_votes()).cancel)
         try:
             await member.start()
         except ClusterError as error:
@@ -174,44 +165,3 @@ def _connect_to_daemon(url: Url, seconds: float, *, reconnect: bool) -> Node:
     if url.namespace or url.member_uid is not None or url.reconnect:
         raise UsageError("the URL of a member may only set `protocol`: pass the rest as arguments")
     return Node(url.instance, protocol=url.protocol, reconnect=reconnect, timeout=seconds)
-
-
-class DaemonVote:
-    """Tells `unisonod` whether the member beside it can vote, so that its ring keeps a quorum.
-
-    The latest vote is sent on the node's connection. The daemon forgets it when that closes.
-    """
-
-    def __init__(self, node: Node) -> None:
-        self._node = node
-        self._quorum = 0
-        self._is_due = asyncio.Event()
-
-    def report(self, quorum: int) -> None:
-        """Have `ReplicaCore.voting_quorum` sent."""
-        self._quorum = quorum
-        self._is_due.set()
-
-    async def run(self) -> None:
-        """Send each change until cancelled. Repeat a refused one, since root may yet allow it."""
-        is_refused = False
-        while await self._is_due.wait():
-            self._is_due.clear()
-            try:
-                await self._node._query(self._request)
-                is_refused = False
-            except ClusterError as error:
-                if error.code is CsError.ACCESS and not is_refused:
-                    is_refused = True
-                    LOG.warning(
-                        "The daemon ignores this member when it chooses the nodes of its ring: if "
-                        "totem.failover_timeout is set, run `unisono member --daemon --admit USER` "
-                        "as root"
-                    )
-                if error.code is not CsError.NOT_SUPPORTED:
-                    await asyncio.sleep(VOTE_RETRY_SECONDS)
-                    self._is_due.set()
-
-    def _request(self, core: Core) -> int:
-        assert isinstance(core, BatchingCore)
-        return core.request_vote(self._quorum)

@@ -10,6 +10,7 @@ import asyncio
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias, TypeVar
 
@@ -19,6 +20,7 @@ from unisono._base.crypto import derive
 from unisono._base.errors import ConfigError
 from unisono._os.linux.key_file import read_cluster_key, read_cluster_keys
 from unisono.engine.wire.stream_protocol import Verb
+from unisono.replication.keys import GroupKeys, Reloader
 
 LOG: Final = logging.getLogger("unisono")
 POLL_SECONDS: Final = 1.0
@@ -59,10 +61,11 @@ class Rotate(Protocol):
         """Return the response, in which `text` explains a failure."""
 
 
-class Keyring:
+class Keyring(GroupKeys):
     """The current keys of one member. It is empty if the member has no key."""
 
     def __init__(self, source: Path | bytes = b"") -> None:
+        super().__init__()
         self.source = source
         """The configured key, or its file."""
         self.cluster = ""
@@ -71,7 +74,6 @@ class Keyring:
         self.file = source if isinstance(source, Path) else None
         """See `KeyReport.file`."""
         self.rotate: Rotate | None = None
-        self.on_change: list[Callable[[], object]] = []
         self.list_users: Callable[[], list[KeyUser]] = list
 
     @property
@@ -93,6 +95,7 @@ class Keyring:
         """Replace the keys."""
         if keys != self.keys:
             old, self.keys = self.keys.get("active"), keys
+            self.secrets = [*keys.values()]
             if old and old not in keys.values():
                 LOG.warning(
                     "Key %s was replaced without a rotation, so its credentials are now refused",
@@ -131,17 +134,12 @@ async def follow_file(
     """Apply a file's contents now, and every `seconds` in a block. Only the first read raises."""
 
     async def poll() -> None:
-        problem = ""
+        reloader = Reloader(partial(read, path), apply)
         while True:
             await asyncio.sleep(seconds)
-            try:
-                contents = await asyncio.to_thread(read, path)
-            except (ConfigError, OSError, RuntimeError) as error:  # RuntimeError: no thread
-                if problem != (problem := str(error)):
-                    LOG.warning("Keeping the previous contents of %s: %s", path, error)
-            else:
-                problem = ""
-                apply(contents)
+            await reloader.reload(
+                lambda error: LOG.warning("Keeping the previous contents of %s: %s", path, error)
+            )
 
     apply(await asyncio.to_thread(read, path))
     task = asyncio.create_task(poll())

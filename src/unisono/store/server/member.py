@@ -30,7 +30,8 @@ from unisono._os.linux.memory import read_memory_limit, read_resident_bytes
 from unisono.replication.admin import serve_admin
 from unisono.replication.driver import LOG, ReplicaDriver
 from unisono.replication.events import Synced
-from unisono.replication.interfaces import MemberHost, Store
+from unisono.replication.host import Host
+from unisono.replication.interfaces import Store
 from unisono.replication.latency import LatencyMeter
 from unisono.replication.levels import LEVELS
 from unisono.replication.protocol.client import CommitCallback
@@ -124,7 +125,7 @@ class Member:
 
     def __init__(
         self,
-        host: MemberHost,
+        host: Host,
         settings: MemberSettings,
         keyring: Keyring,
         read_blackbox: Callable[[bool], bytes] | None = None,
@@ -213,7 +214,8 @@ class Member:
 
     async def _run(self, started: asyncio.Future[None]) -> None:
         try:
-            async with self.driver.run(self.host, self.log_name), AsyncExitStack() as stack:
+            group = self.host.group(self.log_name)
+            async with self.driver.run(self.host, group), AsyncExitStack() as stack:
                 stack.enter_context(self.capacity.running())
                 # Only the holder of the directory's lock may replace the socket in it.
                 if not run_inline.get():  # simulations have no real sockets
@@ -504,13 +506,12 @@ def log_name(namespace: str) -> bytes:
     return name[: GROUP_NAME_BYTES_MAX - len(digest)] + digest
 
 
-async def choose_lease(host: MemberHost) -> float:
+async def choose_lease(host: Host) -> float:
     """Return a lease with which holders keep their locks while the ring replaces a node."""
     seconds = FAILURE_DETECTION_SECONDS
-    # Over libqb, the query needs a new connection and may need a new thread (RuntimeError).
-    with suppress(UnisonoError, OSError, RuntimeError):
+    with suppress(UnisonoError, OSError):  # over libqb, the query needs a connection and a thread
         async with asyncio.timeout(FAILURE_DETECTION_SECONDS):
-            seconds = await host._exclusion_seconds() or seconds
+            seconds = await host.read_exclusion_seconds() or seconds
     needed = ceil(default_lease(seconds) / _HOLDER_SHARE)
     return min(max(LEASE_SECONDS, float(needed)), REMOTE_LEASE_SECONDS_MAX)
 

@@ -463,11 +463,8 @@ class Group:
 
     # -- only with an event loop -------------------------------------------------------------------
 
-    def _open_direct(
-        self, name: bytes, me: tuple[int, int], receiver: DatagramReceiver
-    ) -> RelayChannel | None:
+    def _open_direct(self, receiver: DatagramReceiver) -> RelayChannel | None:
         """Open a replica's channel through the daemon, which knows the group and the sender."""
-        del name, me
         return self._relay.open(receiver)
 
     # -- connecting and reconnecting ---------------------------------------------------------------

@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import os
-from collections.abc import Awaitable, Callable
-from pathlib import Path
+from collections.abc import Callable
 from types import TracebackType
 from typing import Any, Final, Self, TypeAlias
 from weakref import WeakSet
 
 from unisono._base.errors import ConnectionLost, CsError, UsageError, WireError, error_from_code
 from unisono._base.ids import NodeId
-from unisono._base.inline_calls import run_inline
 from unisono._os import forks
 from unisono.engine.client.aio.backend import Connection, now
 from unisono.engine.client.aio.backend import Lock as Mutex
@@ -143,59 +140,6 @@ class Node:
             The group. Join it with `async with` or `Group.join`.
         """
         return Group(self, name.encode() if isinstance(name, str) else name, rings=rings)
-
-    # -- only with an event loop -------------------------------------------------------------------
-
-    async def _cluster_name(self) -> str:
-        """Return the name that clients must find at every member.
-
-        On a daemon it is empty, because the members on a mixed ring's Corosync nodes have none.
-        """
-        return ""
-
-    async def _member_name(self) -> str:
-        """Return the name under which replicas on this node appear in the list of voters."""
-        return f"node{self.node_id}"
-
-    async def _read_host_names(self) -> dict[int, str]:
-        """Return the names in the node list, by node ID."""
-        if run_inline.get():  # simulated nodes have the default names
-            return {}
-        from unisono.engine.client.cmap_client import read_host_names
-
-        return await asyncio.to_thread(read_host_names, self._directory)
-
-    async def _count_nodes(self) -> int:
-        """Return the number of configured nodes."""
-        if self.protocol != "qb" and (nodes := (await self.status())["nodes"]):
-            return len(nodes)
-        from unisono.engine.client.cmap_client import count_configured_nodes
-
-        return await asyncio.to_thread(count_configured_nodes, self._directory)
-
-    async def _watch_pair(self, monitor: Callable[[Path | None], Awaitable[None]]) -> bool:
-        """Run `monitor` on the daemon's instance. Return False if there is no daemon."""
-        if not run_inline.get():  # simulations have neither a quorum device nor fencing
-            await monitor(self._directory)
-        return True
-
-    async def _failure_detection_seconds(self) -> float:
-        """Return the time after which the ring removes a silent node, or 0 if it is unknown."""
-        if self.protocol != "qb":
-            return int((await self.status()).get("failure_detection_ms", 0)) / 1_000
-        from unisono.engine.client.cmap_client import read_failure_detection_ms
-
-        return await asyncio.to_thread(read_failure_detection_ms, self._directory) / 1_000
-
-    async def _exclusion_seconds(self) -> float:
-        """Return the failover timeout that is in force, or else the failure detection time."""
-        if self.protocol != "qb":
-            timeout_ms = int((await self.status()).get("failover_timeout_ms", 0))
-        else:
-            from unisono.engine.client.cmap_client import read_failover_timeout_ms
-
-            timeout_ms = await asyncio.to_thread(read_failover_timeout_ms, self._directory)
-        return timeout_ms / 1_000 or await self._failure_detection_seconds()
 
     # -- queries -----------------------------------------------------------------------------------
 

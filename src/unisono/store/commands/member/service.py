@@ -225,8 +225,8 @@ async def _stop_when_no_longer_alone(member: Member) -> None:
     count = 1
     while count <= 1:
         await asyncio.sleep(NODE_LIST_POLL_SECONDS)
-        with suppress(UnisonoError, OSError, RuntimeError):  # no daemon, or no thread to ask it
-            count = await member.host._count_nodes()
+        with suppress(UnisonoError, OSError):  # no daemon, or no thread to ask it
+            count = await member.host.count_nodes()
     raise UnisonoError(f"the cluster has grown from one node to {count}: restart the member")
 
 
@@ -340,7 +340,7 @@ class Health:
         if self._has_own_ring:
             with suppress(UnisonoError, TimeoutError):
                 async with asyncio.timeout(RING_SECONDS_MAX):
-                    ring = await member.host.status()
+                    ring = await member.host.node.status()
         return Response(*expose([*measure_status(ring), *measure_store(store)]))
 
     async def respond(self, request: Request) -> Response:

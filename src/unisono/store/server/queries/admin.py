@@ -41,7 +41,7 @@ def _require_owner(query: Query) -> None:
 
 @answers("admin", "ring", needs=Need.ANYONE, needs_majority=False)
 async def _describe_ring(query: Query, diagnosis: object) -> bytes:
-    status = await query.member.host.status(diagnosis=diagnosis is True)
+    status = await query.member.host.node.status(diagnosis=diagnosis is True)
     if not query.may_read(""):  # the names of groups may reveal other clients' work
         hidden = len(status.get("groups", ())) + status.get("groups_left_out", 0)
         status = status | {"groups": {}, "groups_held": [], "groups_left_out": hidden}
