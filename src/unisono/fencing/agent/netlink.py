@@ -1,7 +1,7 @@
 """List the local IP addresses with rtnetlink(7), for programs that must start quickly.
 
 The fence agent cannot afford to import `socket` or `ctypes`. Long-running programs use
-`interfaces`, which provides more detail.
+`unisono._os.linux.interfaces`, which provides more detail.
 """
 
 from __future__ import annotations

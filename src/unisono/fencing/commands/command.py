@@ -1,4 +1,8 @@
-"""Argument parsing and output of `unisono fence`."""
+"""Argument parsing and output of `unisono fence`.
+
+`run` dispatches each action. `hook`, `versions`, `confirm` and `retire` talk to the daemons on this
+host. All others send requests to the hosts, as a fence agent does.
+"""
 
 import argparse
 import json
@@ -21,32 +25,6 @@ from unisono.fencing.commands.confirm import QUESTIONS, vouch
 from unisono.fencing.commands.machines import HostError, Hosts, Report
 from unisono.fencing.paths import fenced_endpoint
 from unisono.fencing.wire.protocol import HASH_NAMES, OFF, ON, REBOOT
-
-# -- Versions --------------------------------------------------------------------------------------
-# `unisono fence versions`: the release and the format levels of each host's daemon.
-
-
-def read_versions(directory: Path | None) -> dict[str, Any]:
-    """Return `fencing.cluster.versions` from the local daemon's status."""
-    status = read_status(fenced_endpoint(directory))
-    versions: dict[str, Any] | None = status["fencing"].get("cluster", {}).get("versions")
-    if versions is None:
-        release = status["daemon"]["version"]
-        raise UsageError(f"unisono-fenced {release} knows no other hosts: it needs cluster mode")
-    return versions
-
-
-def format_versions(versions: dict[str, Any]) -> Iterator[str]:
-    """Yield the versions as lines of text."""
-    yield f"Format level in use: {versions['format_level']}"
-    for node, release in versions["releases"].items():
-        levels = Levels(*versions["nodes"][node])
-        yield f"{node}: release {release}, level {levels}"
-    yield from versions["mismatches"]
-
-
-# -- Command ---------------------------------------------------------------------------------------
-
 
 EXIT_FAILED: Final = 1
 EXIT_OFF: Final = 3
@@ -80,6 +58,34 @@ ACTIONS: Final = {
     "versions": "show the release of each host's daemon (on a host in cluster mode)",
 }
 POWER_ACTIONS: Final = {"off": OFF, "on": ON, "reboot": REBOOT}
+
+
+def run(arguments: Sequence[str]) -> int:
+    """Run `unisono fence` and return the exit status."""
+    arguments_parser = parser()
+    namespace = arguments_parser.parse_intermixed_args(arguments)  # allow options before MACHINE
+    if namespace.action == "hook" and namespace.machine not in hook.OPERATIONS:
+        arguments_parser.error(f"hook requires one of: {', '.join(hook.OPERATIONS)}")
+    if (namespace.action in ("list", "versions") and namespace.machine) or (
+        namespace.action not in ("list", "versions", "check") and not namespace.machine
+    ):
+        verb = "takes no" if namespace.machine else "requires a"
+        arguments_parser.error(f"{namespace.action} {verb} MACHINE argument")
+    try:
+        if namespace.action == "hook":
+            return _manage_hook(namespace)
+        if namespace.action == "versions":
+            return _show_versions(namespace)
+        if namespace.action in QUESTIONS:
+            return _vouch(namespace)
+        options = read_options(namespace)
+        transport = select_transport(options, ALL_KEYS)
+        if namespace.action == "check":
+            return _print_stages(list(check(options, transport)), namespace.json)
+        key = read_key(options) if transport in AUTHENTICATED_TRANSPORTS else b""
+        return _ACTIONS[namespace.action](Hosts(options, transport, key), namespace)
+    except (UnisonoError, OptionError) as error:
+        return report_error("fence", error, as_json=namespace.json)
 
 
 def parser() -> CommandParser:
@@ -143,44 +149,7 @@ def read_options(namespace: argparse.Namespace) -> Options:
     return options
 
 
-def run(arguments: Sequence[str]) -> int:
-    """Run `unisono fence` and return the exit status."""
-    arguments_parser = parser()
-    namespace = arguments_parser.parse_intermixed_args(arguments)  # allow options before MACHINE
-    if namespace.action == "hook" and namespace.machine not in hook.OPERATIONS:
-        arguments_parser.error(f"hook requires one of: {', '.join(hook.OPERATIONS)}")
-    if (namespace.action in ("list", "versions") and namespace.machine) or (
-        namespace.action not in ("list", "versions", "check") and not namespace.machine
-    ):
-        verb = "takes no" if namespace.machine else "requires a"
-        arguments_parser.error(f"{namespace.action} {verb} MACHINE argument")
-    try:
-        if namespace.action == "hook":
-            return _manage_hook(namespace)
-        if namespace.action == "versions":
-            return _show_versions(namespace)
-        if namespace.action in QUESTIONS:
-            return _vouch(namespace)
-        options = read_options(namespace)
-        transport = select_transport(options, ALL_KEYS)
-        if namespace.action == "check":
-            return _print_stages(list(check(options, transport)), namespace.json)
-        key = read_key(options) if transport in AUTHENTICATED_TRANSPORTS else b""
-        return _ACTIONS[namespace.action](Hosts(options, transport, key), namespace)
-    except (UnisonoError, OptionError) as error:
-        return report_error("fence", error, as_json=namespace.json)
-
-
-def _vouch(namespace: argparse.Namespace) -> int:
-    answers = vouch(namespace.action, namespace.machine, namespace.instance, is_sure=namespace.yes)
-    if namespace.json:
-        print(json.dumps(answers._asdict(), indent=2))
-    else:
-        lines = [*answers.done, *(f"Not told: {each}" for each in answers.absent)]
-        print(*map(printable, lines), sep="\n")
-        for each in answers.refused:
-            print(f"unisono fence: refused by {printable(each)}", file=sys.stderr)
-    return EXIT_FAILED if answers.refused else 0
+# -- Actions on this host --------------------------------------------------------------------------
 
 
 def _manage_hook(namespace: argparse.Namespace) -> int:
@@ -199,6 +168,52 @@ def _show_versions(namespace: argparse.Namespace) -> int:
     lines = map(printable, format_versions(found))
     print(json.dumps(found, indent=2) if namespace.json else "\n".join(lines))
     return EXIT_FAILED if found["mismatches"] else 0
+
+
+def read_versions(directory: Path | None) -> dict[str, Any]:
+    """Return the release and format levels of each host's daemon, from the local one's status."""
+    status = read_status(fenced_endpoint(directory))
+    versions: dict[str, Any] | None = status["fencing"].get("cluster", {}).get("versions")
+    if versions is None:
+        release = status["daemon"]["version"]
+        raise UsageError(f"unisono-fenced {release} knows no other hosts: it needs cluster mode")
+    return versions
+
+
+def format_versions(versions: dict[str, Any]) -> Iterator[str]:
+    """Yield the versions as lines of text."""
+    yield f"Format level in use: {versions['format_level']}"
+    for node, release in versions["releases"].items():
+        levels = Levels(*versions["nodes"][node])
+        yield f"{node}: release {release}, level {levels}"
+    yield from versions["mismatches"]
+
+
+def _vouch(namespace: argparse.Namespace) -> int:
+    answers = vouch(namespace.action, namespace.machine, namespace.instance, is_sure=namespace.yes)
+    if namespace.json:
+        print(json.dumps(answers._asdict(), indent=2))
+    else:
+        lines = [*answers.done, *(f"Not told: {each}" for each in answers.absent)]
+        print(*map(printable, lines), sep="\n")
+        for each in answers.refused:
+            print(f"unisono fence: refused by {printable(each)}", file=sys.stderr)
+    return EXIT_FAILED if answers.refused else 0
+
+
+# -- Requests to the hosts -------------------------------------------------------------------------
+
+
+def _print_stages(stages: Sequence[Stage], as_json: bool) -> int:
+    if as_json:
+        print(json.dumps([stage._asdict() for stage in stages], indent=2))
+    else:
+        for stage in stages:
+            verdict = "WARNING" if stage.is_warning else "ok" if stage.is_ok else "FAILED"
+            print(f"{verdict:<7} {stage.name:<10} {printable(stage.text)}")
+            for remedy in stage.remedies:
+                print(f"{'':18} - {remedy}")
+    return 0 if all(stage.is_ok for stage in stages) else EXIT_FAILED
 
 
 def _list(hosts: Hosts, namespace: argparse.Namespace) -> int:
@@ -257,18 +272,6 @@ def describe(verb: str, report: Report) -> str:
 
 def _host_suffix(host: str) -> str:
     return f" (host {host})" if host else ""
-
-
-def _print_stages(stages: Sequence[Stage], as_json: bool) -> int:
-    if as_json:
-        print(json.dumps([stage._asdict() for stage in stages], indent=2))
-    else:
-        for stage in stages:
-            verdict = "WARNING" if stage.is_warning else "ok" if stage.is_ok else "FAILED"
-            print(f"{verdict:<7} {stage.name:<10} {printable(stage.text)}")
-            for remedy in stage.remedies:
-                print(f"{'':18} - {remedy}")
-    return 0 if all(stage.is_ok for stage in stages) else EXIT_FAILED
 
 
 _ACTIONS: Final[Mapping[str, Callable[[Hosts, argparse.Namespace], int]]] = {
