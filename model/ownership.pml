@@ -145,7 +145,7 @@ inline clear(it) {
     it.claimants = 0; it.standing = BLANK; it.doubted = ALL; it.is_held = false
 }
 
-/* -- the table of a group (records.py, machine_records.py) ------------------------------------- */
+/* -- the table of a group (records.py) --------------------------------------------------------- */
 
 inline merge_in(it) {
     WHEN(it.number && RULE(LOSER_CONSENTS),
@@ -209,7 +209,7 @@ inline adopt() {
     MEMORY(a).is_held = (MEMORY(a).is_held && STATE(merged.entry[a])) || HAS(running, a)
 }
 
-/* -- how far a host relies on it (tenure.py, cluster.py) --------------------------------------- */
+/* -- how far a host relies on it (core/cluster.py) --------------------------------------------- */
 
 inline raise_doubt(it, n) {
     it.doubted = ALL;

@@ -93,7 +93,7 @@ async def test_state_directory_is_unchanged(tmp_path: Path) -> None:
 
     owners = await asyncio.to_thread(load)
     assert await owners.save()
-    replays = state_files.ReplayFile(tmp_path / state_files.REPLAY_FILE_FILE_NAME, print)
+    replays = state_files.ReplayFile(tmp_path / state_files.REPLAY_FILE, print)
     replays.add(b"f" * FINGERPRINT_BYTES)
     assert replays._task is not None
     await replays._task

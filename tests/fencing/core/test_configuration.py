@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from tests.support.cases import in_one_test
 from unisono._base.config.grammar import ConfigErrors
-from unisono.fencing.core.configuration import load, parse
+from unisono.fencing.core.configuration import load, parse_syntax
 from unisono.fencing.core.schema import (
     BackendSettings,
     KeySettings,
@@ -83,7 +83,7 @@ def test_syntax_error_reports_line_and_expected_token(text: str, line: int, want
 
 
 def test_parser_matches_fence_virtd_syntax() -> None:
-    root = parse('A.b@c[1]="x # no"; # yes\nq = "l" { B="1"; b = "2\n3"; } Q{}#end', "f")
+    root = parse_syntax('A.b@c[1]="x # no"; # yes\nq = "l" { B="1"; b = "2\n3"; } Q{}#end', "f")
     assert [(value.name, value.text) for value in root.values] == [("a.b@c[1]", "x # no")]
     assert [(child.name, child.label, child.location.line) for child in root.nodes] == [
         ("q", "l", 2), ("q", "", 3),
@@ -95,7 +95,7 @@ def test_parser_matches_fence_virtd_syntax() -> None:
 @given(st.text('ab{}=;"#\n\r 1', max_size=40))
 def test_random_text_parses_or_raises_one_error(text: str) -> None:
     try:
-        faults = [] if parse(text, "f").name == "" else ["a name"]
+        faults = [] if parse_syntax(text, "f").name == "" else ["a name"]
     except ConfigErrors as error:
         faults = error.errors
     assert len(faults) <= 1 and all(fault.startswith("f:") for fault in faults)

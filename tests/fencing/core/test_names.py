@@ -19,7 +19,7 @@ from unisono.fencing.core.operations import Listing
 from unisono.fencing.core.records import Records
 from unisono.fencing.core.schema import GroupSettings
 from unisono.fencing.daemon.cluster import ClusterBackend
-from unisono.fencing.daemon.responder import Responder, Statistics, assess
+from unisono.fencing.daemon.responder import Responder, Statistics, assess_device
 from unisono.fencing.wire.protocol import OFF, ON, REBOOT, STATUS, SUCCESS, Request
 
 AGENT = Source("192.0.2.1")
@@ -105,7 +105,7 @@ async def rebuild(s: Script) -> VirtualMachine:
 def test_rebuilt_vm_is_fenced_and_its_predecessor_left_alone(hooks: Collection[int]) -> None:
     async def script(s: Script) -> None:
         old = await rebuild(s)
-        assert await assess(backend_of(s), Access(None), AGENT, "", "") == (
+        assert await assess_device(backend_of(s), Access(None), AGENT, "", "") == (
             Outcome.DONE,
             CONFLICT,
             False,
@@ -133,7 +133,9 @@ def test_saved_namesake_keeps_its_image() -> None:
         assert await s.ask(OFF) is Outcome.FAILED
         assert unfenceable(s) == ["vm1"]
         for target, outcome in ("vm1", Outcome.FAILED), (old.uuid, Outcome.DONE):
-            assert (await assess(backend_of(s), Access(None), AGENT, target, "")).outcome is outcome
+            assert (
+                await assess_device(backend_of(s), Access(None), AGENT, target, "")
+            ).outcome is outcome
         s.world.save(old)
         assert [await s.ask(OFF), await s.ask(OFF)] == [Outcome.DONE, Outcome.FAILED]
         assert old.instances

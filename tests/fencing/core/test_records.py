@@ -6,7 +6,6 @@ import pytest
 
 from tests.support.cases import in_one_test
 from unisono._base.errors import WireError
-from unisono.fencing.core import records as machine_records
 from unisono.fencing.core import records as records_module
 from unisono.fencing.core.backend import Outcome
 from unisono.fencing.core.decision import PowerState
@@ -302,7 +301,7 @@ def test_name_on_a_fenced_host_does_not_rename_a_later_transient_run() -> None:
 
 
 def test_eviction_prefers_stopped_vms_and_retired_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(machine_records, "FENCING_MACHINES_MAX", 2)
+    monkeypatch.setattr(records_module, "FENCING_MACHINES_MAX", 2)
     monkeypatch.setattr(records_module, "FENCING_HOSTS_MAX", 2)
     monkeypatch.setattr(records_module, "FENCING_TRACKED_REQUESTS_MAX", 2)
     records = lost()

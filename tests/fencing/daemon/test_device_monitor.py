@@ -13,7 +13,6 @@ from unisono.fencing.agent.transports import Response
 from unisono.fencing.core.access import Access, Source
 from unisono.fencing.core.backend import Inventory, Machine, Outcome, Result
 from unisono.fencing.core.schema import GroupSettings
-from unisono.fencing.daemon import responder as device_monitor
 from unisono.fencing.daemon.hypervisors.hypervisor import NullHypervisor
 from unisono.fencing.daemon.responder import Responder, Statistics
 from unisono.fencing.daemon.standalone import StandaloneBackend
@@ -26,8 +25,8 @@ B_IS_LOST = "b cannot be fenced: lost"
 
 @pytest.fixture(autouse=True)
 def no_grace(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(device_monitor, "GRACE_SECONDS", 0)
-    monkeypatch.setattr(device_monitor, "POLL_SECONDS", 0)
+    monkeypatch.setattr("unisono.fencing.daemon.responder.MONITOR_GRACE_SECONDS", 0)
+    monkeypatch.setattr("unisono.fencing.daemon.responder.MONITOR_POLL_SECONDS", 0)
 
 
 def make_backend(lost: str, error: str = "") -> Any:
@@ -88,7 +87,7 @@ async def test_warning_of_the_backend_does_not_fail_the_device(lost: str, text: 
 
 
 async def test_monitor_outlasts_a_brief_failure(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(device_monitor, "GRACE_SECONDS", 600)
+    monkeypatch.setattr("unisono.fencing.daemon.responder.MONITOR_GRACE_SECONDS", 600)
     backend = make_backend("")
     backend.inventory.return_value = Inventory((), ("restarting",))
     backend.execute.side_effect = [Result(Outcome.FAILED, "restarting"), Result(Outcome.DONE)]

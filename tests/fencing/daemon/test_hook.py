@@ -21,7 +21,6 @@ from unisono.fencing.core.decision import PowerState
 from unisono.fencing.core.hook_script import render_hook
 from unisono.fencing.core.records import MachineRecord
 from unisono.fencing.daemon import cluster_mode, reachability
-from unisono.fencing.daemon import hook as hook_monitor
 from unisono.fencing.daemon.hook import HookMonitor
 from unisono.fencing.daemon.hypervisors.hypervisor import NullHypervisor
 from unisono.fencing.daemon.local_backend import LocalBackend
@@ -89,7 +88,7 @@ def test_hook_that_no_daemon_has_used_is_removed_without_the_cluster(
 async def test_hook_is_never_both_active_and_marked_as_unused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(hook_monitor, "_probe", lambda uri, count: "")
+    monkeypatch.setattr("unisono.fencing.daemon.hook._probe", lambda uri, count: "")
     monitor = HookMonitor(print, unused := tmp_path / "unused", Path(sys.executable))
     monitor.backends = [("libvirt", "")]
     unused.mkdir()
@@ -174,7 +173,7 @@ async def test_hook_is_active_only_while_the_tested_file_is_in_place(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     problems = ["not called", "", ""]
-    monkeypatch.setattr(hook_monitor, "_probe", lambda uri, count: problems.pop(0))
+    monkeypatch.setattr("unisono.fencing.daemon.hook._probe", lambda uri, count: problems.pop(0))
     monitor = HookMonitor(print, tmp_path / "unused", path := tmp_path / "hook")
     path.touch()
     results = []

@@ -7,15 +7,14 @@ from pathlib import Path
 import pytest
 
 from unisono._base.errors import StorageError
-from unisono.fencing.daemon.state_files import NEIGHBOURS_FILE_NAME as FILE_NAME
-from unisono.fencing.daemon.state_files import Neighbours
+from unisono.fencing.daemon.state_files import NEIGHBOURS_FILE, Neighbours
 
 
 def test_unreadable_record_is_not_taken_for_a_single_host(tmp_path: Path) -> None:
     """A host that believes it is alone may report another host's VM as off."""
     assert not Neighbours(tmp_path, pytest.fail).exist
-    (tmp_path / FILE_NAME).symlink_to(FILE_NAME)
-    with pytest.raises(StorageError, match=f"cannot read .*{FILE_NAME}"):
+    (tmp_path / NEIGHBOURS_FILE).symlink_to(NEIGHBOURS_FILE)
+    with pytest.raises(StorageError, match=f"cannot read .*{NEIGHBOURS_FILE}"):
         Neighbours(tmp_path, pytest.fail)
 
 

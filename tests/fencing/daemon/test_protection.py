@@ -18,7 +18,6 @@ from unisono.fencing.core.backend import Inventory, Machine
 from unisono.fencing.core.configuration import load
 from unisono.fencing.core.schema import TcpSettings
 from unisono.fencing.core.serial import SerialFrames
-from unisono.fencing.daemon import listener as agent_stream
 from unisono.fencing.daemon import local_backend, responder
 from unisono.fencing.daemon.config_file import read_configuration
 from unisono.fencing.daemon.hypervisors.hypervisor import Stopped
@@ -410,7 +409,7 @@ async def test_a8_idle_connections_do_not_block_others(serve: Factory) -> None:
 async def test_a8_slow_handshake_hits_overall_deadline(
     serve: Factory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(agent_stream, "FENCING_HANDSHAKE_SECONDS_MAX", 0.05)
+    monkeypatch.setattr("unisono.fencing.daemon.listener.FENCING_HANDSHAKE_SECONDS_MAX", 0.05)
     harness = serve(configure(MULTICAST))
     harness.multicast.received(make_request(), AGENT)
     await harness.connected.wait()
@@ -550,7 +549,7 @@ async def test_a14_secrets_are_compared_in_constant_time(
         compared.append(len(left))
         return left == right
 
-    monkeypatch.setattr(agent_stream, "compare_digest", compare)
+    monkeypatch.setattr("unisono.fencing.daemon.listener.compare_digest", compare)
     monkeypatch.setattr(protocol, "compare_digest", compare)
     harness = serve(configure(MULTICAST))
     harness.multicast.received(make_request(), AGENT)

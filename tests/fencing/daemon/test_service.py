@@ -25,8 +25,7 @@ from unisono.fencing.daemon.config_file import read_configuration
 from unisono.fencing.daemon.hypervisors.hypervisor import NullHypervisor
 from unisono.fencing.daemon.listener import Sessions
 from unisono.fencing.daemon.service import FencingService
-from unisono.fencing.daemon.state_files import REPLAY_FILE_FILE_NAME as FILE_NAME
-from unisono.fencing.daemon.state_files import ReplayFile, read_fingerprints
+from unisono.fencing.daemon.state_files import REPLAY_FILE, ReplayFile, read_fingerprints
 from unisono.fencing.limits import FENCING_POWER_REPLAY_CACHE_MAX
 from unisono.fencing.paths import fenced_endpoint
 from unisono.fencing.wire.protocol import (
@@ -232,14 +231,14 @@ async def test_replay_is_rejected_after_restart(files: Files, start: Start) -> N
             assert not expected
         writer.close()
         await service.close()
-    assert len((files.directory / FILE_NAME).read_bytes()) == FINGERPRINT_BYTES
+    assert len((files.directory / REPLAY_FILE).read_bytes()) == FINGERPRINT_BYTES
     assert service.status()["fencing"]["dropped"]["replayed"] == 1
 
 
 def test_replay_file_is_trimmed_on_load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(state_files, "FENCING_POWER_REPLAY_CACHE_MAX", 2)
     assert FENCING_POWER_REPLAY_CACHE_MAX > 2
-    path = tmp_path / FILE_NAME
+    path = tmp_path / REPLAY_FILE
     assert read_fingerprints(path) == []
     fingerprints = [bytes((n,)) * FINGERPRINT_BYTES for n in range(3)]
     path.write_bytes(b"".join(fingerprints) + b"half")
@@ -252,7 +251,7 @@ async def test_replay_file_recovers_from_full_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(state_files, "FENCING_POWER_REPLAY_CACHE_MAX", 2)
-    path, last_logged = tmp_path / FILE_NAME, list[str]()
+    path, last_logged = tmp_path / REPLAY_FILE, list[str]()
     fingerprints = [bytes((n,)) * FINGERPRINT_BYTES for n in range(8)]
     write = os.write
 
@@ -335,7 +334,7 @@ async def test_status_reveals_a_hypervisor_that_is_connected_but_hangs(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     service = await start()
-    monkeypatch.setattr(responder, "INTERVAL_SECONDS_MIN", 0)
+    monkeypatch.setattr(responder, "HEALTH_CHECK_INTERVAL_SECONDS_MIN", 0)
 
     async def is_responding() -> bool:
         checks = service.status()["fencing"]["hypervisor_checks"]

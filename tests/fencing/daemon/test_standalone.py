@@ -13,17 +13,17 @@ from tests.fencing.daemon.harness import KEY, TEST, UUID, FakeHypervisor
 from unisono.fencing.core.admission import DropReason
 from unisono.fencing.core.backend import Machine, Outcome
 from unisono.fencing.core.last_runs import (
-    Entry,
-    Kind,
     LastRun,
     Presence,
     Report,
+    ReportEntry,
+    ReportKind,
     Run,
     Signer,
     StoredRuns,
     decode_report,
     derive_secrets,
-    digest,
+    digest_datagram,
     make_tag,
 )
 from unisono.fencing.daemon import report_exchange, state_files
@@ -266,17 +266,23 @@ async def test_guest_cannot_reply_for_a_host(
         query, soon = decode_report(data), asyncio.get_running_loop().call_soon
         assert query is not None
         for host in (Signer(b"b").host, GUEST.host):
-            soon(a.received, GUEST.encode(Report(host, Kind.REPLY, True, 0, digest(data), [])), "b")
-        for nonce in (query.nonce, digest(data)):
-            b.received(GUEST.encode(Report(GUEST.host, Kind.QUERY, True, 0, nonce, [])), "a")
+            soon(
+                a.received,
+                GUEST.encode(Report(host, ReportKind.REPLY, True, 0, digest_datagram(data), [])),
+                "b",
+            )
+        for nonce in (query.nonce, digest_datagram(data)):
+            b.received(GUEST.encode(Report(GUEST.host, ReportKind.QUERY, True, 0, nonce, [])), "a")
 
     monkeypatch.setattr(a, "send", intercept)
     await a.assert_refuses("does not reply")
 
 
 def notification(signer: Signer, presence: Presence, time_ns: int) -> bytes:
-    entry = Entry(make_tag(UUID.encode()), make_tag(UUID.encode(), signer.host), presence)
-    return signer.encode(Report(signer.host, Kind.NOTIFICATION, True, time_ns, bytes(16), [entry]))
+    entry = ReportEntry(make_tag(UUID.encode()), make_tag(UUID.encode(), signer.host), presence)
+    return signer.encode(
+        Report(signer.host, ReportKind.NOTIFICATION, True, time_ns, bytes(16), [entry])
+    )
 
 
 async def test_guest_cannot_keep_itself_from_being_fenced(hosts: list[StandaloneHost]) -> None:
@@ -321,7 +327,7 @@ async def test_failed_write_leaves_no_outdated_record(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lines: list[str] = []
-    await asyncio.to_thread((tmp_path / state_files.LAST_RUNS_FILE_FILE_NAME).write_text, "{")
+    await asyncio.to_thread((tmp_path / state_files.LAST_RUNS_FILE).write_text, "{")
     file = await asyncio.to_thread(LastRunsFile, tmp_path, lines.append)
     record = file.stored.records[UUID] = LastRun("test", UUID, Run.ENDED)
     await file.flush()
@@ -357,8 +363,10 @@ def test_reason_is_read_from_libvirts_log(tmp_path: Path, events: list[str], rea
 
 def test_formats_are_unchanged() -> None:
     secrets, host = derive_secrets("test", UUID, [KEY]), GUEST.host
-    entries = [Entry(make_tag(each), make_tag(each, host), Presence.RUNNING) for each in secrets]
-    report = GUEST.encode(Report(host, Kind.QUERY, True, 1, bytes(16), entries))
+    entries = [
+        ReportEntry(make_tag(each), make_tag(each, host), Presence.RUNNING) for each in secrets
+    ]
+    report = GUEST.encode(Report(host, ReportKind.QUERY, True, 1, bytes(16), entries))
     stored = StoredRuns({x.name: LastRun("test", UUID, x, "uri", {"00": ["::1"]}) for x in Run})
     golden = Path(__file__).parents[1] / "golden" / "last-runs.txt"
     assert golden.read_text().split() == [report.hex(), json.encode(stored).decode()]

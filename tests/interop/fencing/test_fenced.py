@@ -20,7 +20,7 @@ from tests.rigs.namespaces.network import SECONDS_MAX, Network
 from tests.rigs.processes.programs import wait_until
 from unisono._base.config.grammar import ConfigErrors
 from unisono._os.linux.syscalls import pidfd_open
-from unisono.fencing.core.configuration import parse
+from unisono.fencing.core.configuration import parse_syntax
 
 HUNG, MOVER = f"hung-{os.getpid()}", f"mover-{os.getpid()}"
 """Unique VM names, because `processes_of` also sees the VMs of concurrent test runs."""
@@ -171,7 +171,7 @@ def test_parser_agrees_with_fence_virtd(text: str, tmp_path: Path) -> None:
     done = subprocess.run(argv, capture_output=True, text=True, timeout=20)
     theirs = re.findall(r"syntax error on line (\d+)", done.stdout + done.stderr)
     try:
-        parse(text, "f")
+        parse_syntax(text, "f")
         ours = []
     except ConfigErrors as error:
         ours = re.findall(r"^f:(\d+): ", error.errors[0])

@@ -4,6 +4,10 @@ Group events enter through the `on_` methods, and log entries through `start_vie
 for the local hypervisors is appended to `jobs`, and `find_returns` yields what must be announced.
 Responses to agents are sent by `unisono.fencing.daemon.cluster`, after one more commit.
 
+Unlike the replicated `Records`, two kinds of knowledge are local. `Tenure` says whether this host's
+table contains every acquisition of a VM. `Heartbeats` says when each host was last alive, which
+decides whether a fencing has ended its current life.
+
 A power command is executed only if this host received the preceding status query recently and in
 the current view. A delayed command could otherwise hit a VM that has since been restarted. The
 arrival time of a query bounds the age of the command only because the command follows this daemon's
@@ -42,140 +46,10 @@ from unisono.fencing.core.versions import HostVersion, Roster
 from unisono.fencing.limits import FENCING_PENDING_QUERIES_MAX
 from unisono.replication.takeover.evidence import NEVER, Evidence, Ledger
 
-# -- Heartbeats ------------------------------------------------------------------------------------
-# Tracks each host's current life, by the local monotonic clock.
-#
-# `unisono.replication.takeover.evidence` needs to know when that life had begun and when the host was last
-# alive. The time at which its loss was detected would not do: detection takes seconds, and a host
-# that is fenced while healthy is often off by then. Daemons therefore send a heartbeat every second.
-#
-# A heartbeat returns only after the whole ring has received it, so it shows that every node was alive
-# when it was sent, whether or not that node runs a daemon.
-
-
-@dataclass(slots=True)
-class Life:
-    """What is known about the time since a host last booted."""
-
-    incarnation: int
-    """The host's latest daemon, or 0."""
-    started_at: Nanos
-    """When that daemon was first seen."""
-    born_at: Nanos
-    """The host is not known to have booted after this time."""
-    alive_at: Nanos
-
-
-class Heartbeats:
-    """The life of each host. One that has not been observed may have booted at the start."""
-
-    def __init__(self, now: Nanos) -> None:
-        self._start = now
-        self.lives: dict[int, Life] = {}
-
-    def get(self, node: int) -> Life:
-        """Return a host's life."""
-        return self.lives.setdefault(node, Life(0, self._start, self._start, self._start))
-
-    def record(self, node: int, now: Nanos) -> None:
-        """Record that a host was alive at `now`."""
-        life = self.get(node)
-        life.alive_at = max(now, life.alive_at)
-
-    def on_return(self, node: int, now: Nanos) -> None:
-        """Record that a host may have booted unobserved, at any time until `now`."""
-        self.get(node).born_at = now
-        self.record(node, now)
-
-    def on_heartbeat(self, nodes: Iterable[int], daemons: Collection[int], sent_at: Nanos) -> None:
-        """Record that a heartbeat has passed `nodes`, of which `daemons` are present."""
-        for node in nodes:
-            self.record(node, sent_at)
-            if node in daemons and (life := self.get(node)).born_at < sent_at:
-                life.born_at = life.started_at  # no daemon survives a reboot
-
-    def on_incarnation(self, node: int, incarnation: int, now: Nanos) -> None:
-        """Note a host's latest daemon. An unfamiliar one may have been running until now."""
-        if self.get(node).incarnation != incarnation:
-            self.lives[node] = Life(incarnation, now, now, now)
-
-
-# -- Tenure ----------------------------------------------------------------------------------------
-# Decides how far this host may rely on its table of owners.
-#
-# A host acquires a VM by a *write*, which the VM's holders and a quorum of hosts sync to disk. A
-# quorum is more than half of the hosts, or all that are not out. The table is therefore complete
-#
-# * for one VM, on a host that has held that VM ever since it acquired it in its current boot;
-# * for all VMs, in an *informed* group, which intersects every such quorum (Gifford, "Weighted Voting
-#   for Replicated Data", 1979).
-#
-# The ring's quorum cannot replace this. Nodes without a daemon and quorum devices vote but store
-# nothing, and with `two_node` both halves have it.
-
-
-PAIR: Final = 2
-"""With at most this many hosts, no majority excludes this one."""
-
-
-@dataclass(slots=True)
-class Tenure:
-    """What this host knows because it has not been powered off. It survives the daemon."""
-
-    standing: Standing = Standing.BLANK
-    held: set[str] = field(default_factory=set)
-    """The VMs that it has run or acquired in this boot, and has been a holder of ever since."""
-    doubted_at: Nanos | None = None
-    """The last time at which hosts that are out may have returned unobserved, or None
-    if this host has been informed since.
-    """
-    reconfirmed: set[int] = field(default_factory=set)
-    """The hosts that are known to have been out since that time."""
-
-    def after_reboot(self, now: Nanos) -> "Tenure":
-        """Return what remains if the host may have been fenced."""
-        is_blank = self.standing is Standing.BLANK
-        return Tenure(Standing.BLANK if is_blank else Standing.STALE, doubted_at=now)
-
-    def on_lapse(self, others: Mapping[int, HostRecord], now: Nanos) -> None:
-        """Record that the other hosts may have had quorum without this one."""
-        if len(others) >= PAIR and self.find_out(others) != others.keys():
-            self.doubted_at, self.reconfirmed = now, set()
-
-    def doubts(self, host: HostRecord) -> bool:
-        """Return True if the host may have returned without this one's knowledge."""
-        return self.doubted_at is not None and host.node not in self.reconfirmed
-
-    def find_out(self, hosts: Mapping[int, HostRecord]) -> set[int]:
-        """Return the hosts that are certainly still fenced, retired or resigned."""
-        return {node for node, host in hosts.items() if host.is_out and not self.doubts(host)}
-
-    def is_write_quorum(self, nodes: Set[int], hosts: Mapping[int, HostRecord]) -> bool:
-        """Return True if every informed group will know what `nodes` have stored."""
-        return is_majority(nodes, hosts) or hosts.keys() <= nodes | self.find_out(hosts)
-
-    def is_read_quorum(self, nodes: Set[int], hosts: Mapping[int, HostRecord]) -> bool:
-        """Return True if the tables of `nodes` together contain every write.
-
-        Half of the hosts intersect every majority. A smaller quorum leaves out only hosts that are
-        not current, and that learn of its writes before they are current again.
-        """
-        standings = [hosts[node].standing for node in hosts.keys() & nodes]
-        intact = len(standings) - standings.count(Standing.BLANK)
-        is_half = 2 * intact >= len(hosts) and Standing.CURRENT in standings
-        return is_half or hosts.keys() <= nodes | self.find_out(hosts)
-
-
-def is_majority(nodes: Collection[int], hosts: Collection[int]) -> bool:
-    """Return True if `nodes` include more than half of `hosts`."""
-    return 2 * sum(node in hosts for node in nodes) > len(hosts)
-
-
-# -- Cluster ---------------------------------------------------------------------------------------
-
-
 COMMAND_AGE_NS_MAX: Final = 5 * SECOND
 """Maximum time between a status query and the power command based on it."""
+PAIR: Final = 2
+"""With at most this many hosts, no majority excludes this one."""
 _CHANGES: Final = (
     HostInventory,
     StoredTable,
@@ -560,3 +434,124 @@ class Cluster:
     def forget(self, inquiry: Inquiry) -> None:
         """Stop tracking a request that has been answered or abandoned."""
         self.inquiries.pop(inquiry.query_id, None)
+
+
+@dataclass(slots=True)
+class Tenure:
+    """What this host knows because it has not been powered off. It survives the daemon.
+
+    It decides how far this host may rely on its table of owners. A host acquires a VM by a *write*,
+    which the VM's holders and a quorum of hosts sync to disk. A quorum is more than half of the
+    hosts, or all that are not out. The table is therefore complete
+
+    * for one VM, on a host that has held that VM ever since it acquired it in its current boot;
+    * for all VMs, in an *informed* group, which intersects every such quorum (Gifford, "Weighted
+      Voting for Replicated Data", 1979).
+
+    The ring's quorum cannot replace this. Nodes without a daemon and quorum devices vote but store
+    nothing, and with `two_node` both halves have it.
+    """
+
+    standing: Standing = Standing.BLANK
+    held: set[str] = field(default_factory=set)
+    """The VMs that it has run or acquired in this boot, and has been a holder of ever since."""
+    doubted_at: Nanos | None = None
+    """The last time at which hosts that are out may have returned unobserved, or None
+    if this host has been informed since.
+    """
+    reconfirmed: set[int] = field(default_factory=set)
+    """The hosts that are known to have been out since that time."""
+
+    def after_reboot(self, now: Nanos) -> "Tenure":
+        """Return what remains if the host may have been fenced."""
+        is_blank = self.standing is Standing.BLANK
+        return Tenure(Standing.BLANK if is_blank else Standing.STALE, doubted_at=now)
+
+    def on_lapse(self, others: Mapping[int, HostRecord], now: Nanos) -> None:
+        """Record that the other hosts may have had quorum without this one."""
+        if len(others) >= PAIR and self.find_out(others) != others.keys():
+            self.doubted_at, self.reconfirmed = now, set()
+
+    def doubts(self, host: HostRecord) -> bool:
+        """Return True if the host may have returned without this one's knowledge."""
+        return self.doubted_at is not None and host.node not in self.reconfirmed
+
+    def find_out(self, hosts: Mapping[int, HostRecord]) -> set[int]:
+        """Return the hosts that are certainly still fenced, retired or resigned."""
+        return {node for node, host in hosts.items() if host.is_out and not self.doubts(host)}
+
+    def is_write_quorum(self, nodes: Set[int], hosts: Mapping[int, HostRecord]) -> bool:
+        """Return True if every informed group will know what `nodes` have stored."""
+        return is_majority(nodes, hosts) or hosts.keys() <= nodes | self.find_out(hosts)
+
+    def is_read_quorum(self, nodes: Set[int], hosts: Mapping[int, HostRecord]) -> bool:
+        """Return True if the tables of `nodes` together contain every write.
+
+        Half of the hosts intersect every majority. A smaller quorum leaves out only hosts that are
+        not current, and that learn of its writes before they are current again.
+        """
+        standings = [hosts[node].standing for node in hosts.keys() & nodes]
+        intact = len(standings) - standings.count(Standing.BLANK)
+        is_half = 2 * intact >= len(hosts) and Standing.CURRENT in standings
+        return is_half or hosts.keys() <= nodes | self.find_out(hosts)
+
+
+def is_majority(nodes: Collection[int], hosts: Collection[int]) -> bool:
+    """Return True if `nodes` include more than half of `hosts`."""
+    return 2 * sum(node in hosts for node in nodes) > len(hosts)
+
+
+@dataclass(slots=True)
+class Life:
+    """What is known about the time since a host last booted."""
+
+    incarnation: int
+    """The host's latest daemon, or 0."""
+    started_at: Nanos
+    """When that daemon was first seen."""
+    born_at: Nanos
+    """The host is not known to have booted after this time."""
+    alive_at: Nanos
+
+
+class Heartbeats:
+    """Tracks each host's current life, by the local monotonic clock.
+
+    `unisono.replication.takeover.evidence` needs to know when that life had begun and when the host
+    was last alive. The time at which its loss was detected would not do: detection takes seconds,
+    and a host that is fenced while healthy is often off by then. Daemons therefore send a heartbeat
+    every second. It returns only after the whole ring has received it, so it shows that every node
+    was alive when it was sent, whether or not that node runs a daemon.
+
+    A host that has not been observed may have booted at the start.
+    """
+
+    def __init__(self, now: Nanos) -> None:
+        self._start = now
+        self.lives: dict[int, Life] = {}
+
+    def get(self, node: int) -> Life:
+        """Return a host's life."""
+        return self.lives.setdefault(node, Life(0, self._start, self._start, self._start))
+
+    def record(self, node: int, now: Nanos) -> None:
+        """Record that a host was alive at `now`."""
+        life = self.get(node)
+        life.alive_at = max(now, life.alive_at)
+
+    def on_return(self, node: int, now: Nanos) -> None:
+        """Record that a host may have booted unobserved, at any time until `now`."""
+        self.get(node).born_at = now
+        self.record(node, now)
+
+    def on_heartbeat(self, nodes: Iterable[int], daemons: Collection[int], sent_at: Nanos) -> None:
+        """Record that a heartbeat has passed `nodes`, of which `daemons` are present."""
+        for node in nodes:
+            self.record(node, sent_at)
+            if node in daemons and (life := self.get(node)).born_at < sent_at:
+                life.born_at = life.started_at  # no daemon survives a reboot
+
+    def on_incarnation(self, node: int, incarnation: int, now: Nanos) -> None:
+        """Note a host's latest daemon. An unfamiliar one may have been running until now."""
+        if self.get(node).incarnation != incarnation:
+            self.lives[node] = Life(incarnation, now, now, now)

@@ -1,7 +1,12 @@
-"""Validates fence_virt.conf(5) and converts it to `FencingSettings`.
+"""Parses and validates fence_virt.conf(5), and converts it to `FencingSettings`.
 
-Every file that fence_virtd accepts is accepted, except that disabling authentication requires
-`insecure = "yes"`.
+A file consists of `NAME { ... }`, `NAME = "label" { ... }`, `NAME = "value";` and `#` comments.
+Names are converted to lower case. If a name is repeated, the last occurrence wins, and sections are
+not merged. The syntax corresponds to config.y and config.l in fence-agents' agents/virt/config.
+
+`load` parses the text into a tree of `Node`s, and then reads the sections and keys that `schema`
+defines. Every file that fence_virtd accepts is accepted, except that disabling authentication
+requires `insecure = "yes"`.
 """
 
 import ipaddress
@@ -48,20 +53,44 @@ from unisono.fencing.core.schema import (
 from unisono.fencing.limits import FENCING_KEYS_MAX, FENCING_SECTION_DEPTH_MAX
 from unisono.fencing.wire.protocol import HASH_NAMES
 
-# -- Grammar ---------------------------------------------------------------------------------------
-# Parser for the syntax of fence_virt.conf(5).
-#
-# A file consists of `NAME { ... }`, `NAME = "label" { ... }`, `NAME = "value";` and `#` comments.
-# Names are converted to lower case. If a name is repeated, the last occurrence wins, and sections are
-# not merged. The meaning of sections and keys is defined in `schema`.
-#
-# Corresponds to config.y and config.l in fence-agents' agents/virt/config.
-
-
 _TOKEN: Final = re.compile(
     r"""(?P<skipped>[ \t\n]+|\#[^\n]*)|(?P<value>"[^"]+")|(?P<mark>[{};=])"""
     r"""|(?P<name>[^ \t\n{};="]+)"""
 )
+_PORTS: Final = range(1, 65_536)
+_UUID_CHARACTERS: Final = 36
+_GROUP_SECTION: Final = "groups.group"
+"""The section in which each line adds an item, so that keys may repeat."""
+_LENIENT_KEYS: Final = ("fence_virtd.foreground", "fence_virtd.debug")
+"""Keys for which fence_virtd reads any text that is not a number as 0."""
+_Settings = TypeVar("_Settings")
+Resolve = Callable[[str, int], str]
+"""Returns the address of a host name for IP version 4 or 6, or the name itself if it has none."""
+
+
+class Loaded(NamedTuple):
+    """The settings from a configuration file, and one line per warning."""
+
+    settings: FencingSettings
+    warnings: list[str]
+
+
+def load(
+    text: str, file: str, resolve: Resolve = lambda name, _version: name, name: str = ""
+) -> Loaded:
+    """Parse and validate a configuration; raise ConfigErrors with one line per error.
+
+    `name` is that of a further daemon, which has its own default group and state directory.
+    """
+    root = parse_syntax(text, file)
+    report = Diagnostics(file)
+    settings = _Reader(root, report, resolve, name).read()
+    if report.errors:
+        report.raise_errors()
+    return Loaded(settings, report.warnings)
+
+
+# -- From text to tree -----------------------------------------------------------------------------
 
 
 class Value(NamedTuple):
@@ -93,7 +122,7 @@ class _Token(NamedTuple):
     line: int
 
 
-def parse(text: str, file: str) -> Node:
+def parse_syntax(text: str, file: str) -> Node:
     """Parse a file into a tree; raise ConfigErrors at the first syntax error."""
     if len(text) > CONFIG_BYTES_MAX:
         raise ConfigErrors(
@@ -187,59 +216,7 @@ class _Parser:
             yield _Token("end", "", line)
 
 
-# -- Configuration ---------------------------------------------------------------------------------
-
-
-_PORTS: Final = range(1, 65_536)
-_UUID_CHARACTERS: Final = 36
-_Settings = TypeVar("_Settings")
-Resolve = Callable[[str, int], str]
-"""Returns the address of a host name for IP version 4 or 6, or the name itself if it has none."""
-_GROUP_SECTION: Final = "groups.group"
-"""The section in which each line adds an item, so that keys may repeat."""
-_LENIENT_KEYS: Final = ("fence_virtd.foreground", "fence_virtd.debug")
-"""Keys for which fence_virtd reads any text that is not a number as 0."""
-
-
-class Loaded(NamedTuple):
-    """The settings from a configuration file, and one line per warning."""
-
-    settings: FencingSettings
-    warnings: list[str]
-
-
-def load(
-    text: str, file: str, resolve: Resolve = lambda name, _version: name, name: str = ""
-) -> Loaded:
-    """Parse and validate a configuration; raise ConfigErrors with one line per error.
-
-    `name` is that of a further daemon, which has its own default group and state directory.
-    """
-    root = parse(text, file)
-    report = Diagnostics(file)
-    settings = _Reader(root, report, resolve, name).read()
-    if report.errors:
-        report.raise_errors()
-    return Loaded(settings, report.warnings)
-
-
-def _read_block(path: str, node: Node | None, report: Diagnostics) -> Block:
-    if node is None:
-        return Block(path, SECTIONS[path].keys, report)
-    block = Block(path, SECTIONS[path].keys, report, node.location, node.label)
-    for value in node.values:
-        name, location, subject = value.name, value.location, f"{path}.{value.name}"
-        if (row := find_row(path, name)) is None:
-            hint = suggest_name(name, block.rows)
-            report.warning(location, subject, f"unknown key is ignored{hint}")
-        elif row.status is Status.OBSOLETE:
-            report.warning(location, subject, f"has no effect: {row.description}")
-        elif why := block.add(row, name, value.text, location, may_repeat=path == _GROUP_SECTION):
-            if subject in _LENIENT_KEYS:
-                report.warning(location, subject, f"is ignored: {why}")
-            else:
-                report.error(location, subject, why)
-    return block
+# -- From tree to settings -------------------------------------------------------------------------
 
 
 class _Reader:
@@ -556,6 +533,25 @@ class _Reader:
         if self._daemon.number("debug") and settings.debug == "off":
             return replace(settings, debug="on")
         return settings
+
+
+def _read_block(path: str, node: Node | None, report: Diagnostics) -> Block:
+    if node is None:
+        return Block(path, SECTIONS[path].keys, report)
+    block = Block(path, SECTIONS[path].keys, report, node.location, node.label)
+    for value in node.values:
+        name, location, subject = value.name, value.location, f"{path}.{value.name}"
+        if (row := find_row(path, name)) is None:
+            hint = suggest_name(name, block.rows)
+            report.warning(location, subject, f"unknown key is ignored{hint}")
+        elif row.status is Status.OBSOLETE:
+            report.warning(location, subject, f"has no effect: {row.description}")
+        elif why := block.add(row, name, value.text, location, may_repeat=path == _GROUP_SECTION):
+            if subject in _LENIENT_KEYS:
+                report.warning(location, subject, f"is ignored: {why}")
+            else:
+                report.error(location, subject, why)
+    return block
 
 
 def normalize_vm_id(text: str) -> str:

@@ -1,31 +1,42 @@
 """What a host without cluster mode knows about the last run of each of its VMs.
 
 A host vouches for a VM without a process only if the VM's last run ended there. Only a run on this
-host leads to that state, and the news of a run elsewhere ends it.
+host leads to that state, and the news of a run elsewhere ends it. `LastRuns` keeps these records.
+
+Such hosts learn of each other from two datagrams. An announcement reveals that they share a
+multicast group, and a `Report` says which VMs its sender runs.
 """
 
 import hashlib
 import hmac
+import struct
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import Enum, IntEnum
-from struct import Struct
 from typing import Final, NamedTuple
 
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
-from msgspec import Struct as LastRunsStruct
-from msgspec import field
+from msgspec import Struct, field
 
 from unisono.fencing.core.backend import Inventory, Machine
 from unisono.fencing.limits import FENCING_HOSTS_MAX
-
-# -- Last runs -------------------------------------------------------------------------------------
-
 
 VANISHED_MAX: Final = 1_024
 """Maximum number of records of VMs that no hypervisor lists any more."""
 ADDRESSES_MAX: Final = 8
 """Maximum number of addresses to remember for another host."""
+ANNOUNCEMENT_MAGIC: Final = b"unisono-fenced/1"
+HOST_ID_BYTES: Final = 16
+ANNOUNCEMENT_BYTES: Final = len(ANNOUNCEMENT_MAGIC) + HOST_ID_BYTES + 32
+REPORT_MAGIC: Final = b"unisono-fenced/2"
+REPORT_BYTES_MAX: Final = 1_232
+_REPORT_HEADER: Final = struct.Struct("!16s32sB?Q16s")
+_REPORT_ENTRY: Final = struct.Struct("!8s8sB")
+_SIGNATURE_BYTES: Final = 64
+NONCE_BYTES: Final = 16
+ENTRIES_MAX: Final = (
+    REPORT_BYTES_MAX - _REPORT_HEADER.size - _SIGNATURE_BYTES
+) // _REPORT_ENTRY.size
 
 
 class Run(Enum):
@@ -51,7 +62,7 @@ class Presence(IntEnum):
     RUNNING = 3
 
 
-class LastRun(LastRunsStruct):
+class LastRun(Struct):
     """The stored record of one VM."""
 
     name: str
@@ -73,7 +84,7 @@ class LastRun(LastRunsStruct):
         return self.run in (Run.STARTED, Run.ENDED)
 
 
-class StoredRuns(LastRunsStruct):
+class StoredRuns(Struct):
     """The part of `LastRuns` that survives a restart."""
 
     records: dict[str, LastRun] = field(default_factory=dict)
@@ -177,63 +188,40 @@ class LastRuns:
 
 
 # -- Announcements ---------------------------------------------------------------------------------
-# The datagram with which host daemons discover that they share a multicast group.
-#
-# An agent takes the first response, so a host that shares its group stays silent where it would
-# otherwise report a failure. An announcement can only make a host more cautious, which is why a
-# replay of one is harmless. fence_virtd ignores it.
-#
-# Every release must send and accept this datagram as it is, because a host reports false states
-# without it. Anything new belongs in another datagram, with another number in its magic.
-
-
-MAGIC: Final = b"unisono-fenced/1"
-HOST_ID_BYTES: Final = 16
-ANNOUNCEMENT_BYTES: Final = len(MAGIC) + HOST_ID_BYTES + 32
-REPORT_MAGIC: Final = b"unisono-fenced/2"
-"""Starts the other datagram between hosts; see `run_reports`."""
-REPORT_BYTES_MAX: Final = 1_232
 
 
 def encode_announcement(host_id: bytes, secret: bytes) -> bytes:
-    """Return a host's announcement, authenticated with a listener's key."""
-    body = MAGIC + host_id
+    """Return a host's announcement, authenticated with a listener's key.
+
+    An agent takes the first response, so a host that shares its group stays silent where it would
+    otherwise report a failure. An announcement can only make a host more cautious, which is why a
+    replay of one is harmless. fence_virtd ignores it.
+
+    Every release must send and accept this datagram as it is, because a host reports false states
+    without it. Anything new belongs in another datagram, with another number in its magic.
+    """
+    body = ANNOUNCEMENT_MAGIC + host_id
     return body + hmac.digest(secret, body, "sha256")
 
 
 def is_announcement(data: bytes) -> bool:
     """Return True if the datagram has the form of an announcement."""
-    return len(data) == ANNOUNCEMENT_BYTES and data.startswith(MAGIC)
+    return len(data) == ANNOUNCEMENT_BYTES and data.startswith(ANNOUNCEMENT_MAGIC)
 
 
 def verify_announcement(data: bytes, secrets: Iterable[bytes]) -> bytes | None:
     """Return the sender's host ID, or None if it has none of our keys."""
-    host_id = data[len(MAGIC) :][:HOST_ID_BYTES]
+    host_id = data[len(ANNOUNCEMENT_MAGIC) :][:HOST_ID_BYTES]
     is_valid = any(
         hmac.compare_digest(data, encode_announcement(host_id, secret)) for secret in secrets
     )
     return host_id if is_valid else None
 
 
-# -- Run reports -----------------------------------------------------------------------------------
-# The datagram with which hosts without cluster mode tell each other which VMs they run.
-#
-# These hosts share no secret that their guests lack, and often none at all. A report can therefore
-# only take away a host's right to vouch for a VM. Each host signs with a key of its own, which is
-# also its ID, so nobody can reply in the place of a host that is silent.
-#
-# A VM is identified by a tag that is derived from its UUID, or from its name and a listener's key.
-# A machine that knows neither can neither read nor forge an entry.
+# -- Reports ---------------------------------------------------------------------------------------
 
 
-_HEADER: Final = Struct("!16s32sB?Q16s")
-_ENTRY: Final = Struct("!8s8sB")
-_SIGNATURE_BYTES: Final = 64
-NONCE_BYTES: Final = 16
-ENTRIES_MAX: Final = (REPORT_BYTES_MAX - _HEADER.size - _SIGNATURE_BYTES) // _ENTRY.size
-
-
-class Kind(IntEnum):
+class ReportKind(IntEnum):
     """The purpose of a report."""
 
     NOTIFICATION = 0
@@ -242,7 +230,7 @@ class Kind(IntEnum):
     REPLY = 2
 
 
-class Entry(NamedTuple):
+class ReportEntry(NamedTuple):
     """The state of one VM on the sender."""
 
     tag: bytes
@@ -252,17 +240,25 @@ class Entry(NamedTuple):
 
 
 class Report(NamedTuple):
-    """The contents of one datagram."""
+    """The contents of a datagram that tells the other hosts which VMs the sender runs.
+
+    These hosts share no secret that their guests lack, and often none at all. A report can
+    therefore only take away a host's right to vouch for a VM. Each host signs with a key of its
+    own, which is also its ID, so nobody can reply in the place of a host that is silent.
+
+    A VM is identified by a tag that is derived from its UUID, or from its name and a listener's
+    key. A machine that knows neither can neither read nor forge an entry.
+    """
 
     host: bytes
-    kind: Kind
+    kind: ReportKind
     is_complete: bool
     """Whether the sender could list all its VMs."""
     time_ns: int
     """The sender's wall clock, which is compared only with that of its other reports."""
     nonce: bytes
-    """Random bytes or, in a reply, the `digest` of the whole query."""
-    entries: Sequence[Entry]
+    """Random bytes or, in a reply, the digest of the whole query."""
+    entries: Sequence[ReportEntry]
 
 
 def derive_secrets(name: str, uuid: str, keys: Iterable[bytes]) -> list[bytes]:
@@ -277,7 +273,7 @@ def make_tag(secret: bytes, host: bytes = b"") -> bytes:
     return hmac.digest(secret, REPORT_MAGIC + host, "sha256")[:8]
 
 
-def digest(data: bytes) -> bytes:
+def digest_datagram(data: bytes) -> bytes:
     """Return the identifier of a datagram."""
     return hashlib.sha256(data).digest()[:NONCE_BYTES]
 
@@ -291,22 +287,22 @@ class Signer:
 
     def encode(self, report: Report) -> bytes:
         """Return the signed datagram."""
-        body = _HEADER.pack(REPORT_MAGIC, *report[:-1])
-        body += b"".join(_ENTRY.pack(*entry) for entry in report.entries)
+        body = _REPORT_HEADER.pack(REPORT_MAGIC, *report[:-1])
+        body += b"".join(_REPORT_ENTRY.pack(*entry) for entry in report.entries)
         return body + self._key.sign(body)
 
 
 def decode_report(data: bytes) -> Report | None:
     """Return the report, or None if it is malformed or was not signed by the host that it names."""
     body, signature = data[:-_SIGNATURE_BYTES], data[-_SIGNATURE_BYTES:]
-    count, rest = divmod(len(body) - _HEADER.size, _ENTRY.size)
+    count, rest = divmod(len(body) - _REPORT_HEADER.size, _REPORT_ENTRY.size)
     if rest or not 0 <= count <= ENTRIES_MAX or not body.startswith(REPORT_MAGIC):
         return None
-    _, host, kind, is_complete, time_ns, nonce = _HEADER.unpack_from(body)
+    _, host, kind, is_complete, time_ns, nonce = _REPORT_HEADER.unpack_from(body)
     try:
         Ed25519PublicKey.from_public_bytes(host).verify(signature, body)
-        rows = _ENTRY.iter_unpack(body[_HEADER.size :])
-        entries = [Entry(tag, proof, Presence(presence)) for tag, proof, presence in rows]
-        return Report(host, Kind(kind), is_complete, time_ns, nonce, entries)
+        rows = _REPORT_ENTRY.iter_unpack(body[_REPORT_HEADER.size :])
+        entries = [ReportEntry(tag, proof, Presence(presence)) for tag, proof, presence in rows]
+        return Report(host, ReportKind(kind), is_complete, time_ns, nonce, entries)
     except (InvalidSignature, ValueError):
         return None

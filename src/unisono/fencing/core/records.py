@@ -1,10 +1,12 @@
 """The replicated state of cluster mode: hosts, VMs and request coordinators.
 
-Applying the same operations in the same order yields the same records. The hosts and VMs form the
-*table*, which every host also keeps on disk. Any two tables can be merged: what concerns one host
-comes from the table with the higher stamp for it, and a VM's owner from that with the higher run.
+`Records` holds a `HostRecord` for each host and a `MachineRecord` for each VM. Applying the same
+operations in the same order yields the same records. Its methods `apply`, `start_view`, `snapshot`,
+`restore` and `merge` serve the replication layer.
 
-`apply`, `start_view`, `snapshot`, `restore` and `merge` serve the replication layer.
+The hosts and VMs form the *table*, which every host also keeps on disk. Any two tables can be
+merged: what concerns one host comes from the table with the higher stamp for it, and a VM's owner
+from that with the higher run.
 """
 
 import json
@@ -41,436 +43,16 @@ from unisono.fencing.limits import (
     FENCING_TRACKED_REQUESTS_MAX,
 )
 
-# -- Machine records -------------------------------------------------------------------------------
-# The replicated records of VMs: their names, owners and run numbers.
-#
-# A VM's identity is its UUID, or its name if the hypervisor provides no UUID. Names are recorded per
-# host, because each host may know the same VM under a different one. A VM stays known after the last
-# host has stopped listing it.
-#
-# A run that has migrated goes on until a host accounts for it. No hook, fencing or retirement from
-# before the migration excludes a host, because it may have been reinstalled since.
-
-
-FORMER_NAMES_MAX: Final = 4
-RUNNING: Final = (PowerState.ON, PowerState.MIGRATING)
-_ONE_VM: Final = "undefine the obsolete one, or rename one"
-_ONE_NAME: Final = "use one name for one VM, and give a clone its own UUID"
-
-
-def list_states(inventory: Inventory) -> list[Listing]:
-    """Return the VMs of a local inventory in the form in which they are announced."""
-    return [Listing(vm.name, vm.uuid, _power_state(vm, inventory)) for vm in inventory.machines]
-
-
-def _power_state(machine: Machine, inventory: Inventory) -> PowerState:
-    if not machine.is_on:
-        return PowerState.OFF
-    if machine.uuid in inventory.saved:
-        return PowerState.SAVED
-    return PowerState.MIGRATING if machine.uuid in inventory.migrating else PowerState.ON
-
-
-def combine(listings: Iterable[Listing]) -> PowerState:
-    """Return the most active state among a VM's entries in one host's inventory."""
-    states = {listing.power_state for listing in listings}
-    return next((state for state in PowerState if state in states), PowerState.ABSENT)
-
-
-@dataclass(slots=True)
-class MachineRecord:
-    """A VM and the hosts that have reported it."""
-
-    uuid: str
-    known_as: list[str] = field(default_factory=list)
-    """The names under which the VM has been reported, most recent first."""
-    names: dict[int, str] = field(default_factory=dict)
-    """The VM's name on each host whose latest inventory lists it."""
-    holders: dict[int, PowerState] = field(default_factory=dict)
-    """The VM's state on each host that has its memory, and on its owner even while it is off."""
-    owners: list[int] = field(default_factory=list)
-    """The owner, followed by the earlier ones."""
-    run: int = 0
-    """Increases whenever the VM runs under a new owner. It is 0 if it was never seen running."""
-    has_ended: bool = False
-    """Whether the owner knows that the run has ended, rather than moved."""
-    suspects: list[int] = field(default_factory=list)
-    """The hosts to which the run may have moved unseen, and that have not looked since."""
-    claimants: list[int] = field(default_factory=list)
-    """The owners in merged tables that disagreed. They stay holders, since none has consented."""
-    migration: int = 0
-    """The version of the inventory in which the owner reported that the run had migrated, or 0."""
-    is_expected: bool = True
-    """Whether a host of the cluster may have received the run: it has reported an arrival, or was
-    unable to report one, since the owner last saw the VM running.
-    """
-    lost_names: list[str] = field(default_factory=list)
-    """The names under which another VM has run more recently than this one."""
-    heir: int = 0
-    """The host that has run the VM since its owner last did, or 0. An absent owner stays the owner,
-    so this is the host that knows whether the run has ended or moved on.
-    """
-
-    @property
-    def owner(self) -> int:
-        """The host on which the VM last ran, or else the first to list it."""
-        return self.owners[0] if self.owners else 0
-
-    @property
-    def copies(self) -> list[int]:
-        """The hosts on which the VM can continue with its memory."""
-        return [node for node, state in self.holders.items() if state is not PowerState.OFF]
-
-    @property
-    def is_located(self) -> bool:
-        """Whether any host holds the VM, or may have received it."""
-        return bool(self.holders or self.suspects)
-
-    @property
-    def has_left(self) -> bool:
-        """Whether the run has migrated, and no host of the cluster is known to be its target."""
-        return bool(self.migration) and not self.is_expected
-
-    def names_in(self, *states: PowerState) -> set[str]:
-        """Return the VM's names on the hosts that hold it in one of `states`."""
-        return {name for node, name in self.names.items() if self.holders.get(node) in states}
-
-    @property
-    def name(self) -> str:
-        """The VM's name on the host that has its memory, or else its most recent name."""
-        nodes = (*self.copies, *self.owners, *self.names)
-        names = (self.names[node] for node in nodes if node in self.names)
-        return next(names, self.known_as[0] if self.known_as else "")
-
-    def set_state(self, node: int, state: PowerState, unguarded: Iterable[int]) -> None:
-        """Record what a host reports. A run that vanishes may be on any `unguarded` host."""
-        previous = self.holders.get(node)
-        self.owners = self.owners or [node]
-        if state not in (PowerState.OFF, PowerState.ABSENT):
-            self.holders[node] = state
-        elif previous or (node == self.owner and not self.holders):
-            self.holders[node] = PowerState.OFF
-        if state is PowerState.MIGRATING:
-            self.expect_on(node)
-        if state is PowerState.ON:
-            self.has_ended, self.suspects, self.migration = False, [], 0
-            self.heir = 0 if node == self.owner else node
-            self.is_expected = PowerState.MIGRATING in self.holders.values()
-            for other in () if self.run else unguarded:  # they have only listed a definition
-                if self.holders.get(other) is PowerState.OFF:
-                    del self.holders[other]
-        elif (previous in RUNNING or not self.known_as) and not self.has_ended:
-            if not any(each in RUNNING for each in self.holders.values()):
-                self.suspects = sorted({*self.suspects, *unguarded} - {node})
-
-    def end_run(self, node: int) -> None:
-        """Record that the VM's process on `node` ended without having migrated.
-
-        After a migration, that process may only have been a failed attempt to bring the VM back.
-        """
-        if node == self.heir:
-            self.expect_on(node)
-        if node == self.owner and not self.migration and PowerState.ON not in self.holders.values():
-            self.has_ended, self.suspects = True, []
-
-    def migrate_run(self, node: int, version: int, hosts: Iterable[int]) -> None:
-        """Record that the run has left `node` for any other of `hosts`, or for another machine."""
-        self.migration, self.has_ended = version, False
-        if self.holders.get(self.heir) is PowerState.ON:
-            self.is_expected = True
-        else:
-            self.suspects = sorted({*hosts} - {node})
-
-    def expect_on(self, node: int) -> None:
-        """Record that `node` may have received the run, unless it has looked since it migrated."""
-        self.is_expected |= node in self.suspects if self.migration else node != self.owner
-
-    def begin_run(self, node: int) -> None:
-        """Make `node` the owner."""
-        self.migration = self.heir = 0
-        if node != self.owner or not self.run:
-            self.owners = [node, *(other for other in self.owners if other != node)]
-            self.run += 1
-
-    def settle(self, present: Collection[int]) -> None:
-        """Let ownership follow the running VM. Only hosts that are `present` gain or lose it."""
-        for node, state in self.holders.items():
-            is_owned = self.run and self.holders.get(self.owner) is PowerState.ON
-            if state is PowerState.ON and node in present and not is_owned:
-                self.begin_run(node)
-        for node, state in list(self.holders.items()):
-            is_spare = state is PowerState.OFF and node not in (self.owner, *self.claimants)
-            # The last holder stays, because its disk may still say that it needs no consent.
-            if is_spare and node in present and len(self.holders) > 1:
-                del self.holders[node]
-        if self.is_expected and self.holders.get(self.owner) is PowerState.ON:
-            if not self.migration and PowerState.MIGRATING not in self.holders.values():
-                # The owner must look again, or an aborted migration would account for the next one.
-                self.suspects = [self.owner]
-
-    def clear(self, node: int) -> None:
-        """Record that the run has not moved to `node` unseen."""
-        if node in self.suspects:
-            self.suspects.remove(node)
-
-    def merge(self, theirs: "MachineRecord", newer: Collection[int]) -> None:
-        """Take the higher run, and what `theirs` says about the hosts that it knows better."""
-        for node in newer:
-            self.names.pop(node, None)
-            self.holders.pop(node, None)
-        self.names |= {node: name for node, name in theirs.names.items() if node in newer}
-        self.holders |= {node: state for node, state in theirs.holders.items() if node in newer}
-        self.known_as = [*dict.fromkeys(self.known_as + theirs.known_as)][:FORMER_NAMES_MAX]
-        self.uuid = self.uuid or theirs.uuid
-        self.lost_names = sorted({*self.lost_names, *theirs.lost_names})
-        if self.migration == theirs.migration != 0:  # each may have cleared other hosts
-            self.suspects = theirs.suspects = sorted({*self.suspects} & {*theirs.suspects})
-            self.is_expected = theirs.is_expected = self.is_expected or theirs.is_expected
-        claimants = {self.owner, theirs.owner, *self.claimants, *theirs.claimants} - {0}
-        if not self.owners or (theirs.run, theirs.owner in newer) > (self.run, False):
-            self.run, self.owners = theirs.run, theirs.owners
-            self.has_ended, self.suspects = theirs.has_ended, theirs.suspects
-            self.migration, self.is_expected = theirs.migration, theirs.is_expected
-            self.heir = theirs.heir
-        elif theirs.run == self.run and theirs.heir in newer:
-            self.heir = theirs.heir
-        self.claimants = sorted(claimants & self.holders.keys()) if len(claimants) > 1 else []
-
-
-class MachineRecords:
-    """All VM records, by identity. The most recently reported VM comes last."""
-
-    def __init__(self) -> None:
-        self.records: dict[str, MachineRecord] = {}
-
-    # -- Updates -----------------------------------------------------------------------------------
-
-    def update(
-        self, node: int, inventory: HostInventory, unguarded: Collection[int], hosts: Iterable[int]
-    ) -> None:
-        """Record a host's inventory. An incomplete one can show only that VMs are on."""
-        reported: dict[str, list[Listing]] = {}
-        for machine in inventory.machines:
-            reported.setdefault(machine.identity, []).append(machine)
-        for identity, entries in reported.items():
-            name, state = entries[0].name, combine(entries)
-            record = self.records[identity] = self.records.pop(identity, MachineRecord(""))
-            if inventory.is_complete or state in RUNNING or node not in record.copies:
-                record.set_state(node, state, unguarded)
-            record.uuid, record.names[node] = entries[0].uuid, name
-            record.known_as = [*dict.fromkeys([name, *record.known_as])][:FORMER_NAMES_MAX]
-        if inventory.is_complete:
-            for identity in self.records.keys() - reported.keys():
-                if self.records[identity].names.pop(node, None) is not None:
-                    self.records[identity].set_state(node, PowerState.ABSENT, unguarded)
-            for identity in self.records.keys() & inventory.ended:
-                self.records[identity].end_run(node)
-            for identity in self.records.keys() & inventory.checked:
-                self.records[identity].clear(node)
-            for identity in self.records.keys() & inventory.migrated:
-                record = self.records[identity]
-                if node in (record.owner, record.heir) and not record.migration:  # else it is old
-                    record.migrate_run(node, inventory.version, hosts)
-        self._pass_on_names()
-
-    def _pass_on_names(self) -> None:
-        """Take each name under which a VM runs away from all other VMs."""
-        running = [(each, each.names_in(PowerState.ON)) for each in self.records.values()]
-        taken = {name for _, names in running for name in names}
-        for record, names in running:
-            lost = (name for name in record.known_as if name in taken or name in record.lost_names)
-            record.lost_names = sorted({*lost} - names)
-
-    def on_return(self, node: int, inventory: HostInventory, hosts: Iterable[int]) -> None:
-        """Record that a host reports again after a time in which it may have received any VM."""
-        for identity, record in self.records.items():
-            if identity not in inventory.migrated:
-                record.expect_on(node)
-            elif record.migration and node in record.suspects:  # it may have passed the VM on
-                record.migrate_run(node, inventory.version, hosts)
-
-    def evict(self) -> set[int]:
-        """Enforce the size limit, and return the hosts whose running VMs had to be forgotten."""
-        forgotten: set[int] = set()
-        while len(self.records) > FENCING_MACHINES_MAX:
-            idle = (identity for identity, record in self.records.items() if not record.copies)
-            forgotten.update(self.records.pop(next(idle, next(iter(self.records)))).copies)
-        return forgotten
-
-    def on_stopped(self, node: int, identity: str) -> None:
-        """Record that a host has stopped a VM, which may have arrived since its last inventory."""
-        record = self.records.get(identity)
-        if record is not None and PowerState.ON not in record.holders.values():
-            record.holders.setdefault(node, PowerState.OFF)
-            record.begin_run(node)
-            record.end_run(node)
-
-    def on_power_off(self, node: int, *, is_retired: bool) -> None:
-        """Record that a host was powered off. Its saved images survive unless it is retired."""
-        for record in self.records.values():
-            record.expect_on(node)
-            record.clear(node)
-            if is_retired or record.holders.get(node) is not PowerState.SAVED:
-                record.holders.pop(node, None)
-            if is_retired:
-                record.names.pop(node, None)
-
-    def limit_claims(self, node: int, held: Iterable[str]) -> None:
-        """Record that a host would vouch only for the VMs in `held`, even after a restart."""
-        for identity in self.records.keys() - held:
-            if node in self.records[identity].claimants:
-                self.records[identity].claimants.remove(node)
-
-    def release_idle(self, node: int) -> None:
-        """Record that a host has given up its VMs that are off."""
-        for identity in self.find_held(node, [PowerState.OFF]):
-            del self.records[identity].holders[node]
-
-    def merge(
-        self,
-        other: "MachineRecords",
-        newer: Collection[int],
-        returned: Set[int],
-        hosts: Collection[int],
-    ) -> None:
-        """Merge in another table, whose knowledge of the hosts in `newer` is more recent.
-
-        The hosts in `returned` came back before that table was known, so `on_return` has missed its
-        migrations. Such a host may have received the VM, and may have passed it on to any other.
-        """
-        for identity, theirs in other.records.items():
-            ours = self.records.setdefault(identity, MachineRecord(""))
-            if theirs.migration not in (0, ours.migration) and returned & {*theirs.suspects}:
-                theirs.is_expected, theirs.suspects = True, sorted(hosts)
-            ours.merge(theirs, newer)
-
-    # -- Queries -----------------------------------------------------------------------------------
-
-    def resolve(self, target: str, responsive: Collection[int]) -> list[str]:
-        """Return the identities of the VMs that a name or UUID refers to.
-
-        A name means the VMs that run under it. If there are none, it means those that have not lost
-        it to another VM, and any that is saved under it, which cannot be reported as off.
-
-        A mere definition on a host that is not `responsive` counts only if nothing else matches.
-        After that comes the last VM to have had the name, if no host lists it any longer. It
-        supersedes an earlier VM that only a fenced host lists. A VM that is gone from its owner
-        also keeps its name, whatever other hosts call their definitions of it.
-        """
-        current: list[str] = []
-        stale: list[str] = []
-        vanished: list[str] = []
-        orphaned: list[str] = []
-        uuid = target.lower()
-        for identity, record in self.records.items():
-            nodes = [node for node, name in record.names.items() if name == target]
-            if record.uuid == uuid != "" or any(
-                node in responsive or node in record.copies for node in nodes
-            ):
-                current.append(identity)
-            elif nodes:
-                stale.append(identity)
-            elif not record.names and target in record.known_as:
-                vanished = [identity]
-                stale = [each for each in stale if self.records[each].is_located]
-            elif target in record.known_as:
-                orphaned.append(identity)
-        if any(self.records[each].uuid == uuid for each in current):
-            return current  # no name takes precedence over a UUID
-        if running := [each for each in current if target in self.records[each].names_in(*RUNNING)]:
-            return running
-        saved = [
-            each for each in current if target in self.records[each].names_in(PowerState.SAVED)
-        ]
-        gone = vanished + orphaned
-        ranks = current, stale, [] if gone and self.find_renamed(target) else gone
-        for rank in ranks:
-            if heirs := [each for each in rank if target not in self.records[each].lost_names]:
-                return sorted({*heirs, *saved})
-        return next(filter(None, ranks), [])
-
-    def find_namesakes(self, name: str) -> set[str]:
-        """Return the identities of all VMs that a silent host could be running under this name."""
-        return {
-            identity
-            for identity, each in self.records.items()
-            if name in each.names.values()
-            or (each.migration and name == each.name and name not in each.lost_names)
-        }
-
-    def split_by_target(self) -> dict[str, "MachineRecords"]:
-        """Return the records that each lower-case target may match, to resolve many of them."""
-        parts: dict[str, MachineRecords] = defaultdict(MachineRecords)
-        for identity, record in self.records.items():
-            for target in (identity, *record.known_as, *record.names.values()):
-                parts[target.lower()].records[identity] = record
-        return parts
-
-    def find_conflicts(self, host_name: Callable[[int], str]) -> dict[str, str]:
-        """Return a warning for each name that does not correspond to exactly one UUID."""
-        parts, found = self.split_by_target(), {}
-        for identity, record in self.records.items():
-            name = record.name
-            if len({*record.names.values()}) > 1:
-                places = (f"{each} on {host_name(node)}" for node, each in record.names.items())
-                found[name] = f"{' and '.join(places)} have the same UUID: {_ONE_NAME}"
-            nodes = {
-                node: key
-                for key, other in parts[name.lower()].records.items()
-                for node, each in other.names.items()
-                if each == name or other.uuid == name.lower()
-            }
-            if record.names and {*nodes.values()} - {identity}:
-                hosts = " and ".join(map(host_name, sorted(nodes)))
-                found[name] = f"{name} refers to different VMs on {hosts}: {_ONE_VM}"
-        return found
-
-    def find_renamed(self, name: str) -> MachineRecord | None:
-        """Return a VM that has lost this name on its owner, or on a host with its memory."""
-        for each in self.records.values():
-            has_lost_name = name in each.known_as and name not in each.names.values()
-            if has_lost_name and each.names.keys() & {each.owner, *each.copies}:
-                return each
-        return None
-
-    def list_on(self, node: int) -> list[str]:
-        """Return the names of the VMs that may be running on a host."""
-        return [each.name for each in self.records.values() if each.holders.get(node) in RUNNING]
-
-    def find_held(self, node: int, states: Collection[PowerState] = (*PowerState,)) -> set[str]:
-        """Return the identities of the VMs that a host holds in one of `states`."""
-        return {key for key, record in self.records.items() if record.holders.get(node) in states}
-
-    def find_suspected(self, node: int) -> tuple[str, ...]:
-        """Return the identities of the VMs for which a host is a suspect."""
-        return tuple(key for key, record in self.records.items() if node in record.suspects)
-
-    def list_all(self, responsive: Collection[int]) -> list[Machine]:
-        """Return all VMs, each under a target that resolves to it. Those with a copy are on.
-
-        A VM whose name means another one is listed under its UUID. If no host lists it any longer,
-        it is omitted, and so is one that has left the cluster.
-        """
-        parts, found = self.split_by_target(), []
-        for identity, record in self.records.items():
-            name = record.name
-            has_name = identity in parts[name.lower()].resolve(name, responsive)
-            if record.names or (has_name and (record.suspects or not record.has_left)):
-                found.append(
-                    Machine(name if has_name else identity, record.uuid, bool(record.copies))
-                )
-        return found
-
-
-# -- Records ---------------------------------------------------------------------------------------
-
-
 HEADER_TAG: Final = "records"
 HOST_TAG: Final = "host"
 MACHINE_TAG: Final = "machine"
 REQUEST_TAG: Final = "request"
 PART_MACHINES_MAX: Final = 256
 """The number of VMs in one `StoredTable`."""
+FORMER_NAMES_MAX: Final = 4
+RUNNING: Final = (PowerState.ON, PowerState.MIGRATING)
+_ONE_VM: Final = "undefine the obsolete one, or rename one"
+_ONE_NAME: Final = "use one name for one VM, and give a clone its own UUID"
 
 
 @dataclass(slots=True)
@@ -736,3 +318,419 @@ def parse_table(table: Iterable[str]) -> Records:
 
 def _dump(*values: object) -> str:
     return json.dumps(to_builtins(values), separators=(",", ":"))
+
+
+# -- Virtual machines ------------------------------------------------------------------------------
+
+
+@dataclass(slots=True)
+class MachineRecord:
+    """A VM's names, owners and run number, and the hosts that have reported it.
+
+    A run that has migrated goes on until a host accounts for it. No hook, fencing or retirement
+    from before the migration excludes a host, because it may have been reinstalled since.
+    """
+
+    uuid: str
+    known_as: list[str] = field(default_factory=list)
+    """The names under which the VM has been reported, most recent first."""
+    names: dict[int, str] = field(default_factory=dict)
+    """The VM's name on each host whose latest inventory lists it."""
+    holders: dict[int, PowerState] = field(default_factory=dict)
+    """The VM's state on each host that has its memory, and on its owner even while it is off."""
+    owners: list[int] = field(default_factory=list)
+    """The owner, followed by the earlier ones."""
+    run: int = 0
+    """Increases whenever the VM runs under a new owner. It is 0 if it was never seen running."""
+    has_ended: bool = False
+    """Whether the owner knows that the run has ended, rather than moved."""
+    suspects: list[int] = field(default_factory=list)
+    """The hosts to which the run may have moved unseen, and that have not looked since."""
+    claimants: list[int] = field(default_factory=list)
+    """The owners in merged tables that disagreed. They stay holders, since none has consented."""
+    migration: int = 0
+    """The version of the inventory in which the owner reported that the run had migrated, or 0."""
+    is_expected: bool = True
+    """Whether a host of the cluster may have received the run: it has reported an arrival, or was
+    unable to report one, since the owner last saw the VM running.
+    """
+    lost_names: list[str] = field(default_factory=list)
+    """The names under which another VM has run more recently than this one."""
+    heir: int = 0
+    """The host that has run the VM since its owner last did, or 0. An absent owner stays the owner,
+    so this is the host that knows whether the run has ended or moved on.
+    """
+
+    @property
+    def owner(self) -> int:
+        """The host on which the VM last ran, or else the first to list it."""
+        return self.owners[0] if self.owners else 0
+
+    @property
+    def copies(self) -> list[int]:
+        """The hosts on which the VM can continue with its memory."""
+        return [node for node, state in self.holders.items() if state is not PowerState.OFF]
+
+    @property
+    def is_located(self) -> bool:
+        """Whether any host holds the VM, or may have received it."""
+        return bool(self.holders or self.suspects)
+
+    @property
+    def has_left(self) -> bool:
+        """Whether the run has migrated, and no host of the cluster is known to be its target."""
+        return bool(self.migration) and not self.is_expected
+
+    def names_in(self, *states: PowerState) -> set[str]:
+        """Return the VM's names on the hosts that hold it in one of `states`."""
+        return {name for node, name in self.names.items() if self.holders.get(node) in states}
+
+    @property
+    def name(self) -> str:
+        """The VM's name on the host that has its memory, or else its most recent name."""
+        nodes = (*self.copies, *self.owners, *self.names)
+        names = (self.names[node] for node in nodes if node in self.names)
+        return next(names, self.known_as[0] if self.known_as else "")
+
+    def set_state(self, node: int, state: PowerState, unguarded: Iterable[int]) -> None:
+        """Record what a host reports. A run that vanishes may be on any `unguarded` host."""
+        previous = self.holders.get(node)
+        self.owners = self.owners or [node]
+        if state not in (PowerState.OFF, PowerState.ABSENT):
+            self.holders[node] = state
+        elif previous or (node == self.owner and not self.holders):
+            self.holders[node] = PowerState.OFF
+        if state is PowerState.MIGRATING:
+            self.expect_on(node)
+        if state is PowerState.ON:
+            self.has_ended, self.suspects, self.migration = False, [], 0
+            self.heir = 0 if node == self.owner else node
+            self.is_expected = PowerState.MIGRATING in self.holders.values()
+            for other in () if self.run else unguarded:  # they have only listed a definition
+                if self.holders.get(other) is PowerState.OFF:
+                    del self.holders[other]
+        elif (previous in RUNNING or not self.known_as) and not self.has_ended:
+            if not any(each in RUNNING for each in self.holders.values()):
+                self.suspects = sorted({*self.suspects, *unguarded} - {node})
+
+    def end_run(self, node: int) -> None:
+        """Record that the VM's process on `node` ended without having migrated.
+
+        After a migration, that process may only have been a failed attempt to bring the VM back.
+        """
+        if node == self.heir:
+            self.expect_on(node)
+        if node == self.owner and not self.migration and PowerState.ON not in self.holders.values():
+            self.has_ended, self.suspects = True, []
+
+    def migrate_run(self, node: int, version: int, hosts: Iterable[int]) -> None:
+        """Record that the run has left `node` for any other of `hosts`, or for another machine."""
+        self.migration, self.has_ended = version, False
+        if self.holders.get(self.heir) is PowerState.ON:
+            self.is_expected = True
+        else:
+            self.suspects = sorted({*hosts} - {node})
+
+    def expect_on(self, node: int) -> None:
+        """Record that `node` may have received the run, unless it has looked since it migrated."""
+        self.is_expected |= node in self.suspects if self.migration else node != self.owner
+
+    def begin_run(self, node: int) -> None:
+        """Make `node` the owner."""
+        self.migration = self.heir = 0
+        if node != self.owner or not self.run:
+            self.owners = [node, *(other for other in self.owners if other != node)]
+            self.run += 1
+
+    def settle(self, present: Collection[int]) -> None:
+        """Let ownership follow the running VM. Only hosts that are `present` gain or lose it."""
+        for node, state in self.holders.items():
+            is_owned = self.run and self.holders.get(self.owner) is PowerState.ON
+            if state is PowerState.ON and node in present and not is_owned:
+                self.begin_run(node)
+        for node, state in list(self.holders.items()):
+            is_spare = state is PowerState.OFF and node not in (self.owner, *self.claimants)
+            # The last holder stays, because its disk may still say that it needs no consent.
+            if is_spare and node in present and len(self.holders) > 1:
+                del self.holders[node]
+        if self.is_expected and self.holders.get(self.owner) is PowerState.ON:
+            if not self.migration and PowerState.MIGRATING not in self.holders.values():
+                # The owner must look again, or an aborted migration would account for the next one.
+                self.suspects = [self.owner]
+
+    def clear(self, node: int) -> None:
+        """Record that the run has not moved to `node` unseen."""
+        if node in self.suspects:
+            self.suspects.remove(node)
+
+    def merge(self, theirs: "MachineRecord", newer: Collection[int]) -> None:
+        """Take the higher run, and what `theirs` says about the hosts that it knows better."""
+        for node in newer:
+            self.names.pop(node, None)
+            self.holders.pop(node, None)
+        self.names |= {node: name for node, name in theirs.names.items() if node in newer}
+        self.holders |= {node: state for node, state in theirs.holders.items() if node in newer}
+        self.known_as = [*dict.fromkeys(self.known_as + theirs.known_as)][:FORMER_NAMES_MAX]
+        self.uuid = self.uuid or theirs.uuid
+        self.lost_names = sorted({*self.lost_names, *theirs.lost_names})
+        if self.migration == theirs.migration != 0:  # each may have cleared other hosts
+            self.suspects = theirs.suspects = sorted({*self.suspects} & {*theirs.suspects})
+            self.is_expected = theirs.is_expected = self.is_expected or theirs.is_expected
+        claimants = {self.owner, theirs.owner, *self.claimants, *theirs.claimants} - {0}
+        if not self.owners or (theirs.run, theirs.owner in newer) > (self.run, False):
+            self.run, self.owners = theirs.run, theirs.owners
+            self.has_ended, self.suspects = theirs.has_ended, theirs.suspects
+            self.migration, self.is_expected = theirs.migration, theirs.is_expected
+            self.heir = theirs.heir
+        elif theirs.run == self.run and theirs.heir in newer:
+            self.heir = theirs.heir
+        self.claimants = sorted(claimants & self.holders.keys()) if len(claimants) > 1 else []
+
+
+class MachineRecords:
+    """All VM records, by identity. The most recently reported VM comes last.
+
+    A VM's identity is its UUID, or its name if the hypervisor provides no UUID. Names are recorded
+    per host, because each host may know the same VM under a different one. A VM stays known after
+    the last host has stopped listing it.
+    """
+
+    def __init__(self) -> None:
+        self.records: dict[str, MachineRecord] = {}
+
+    # -- Updates -----------------------------------------------------------------------------------
+
+    def update(
+        self, node: int, inventory: HostInventory, unguarded: Collection[int], hosts: Iterable[int]
+    ) -> None:
+        """Record a host's inventory. An incomplete one can show only that VMs are on."""
+        reported: dict[str, list[Listing]] = {}
+        for machine in inventory.machines:
+            reported.setdefault(machine.identity, []).append(machine)
+        for identity, entries in reported.items():
+            name, state = entries[0].name, combine(entries)
+            record = self.records[identity] = self.records.pop(identity, MachineRecord(""))
+            if inventory.is_complete or state in RUNNING or node not in record.copies:
+                record.set_state(node, state, unguarded)
+            record.uuid, record.names[node] = entries[0].uuid, name
+            record.known_as = [*dict.fromkeys([name, *record.known_as])][:FORMER_NAMES_MAX]
+        if inventory.is_complete:
+            for identity in self.records.keys() - reported.keys():
+                if self.records[identity].names.pop(node, None) is not None:
+                    self.records[identity].set_state(node, PowerState.ABSENT, unguarded)
+            for identity in self.records.keys() & inventory.ended:
+                self.records[identity].end_run(node)
+            for identity in self.records.keys() & inventory.checked:
+                self.records[identity].clear(node)
+            for identity in self.records.keys() & inventory.migrated:
+                record = self.records[identity]
+                if node in (record.owner, record.heir) and not record.migration:  # else it is old
+                    record.migrate_run(node, inventory.version, hosts)
+        self._pass_on_names()
+
+    def _pass_on_names(self) -> None:
+        """Take each name under which a VM runs away from all other VMs."""
+        running = [(each, each.names_in(PowerState.ON)) for each in self.records.values()]
+        taken = {name for _, names in running for name in names}
+        for record, names in running:
+            lost = (name for name in record.known_as if name in taken or name in record.lost_names)
+            record.lost_names = sorted({*lost} - names)
+
+    def on_return(self, node: int, inventory: HostInventory, hosts: Iterable[int]) -> None:
+        """Record that a host reports again after a time in which it may have received any VM."""
+        for identity, record in self.records.items():
+            if identity not in inventory.migrated:
+                record.expect_on(node)
+            elif record.migration and node in record.suspects:  # it may have passed the VM on
+                record.migrate_run(node, inventory.version, hosts)
+
+    def evict(self) -> set[int]:
+        """Enforce the size limit, and return the hosts whose running VMs had to be forgotten."""
+        forgotten: set[int] = set()
+        while len(self.records) > FENCING_MACHINES_MAX:
+            idle = (identity for identity, record in self.records.items() if not record.copies)
+            forgotten.update(self.records.pop(next(idle, next(iter(self.records)))).copies)
+        return forgotten
+
+    def on_stopped(self, node: int, identity: str) -> None:
+        """Record that a host has stopped a VM, which may have arrived since its last inventory."""
+        record = self.records.get(identity)
+        if record is not None and PowerState.ON not in record.holders.values():
+            record.holders.setdefault(node, PowerState.OFF)
+            record.begin_run(node)
+            record.end_run(node)
+
+    def on_power_off(self, node: int, *, is_retired: bool) -> None:
+        """Record that a host was powered off. Its saved images survive unless it is retired."""
+        for record in self.records.values():
+            record.expect_on(node)
+            record.clear(node)
+            if is_retired or record.holders.get(node) is not PowerState.SAVED:
+                record.holders.pop(node, None)
+            if is_retired:
+                record.names.pop(node, None)
+
+    def limit_claims(self, node: int, held: Iterable[str]) -> None:
+        """Record that a host would vouch only for the VMs in `held`, even after a restart."""
+        for identity in self.records.keys() - held:
+            if node in self.records[identity].claimants:
+                self.records[identity].claimants.remove(node)
+
+    def release_idle(self, node: int) -> None:
+        """Record that a host has given up its VMs that are off."""
+        for identity in self.find_held(node, [PowerState.OFF]):
+            del self.records[identity].holders[node]
+
+    def merge(
+        self,
+        other: "MachineRecords",
+        newer: Collection[int],
+        returned: Set[int],
+        hosts: Collection[int],
+    ) -> None:
+        """Merge in another table, whose knowledge of the hosts in `newer` is more recent.
+
+        The hosts in `returned` came back before that table was known, so `on_return` has missed its
+        migrations. Such a host may have received the VM, and may have passed it on to any other.
+        """
+        for identity, theirs in other.records.items():
+            ours = self.records.setdefault(identity, MachineRecord(""))
+            if theirs.migration not in (0, ours.migration) and returned & {*theirs.suspects}:
+                theirs.is_expected, theirs.suspects = True, sorted(hosts)
+            ours.merge(theirs, newer)
+
+    # -- Queries -----------------------------------------------------------------------------------
+
+    def resolve(self, target: str, responsive: Collection[int]) -> list[str]:
+        """Return the identities of the VMs that a name or UUID refers to.
+
+        A name means the VMs that run under it. If there are none, it means those that have not lost
+        it to another VM, and any that is saved under it, which cannot be reported as off.
+
+        A mere definition on a host that is not `responsive` counts only if nothing else matches.
+        After that comes the last VM to have had the name, if no host lists it any longer. It
+        supersedes an earlier VM that only a fenced host lists. A VM that is gone from its owner
+        also keeps its name, whatever other hosts call their definitions of it.
+        """
+        current: list[str] = []
+        stale: list[str] = []
+        vanished: list[str] = []
+        orphaned: list[str] = []
+        uuid = target.lower()
+        for identity, record in self.records.items():
+            nodes = [node for node, name in record.names.items() if name == target]
+            if record.uuid == uuid != "" or any(
+                node in responsive or node in record.copies for node in nodes
+            ):
+                current.append(identity)
+            elif nodes:
+                stale.append(identity)
+            elif not record.names and target in record.known_as:
+                vanished = [identity]
+                stale = [each for each in stale if self.records[each].is_located]
+            elif target in record.known_as:
+                orphaned.append(identity)
+        if any(self.records[each].uuid == uuid for each in current):
+            return current  # no name takes precedence over a UUID
+        if running := [each for each in current if target in self.records[each].names_in(*RUNNING)]:
+            return running
+        saved = [
+            each for each in current if target in self.records[each].names_in(PowerState.SAVED)
+        ]
+        gone = vanished + orphaned
+        ranks = current, stale, [] if gone and self.find_renamed(target) else gone
+        for rank in ranks:
+            if heirs := [each for each in rank if target not in self.records[each].lost_names]:
+                return sorted({*heirs, *saved})
+        return next(filter(None, ranks), [])
+
+    def find_namesakes(self, name: str) -> set[str]:
+        """Return the identities of all VMs that a silent host could be running under this name."""
+        return {
+            identity
+            for identity, each in self.records.items()
+            if name in each.names.values()
+            or (each.migration and name == each.name and name not in each.lost_names)
+        }
+
+    def split_by_target(self) -> dict[str, "MachineRecords"]:
+        """Return the records that each lower-case target may match, to resolve many of them."""
+        parts: dict[str, MachineRecords] = defaultdict(MachineRecords)
+        for identity, record in self.records.items():
+            for target in (identity, *record.known_as, *record.names.values()):
+                parts[target.lower()].records[identity] = record
+        return parts
+
+    def find_conflicts(self, host_name: Callable[[int], str]) -> dict[str, str]:
+        """Return a warning for each name that does not correspond to exactly one UUID."""
+        parts, found = self.split_by_target(), {}
+        for identity, record in self.records.items():
+            name = record.name
+            if len({*record.names.values()}) > 1:
+                places = (f"{each} on {host_name(node)}" for node, each in record.names.items())
+                found[name] = f"{' and '.join(places)} have the same UUID: {_ONE_NAME}"
+            nodes = {
+                node: key
+                for key, other in parts[name.lower()].records.items()
+                for node, each in other.names.items()
+                if each == name or other.uuid == name.lower()
+            }
+            if record.names and {*nodes.values()} - {identity}:
+                hosts = " and ".join(map(host_name, sorted(nodes)))
+                found[name] = f"{name} refers to different VMs on {hosts}: {_ONE_VM}"
+        return found
+
+    def find_renamed(self, name: str) -> MachineRecord | None:
+        """Return a VM that has lost this name on its owner, or on a host with its memory."""
+        for each in self.records.values():
+            has_lost_name = name in each.known_as and name not in each.names.values()
+            if has_lost_name and each.names.keys() & {each.owner, *each.copies}:
+                return each
+        return None
+
+    def list_on(self, node: int) -> list[str]:
+        """Return the names of the VMs that may be running on a host."""
+        return [each.name for each in self.records.values() if each.holders.get(node) in RUNNING]
+
+    def find_held(self, node: int, states: Collection[PowerState] = (*PowerState,)) -> set[str]:
+        """Return the identities of the VMs that a host holds in one of `states`."""
+        return {key for key, record in self.records.items() if record.holders.get(node) in states}
+
+    def find_suspected(self, node: int) -> tuple[str, ...]:
+        """Return the identities of the VMs for which a host is a suspect."""
+        return tuple(key for key, record in self.records.items() if node in record.suspects)
+
+    def list_all(self, responsive: Collection[int]) -> list[Machine]:
+        """Return all VMs, each under a target that resolves to it. Those with a copy are on.
+
+        A VM whose name means another one is listed under its UUID. If no host lists it any longer,
+        it is omitted, and so is one that has left the cluster.
+        """
+        parts, found = self.split_by_target(), []
+        for identity, record in self.records.items():
+            name = record.name
+            has_name = identity in parts[name.lower()].resolve(name, responsive)
+            if record.names or (has_name and (record.suspects or not record.has_left)):
+                found.append(
+                    Machine(name if has_name else identity, record.uuid, bool(record.copies))
+                )
+        return found
+
+
+def combine(listings: Iterable[Listing]) -> PowerState:
+    """Return the most active state among a VM's entries in one host's inventory."""
+    states = {listing.power_state for listing in listings}
+    return next((state for state in PowerState if state in states), PowerState.ABSENT)
+
+
+def list_states(inventory: Inventory) -> list[Listing]:
+    """Return the VMs of a local inventory in the form in which they are announced."""
+    return [Listing(vm.name, vm.uuid, _power_state(vm, inventory)) for vm in inventory.machines]
+
+
+def _power_state(machine: Machine, inventory: Inventory) -> PowerState:
+    if not machine.is_on:
+        return PowerState.OFF
+    if machine.uuid in inventory.saved:
+        return PowerState.SAVED
+    return PowerState.MIGRATING if machine.uuid in inventory.migrating else PowerState.ON

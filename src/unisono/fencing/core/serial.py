@@ -1,6 +1,8 @@
-"""Finds the serial ports and channels that carry fencing requests in libvirt domain XML.
+"""Sans-I/O logic of the serial listener: which devices to serve, and how to frame their requests.
 
-Corresponds to virt-serial.c and domain_info.c in fence-agents' agents/virt/server.
+`find_devices` finds a VM's serial ports or channels in its libvirt domain XML, and `SerialFrames`
+extracts the requests from the byte stream of each. Corresponds to virt-serial.c, domain_info.c and
+serial.c in fence-agents' agents/virt/server.
 """
 
 from collections.abc import Iterator
@@ -11,20 +13,9 @@ from unisono._base.ids import SECOND
 from unisono.fencing.limits import FENCING_SERIAL_GAP_SECONDS_MAX
 from unisono.fencing.wire.protocol import SERIAL_MAGIC, SERIAL_REQUEST_BYTES
 
-# -- Serial devices --------------------------------------------------------------------------------
-
-
 _TAGS: Final = {"serial": "serial", "vmchannel": "channel"}
 _GUEST_AGENT: Final = "org.qemu.guest_agent."
 """Name prefix of guest agent channels. Connecting to one would cut libvirt off from the guest."""
-
-
-def find_name(description: str) -> str:
-    """Return the VM name from domain XML, or "" if it is missing or the XML is invalid."""
-    try:
-        return Xml.fromstring(description).findtext("./name", "")
-    except Xml.ParseError:
-        return ""
 
 
 def find_devices(description: str, mode: str, directory: str) -> Iterator[str]:
@@ -45,15 +36,19 @@ def find_devices(description: str, mode: str, directory: str) -> Iterator[str]:
             yield path
 
 
-# -- Serial frames ---------------------------------------------------------------------------------
-# Extracts requests from the byte stream of a serial port, skipping unrelated data.
-#
-# At most one partial request is buffered, and it is discarded after a pause. Corresponds to
-# agents/virt/server/serial.c in fence-agents.
+def find_name(description: str) -> str:
+    """Return the VM name from domain XML, or "" if it is missing or the XML is invalid."""
+    try:
+        return Xml.fromstring(description).findtext("./name", "")
+    except Xml.ParseError:
+        return ""
 
 
 class SerialFrames:
-    """Reassembles the requests that arrive on one serial port."""
+    """Reassembles the requests that arrive on one serial port, skipping unrelated data.
+
+    At most one partial request is buffered, and it is discarded after a pause.
+    """
 
     __slots__ = ("_buffer", "_last_received_at", "skipped")
 

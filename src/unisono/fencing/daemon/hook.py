@@ -1,10 +1,12 @@
-"""Verifies that libvirtd calls the hook, and notices when that may have changed.
+"""The daemon's side of the libvirt hook, which lets a VM start only on a host that has acquired it.
 
-A file proves nothing, because libvirtd looks for hooks only at start-up and on SIGHUP. The monitor
-therefore asks libvirtd to start a test VM. This daemon refuses it, and the hook is active if the
-daemon was asked and libvirt reports a failed hook. The text of that error proves nothing, because
-libvirt quotes only one refusal if several daemons have a hook.
+`HookService` serves the hook and `unisono fence hook`. Before it admits a VM, an `Acquisition` has
+enough hosts store the new table; see `unisono.fencing.core.cluster.Tenure`. `keep_current` does the
+same in the background. The cluster relies on the hook only after `HookMonitor` has seen it work.
+At boot, the hook may refuse libvirtd's autostarts, and `Autostart` makes up for them later.
 """
+
+from __future__ import annotations
 
 import asyncio
 import random
@@ -32,11 +34,15 @@ from unisono.fencing.daemon.hypervisors.libvirt_hypervisor import has_failed, lo
 from unisono.fencing.daemon.owners_file import Disk
 from unisono.fencing.wire.protocol import ON
 
-# -- Hook monitor ----------------------------------------------------------------------------------
-
-
-POLL_SECONDS: Final = 1.0
-RETRY_SECONDS_MAX: Final = 60.0
+ACQUIRE_SECONDS_MAX: Final = 8.0
+"""How long a VM's start may wait for the cluster, for example for a new ring."""
+ACQUISITION_RETRY_SECONDS: Final = 1.0
+_REMEDIES: Final = {
+    Presence.MEMBER: "check the log of its unisono-fenced, and its state directory",
+    Presence.NO_DAEMON: "start unisono-fenced there, with the same cluster.key_file",
+}
+HOOK_POLL_SECONDS: Final = 1.0
+PROBE_RETRY_SECONDS_MAX: Final = 60.0
 """Longest interval between tests of an inactive hook. Each one leaves a line in libvirt's log."""
 PROBE_SECONDS_MAX: Final = 10.0
 PROBE_XML: Final = f"""
@@ -45,308 +51,59 @@ PROBE_XML: Final = f"""
 """A VM that fails to start even without the hook."""
 BEING_REMOVED: Final = "it is being removed"
 NOT_INSTALLED: Final = "it is not installed: run `unisono fence hook install`"
-
-
-class HookMonitor:
-    """The state of this host's libvirt hook."""
-
-    def __init__(self, log: Callable[[str], None], unused: Path, path: Path) -> None:
-        """Create the monitor. The file `unused` may exist only while no host relies on the hook."""
-        self._unused = unused
-        self.backends: Sequence[tuple[str, str]] = ()
-        """The kind and location of each hypervisor. The hook must guard all of them."""
-        self.refused_probes = 0
-        """How often the hook has asked this daemon about the test VM."""
-        self.problem = NOT_INSTALLED
-        """The reason why the latest test failed, or ""."""
-        self.on_change: Callable[[], None] = lambda: None
-        self._log = log
-        self._path = path
-        self._verified: object = None
-        self._released: object = None
-        self._lock = asyncio.Lock()
-        self._calls = BlockingCalls("hook test", 1)
-        self._files = BlockingCalls("hook state", 1)
-
-    @property
-    def is_installed(self) -> bool:
-        """Whether the hook's file exists."""
-        return self._version() is not None
-
-    def active_version(self) -> object:
-        """Return a value that identifies the verified hook, or None if there is none right now."""
-        return self._verified if self._verified and self._verified == self._version() else None
-
-    def release(self) -> None:
-        """Stop relying on the hook, because it is about to be removed."""
-        self._released, self._verified = self._version(), None
-
-    async def mark_unused(self) -> None:
-        """Record that the cluster has learned of `release`; raise OSError on failure."""
-        async with self._lock:
-            if self._released == self._version():
-                await self._files.run(partial(write_atomically, self._unused, b"", mode=0o600))
-
-    async def list_failed_autostarts(self) -> dict[str, str]:
-        """Return the names by UUID of the autostart VMs that the hook may have refused.
-
-        Raises:
-            OSError: If libvirtd is not running.
-        """
-        uris = [uri for kind, uri in self.backends if kind == "libvirt" and self.is_installed]
-        return {k: v for uri in uris for k, v in await self._calls.run(_list_failed, uri)}
-
-    def _version(self) -> object:
-        try:
-            file, directory = self._path.stat(), self._path.parent.stat()
-        except OSError:
-            return None
-        return file.st_ino, file.st_ctime_ns, directory.st_ctime_ns, tuple(self.backends)
-
-    async def run(self) -> None:
-        """Test the hook whenever its file changes, and with back-off while it is inactive."""
-        loop = asyncio.get_running_loop()
-        tested, delay, retry_at = None, POLL_SECONDS, 0.0
-        while True:
-            version = self._version()
-            if version != tested or (self.problem and loop.time() >= retry_at):
-                delay = min(2 * delay, RETRY_SECONDS_MAX) if version == tested else POLL_SECONDS
-                await self.verify()
-                tested, retry_at = version, loop.time() + delay
-            await asyncio.sleep(POLL_SECONDS)
-
-    def close(self) -> None:
-        """Stop the worker threads."""
-        self._calls.close()
-        self._files.close()
-
-    async def verify(self) -> None:
-        """Test the hook, unless it has passed the test and has not changed since."""
-        async with self._lock:
-            if self.active_version():
-                return
-            version = self._version()
-            problem = await self._find_problem(version)
-            if not problem and version == self._released:
-                problem = BEING_REMOVED
-            self._verified = None if problem else version
-            if problem != self.problem:
-                self._log(f"the libvirt hook is {'inactive: ' + problem if problem else 'active'}")
-            self.problem = problem
-            if not problem:
-                self.on_change()
-
-    async def _find_problem(self, version: object) -> str:
-        if version is None:
-            return NOT_INSTALLED
-        if version == self._released:
-            return BEING_REMOVED
-        if not self.backends or any(kind != "libvirt" for kind, _ in self.backends):
-            return "it cannot guard backends other than libvirt"
-        try:
-            async with asyncio.timeout(PROBE_SECONDS_MAX):
-                await self._files.run(_delete, self._unused)
-        except (OSError, TooManyCalls) as reason:
-            return f"cannot delete {self._unused}: {str(reason) or 'timed out'}"
-        for _, uri in self.backends:
-            try:
-                async with asyncio.timeout(PROBE_SECONDS_MAX):
-                    if problem := await self._calls.run(_probe, uri, lambda: self.refused_probes):
-                        return f"{uri}: {problem}"
-            except (TimeoutError, TooManyCalls):
-                return f"{uri} is not responding"
-        return ""
-
-
-def _delete(path: Path) -> None:
-    if path.exists():  # a read-only file system refuses even to delete a missing file
-        path.unlink()
-        sync_directory(path.parent)
-
-
-def _list_failed(uri: str) -> list[tuple[str, str]]:
-    libvirt = load_libvirt()
-    flags = libvirt.VIR_CONNECT_LIST_DOMAINS_AUTOSTART | libvirt.VIR_CONNECT_LIST_DOMAINS_INACTIVE
-    try:
-        with closing(libvirt.open(uri or None)) as connection:
-            found = connection.listAllDomains(flags)
-            return [(each.UUIDString(), each.name()) for each in found if has_failed(libvirt, each)]
-    except libvirt.libvirtError as error:
-        raise OSError(str(error)) from error
-
-
-def _probe(uri: str, count_refusals: Callable[[], int]) -> str:
-    """Return "" if this daemon's hook refuses the test VM, or else the reason. This blocks."""
-    libvirt = load_libvirt()
-    try:
-        connection = libvirt.open(uri or None)
-    except libvirt.libvirtError as error:
-        return f"cannot connect: {error}"
-    flags = libvirt.VIR_DOMAIN_START_PAUSED | libvirt.VIR_DOMAIN_START_AUTODESTROY
-    errors = []
-    try:
-        for kind in ("qemu", "kvm"):
-            before = count_refusals()
-            try:
-                connection.createXML(PROBE_XML.format(kind), flags)
-            except libvirt.libvirtError as error:
-                if error.get_error_code() == libvirt.VIR_ERR_HOOK_SCRIPT_FAILED:
-                    if count_refusals() > before:
-                        return ""
-                    errors.append(str(error))
-    finally:
-        with suppress(libvirt.libvirtError):
-            connection.close()
-    return errors[0] if errors else "libvirtd does not call it: reload libvirtd"
-
-
-# -- Autostart -------------------------------------------------------------------------------------
-# Starts the VMs whose autostart the libvirt hook refused at boot.
-#
-# libvirtd tries each of them once per boot, before it serves any client. The first listing in a boot
-# therefore shows which have failed. A VM leaves that set for good once it may start here or is seen
-# on another host, so nothing that was turned off afterwards is started again.
-
-
-FILE_NAME: Final = "autostart.json"
+AUTOSTART_FILE: Final = "autostart.json"
 AUTOSTART_LINKS: Final = Path("/etc/libvirt/qemu/autostart")
-OBSOLETE: Final = "another VM has run under its name since"
-RETRY_SECONDS: Final = (0.5, 1.5)
+AUTOSTART_RETRY_SECONDS: Final = (0.5, 1.5)
 """Range of the delay between attempts. It is random, because two hosts can yield to each other."""
+OBSOLETE: Final = "another VM has run under its name since"
 
 
-class Autostart:
-    """The autostarts that this host still owes in its current boot."""
+class HookService:
+    """Admits VMs to this host, and reports and changes the state of the hook.
 
-    def __init__(
-        self,
-        group: HostGroup,
-        backend: ClusterBackend,
-        runtime_dir: Disk,
-        log: Callable[[str], None],
-    ) -> None:
+    libvirtd holds a VM's lock while the hook runs, so an admission must not wait for an inventory.
+    """
+
+    def __init__(self, group: HostGroup, monitor: HookMonitor, autostart: Autostart) -> None:
         self._group = group
-        self._backend = backend
-        self._disk = runtime_dir
-        self._log_message = log
-        self._pending: dict[str, str] | None = None
-        """The VMs' names by UUID, or None while libvirtd may still be making its own attempts."""
-        self._stored: dict[str, str] | None = None
-        self._starting = ""
-        self._logged: dict[str, str] = {}
-        with suppress(OSError, DecodeError):
-            by_boot = decode(runtime_dir.read(FILE_NAME), type=dict[str, dict[str, str]])
-            self._pending = by_boot.get(runtime_dir.boot)
-        group.watch(self._drop_taken)
+        self._monitor = monitor
+        self._autostart = autostart
 
-    def admit(self, name: str, uuid: str) -> None:
-        """Note that an acquired VM is starting; raise UsageError if an autostart would double it.
+    async def admit(self, name: str, uuid: str) -> None:
+        """Acquire a VM that is starting here; raise UsageError if it must not start."""
+        if uuid == PROBE_UUID:
+            self._monitor.refused_probes += 1
+            raise UsageError("this is only a test of the hook")
+        self._group.local.admit(name, identity := str(UUID(uuid)))
+        await Acquisition(self._group, identity).run()
+        self._autostart.admit(name, identity)
 
-        The start has been announced by now, so of two hosts at least one sees the other.
-        """
-        is_libvirts = self._pending is None and (AUTOSTART_LINKS / f"{name}.xml").is_symlink()
-        if is_libvirts or uuid == self._starting:
-            if hosts := self._find_rivals(uuid):
-                raise UsageError(f"an autostart would duplicate the VM on {hosts}")
-            if self._is_obsolete(uuid, name):
-                raise UsageError(OBSOLETE)
-        elif uuid in (self._pending or ()):
-            self._finish(uuid, name, "is cancelled: it is being started otherwise")
+    async def status(self) -> dict[str, object]:
+        """Test the hook if necessary, and return its state after the cluster has learned it."""
+        await self._monitor.verify()
+        problem = self._monitor.problem
+        if not problem:
+            await self._group.local.scan()
+            try:
+                await self._announce()
+            except UsageError as reason:
+                problem = f"it refuses all VMs at the moment: {reason}"
+        if not (problem or self._group.local.report().is_guarded):
+            problem = "the hypervisor is not responding"
+        return {"is_active": not problem, "problem": problem}
 
-    async def run(self, list_failed: Callable[[], Awaitable[dict[str, str]]]) -> None:
-        """Start the VMs, and return when none is left.
+    async def release(self) -> None:
+        """Tell the cluster not to rely on the hook; raise UsageError if that is not possible."""
+        self._monitor.release()
+        await Acquisition(self._group).run()
 
-        `list_failed` returns the autostart VMs whose latest start has failed, or raises OSError.
-        """
-        while not (self._pending == self._stored == {}):
-            with suppress(OSError, TooManyCalls):
-                if self._pending is None:
-                    self._pending = await list_failed()
-                self._drop_taken()
-                for uuid, name in [*self._pending.items()]:
-                    if reason := self._find_obstacle(uuid, name):
-                        self._log(name, f"waits: {reason}")
-                    elif uuid not in await list_failed():  # it was undefined or unmarked
-                        self._finish(uuid, name, "is no longer wanted")
-                    elif uuid in self._pending:
-                        await self._start(uuid, name)
-                if (pending := dict(self._pending)) != self._stored:
-                    await self._disk.write(FILE_NAME, encode({self._disk.boot: pending}))
-                    self._stored = pending
-            await asyncio.sleep(random.uniform(*RETRY_SECONDS))
-
-    def _find_obstacle(self, uuid: str, name: str) -> str:
-        """Return why the VM is not certainly off on all other hosts, or ""."""
-        reasons = self._backend.find_unfenceable()  # a VM that has lost its name is under its UUID
-        if reason := self._group.unavailable_reason or reasons.get(uuid) or reasons.get(name):
-            return reason
-        if not self._group.cluster.records.hosts[self._group.cluster.node].is_complete:
-            return "the hypervisor is not responding"
-        hosts = self._find_rivals(uuid)
-        return hosts and f"it is starting on {hosts}"
-
-    async def _start(self, uuid: str, name: str) -> None:
-        self._starting = uuid
-        outcome, reason, _ = await self._group.local.backend.execute(ON, uuid)
-        self._starting = ""
-        if REFUSAL in reason:
-            self._log(name, f"waits: {reason}")
-        else:  # libvirt would not try again either
-            self._finish(uuid, name, "is done" if outcome is Outcome.DONE else f"failed: {reason}")
-
-    def _drop_taken(self) -> None:
-        """Give up the VMs that other hosts have. An incomplete inventory may predate a reboot."""
-        cluster = self._group.cluster
-        if not cluster.is_participant:  # a replayed view shows runs that may have ended long ago
-            return
-        for uuid, name in [*(self._pending or {}).items()]:
-            if self._is_obsolete(uuid, name):
-                self._finish(uuid, name, f"is cancelled: {OBSOLETE}")
-            for host, state in self._find_copies(uuid):
-                if state is not PowerState.MIGRATING and host.is_complete:
-                    if host.node in cluster.present:
-                        self._finish(uuid, name, f"is cancelled: {host.name} runs or has saved it")
-
-    def _is_obsolete(self, uuid: str, name: str) -> bool:
-        """Return True if the VM has been rebuilt, so that it may share disks with its successor."""
-        machines = self._group.cluster.records.machines
-        record = machines.records.get(uuid) or MachineRecord("")
-        return name in record.lost_names and bool(machines.find_namesakes(name) - {uuid})
-
-    def _find_rivals(self, uuid: str) -> str:
-        return ", ".join(host.name for host, _ in self._find_copies(uuid))
-
-    def _find_copies(self, uuid: str) -> list[tuple[HostRecord, PowerState]]:
-        """Return the other hosts that have the VM's memory, and its state there."""
-        records, own = self._group.cluster.records, self._group.cluster.node
-        record = records.machines.records.get(uuid) or MachineRecord("")
-        return [
-            (host, record.holders[node])
-            for node, host in records.hosts.items()
-            if node != own and node in record.copies
-        ]
-
-    def _finish(self, uuid: str, name: str, text: str) -> None:
-        (self._pending or {}).pop(uuid, None)
-        self._log(name, text)
-
-    def _log(self, name: str, text: str) -> None:
-        if self._logged.get(name) != text:
-            self._logged[name] = text
-            self._log_message(f"the autostart of {name} {text}")
-
-
-# -- Acquisition -----------------------------------------------------------------------------------
-# Makes this host current and acquires VMs for it; see `unisono.fencing.core.cluster`.
-
-
-ACQUIRE_SECONDS_MAX: Final = 8.0
-"""How long a VM's start may wait for the cluster, for example for a new ring."""
-ACQUISITION_RETRY_SECONDS: Final = 1.0
-_REMEDIES: Final = {
-    Presence.MEMBER: "check the log of its unisono-fenced, and its state directory",
-    Presence.NO_DAEMON: "start unisono-fenced there, with the same cluster.key_file",
-}
+    async def _announce(self) -> None:
+        try:
+            async with asyncio.timeout(ACQUIRE_SECONDS_MAX):
+                await self._group.announce()
+        except TimeoutError:
+            reason = self._group.unavailable_reason or "the cluster daemon is not responding"
+            raise UsageError(reason) from None
 
 
 class Acquisition:
@@ -428,52 +185,292 @@ async def keep_current(group: HostGroup) -> None:
             await asyncio.sleep(ACQUISITION_RETRY_SECONDS)
 
 
-# -- Hook service ----------------------------------------------------------------------------------
-# Serves the libvirt hook and `unisono fence hook`.
-#
-# libvirtd holds a VM's lock while the hook runs, so an admission must not wait for an inventory.
+class HookMonitor:
+    """Verifies that libvirtd calls the hook, and notices when that may have changed.
 
+    A file proves nothing, because libvirtd looks for hooks only at start-up and on SIGHUP. The
+    monitor therefore asks libvirtd to start a test VM. This daemon refuses it, and the hook is
+    active if the daemon was asked and libvirt reports a failed hook. The text of that error proves
+    nothing, because libvirt quotes only one refusal if several daemons have a hook.
+    """
 
-class HookService:
-    """Admits VMs to this host, and reports and changes the state of the hook."""
+    def __init__(self, log: Callable[[str], None], unused: Path, path: Path) -> None:
+        """Create the monitor. The file `unused` may exist only while no host relies on the hook."""
+        self._unused = unused
+        self.backends: Sequence[tuple[str, str]] = ()
+        """The kind and location of each hypervisor. The hook must guard all of them."""
+        self.refused_probes = 0
+        """How often the hook has asked this daemon about the test VM."""
+        self.problem = NOT_INSTALLED
+        """The reason why the latest test failed, or ""."""
+        self.on_change: Callable[[], None] = lambda: None
+        self._log = log
+        self._path = path
+        self._verified: object = None
+        self._released: object = None
+        self._lock = asyncio.Lock()
+        self._calls = BlockingCalls("hook test", 1)
+        self._files = BlockingCalls("hook state", 1)
 
-    def __init__(self, group: HostGroup, monitor: HookMonitor, autostart: Autostart) -> None:
-        self._group = group
-        self._monitor = monitor
-        self._autostart = autostart
+    @property
+    def is_installed(self) -> bool:
+        """Whether the hook's file exists."""
+        return self._version() is not None
 
-    async def admit(self, name: str, uuid: str) -> None:
-        """Acquire a VM that is starting here; raise UsageError if it must not start."""
-        if uuid == PROBE_UUID:
-            self._monitor.refused_probes += 1
-            raise UsageError("this is only a test of the hook")
-        self._group.local.admit(name, identity := str(UUID(uuid)))
-        await Acquisition(self._group, identity).run()
-        self._autostart.admit(name, identity)
+    def active_version(self) -> object:
+        """Return a value that identifies the verified hook, or None if there is none right now."""
+        return self._verified if self._verified and self._verified == self._version() else None
 
-    async def status(self) -> dict[str, object]:
-        """Test the hook if necessary, and return its state after the cluster has learned it."""
-        await self._monitor.verify()
-        problem = self._monitor.problem
-        if not problem:
-            await self._group.local.scan()
-            try:
-                await self._announce()
-            except UsageError as reason:
-                problem = f"it refuses all VMs at the moment: {reason}"
-        if not (problem or self._group.local.report().is_guarded):
-            problem = "the hypervisor is not responding"
-        return {"is_active": not problem, "problem": problem}
+    def release(self) -> None:
+        """Stop relying on the hook, because it is about to be removed."""
+        self._released, self._verified = self._version(), None
 
-    async def release(self) -> None:
-        """Tell the cluster not to rely on the hook; raise UsageError if that is not possible."""
-        self._monitor.release()
-        await Acquisition(self._group).run()
+    async def mark_unused(self) -> None:
+        """Record that the cluster has learned of `release`; raise OSError on failure."""
+        async with self._lock:
+            if self._released == self._version():
+                await self._files.run(partial(write_atomically, self._unused, b"", mode=0o600))
 
-    async def _announce(self) -> None:
+    async def list_failed_autostarts(self) -> dict[str, str]:
+        """Return the names by UUID of the autostart VMs that the hook may have refused.
+
+        Raises:
+            OSError: If libvirtd is not running.
+        """
+        uris = [uri for kind, uri in self.backends if kind == "libvirt" and self.is_installed]
+        return {
+            k: v for uri in uris for k, v in await self._calls.run(_list_failed_autostarts, uri)
+        }
+
+    def _version(self) -> object:
         try:
-            async with asyncio.timeout(ACQUIRE_SECONDS_MAX):
-                await self._group.announce()
-        except TimeoutError:
-            reason = self._group.unavailable_reason or "the cluster daemon is not responding"
-            raise UsageError(reason) from None
+            file, directory = self._path.stat(), self._path.parent.stat()
+        except OSError:
+            return None
+        return file.st_ino, file.st_ctime_ns, directory.st_ctime_ns, tuple(self.backends)
+
+    async def run(self) -> None:
+        """Test the hook whenever its file changes, and with back-off while it is inactive."""
+        loop = asyncio.get_running_loop()
+        tested, delay, retry_at = None, HOOK_POLL_SECONDS, 0.0
+        while True:
+            version = self._version()
+            if version != tested or (self.problem and loop.time() >= retry_at):
+                delay = (
+                    min(2 * delay, PROBE_RETRY_SECONDS_MAX)
+                    if version == tested
+                    else HOOK_POLL_SECONDS
+                )
+                await self.verify()
+                tested, retry_at = version, loop.time() + delay
+            await asyncio.sleep(HOOK_POLL_SECONDS)
+
+    def close(self) -> None:
+        """Stop the worker threads."""
+        self._calls.close()
+        self._files.close()
+
+    async def verify(self) -> None:
+        """Test the hook, unless it has passed the test and has not changed since."""
+        async with self._lock:
+            if self.active_version():
+                return
+            version = self._version()
+            problem = await self._find_problem(version)
+            if not problem and version == self._released:
+                problem = BEING_REMOVED
+            self._verified = None if problem else version
+            if problem != self.problem:
+                self._log(f"the libvirt hook is {'inactive: ' + problem if problem else 'active'}")
+            self.problem = problem
+            if not problem:
+                self.on_change()
+
+    async def _find_problem(self, version: object) -> str:
+        if version is None:
+            return NOT_INSTALLED
+        if version == self._released:
+            return BEING_REMOVED
+        if not self.backends or any(kind != "libvirt" for kind, _ in self.backends):
+            return "it cannot guard backends other than libvirt"
+        try:
+            async with asyncio.timeout(PROBE_SECONDS_MAX):
+                await self._files.run(_delete, self._unused)
+        except (OSError, TooManyCalls) as reason:
+            return f"cannot delete {self._unused}: {str(reason) or 'timed out'}"
+        for _, uri in self.backends:
+            try:
+                async with asyncio.timeout(PROBE_SECONDS_MAX):
+                    if problem := await self._calls.run(_probe, uri, lambda: self.refused_probes):
+                        return f"{uri}: {problem}"
+            except (TimeoutError, TooManyCalls):
+                return f"{uri} is not responding"
+        return ""
+
+
+def _probe(uri: str, count_refusals: Callable[[], int]) -> str:
+    """Return "" if this daemon's hook refuses the test VM, or else the reason. This blocks."""
+    libvirt = load_libvirt()
+    try:
+        connection = libvirt.open(uri or None)
+    except libvirt.libvirtError as error:
+        return f"cannot connect: {error}"
+    flags = libvirt.VIR_DOMAIN_START_PAUSED | libvirt.VIR_DOMAIN_START_AUTODESTROY
+    errors = []
+    try:
+        for kind in ("qemu", "kvm"):
+            before = count_refusals()
+            try:
+                connection.createXML(PROBE_XML.format(kind), flags)
+            except libvirt.libvirtError as error:
+                if error.get_error_code() == libvirt.VIR_ERR_HOOK_SCRIPT_FAILED:
+                    if count_refusals() > before:
+                        return ""
+                    errors.append(str(error))
+    finally:
+        with suppress(libvirt.libvirtError):
+            connection.close()
+    return errors[0] if errors else "libvirtd does not call it: reload libvirtd"
+
+
+def _delete(path: Path) -> None:
+    if path.exists():  # a read-only file system refuses even to delete a missing file
+        path.unlink()
+        sync_directory(path.parent)
+
+
+def _list_failed_autostarts(uri: str) -> list[tuple[str, str]]:
+    libvirt = load_libvirt()
+    flags = libvirt.VIR_CONNECT_LIST_DOMAINS_AUTOSTART | libvirt.VIR_CONNECT_LIST_DOMAINS_INACTIVE
+    try:
+        with closing(libvirt.open(uri or None)) as connection:
+            found = connection.listAllDomains(flags)
+            return [(each.UUIDString(), each.name()) for each in found if has_failed(libvirt, each)]
+    except libvirt.libvirtError as error:
+        raise OSError(str(error)) from error
+
+
+class Autostart:
+    """The autostarts that this host still owes in its current boot.
+
+    libvirtd tries each of them once per boot, before it serves any client. The first listing in a
+    boot therefore shows which have failed. A VM leaves that set for good once it may start here or
+    is seen on another host, so nothing that was turned off afterwards is started again.
+    """
+
+    def __init__(
+        self,
+        group: HostGroup,
+        backend: ClusterBackend,
+        runtime_dir: Disk,
+        log: Callable[[str], None],
+    ) -> None:
+        self._group = group
+        self._backend = backend
+        self._disk = runtime_dir
+        self._log_message = log
+        self._pending: dict[str, str] | None = None
+        """The VMs' names by UUID, or None while libvirtd may still be making its own attempts."""
+        self._stored: dict[str, str] | None = None
+        self._starting = ""
+        self._logged: dict[str, str] = {}
+        with suppress(OSError, DecodeError):
+            by_boot = decode(runtime_dir.read(AUTOSTART_FILE), type=dict[str, dict[str, str]])
+            self._pending = by_boot.get(runtime_dir.boot)
+        group.watch(self._drop_taken)
+
+    def admit(self, name: str, uuid: str) -> None:
+        """Note that an acquired VM is starting; raise UsageError if an autostart would double it.
+
+        The start has been announced by now, so of two hosts at least one sees the other.
+        """
+        is_libvirts = self._pending is None and (AUTOSTART_LINKS / f"{name}.xml").is_symlink()
+        if is_libvirts or uuid == self._starting:
+            if hosts := self._find_rivals(uuid):
+                raise UsageError(f"an autostart would duplicate the VM on {hosts}")
+            if self._is_obsolete(uuid, name):
+                raise UsageError(OBSOLETE)
+        elif uuid in (self._pending or ()):
+            self._finish(uuid, name, "is cancelled: it is being started otherwise")
+
+    async def run(self, list_failed: Callable[[], Awaitable[dict[str, str]]]) -> None:
+        """Start the VMs, and return when none is left.
+
+        `list_failed` returns the autostart VMs whose latest start has failed, or raises OSError.
+        """
+        while not (self._pending == self._stored == {}):
+            with suppress(OSError, TooManyCalls):
+                if self._pending is None:
+                    self._pending = await list_failed()
+                self._drop_taken()
+                for uuid, name in [*self._pending.items()]:
+                    if reason := self._find_obstacle(uuid, name):
+                        self._log(name, f"waits: {reason}")
+                    elif uuid not in await list_failed():  # it was undefined or unmarked
+                        self._finish(uuid, name, "is no longer wanted")
+                    elif uuid in self._pending:
+                        await self._start(uuid, name)
+                if (pending := dict(self._pending)) != self._stored:
+                    await self._disk.write(AUTOSTART_FILE, encode({self._disk.boot: pending}))
+                    self._stored = pending
+            await asyncio.sleep(random.uniform(*AUTOSTART_RETRY_SECONDS))
+
+    def _find_obstacle(self, uuid: str, name: str) -> str:
+        """Return why the VM is not certainly off on all other hosts, or ""."""
+        reasons = self._backend.find_unfenceable()  # a VM that has lost its name is under its UUID
+        if reason := self._group.unavailable_reason or reasons.get(uuid) or reasons.get(name):
+            return reason
+        if not self._group.cluster.records.hosts[self._group.cluster.node].is_complete:
+            return "the hypervisor is not responding"
+        hosts = self._find_rivals(uuid)
+        return hosts and f"it is starting on {hosts}"
+
+    async def _start(self, uuid: str, name: str) -> None:
+        self._starting = uuid
+        outcome, reason, _ = await self._group.local.backend.execute(ON, uuid)
+        self._starting = ""
+        if REFUSAL in reason:
+            self._log(name, f"waits: {reason}")
+        else:  # libvirt would not try again either
+            self._finish(uuid, name, "is done" if outcome is Outcome.DONE else f"failed: {reason}")
+
+    def _drop_taken(self) -> None:
+        """Give up the VMs that other hosts have. An incomplete inventory may predate a reboot."""
+        cluster = self._group.cluster
+        if not cluster.is_participant:  # a replayed view shows runs that may have ended long ago
+            return
+        for uuid, name in [*(self._pending or {}).items()]:
+            if self._is_obsolete(uuid, name):
+                self._finish(uuid, name, f"is cancelled: {OBSOLETE}")
+            for host, state in self._find_copies(uuid):
+                if state is not PowerState.MIGRATING and host.is_complete:
+                    if host.node in cluster.present:
+                        self._finish(uuid, name, f"is cancelled: {host.name} runs or has saved it")
+
+    def _is_obsolete(self, uuid: str, name: str) -> bool:
+        """Return True if the VM has been rebuilt, so that it may share disks with its successor."""
+        machines = self._group.cluster.records.machines
+        record = machines.records.get(uuid) or MachineRecord("")
+        return name in record.lost_names and bool(machines.find_namesakes(name) - {uuid})
+
+    def _find_rivals(self, uuid: str) -> str:
+        return ", ".join(host.name for host, _ in self._find_copies(uuid))
+
+    def _find_copies(self, uuid: str) -> list[tuple[HostRecord, PowerState]]:
+        """Return the other hosts that have the VM's memory, and its state there."""
+        records, own = self._group.cluster.records, self._group.cluster.node
+        record = records.machines.records.get(uuid) or MachineRecord("")
+        return [
+            (host, record.holders[node])
+            for node, host in records.hosts.items()
+            if node != own and node in record.copies
+        ]
+
+    def _finish(self, uuid: str, name: str, text: str) -> None:
+        (self._pending or {}).pop(uuid, None)
+        self._log(name, text)
+
+    def _log(self, name: str, text: str) -> None:
+        if self._logged.get(name) != text:
+            self._logged[name] = text
+            self._log_message(f"the autostart of {name} {text}")

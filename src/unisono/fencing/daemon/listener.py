@@ -1,4 +1,14 @@
-"""The listener interface, and the request handling that all listeners share."""
+"""The listener interface, the request handling that listeners share, and the stream listener.
+
+Every request runs in one of the `Sessions`. A `SignedListener` admits it, authenticates the agent,
+has the responder execute it and sends the response. No request is executed until the agent has
+answered this connection's challenge, or after it has disconnected. `StreamListener` accepts such
+connections over TCP or vsock, whereas the multicast listener makes them by calling the agent back.
+
+Corresponds to common/simple_auth.c and server/{mcast,tcp,vsock}.c in fence-agents' agents/virt.
+"""
+
+from __future__ import annotations
 
 import asyncio
 import errno
@@ -34,185 +44,31 @@ from unisono.fencing.limits import (
 )
 from unisono.fencing.wire.protocol import BLOCK_BYTES, REQUEST_BYTES, SUCCESS, answer_challenge
 
-# -- Agent stream ----------------------------------------------------------------------------------
-# The daemon's side of a connection to an agent: handshake and response.
-#
-# One deadline covers the whole handshake, however slowly the agent sends. No request is executed
-# until the agent has answered this connection's challenge, or after it has disconnected.
-#
-# Corresponds to common/simple_auth.c and server/{mcast,tcp,vsock}.c in fence-agents' agents/virt.
-
-
-class HandshakeError(Exception):
-    """The agent failed to authenticate or closed the connection too early."""
-
-
-async def read_exactly(stream: socket.socket, size: int) -> bytes:
-    """Read `size` bytes, raising HandshakeError at end of file. The caller must set a timeout."""
-    loop = asyncio.get_running_loop()
-    data = b""
-    while len(data) < size:
-        chunk = await loop.sock_recv(stream, size - len(data))
-        if not chunk:
-            raise HandshakeError(f"agent closed the connection after {len(data)} of {size} bytes")
-        data += chunk
-    return data
-
-
-async def authenticate(
-    stream: socket.socket, auth_type: int, key: Key, challenges: Challenges
-) -> None:
-    """Perform mutual authentication; raise HandshakeError or OSError on failure."""
-    if not auth_type:
-        return
-    loop = asyncio.get_running_loop()
-    try:
-        async with asyncio.timeout(FENCING_HANDSHAKE_SECONDS_MAX):
-            peer_challenge = await read_exactly(stream, BLOCK_BYTES)
-            answer = challenges.answer(auth_type, key, peer_challenge)
-            if answer is None:
-                raise HandshakeError("agent reflected one of our challenges")
-            own_challenge = challenges.issue()
-            await loop.sock_sendall(stream, answer + own_challenge)
-            proof = await read_exactly(stream, BLOCK_BYTES)
-    except TimeoutError:
-        raise HandshakeError(
-            f"handshake timed out after {FENCING_HANDSHAKE_SECONDS_MAX} s"
-        ) from None
-    if not compare_digest(proof, answer_challenge(auth_type, key.secret, own_challenge)):
-        raise HandshakeError("agent sent an invalid challenge response")
-
-
-@asynccontextmanager
-async def while_connected(stream: socket.socket) -> AsyncIterator[None]:
-    """Cancel the block and raise TimeoutError if the agent closes the connection."""
-    loop = asyncio.get_running_loop()
-
-    def on_readable() -> None:
-        try:
-            is_closed = not stream.recv(BLOCK_BYTES)  # any further data is discarded
-        except BlockingIOError:
-            return
-        except OSError:
-            is_closed = True
-        if is_closed:
-            loop.remove_reader(stream)
-            timeout.reschedule(loop.time())
-
-    async with asyncio.timeout(None) as timeout:
-        loop.add_reader(stream, on_readable)
-        try:
-            yield
-        finally:
-            loop.remove_reader(stream)
-
-
-async def send_response(stream: socket.socket, answer: Response) -> bool:
-    """Send a response; return False if it has no result code or cannot be sent."""
-    if answer.result is None:
-        return False
-    data = bytes((answer.result,)) + answer.warning
-    if answer.machines:
-        data += answer.machines + bytes((SUCCESS,))
-    try:
-        async with asyncio.timeout(FENCING_SEND_SECONDS_MAX):
-            await asyncio.get_running_loop().sock_sendall(stream, data)
-    except (OSError, TimeoutError):  # the agent has gone; the outcome is already logged
-        return False
-    return True
-
-
-# -- Sessions --------------------------------------------------------------------------------------
-# Runs one task per request, with global and per-source concurrency limits.
-#
-# When a limit is reached, the oldest session that has been slow to authenticate is evicted.
-# Authenticated sessions are never evicted.
-
-
+REQUEST_SECONDS_MAX: Final = 1.0
+"""Time allowed between accepting a connection and receiving its complete request."""
+BACKLOG: Final = 512
+ACCEPTS_MAX: Final = 64
+"""Maximum number of connections accepted per event-loop iteration."""
 Work: TypeAlias = Callable[[], Coroutine[Any, Any, bool]]
 """Serves one request and returns whether the response was sent."""
 
 
-class Sessions:
-    """The requests that are currently being served."""
+class Listener(Protocol):
+    """A transport that accepts requests, configured by one section of `listeners`."""
 
-    def __init__(
-        self, total_max: int, source_max: int, on_failure: Callable[[BaseException], None]
-    ) -> None:
-        """Set the limits. `on_failure` receives any unexpected exception that ends a session."""
-        self.total_max = total_max
-        self.source_max = source_max
-        self.on_failure = on_failure
-        self._sources: dict[asyncio.Task[bool], str] = {}
-        """The source address of each session's task, oldest first."""
-        self._counts: Counter[str] = Counter()
-        self._unauthenticated: dict[asyncio.Task[bool], float] = {}
-        """Start time of each unauthenticated session, oldest first."""
-        self._loop = asyncio.get_running_loop()
+    settings: Any
 
-    def __len__(self) -> int:
-        return len(self._sources)
+    def open(self) -> None:
+        """Start accepting requests; raise OSError if the address is unavailable."""
 
-    def start(self, source: str, work: Work, on_done: Callable[[bool], None]) -> bool:
-        """Start a session; return False if a limit is reached and no session can be evicted.
+    def reconfigure(self, settings: Any, keys: KeyRing) -> None:
+        """Apply new settings and keys for the same address."""
 
-        When the session ends, `on_done` is called with whether the response was sent, even if the
-        task was cancelled before it ran.
-        """
-        if self._counts[source] >= self.source_max:
-            if not self._evict_oldest(source):
-                return False
-        elif len(self._sources) >= self.total_max and not self._evict_oldest():
-            return False
-        task = asyncio.create_task(work())
-        self._sources[task] = source
-        self._counts[source] += 1
-        self._unauthenticated[task] = self._loop.time()
-        task.add_done_callback(partial(self._on_done, on_done))
-        return True
+    def close(self) -> None:
+        """Stop accepting requests."""
 
-    def mark_authenticated(self) -> None:
-        """Mark the current task's session as authenticated, which protects it from eviction."""
-        task = asyncio.current_task()
-        if task is not None:
-            self._unauthenticated.pop(task, None)
-
-    async def close(self) -> None:
-        """Cancel all sessions and wait for them to finish."""
-        tasks = list(self._sources)
-        for task in tasks:
-            task.cancel()
-        if tasks:
-            await asyncio.wait(tasks)
-
-    def _evict_oldest(self, source: str | None = None) -> bool:
-        latest = self._loop.time() - FENCING_EVICTION_GRACE_SECONDS
-        for task, since in self._unauthenticated.items():
-            if since > latest:
-                return False
-            if source is None or self._sources.get(task) == source:
-                task.cancel()
-                self._remove(task)
-                return True
-        return False
-
-    def _on_done(self, on_done: Callable[[bool], None], task: "asyncio.Task[bool]") -> None:
-        self._remove(task)
-        error = None if task.cancelled() else task.exception()
-        on_done(not task.cancelled() and error is None and task.result())
-        if error is not None:
-            self.on_failure(error)
-
-    def _remove(self, task: "asyncio.Task[bool]") -> None:
-        self._unauthenticated.pop(task, None)
-        source = self._sources.pop(task, None)
-        if source is not None:
-            self._counts[source] -= 1
-            if not self._counts[source]:
-                del self._counts[source]
-
-
-# -- Listener --------------------------------------------------------------------------------------
+    async def wait_closed(self) -> None:
+        """Wait until the listener's own tasks have finished."""
 
 
 class ListenerContext:
@@ -246,24 +102,6 @@ class ListenerContext:
         if reason is not DropReason.REPEATED:
             line = f"Dropped request from {source} on {listener}: {text}"
             self.on_log(Log(LogEvent.FENCING_REQUEST_DROPPED, text=line))
-
-
-class Listener(Protocol):
-    """A transport that accepts requests, configured by one section of `listeners`."""
-
-    settings: Any
-
-    def open(self) -> None:
-        """Start accepting requests; raise OSError if the address is unavailable."""
-
-    def reconfigure(self, settings: Any, keys: KeyRing) -> None:
-        """Apply new settings and keys for the same address."""
-
-    def close(self) -> None:
-        """Stop accepting requests."""
-
-    async def wait_closed(self) -> None:
-        """Wait until the listener's own tasks have finished."""
 
 
 class SignedListener:
@@ -317,22 +155,11 @@ class SignedListener:
         return await send_response(stream, response)
 
 
-# -- Stream listener -------------------------------------------------------------------------------
-# Listener for agents that connect over TCP or vsock.
-#
-# An idle connection is closed after one second and never delays others. Corresponds to tcp.c and
-# vsock.c in fence-agents' agents/virt/server.
-
-
-REQUEST_SECONDS_MAX: Final = 1.0
-"""Time allowed between accepting a connection and receiving its complete request."""
-BACKLOG: Final = 512
-ACCEPTS_MAX: Final = 64
-"""Maximum number of connections accepted per event-loop iteration."""
-
-
 class StreamListener(SignedListener):
-    """Listens on one TCP address or vsock port."""
+    """Listens on one TCP address or vsock port.
+
+    An idle connection is closed after one second and never delays others.
+    """
 
     def __init__(
         self, settings: TcpSettings | VsockSettings, keys: KeyRing, context: ListenerContext
@@ -420,3 +247,172 @@ def _listen(settings: TcpSettings | VsockSettings) -> socket.socket:
         listening.close()
         raise
     return listening
+
+
+class Sessions:
+    """The requests that are currently being served.
+
+    Each runs in its own task, with global and per-source concurrency limits. When a limit is
+    reached, the oldest session that has been slow to authenticate is evicted. Authenticated
+    sessions are never evicted.
+    """
+
+    def __init__(
+        self, total_max: int, source_max: int, on_failure: Callable[[BaseException], None]
+    ) -> None:
+        """Set the limits. `on_failure` receives any unexpected exception that ends a session."""
+        self.total_max = total_max
+        self.source_max = source_max
+        self.on_failure = on_failure
+        self._sources: dict[asyncio.Task[bool], str] = {}
+        """The source address of each session's task, oldest first."""
+        self._counts: Counter[str] = Counter()
+        self._unauthenticated: dict[asyncio.Task[bool], float] = {}
+        """Start time of each unauthenticated session, oldest first."""
+        self._loop = asyncio.get_running_loop()
+
+    def __len__(self) -> int:
+        return len(self._sources)
+
+    def start(self, source: str, work: Work, on_done: Callable[[bool], None]) -> bool:
+        """Start a session; return False if a limit is reached and no session can be evicted.
+
+        When the session ends, `on_done` is called with whether the response was sent, even if the
+        task was cancelled before it ran.
+        """
+        if self._counts[source] >= self.source_max:
+            if not self._evict_oldest(source):
+                return False
+        elif len(self._sources) >= self.total_max and not self._evict_oldest():
+            return False
+        task = asyncio.create_task(work())
+        self._sources[task] = source
+        self._counts[source] += 1
+        self._unauthenticated[task] = self._loop.time()
+        task.add_done_callback(partial(self._on_done, on_done))
+        return True
+
+    def mark_authenticated(self) -> None:
+        """Mark the current task's session as authenticated, which protects it from eviction."""
+        task = asyncio.current_task()
+        if task is not None:
+            self._unauthenticated.pop(task, None)
+
+    async def close(self) -> None:
+        """Cancel all sessions and wait for them to finish."""
+        tasks = list(self._sources)
+        for task in tasks:
+            task.cancel()
+        if tasks:
+            await asyncio.wait(tasks)
+
+    def _evict_oldest(self, source: str | None = None) -> bool:
+        latest = self._loop.time() - FENCING_EVICTION_GRACE_SECONDS
+        for task, since in self._unauthenticated.items():
+            if since > latest:
+                return False
+            if source is None or self._sources.get(task) == source:
+                task.cancel()
+                self._remove(task)
+                return True
+        return False
+
+    def _on_done(self, on_done: Callable[[bool], None], task: asyncio.Task[bool]) -> None:
+        self._remove(task)
+        error = None if task.cancelled() else task.exception()
+        on_done(not task.cancelled() and error is None and task.result())
+        if error is not None:
+            self.on_failure(error)
+
+    def _remove(self, task: asyncio.Task[bool]) -> None:
+        self._unauthenticated.pop(task, None)
+        source = self._sources.pop(task, None)
+        if source is not None:
+            self._counts[source] -= 1
+            if not self._counts[source]:
+                del self._counts[source]
+
+
+# -- The connection to an agent --------------------------------------------------------------------
+
+
+class HandshakeError(Exception):
+    """The agent failed to authenticate or closed the connection too early."""
+
+
+async def authenticate(
+    stream: socket.socket, auth_type: int, key: Key, challenges: Challenges
+) -> None:
+    """Perform mutual authentication; raise HandshakeError or OSError on failure.
+
+    One deadline covers the whole handshake, however slowly the agent sends.
+    """
+    if not auth_type:
+        return
+    loop = asyncio.get_running_loop()
+    try:
+        async with asyncio.timeout(FENCING_HANDSHAKE_SECONDS_MAX):
+            peer_challenge = await read_exactly(stream, BLOCK_BYTES)
+            answer = challenges.answer(auth_type, key, peer_challenge)
+            if answer is None:
+                raise HandshakeError("agent reflected one of our challenges")
+            own_challenge = challenges.issue()
+            await loop.sock_sendall(stream, answer + own_challenge)
+            proof = await read_exactly(stream, BLOCK_BYTES)
+    except TimeoutError:
+        raise HandshakeError(
+            f"handshake timed out after {FENCING_HANDSHAKE_SECONDS_MAX} s"
+        ) from None
+    if not compare_digest(proof, answer_challenge(auth_type, key.secret, own_challenge)):
+        raise HandshakeError("agent sent an invalid challenge response")
+
+
+async def read_exactly(stream: socket.socket, size: int) -> bytes:
+    """Read `size` bytes, raising HandshakeError at end of file. The caller must set a timeout."""
+    loop = asyncio.get_running_loop()
+    data = b""
+    while len(data) < size:
+        chunk = await loop.sock_recv(stream, size - len(data))
+        if not chunk:
+            raise HandshakeError(f"agent closed the connection after {len(data)} of {size} bytes")
+        data += chunk
+    return data
+
+
+@asynccontextmanager
+async def while_connected(stream: socket.socket) -> AsyncIterator[None]:
+    """Cancel the block and raise TimeoutError if the agent closes the connection."""
+    loop = asyncio.get_running_loop()
+
+    def on_readable() -> None:
+        try:
+            is_closed = not stream.recv(BLOCK_BYTES)  # any further data is discarded
+        except BlockingIOError:
+            return
+        except OSError:
+            is_closed = True
+        if is_closed:
+            loop.remove_reader(stream)
+            timeout.reschedule(loop.time())
+
+    async with asyncio.timeout(None) as timeout:
+        loop.add_reader(stream, on_readable)
+        try:
+            yield
+        finally:
+            loop.remove_reader(stream)
+
+
+async def send_response(stream: socket.socket, answer: Response) -> bool:
+    """Send a response; return False if it has no result code or cannot be sent."""
+    if answer.result is None:
+        return False
+    data = bytes((answer.result,)) + answer.warning
+    if answer.machines:
+        data += answer.machines + bytes((SUCCESS,))
+    try:
+        async with asyncio.timeout(FENCING_SEND_SECONDS_MAX):
+            await asyncio.get_running_loop().sock_sendall(stream, data)
+    except (OSError, TimeoutError):  # the agent has gone; the outcome is already logged
+        return False
+    return True

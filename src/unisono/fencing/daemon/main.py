@@ -3,6 +3,13 @@
 The options follow fence_virtd(8) (main.c and options.c in fence-agents' agents/virt/server). SIGHUP
 reloads the configuration and SIGTERM stops the daemon. `-t` has no side effects, and start-up
 errors are reported as messages with an exit status.
+
+A host may run several daemons, such as one for each guest cluster. Each has a name, which selects
+its process group and its state directory, and `claim` keeps them out of each other's way.
+
+`-c` writes an initial configuration file and key. Unlike fence_virtd -c, it takes options instead
+of prompting. It always keeps an existing key, and overwrites an existing configuration file only
+with `--replace`.
 """
 
 import argparse
@@ -49,19 +56,134 @@ from unisono.fencing.paths import (
 )
 from unisono.fencing.wire.protocol import KEY_BYTES_MAX
 
-# -- Host claim ------------------------------------------------------------------------------------
-# Keeps several daemons on one host, such as one for each guest cluster, out of each other's way.
-#
-# A daemon with its own configuration file and its own PID file or instance directory is named after
-# that configuration file. The name selects its process group and its state directory. It cannot come
-# from the key or the address, because hosts that disagree about those must still meet and report it.
+NAME: Final = "unisono-fenced"
+EXIT_STATUSES: Final = exit_statuses(
+    NAME,
+    {STATUS_TRY_AGAIN: "an address or port is unavailable; retrying later may succeed"},
+)
+_LOCATION_KEYS: Final = {"libvirt": "uri", "cpg": "uri", "qmp": "path", "null": "machines"}
+_DEFAULT_URI: Final = "qemu:///system"
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run `unisono-fenced` and return its exit status."""
+    options = build_parser().parse_args(arguments)
+    if options.version:
+        print(f"{NAME} {VERSION}")
+        return 0
+    if options.list:
+        print(f"listeners: {', '.join(LISTENERS)}\nbackends: {', '.join(BACKENDS)}")
+        return 0
+    ready_state, foreground = "ready for requests", options.foreground
+    daemon = Daemon(
+        NAME,
+        options.instance,
+        foreground=foreground,
+        ready_state=ready_state,
+        pid_file=options.pid_file,
+    )
+    return daemon.run(partial(_start, options))
+
+
+def build_parser() -> argparse.ArgumentParser:
+    """Build the argument parser."""
+    parser = DaemonParser(
+        NAME,
+        "Host daemon that powers virtual machines off and on at the request of fence agents.\nIt "
+        "replaces fence_virtd.",
+        EXIT_STATUSES,
+    )
+    add = parser.add_argument
+    add("-F", dest="foreground", action="store_true", help="stay in the foreground")
+    add("-f", dest="config", metavar="FILE", help=f"configuration file (default {DEFAULT_FILE})")
+    add(
+        "-d", dest="debug", type=int, metavar="LEVEL", help="enable debug logging if LEVEL is not 0"
+    )
+    add("-p", dest="pid_file", metavar="PATH",
+        help=f"pid file (default /run/{NAME}.pid); another one, together with -f NAME.conf, starts "
+        "a further daemon on this host")  # fmt: skip
+    add(
+        "-w",
+        dest="wait",
+        action="store_true",
+        help="ignored: the daemon always waits for hypervisors",
+    )
+    add(
+        "-l", dest="list", action="store_true", help="list the available listener and backend types"
+    )
+    add("-t", dest="test", action="store_true", help="check the configuration and exit")
+    add("--protect-keys", action="store_true", help="like -t, but also make the key files private")
+    add("--no-listeners", action="store_true",
+        help="accept no requests from agents; used by `unisono fence hook remove`")  # fmt: skip
+    add("-v", dest="version", action="store_true", help="print the version and exit")
+    add("-c", dest="write", action="store_true", help="write a configuration file and a key")
+    add("--instance", metavar="DIR",
+        help="directory for state and sockets, to run several daemons on one host")  # fmt: skip
+    add_config_options(parser)
+    return parser
+
+
+def _start(options: argparse.Namespace, daemon: Daemon) -> int:
+    if options.write:
+        print(write_initial_config(options))
+        return 0
+    path = daemon.start_directory / (options.config or DEFAULT_FILE)
+    name = choose_name(path, daemon.instance)
+    read = partial(
+        _read, path, daemon.start_directory, name, options.debug, listens=not options.no_listeners
+    )
+    configuration = read(dry_run=options.test)
+    if options.test or options.protect_keys:
+        for warning in configuration.warnings:
+            print(f"{warning} (warning)", file=sys.stderr)
+        print(f"{path}: configuration is valid")
+        return 0
+    settings = configuration.settings
+    if options.no_listeners and settings.cluster is None:
+        raise StartupError(f"{path} does not enable cluster mode")
+    daemon.foreground = daemon.foreground or settings.foreground
+    state_dir = daemon.instance.directory or daemon.start_directory / settings.state_dir
+    daemon.detach(str(state_dir), option="fence_virtd.state_dir", files=STATE_FILES)
+    instance = state_dir if name else daemon.instance.directory
+    with claim(instance, state_dir, settings.cluster):
+        try:
+            check_state_format(state_dir, is_shared=instance is not None)
+        except StorageError as error:
+            raise StartupError(str(error)) from error
+        serve = partial(_serve, configuration, read, state_dir, instance)
+        return daemon.serve(serve, settings.logging, state_dir=state_dir)
 
 
 def choose_name(config_file: Path, instance: Instance) -> str:
-    """Return the daemon's name, or "" if it uses the default group and state directory."""
+    """Return the daemon's name, or "" if it uses the default group and state directory.
+
+    A daemon with its own configuration file and its own PID file or instance directory is named
+    after that configuration file. The name cannot come from the key or the address, because hosts
+    that disagree about those must still meet and report it.
+    """
     is_separate = instance.directory or str(instance.pid_file) not in FENCED_PID_FILES
     is_named = is_separate and config_file.name != Path(DEFAULT_FILE).name
     return config_file.name.removesuffix(".conf") if is_named else ""
+
+
+def _read(
+    path: Path,
+    directory: Path,
+    name: str,
+    debug: int | None,
+    *,
+    listens: bool = True,
+    dry_run: bool = False,
+) -> Configuration:
+    configuration = read_configuration(path, directory, name, dry_run=dry_run)
+    if not listens:
+        silent = replace(configuration.settings, listeners=())
+        configuration = configuration._replace(settings=silent)
+    if not debug:
+        return configuration
+    settings = configuration.settings
+    logging = replace(settings.logging, debug="on")
+    return configuration._replace(settings=replace(settings, logging=logging))
 
 
 @contextmanager
@@ -100,15 +222,41 @@ def claim(
         yield
 
 
-# -- Initial config --------------------------------------------------------------------------------
-# `unisono-fenced -c`: writes an initial configuration file and key.
-#
-# Unlike fence_virtd -c, it takes options instead of prompting. An existing key is always kept, and an
-# existing configuration file is overwritten only with `--replace`.
+async def _serve(
+    configuration: Configuration,
+    read: partial[Configuration],
+    state_dir: Path,
+    instance: Path | None,
+    running: RunningDaemon,
+) -> int:
+    """Serve until stopped and return the exit status. May raise ConfigError or StartupError."""
+    log = running.log
+    if refused := disable_core_dumps():
+        log.write(
+            Level.WARNING, "MAIN", f"Failed to disable core dumps, which may expose keys: {refused}"
+        )
+    log.write(Level.NOTICE, "MAIN", f"{NAME} {VERSION} starting up")
+    try:
+        service = FencingService(configuration, state_dir, log, read, instance)
+    except StorageError as error:
+        raise StartupError(str(error)) from error
+    except OSError as error:
+        raise StartupError(f"cannot read the replay cache: {error}") from error
+    status = None
+    try:
+        with running.handle_signals(service.stop, service.reload):
+            running.report_lost_sockets(service.stop)
+            service.start()
+            status = running.serve_status(fenced_endpoint(instance), service.status)
+            running.started(service.ready, service.work)
+            return await service.stopped
+    finally:
+        if status is not None:
+            status.close()
+        await service.close()
 
 
-_LOCATION_KEYS: Final = {"libvirt": "uri", "cpg": "uri", "qmp": "path", "null": "machines"}
-_DEFAULT_URI: Final = "qemu:///system"
+# -- Writing an initial configuration --------------------------------------------------------------
 
 
 def add_config_options(parser: argparse.ArgumentParser) -> None:
@@ -163,7 +311,7 @@ def write_initial_config(options: argparse.Namespace) -> str:
     file, key_file = Path(options.config or DEFAULT_FILE), Path(options.key_file).absolute()
     if _LOCATION_KEYS[options.backend] != "uri" and not options.uri:
         raise StartupError(f"--backend {options.backend} requires --uri")
-    text = _text(options, key_file)
+    text = _render_config(options, key_file)
     load(text, str(file))  # validate the options before writing anything
     try:
         if file.exists() and not options.replace:
@@ -180,7 +328,7 @@ def write_initial_config(options: argparse.Namespace) -> str:
     return f"wrote {file}\n{verb} the key {key_file}: copy it to each VM{advice}"
 
 
-def _text(options: argparse.Namespace, key_file: Path) -> str:
+def _render_config(options: argparse.Namespace, key_file: Path) -> str:
     listener = {
         "key_file": key_file, "address": options.address, "interface": options.interface,
         "port": options.port, "family": options.family,
@@ -207,156 +355,3 @@ backends {{
 	}}
 }}
 """
-
-
-# -- Main ------------------------------------------------------------------------------------------
-
-
-NAME: Final = "unisono-fenced"
-EXIT_STATUSES: Final = exit_statuses(
-    NAME,
-    {STATUS_TRY_AGAIN: "an address or port is unavailable; retrying later may succeed"},
-)
-
-
-def build_parser() -> argparse.ArgumentParser:
-    """Build the argument parser."""
-    parser = DaemonParser(
-        NAME,
-        "Host daemon that powers virtual machines off and on at the request of fence agents.\nIt "
-        "replaces fence_virtd.",
-        EXIT_STATUSES,
-    )
-    add = parser.add_argument
-    add("-F", dest="foreground", action="store_true", help="stay in the foreground")
-    add("-f", dest="config", metavar="FILE", help=f"configuration file (default {DEFAULT_FILE})")
-    add(
-        "-d", dest="debug", type=int, metavar="LEVEL", help="enable debug logging if LEVEL is not 0"
-    )
-    add("-p", dest="pid_file", metavar="PATH",
-        help=f"pid file (default /run/{NAME}.pid); another one, together with -f NAME.conf, starts "
-        "a further daemon on this host")  # fmt: skip
-    add(
-        "-w",
-        dest="wait",
-        action="store_true",
-        help="ignored: the daemon always waits for hypervisors",
-    )
-    add(
-        "-l", dest="list", action="store_true", help="list the available listener and backend types"
-    )
-    add("-t", dest="test", action="store_true", help="check the configuration and exit")
-    add("--protect-keys", action="store_true", help="like -t, but also make the key files private")
-    add("--no-listeners", action="store_true",
-        help="accept no requests from agents; used by `unisono fence hook remove`")  # fmt: skip
-    add("-v", dest="version", action="store_true", help="print the version and exit")
-    add("-c", dest="write", action="store_true", help="write a configuration file and a key")
-    add("--instance", metavar="DIR",
-        help="directory for state and sockets, to run several daemons on one host")  # fmt: skip
-    add_config_options(parser)
-    return parser
-
-
-def main(arguments: Sequence[str] | None = None) -> int:
-    """Run `unisono-fenced` and return its exit status."""
-    options = build_parser().parse_args(arguments)
-    if options.version:
-        print(f"{NAME} {VERSION}")
-        return 0
-    if options.list:
-        print(f"listeners: {', '.join(LISTENERS)}\nbackends: {', '.join(BACKENDS)}")
-        return 0
-    ready_state, foreground = "ready for requests", options.foreground
-    daemon = Daemon(
-        NAME,
-        options.instance,
-        foreground=foreground,
-        ready_state=ready_state,
-        pid_file=options.pid_file,
-    )
-    return daemon.run(partial(_start, options))
-
-
-def _start(options: argparse.Namespace, daemon: Daemon) -> int:
-    if options.write:
-        print(write_initial_config(options))
-        return 0
-    path = daemon.start_directory / (options.config or DEFAULT_FILE)
-    name = choose_name(path, daemon.instance)
-    read = partial(
-        _read, path, daemon.start_directory, name, options.debug, listens=not options.no_listeners
-    )
-    configuration = read(dry_run=options.test)
-    if options.test or options.protect_keys:
-        for warning in configuration.warnings:
-            print(f"{warning} (warning)", file=sys.stderr)
-        print(f"{path}: configuration is valid")
-        return 0
-    settings = configuration.settings
-    if options.no_listeners and settings.cluster is None:
-        raise StartupError(f"{path} does not enable cluster mode")
-    daemon.foreground = daemon.foreground or settings.foreground
-    state_dir = daemon.instance.directory or daemon.start_directory / settings.state_dir
-    daemon.detach(str(state_dir), option="fence_virtd.state_dir", files=STATE_FILES)
-    instance = state_dir if name else daemon.instance.directory
-    with claim(instance, state_dir, settings.cluster):
-        try:
-            check_state_format(state_dir, is_shared=instance is not None)
-        except StorageError as error:
-            raise StartupError(str(error)) from error
-        serve = partial(_serve, configuration, read, state_dir, instance)
-        return daemon.serve(serve, settings.logging, state_dir=state_dir)
-
-
-def _read(
-    path: Path,
-    directory: Path,
-    name: str,
-    debug: int | None,
-    *,
-    listens: bool = True,
-    dry_run: bool = False,
-) -> Configuration:
-    configuration = read_configuration(path, directory, name, dry_run=dry_run)
-    if not listens:
-        silent = replace(configuration.settings, listeners=())
-        configuration = configuration._replace(settings=silent)
-    if not debug:
-        return configuration
-    settings = configuration.settings
-    logging = replace(settings.logging, debug="on")
-    return configuration._replace(settings=replace(settings, logging=logging))
-
-
-async def _serve(
-    configuration: Configuration,
-    read: partial[Configuration],
-    state_dir: Path,
-    instance: Path | None,
-    running: RunningDaemon,
-) -> int:
-    """Serve until stopped and return the exit status. May raise ConfigError or StartupError."""
-    log = running.log
-    if refused := disable_core_dumps():
-        log.write(
-            Level.WARNING, "MAIN", f"Failed to disable core dumps, which may expose keys: {refused}"
-        )
-    log.write(Level.NOTICE, "MAIN", f"{NAME} {VERSION} starting up")
-    try:
-        service = FencingService(configuration, state_dir, log, read, instance)
-    except StorageError as error:
-        raise StartupError(str(error)) from error
-    except OSError as error:
-        raise StartupError(f"cannot read the replay cache: {error}") from error
-    status = None
-    try:
-        with running.handle_signals(service.stop, service.reload):
-            running.report_lost_sockets(service.stop)
-            service.start()
-            status = running.serve_status(fenced_endpoint(instance), service.status)
-            running.started(service.ready, service.work)
-            return await service.stopped
-    finally:
-        if status is not None:
-            status.close()
-        await service.close()

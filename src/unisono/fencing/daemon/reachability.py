@@ -1,8 +1,8 @@
 """Detects a fenced host that is up again, although it has not rejoined the ring.
 
-A reply to ARP or neighbour discovery shows that the host's kernel is running, and so does a TCP
-connection that is accepted or refused, which also works through a router. Silence shows nothing,
-so this can end a fencing confirmation early but never replace one.
+A reply to ARP (RFC 826) or IPv6 neighbour discovery (RFC 4861) shows that the host's kernel is
+running, and so does a TCP connection that is accepted or refused, which also works through a
+router. Silence shows nothing, so this can end a fencing confirmation early but never replace one.
 """
 
 import asyncio
@@ -16,16 +16,12 @@ from typing import Final
 from unisono._os.exhaustion import suppress_unless_exhausted
 from unisono._os.linux.interfaces import LocalAddress, local_addresses
 
-# -- Link probe ------------------------------------------------------------------------------------
-# Asks a directly connected network whether any machine has an IP address.
-#
-# The question is broadcast with ARP (RFC 826) or IPv6 neighbour discovery (RFC 4861). Unlike a
-# connection attempt, it gets past the machine's firewall, and it does not depend on this host's
-# neighbour cache, which keeps an obsolete MAC address for up to a minute. It needs CAP_NET_RAW.
-
-
-ATTEMPTS: Final = 4
-ATTEMPT_SECONDS: Final = 0.3
+PORTS: Final = (22, 16509, 16514)
+"""The ports of SSH and libvirtd, which a host's firewall is least likely to drop."""
+CONNECT_SECONDS_MAX: Final = 1.2
+"""Long enough for one retransmission of an ARP request or a SYN."""
+LINK_ATTEMPTS: Final = 4
+LINK_ATTEMPT_SECONDS: Final = 0.3
 _ETH_P_ARP: Final = 0x0806
 _ARPHRD_ETHER: Final = 1
 _ARP_REQUEST: Final = struct.pack("!HHBBH", _ARPHRD_ETHER, 0x0800, 6, 4, 1)
@@ -41,8 +37,62 @@ _SOLICITED_NODES: Final = IPv6Address("ff02::1:ff00:0")
 _PACKET_BYTES_MAX: Final = 128
 
 
+async def is_reachable(addresses: Iterable[str]) -> bool:
+    """Return True if a host responds at any of the addresses; raise OSError if probing fails."""
+    return any(await asyncio.gather(*map(_probe_host, addresses)))
+
+
+async def _probe_host(host: str) -> bool:
+    probes: list[Awaitable[bool]] = []
+    for address in await _resolve(host):
+        probes += [is_on_link(address), *(_probe_port(address, port) for port in PORTS)]
+    return any(await asyncio.gather(*probes))
+
+
+async def _resolve(host: str) -> set[str]:
+    with suppress(ValueError):
+        return {str(ip_address(host))}
+    with suppress_unless_exhausted(), suppress(UnicodeError):
+        async with asyncio.timeout(CONNECT_SECONDS_MAX):
+            found = await asyncio.get_running_loop().getaddrinfo(host, 0, type=socket.SOCK_STREAM)
+        return {str(address[0]) for *_, address in found}
+    return set()
+
+
+async def _probe_port(address: str, port: int) -> bool:
+    loop = asyncio.get_running_loop()
+    with suppress_unless_exhausted():
+        try:
+            async with asyncio.timeout(CONNECT_SECONDS_MAX):
+                transport, _ = await loop.create_connection(asyncio.Protocol, address, port)
+            transport.close()
+        except ConnectionRefusedError:
+            pass
+        return True
+    return False
+
+
+# -- ARP and neighbour discovery -------------------------------------------------------------------
+
+
+async def is_on_link(address: str) -> bool:
+    """Return True if a machine on a directly connected Ethernet claims the IP address.
+
+    Unlike a connection attempt, the broadcast gets past the machine's firewall, and it does not
+    depend on this host's neighbour cache, which keeps an obsolete MAC address for up to a minute.
+    It needs CAP_NET_RAW.
+    """
+    target = ip_address(address)
+    probes = (
+        _probe_link(target, local)
+        for local in local_addresses()
+        if target in ip_interface(f"{local.address}/{local.prefix_length}").network
+    )
+    return any(await asyncio.gather(*probes))
+
+
 def may_probe() -> bool:
-    """Return True if this process is allowed to open the sockets for a probe."""
+    """Return True if this process is allowed to open the sockets that `is_on_link` needs."""
     try:
         socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM).close()
     except OSError:
@@ -50,18 +100,7 @@ def may_probe() -> bool:
     return True
 
 
-async def is_on_link(address: str) -> bool:
-    """Return True if a machine on a directly connected Ethernet claims the IP address."""
-    target = ip_address(address)
-    probes = (
-        _link_probe_probe(target, local)
-        for local in local_addresses()
-        if target in ip_interface(f"{local.address}/{local.prefix_length}").network
-    )
-    return any(await asyncio.gather(*probes))
-
-
-async def _link_probe_probe(target: IPv4Address | IPv6Address, local: LocalAddress) -> bool:
+async def _probe_link(target: IPv4Address | IPv6Address, local: LocalAddress) -> bool:
     with (
         suppress_unless_exhausted(),  # the interface is down, or the capability is missing
         socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as link,
@@ -99,55 +138,11 @@ async def _ask(
     channel: socket.socket, send: Callable[[], object], is_reply: Callable[[bytes], bool]
 ) -> bool:
     loop = asyncio.get_running_loop()
-    for _ in range(ATTEMPTS):
+    for _ in range(LINK_ATTEMPTS):
         send()
         with suppress(TimeoutError):
-            async with asyncio.timeout(ATTEMPT_SECONDS):
+            async with asyncio.timeout(LINK_ATTEMPT_SECONDS):
                 while not is_reply(await loop.sock_recv(channel, _PACKET_BYTES_MAX)):
                     await asyncio.sleep(0)  # a flood of other packets must not defeat the timeout
                 return True
-    return False
-
-
-# -- Reachability ----------------------------------------------------------------------------------
-
-
-PORTS: Final = (22, 16509, 16514)
-"""The ports of SSH and libvirtd, which a host's firewall is least likely to drop."""
-CONNECT_SECONDS_MAX: Final = 1.2
-"""Long enough for one retransmission of an ARP request or a SYN."""
-
-
-async def is_reachable(addresses: Iterable[str]) -> bool:
-    """Return True if a host responds at any of the addresses; raise OSError if probing fails."""
-    return any(await asyncio.gather(*map(_probe, addresses)))
-
-
-async def _probe(host: str) -> bool:
-    probes: list[Awaitable[bool]] = []
-    for address in await _resolve(host):
-        probes += [is_on_link(address), *(_responds(address, port) for port in PORTS)]
-    return any(await asyncio.gather(*probes))
-
-
-async def _resolve(host: str) -> set[str]:
-    with suppress(ValueError):
-        return {str(ip_address(host))}
-    with suppress_unless_exhausted(), suppress(UnicodeError):
-        async with asyncio.timeout(CONNECT_SECONDS_MAX):
-            found = await asyncio.get_running_loop().getaddrinfo(host, 0, type=socket.SOCK_STREAM)
-        return {str(address[0]) for *_, address in found}
-    return set()
-
-
-async def _responds(address: str, port: int) -> bool:
-    loop = asyncio.get_running_loop()
-    with suppress_unless_exhausted():
-        try:
-            async with asyncio.timeout(CONNECT_SECONDS_MAX):
-                transport, _ = await loop.create_connection(asyncio.Protocol, address, port)
-            transport.close()
-        except ConnectionRefusedError:
-            pass
-        return True
     return False

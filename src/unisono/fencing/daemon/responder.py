@@ -1,8 +1,14 @@
-"""Executes admitted requests, subject to access control, and logs and counts each one.
+"""Executes admitted requests, subject to access control, and reports on the daemon's health.
 
-Every request produces one log line with the requester, action, VM, outcome and reason. Corresponds
-to do_fence_request in fence-agents' agents/virt/server/mcast.c.
+`Responder` passes each request to the backend, counts it in `Statistics`, and writes one log line
+with the requester, action, VM, outcome and reason. It corresponds to do_fence_request in
+fence-agents' agents/virt/server/mcast.c.
+
+An agent asks whether fencing works with a `monitor` request, which `monitor_device` answers. A
+local client of the daemon's status relies on `HealthCheck` instead.
 """
+
+from __future__ import annotations
 
 import asyncio
 from collections import Counter
@@ -33,141 +39,19 @@ from unisono.fencing.wire.protocol import (
     Request,
 )
 
-# -- Statistics ------------------------------------------------------------------------------------
-# Request counters for `unisono metrics`.
-
-
-class Statistics:
-    """Monotonic counters of answered and dropped requests."""
-
-    def __init__(self) -> None:
-        self.requests: dict[str, Counter[str]] = {}
-        """Number of requests by action and outcome."""
-        self.seconds: Counter[str] = Counter()
-        """Total processing time by action, in seconds."""
-        self.dropped = Counter({reason.value: 0 for reason in DropReason})
-
-    def answered(self, action: str, outcome: Outcome, nanoseconds: int) -> None:
-        """Count an executed request and its duration."""
-        self.requests.setdefault(action, Counter())[outcome.value] += 1
-        self.seconds[action] += nanoseconds / SECOND  # type: ignore[assignment]  # Counter also accepts floats
-
-    def count(self) -> int:
-        """Return the total number of answered and dropped requests."""
-        return sum(counts.total() for counts in self.requests.values()) + self.dropped.total()
-
-    def drop(self, reason: DropReason) -> None:
-        """Count a dropped request."""
-        self.dropped[reason.value] += 1
-
-
-# -- Device monitor --------------------------------------------------------------------------------
-# Decides the answer to a `monitor` request.
-#
-# Pacemaker stops a device whose monitor fails, does not start it again by itself, and may no longer
-# fence with it. The answer is therefore a failure only if the device is useless: none of the VMs that
-# it serves can be fenced. A lesser problem is a success whose reason is a warning.
-
-
-GRACE_SECONDS: Final = 3.0
-"""How long a failure may take to clear, as in a restart of libvirtd. Pacemaker tries four times."""
-POLL_SECONDS: Final = 0.5
-NAMES_MAX: Final = 5
-"""Maximum number of VMs that one warning names."""
-
-
-async def monitor(
-    backend: Backend, access: Access, source: Source, target: str, request: str
-) -> Result:
-    """Return the result of `assess`, after giving a failure some time to clear."""
-    loop = asyncio.get_running_loop()
-    deadline = loop.time() + GRACE_SECONDS
-    while True:
-        result = await assess(backend, access, source, target, request)
-        if result.outcome is not Outcome.FAILED or loop.time() >= deadline:
-            return result
-        await asyncio.sleep(POLL_SECONDS)
-
-
-async def assess(
-    backend: Backend, access: Access, source: Source, target: str, request: str
-) -> Result:
-    """Check the VM `target` or, if there is no such VM, all those that `source` may fence."""
-    local = await backend.execute(DEVSTATUS, "", request)
-    is_healthy = local.outcome is Outcome.DONE
-    conflicts = backend.find_conflicts()
-    if local.outcome is Outcome.SILENT or (
-        is_healthy and not (conflicts or backend.find_unfenceable())
-    ):
-        return local
-    inventory = await backend.inventory()
-    reasons = backend.find_unfenceable()
-    errors = [*inventory.errors] if is_healthy else [local.reason]
-    served = access.visible(source, inventory.machines)
-    served = [vm for vm in served if target and _is_named(vm, target)] or served
-    blocked = [*dict.fromkeys(vm.name for vm in served if vm.name in reasons)]
-    problems = [f"{name} cannot be fenced: {reasons[name]}" for name in blocked[:NAMES_MAX]]
-    if len(blocked) > NAMES_MAX:
-        problems.insert(0, f"{len(blocked)} VMs cannot be fenced")
-    problems += sorted({conflicts[vm.name] for vm in served if vm.name in conflicts})[:NAMES_MAX]
-    if errors:  # they can name the VMs of other groups
-        problems += errors if access.allows_all else ["a hypervisor is not responding"]
-    # A VM that seems to be off may be running on the hypervisor that does not respond.
-    # A device that does not use an ambiguous name as its target may well use UUIDs.
-    stuck = {name for name in blocked if reasons[name] != AMBIGUOUS_TEXT or name == target}
-    is_useful = any(vm.name not in stuck and (vm.is_on or not errors) for vm in served)
-    outcome = Outcome.DONE if is_useful or not problems else Outcome.FAILED
-    if is_healthy and local.reason:  # a warning, which must not fail the device
-        problems.append(local.reason)
-    return Result(outcome, "; ".join(problems))
-
-
-def _is_named(vm: Machine, target: str) -> bool:
-    return vm.name == target or vm.uuid == target.lower()
-
-
-# -- Health check ----------------------------------------------------------------------------------
-# Test the hypervisors on demand, because a connection to one that hangs stays open.
-
-
-INTERVAL_SECONDS_MIN: Final = 1.0
-"""Minimum time between two checks, since any local user can trigger one."""
-
-
-class HealthCheck:
-    """Runs `find_failing` when asked to, and keeps its latest result."""
-
-    def __init__(self, find_failing: Callable[[], Awaitable[Set[str]]]) -> None:
-        self._find_failing = find_failing
-        self._requested = asyncio.Event()
-        self.failing: Set[str] = frozenset()
-        """The locations of the hypervisors that failed the latest check."""
-        self.completed = 0
-        """The number of checks so far, from which a client can tell that its check has finished."""
-
-    def request(self) -> None:
-        """Schedule a check, unless one is already scheduled or running."""
-        self._requested.set()
-
-    async def run(self) -> None:
-        """Execute the requested checks until cancelled."""
-        while True:
-            await self._requested.wait()
-            self.failing = await self._find_failing()
-            self.completed += 1
-            self._requested.clear()
-            await asyncio.sleep(INTERVAL_SECONDS_MIN)
-
-
-# -- Responder -------------------------------------------------------------------------------------
-
-
 SUBSYSTEM: Final = "FENCE"
 UNIDENTIFIED: Final = "cannot check the requester's permission: a status request logs the reason"
 ACTION_NAMES: Final = {
     NULL: "null", OFF: "off", REBOOT: "reboot", ON: "on", STATUS: "status", DEVSTATUS: "monitor",
     HOSTLIST: "list", EXPLAIN: "explain",
 }  # fmt: skip
+MONITOR_GRACE_SECONDS: Final = 3.0
+"""How long a failure may take to clear, as in a restart of libvirtd. Pacemaker tries four times."""
+MONITOR_POLL_SECONDS: Final = 0.5
+NAMES_MAX: Final = 5
+"""Maximum number of VMs that one warning names."""
+HEALTH_CHECK_INTERVAL_SECONDS_MIN: Final = 1.0
+"""Minimum time between two health checks, since any local user can trigger one."""
 
 
 class Response(NamedTuple):
@@ -221,7 +105,7 @@ class Responder:
         elif target:
             return await self.backend.preview(STATUS, target, name)
         else:
-            result = await assess(self.backend, self.access, source, target, name)
+            result = await assess_device(self.backend, self.access, source, target, name)
         return result if result.outcome is Outcome.DONE else Result(Outcome.SILENT, result.reason)
 
     async def release(self, request: Request) -> None:
@@ -280,7 +164,7 @@ class Responder:
     async def _execute(self, request: Request, source: Source) -> Result:
         action, target, name = request.action, request.domain, _request_key(request)
         if action == DEVSTATUS:
-            return await monitor(self.backend, self.access, source, target, name)
+            return await monitor_device(self.backend, self.access, source, target, name)
         if action not in (OFF, REBOOT, ON, STATUS, EXPLAIN):
             return Result(Outcome.FAILED, f"unsupported action {action}")
         if not target:
@@ -331,3 +215,113 @@ def _request_key(request: Request) -> str:
     if not request.address:
         return ""  # a stream request reaches only this host
     return f"{request.seqno}/{request.action}/{request.domain.lower()}"
+
+
+class Statistics:
+    """Monotonic counters of answered and dropped requests, for `unisono metrics`."""
+
+    def __init__(self) -> None:
+        self.requests: dict[str, Counter[str]] = {}
+        """Number of requests by action and outcome."""
+        self.seconds: Counter[str] = Counter()
+        """Total processing time by action, in seconds."""
+        self.dropped = Counter({reason.value: 0 for reason in DropReason})
+
+    def answered(self, action: str, outcome: Outcome, nanoseconds: int) -> None:
+        """Count an executed request and its duration."""
+        self.requests.setdefault(action, Counter())[outcome.value] += 1
+        self.seconds[action] += nanoseconds / SECOND  # type: ignore[assignment]  # Counter also accepts floats
+
+    def count(self) -> int:
+        """Return the total number of answered and dropped requests."""
+        return sum(counts.total() for counts in self.requests.values()) + self.dropped.total()
+
+    def drop(self, reason: DropReason) -> None:
+        """Count a dropped request."""
+        self.dropped[reason.value] += 1
+
+
+# -- Whether fencing works -------------------------------------------------------------------------
+
+
+async def monitor_device(
+    backend: Backend, access: Access, source: Source, target: str, request: str
+) -> Result:
+    """Return the result of `assess_device`, after giving a failure some time to clear."""
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + MONITOR_GRACE_SECONDS
+    while True:
+        result = await assess_device(backend, access, source, target, request)
+        if result.outcome is not Outcome.FAILED or loop.time() >= deadline:
+            return result
+        await asyncio.sleep(MONITOR_POLL_SECONDS)
+
+
+async def assess_device(
+    backend: Backend, access: Access, source: Source, target: str, request: str
+) -> Result:
+    """Check the VM `target` or, if there is no such VM, all those that `source` may fence.
+
+    Pacemaker stops a device whose monitor fails, does not start it again by itself, and may no
+    longer fence with it. The result is therefore a failure only if the device is useless: none of
+    the VMs that it serves can be fenced. A lesser problem is a success whose reason is a warning.
+    """
+    local = await backend.execute(DEVSTATUS, "", request)
+    is_healthy = local.outcome is Outcome.DONE
+    conflicts = backend.find_conflicts()
+    if local.outcome is Outcome.SILENT or (
+        is_healthy and not (conflicts or backend.find_unfenceable())
+    ):
+        return local
+    inventory = await backend.inventory()
+    reasons = backend.find_unfenceable()
+    errors = [*inventory.errors] if is_healthy else [local.reason]
+    served = access.visible(source, inventory.machines)
+    served = [vm for vm in served if target and _is_named(vm, target)] or served
+    blocked = [*dict.fromkeys(vm.name for vm in served if vm.name in reasons)]
+    problems = [f"{name} cannot be fenced: {reasons[name]}" for name in blocked[:NAMES_MAX]]
+    if len(blocked) > NAMES_MAX:
+        problems.insert(0, f"{len(blocked)} VMs cannot be fenced")
+    problems += sorted({conflicts[vm.name] for vm in served if vm.name in conflicts})[:NAMES_MAX]
+    if errors:  # they can name the VMs of other groups
+        problems += errors if access.allows_all else ["a hypervisor is not responding"]
+    # A VM that seems to be off may be running on the hypervisor that does not respond.
+    # A device that does not use an ambiguous name as its target may well use UUIDs.
+    stuck = {name for name in blocked if reasons[name] != AMBIGUOUS_TEXT or name == target}
+    is_useful = any(vm.name not in stuck and (vm.is_on or not errors) for vm in served)
+    outcome = Outcome.DONE if is_useful or not problems else Outcome.FAILED
+    if is_healthy and local.reason:  # a warning, which must not fail the device
+        problems.append(local.reason)
+    return Result(outcome, "; ".join(problems))
+
+
+def _is_named(vm: Machine, target: str) -> bool:
+    return vm.name == target or vm.uuid == target.lower()
+
+
+class HealthCheck:
+    """Tests the hypervisors on demand, because a connection to one that hangs stays open.
+
+    It runs `find_failing` when asked to, and keeps the latest result.
+    """
+
+    def __init__(self, find_failing: Callable[[], Awaitable[Set[str]]]) -> None:
+        self._find_failing = find_failing
+        self._requested = asyncio.Event()
+        self.failing: Set[str] = frozenset()
+        """The locations of the hypervisors that failed the latest check."""
+        self.completed = 0
+        """The number of checks so far, from which a client can tell that its check has finished."""
+
+    def request(self) -> None:
+        """Schedule a check, unless one is already scheduled or running."""
+        self._requested.set()
+
+    async def run(self) -> None:
+        """Execute the requested checks until cancelled."""
+        while True:
+            await self._requested.wait()
+            self.failing = await self._find_failing()
+            self.completed += 1
+            self._requested.clear()
+            await asyncio.sleep(HEALTH_CHECK_INTERVAL_SECONDS_MIN)

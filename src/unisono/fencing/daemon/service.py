@@ -45,8 +45,8 @@ from unisono.fencing.daemon.responder import (
 )
 from unisono.fencing.daemon.serial_listener import SerialListener
 from unisono.fencing.daemon.standalone import ADVICE, StandaloneBackend
-from unisono.fencing.daemon.state_files import REPLAY_FILE_FILE_NAME as FILE_NAME
 from unisono.fencing.daemon.state_files import (
+    REPLAY_FILE,
     LastRunsFile,
     Neighbours,
     ReplayFile,
@@ -103,8 +103,8 @@ class FencingService:
         self._backend = self._standalone or LocalBackend(())
         self._health = HealthCheck(self._backend.find_failing)
         self._cluster = self._make_cluster(configuration.settings, instance)
-        self._replays = ReplayFile(state_dir / FILE_NAME, self._warn)
-        served = ReplayCache(read_fingerprints(state_dir / FILE_NAME), self._replays.add)
+        self._replays = ReplayFile(state_dir / REPLAY_FILE, self._warn)
+        served = ReplayCache(read_fingerprints(state_dir / REPLAY_FILE), self._replays.add)
         settings = configuration.settings
         self._statistics = Statistics()
         self._neighbours = Neighbours(state_dir, self._on_neighbour)

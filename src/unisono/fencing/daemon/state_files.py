@@ -1,16 +1,23 @@
-"""The file that states the format level of everything else in the state directory."""
+"""The daemon's state directory: its format level, and what it remembers across restarts.
+
+`check_state_format` checks the file that states the format level of everything else there.
+`ReplayFile` keeps the fingerprints of power requests, so that replays are rejected after a restart.
+For a host without cluster mode, `LastRunsFile` keeps what it knows about its VMs' last runs, and
+`Neighbours` whether other hosts serve the same agents. Cluster mode's table is in `owners_file`.
+"""
 
 import asyncio
 import errno
 import hashlib
-import json as state_format_json
+import json
 import os
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from msgspec import DecodeError, Struct, convert, json
+from msgspec import DecodeError, Struct, convert
+from msgspec.json import decode, encode
 
 from unisono._base.errors import StorageError
 from unisono._base.levels import Levels, describe_mismatch
@@ -22,21 +29,23 @@ from unisono.fencing.core.last_runs import HOST_ID_BYTES, StoredRuns
 from unisono.fencing.core.versions import STATE_LEVELS
 from unisono.fencing.limits import FENCING_HOSTS_MAX, FENCING_POWER_REPLAY_CACHE_MAX
 
-# -- State format ----------------------------------------------------------------------------------
-
-
-FILE_NAME: Final = "format.json"
+FORMAT_FILE: Final = "format.json"
 LOCK_NAME: Final = "fenced.lock"
+REPLAY_FILE: Final = "served-requests"
+LAST_RUNS_FILE: Final = "last-runs.json"
+NEIGHBOURS_FILE: Final = "other-hosts"
+HOST_NAME_FILE: Final = "host-name"
 _DATA_FILES: Final = (
-    "owners.json", "served-requests",
-    "other-hosts", "saved-domains-*", "discarded-images-*",
+    "owners.json", REPLAY_FILE,
+    NEIGHBOURS_FILE, "saved-domains-*", "discarded-images-*",
     "hook-unused",
     "owners-copy.json", "autostart.json",
-    "last-runs.json", "host-name",
+    LAST_RUNS_FILE, HOST_NAME_FILE,
     LOCK_NAME,
 )  # fmt: skip
-"""What a daemon may have stored after it had failed to write `FILE_NAME`."""
-STATE_FILES: Final = (FILE_NAME, *_DATA_FILES)
+"""What a daemon may have stored after it had failed to write `FORMAT_FILE`."""
+STATE_FILES: Final = (FORMAT_FILE, *_DATA_FILES)
+_MODE: Final = 0o600
 
 
 class _Format(Struct):
@@ -51,11 +60,11 @@ def check_state_format(state_dir: Path, *, is_shared: bool = False) -> None:
     A new directory gets the lowest level, so that the previous release can use it too.
     `is_shared` is for an instance directory, which also holds the files of other programs.
     """
-    path = state_dir / FILE_NAME
+    path = state_dir / FORMAT_FILE
     try:
-        found = convert(state_format_json.loads(path.read_bytes()), _Format)
+        found = convert(json.loads(path.read_bytes()), _Format)
     except FileNotFoundError:
-        _mark(state_dir, is_shared=is_shared)
+        _write_format(state_dir, is_shared=is_shared)
         return
     except (OSError, ValueError) as reason:
         raise StorageError(
@@ -71,107 +80,24 @@ def check_state_format(state_dir: Path, *, is_shared: bool = False) -> None:
         )  # fmt: skip
 
 
-def _mark(state_dir: Path, *, is_shared: bool) -> None:
+def _write_format(state_dir: Path, *, is_shared: bool) -> None:
     try:
         if not is_shared:
             refuse_unknown_files(state_dir, _DATA_FILES)
     except OSError as reason:
         raise StorageError(f"cannot read {state_dir}: {reason}") from reason
-    data = state_format_json.dumps({"level": STATE_LEVELS.low, "release": VERSION}).encode()
+    data = json.dumps({"level": STATE_LEVELS.low, "release": VERSION}).encode()
     with suppress(OSError):  # fencing must work even if the disk is full or read-only
-        write_atomically(state_dir / FILE_NAME, data, mode=0o600)
-
-
-# -- Last runs file --------------------------------------------------------------------------------
-# Stores what a host without cluster mode knows about its VMs' last runs.
-
-
-LAST_RUNS_FILE_FILE_NAME: Final = "last-runs.json"
-
-
-class LastRunsFile:
-    """Keeps a file equal to `stored`. A host that has lost it vouches for fewer VMs."""
-
-    def __init__(self, state_dir: Path, log: Callable[[str], None]) -> None:
-        """Load the file. A damaged one is logged and replaced."""
-        self._path = state_dir / LAST_RUNS_FILE_FILE_NAME
-        self._log = log
-        self._is_failing = False
-        self._task: asyncio.Task[None] | None = None
-        self.stored = StoredRuns()
-        try:
-            self.stored = json.decode(self._path.read_bytes(), type=StoredRuns)
-        except FileNotFoundError:
-            pass
-        except (OSError, ValueError, DecodeError) as reason:
-            log(f"cannot read {self._path}, so earlier runs of the VMs are unknown: {reason}")
-        self._written = json.encode(self.stored)
-
-    def save(self) -> None:
-        """Write any changes in the background. After a failure, the next call retries."""
-        if self._task is None or self._task.done():
-            self._task = asyncio.create_task(self._save())
-
-    async def flush(self) -> None:
-        """Write any changes, and wait for that."""
-        self.save()
-        assert self._task is not None
-        await self._task
-
-    async def _save(self) -> None:
-        while (data := json.encode(self.stored)) != self._written:
-            try:
-                await asyncio.to_thread(self._write, data)
-            except (OSError, RuntimeError) as reason:  # RuntimeError: no thread can start
-                if not self._is_failing:
-                    self._log(f"cannot write {self._path}: {reason}")
-                self._written, self._is_failing = b"", True
-                return
-            self._written, self._is_failing = data, False
-
-    def _write(self, data: bytes) -> None:
-        try:
-            write_atomically(self._path, data, mode=0o600, single_writer=True)
-        except OSError:
-            with suppress(OSError):
-                self._path.unlink()  # an outdated record could vouch for a VM that has moved
-            raise
-
-
-# -- Replay file -----------------------------------------------------------------------------------
-# Persists the fingerprints of power requests, so that replays are rejected after a restart.
-#
-# Writes happen in a thread and never delay the event loop or a fencing operation. A write failure is
-# logged once, and the fingerprints stay in memory. A partial write is truncated, so that later
-# entries remain aligned.
-
-
-REPLAY_FILE_FILE_NAME: Final = "served-requests"
-_MODE: Final = 0o600
-
-
-def read_fingerprints(path: Path) -> list[bytes]:
-    """Return the stored fingerprints, oldest first, or an empty list if there is no file.
-
-    The file is rewritten if it ends in a partial entry or exceeds the cache size. Other I/O errors
-    raise OSError.
-    """
-    try:
-        data = path.read_bytes()
-    except FileNotFoundError:
-        return []
-    aligned = data[: len(data) - len(data) % FINGERPRINT_BYTES]
-    kept = aligned[-FENCING_POWER_REPLAY_CACHE_MAX * FINGERPRINT_BYTES :]
-    if kept != data:
-        write_atomically(path, kept, mode=_MODE, single_writer=True)
-    return [
-        kept[offset : offset + FINGERPRINT_BYTES]
-        for offset in range(0, len(kept), FINGERPRINT_BYTES)
-    ]
+        write_atomically(state_dir / FORMAT_FILE, data, mode=_MODE)
 
 
 class ReplayFile:
-    """Appends fingerprints to the replay file from a worker thread."""
+    """Appends fingerprints to the replay file from a worker thread.
+
+    Writes never delay the event loop or a fencing operation. A write failure is logged once, and
+    the fingerprints stay in memory. A partial write is truncated, so that later entries remain
+    aligned.
+    """
 
     def __init__(self, path: Path, log: Callable[[str], None]) -> None:
         self._path = path
@@ -232,12 +158,73 @@ def _append(path: Path, data: bytes) -> None:
         read_fingerprints(path)
 
 
-# -- Neighbours ------------------------------------------------------------------------------------
-# Tracks whether other hosts serve the same agents as this one.
+def read_fingerprints(path: Path) -> list[bytes]:
+    """Return the stored fingerprints, oldest first, or an empty list if there is no file.
+
+    The file is rewritten if it ends in a partial entry or exceeds the cache size. Other I/O errors
+    raise OSError.
+    """
+    try:
+        data = path.read_bytes()
+    except FileNotFoundError:
+        return []
+    aligned = data[: len(data) - len(data) % FINGERPRINT_BYTES]
+    kept = aligned[-FENCING_POWER_REPLAY_CACHE_MAX * FINGERPRINT_BYTES :]
+    if kept != data:
+        write_atomically(path, kept, mode=_MODE, single_writer=True)
+    return [
+        kept[offset : offset + FINGERPRINT_BYTES]
+        for offset in range(0, len(kept), FINGERPRINT_BYTES)
+    ]
 
 
-NEIGHBOURS_FILE_NAME: Final = "other-hosts"
-NAME_FILE: Final = "host-name"
+class LastRunsFile:
+    """Keeps a file equal to `stored`. A host that has lost it vouches for fewer VMs."""
+
+    def __init__(self, state_dir: Path, log: Callable[[str], None]) -> None:
+        """Load the file. A damaged one is logged and replaced."""
+        self._path = state_dir / LAST_RUNS_FILE
+        self._log = log
+        self._is_failing = False
+        self._task: asyncio.Task[None] | None = None
+        self.stored = StoredRuns()
+        try:
+            self.stored = decode(self._path.read_bytes(), type=StoredRuns)
+        except FileNotFoundError:
+            pass
+        except (OSError, ValueError, DecodeError) as reason:
+            log(f"cannot read {self._path}, so earlier runs of the VMs are unknown: {reason}")
+        self._written = encode(self.stored)
+
+    def save(self) -> None:
+        """Write any changes in the background. After a failure, the next call retries."""
+        if self._task is None or self._task.done():
+            self._task = asyncio.create_task(self._save())
+
+    async def flush(self) -> None:
+        """Write any changes, and wait for that."""
+        self.save()
+        assert self._task is not None
+        await self._task
+
+    async def _save(self) -> None:
+        while (data := encode(self.stored)) != self._written:
+            try:
+                await asyncio.to_thread(self._write, data)
+            except (OSError, RuntimeError) as reason:  # RuntimeError: no thread can start
+                if not self._is_failing:
+                    self._log(f"cannot write {self._path}: {reason}")
+                self._written, self._is_failing = b"", True
+                return
+            self._written, self._is_failing = data, False
+
+    def _write(self, data: bytes) -> None:
+        try:
+            write_atomically(self._path, data, mode=_MODE, single_writer=True)
+        except OSError:
+            with suppress(OSError):
+                self._path.unlink()  # an outdated record could vouch for a VM that has moved
+            raise
 
 
 class Neighbours:
@@ -255,7 +242,7 @@ class Neighbours:
         self.seed = _read_seed(state_dir)
         """The secret from which this host's identity is derived."""
         self.host_id = hashlib.sha256(self.seed).digest()[:HOST_ID_BYTES]
-        self._file = state_dir / NEIGHBOURS_FILE_NAME
+        self._file = state_dir / NEIGHBOURS_FILE
         self.exist = _exists(self._file)
         self._on_found = on_found
         self._heard: set[bytes] = set()
@@ -288,7 +275,7 @@ def _read_seed(state_dir: Path) -> bytes:
     machine_id = b""
     with suppress(OSError):
         machine_id = Path("/etc/machine-id").read_bytes()
-    parts = machine_id, _recall_name(state_dir / NAME_FILE), os.fsencode(state_dir)
+    parts = machine_id, _recall_name(state_dir / HOST_NAME_FILE), os.fsencode(state_dir)
     return b"\0".join(parts)
 
 

@@ -1,4 +1,7 @@
-"""The interface that all hypervisor drivers implement."""
+"""The interface that all hypervisor drivers implement, and its simplest implementation.
+
+The VMs of `NullHypervisor` exist only in memory. It is meant for tests and trials.
+"""
 
 from collections.abc import Callable
 from enum import Enum, auto
@@ -7,8 +10,6 @@ from uuid import NAMESPACE_URL, uuid5
 
 from unisono._base.errors import UnisonoError
 from unisono.fencing.core.backend import Inventory, Machine
-
-# -- Hypervisor ------------------------------------------------------------------------------------
 
 
 class HypervisorError(UnisonoError):
@@ -70,10 +71,6 @@ class Hypervisor(Protocol):
 
     async def close(self) -> None:
         """Release the driver's resources without affecting any VM."""
-
-
-# -- Null hypervisor -------------------------------------------------------------------------------
-# The null hypervisor, whose VMs exist only in memory. It is meant for tests and trials.
 
 
 class NullHypervisor:

@@ -1,9 +1,16 @@
 """Hypervisor driver for libvirt (QEMU, Xen, LXC and any other URI).
 
-All blocking libvirt calls run in worker threads. While disconnected, the driver fails requests
-immediately and reconnects with exponential back-off. Corresponds to libvirt.c and virt.c in
-fence-agents' agents/virt/server.
+A domain is off only if it is shut off and cannot continue with its memory. Every other state counts
+as on: a paused, suspended or crashed domain still has its QEMU process, and a saved one has an
+image of its memory. libvirtd forgets some of this when it restarts, so the driver also reads the
+domains' logs and keeps its own `DomainSet`s.
+
+`LibvirtHypervisor` runs all blocking libvirt calls in worker threads. While disconnected, it fails
+requests immediately and reconnects with exponential back-off. Corresponds to libvirt.c and virt.c
+in fence-agents' agents/virt/server.
 """
+
+from __future__ import annotations
 
 import asyncio
 import os
@@ -33,118 +40,40 @@ from unisono.fencing.limits import (
     FENCING_POWER_SECONDS_MAX,
 )
 
-# -- Domain set ------------------------------------------------------------------------------------
-# A set of domains that survives restarts of the daemon.
-
-
-class DomainSet:
-    """A set of domains, with a file for each UUID. It works from memory if files cannot be written.
-
-    Attributes:
-        names: The name of each domain, by UUID. It is "" if the file was found empty.
-    """
-
-    def __init__(self, directory: Path | None, log: Callable[[str], None]) -> None:
-        """Create an empty set, which is kept only in memory if `directory` is None."""
-        self._directory = directory
-        self._log = log
-        self.names: dict[str, str] = {}
-        self._stored: dict[str, str] = {}
-        self._is_loaded = False
-        self._is_failing = False
-
-    def __contains__(self, uuid: str) -> bool:
-        return uuid in self.names
-
-    def load(self) -> None:
-        """Read the files, unless that has been done. Call this before changing the set.
-
-        Raises:
-            HypervisorError: If the directory or one of its files exists but cannot be read.
-        """
-        if self._directory is not None and not self._is_loaded:
-            try:
-                self._stored = _read(self._directory)
-            except OSError as error:
-                path = error.filename or self._directory
-                raise HypervisorError(f"cannot read {path}: {error.strerror}") from error
-            self.names, self._is_loaded = dict(self._stored), True
-
-    def add(self, uuid: str, name: str) -> None:
-        """Add a domain, or update its name."""
-        if self.names.get(uuid) != name:
-            self.names[uuid] = name
-            self._store([uuid])
-
-    def discard(self, uuid: str) -> None:
-        """Remove a domain if it is present."""
-        if self.names.pop(uuid, None) is not None:
-            self._store([uuid])
-
-    def retry_writes(self) -> None:
-        """Write the changes that could not be written earlier."""
-        if self._is_failing:
-            self._store({uuid for uuid, _ in self.names.items() ^ self._stored.items()})
-
-    def _store(self, uuids: Iterable[str]) -> None:
-        if self._directory is None:
-            return
-        for uuid in uuids:
-            try:
-                self._store_file(self._directory / uuid)
-            except OSError as error:
-                if not self._is_failing:
-                    self._log(
-                        f"cannot update {self._directory}: {error.strerror}; "
-                        "a saved VM may count as off if the daemon restarts before a retry succeeds"
-                    )
-                self._is_failing = True
-        if self._is_failing and self.names == self._stored:
-            self._is_failing = False
-            self._log(f"{self._directory} is up to date again")
-
-    def _store_file(self, path: Path) -> None:
-        uuid = path.name
-        if uuid in self.names:
-            path.parent.mkdir(exist_ok=True)
-            with path.open("wb") as file:
-                self._stored[uuid] = ""  # on a full disk, an empty file remains
-                file.write(self.names[uuid].encode())
-            self._stored[uuid] = self.names[uuid]
-        elif uuid in self._stored:
-            path.unlink(missing_ok=True)
-            del self._stored[uuid]
-
-
-def _read(directory: Path) -> dict[str, str]:
-    paths = []
-    with suppress(FileNotFoundError):
-        paths = list(directory.iterdir())
-    return {path.name: path.read_bytes().decode(errors="replace") for path in paths}
-
-
-# -- Libvirt domains -------------------------------------------------------------------------------
-# Blocking operations on libvirt domains. They run in worker threads.
-#
-# A domain is off only if it is shut off and cannot continue with its memory. Every other state counts
-# as on: a paused, suspended or crashed domain still has its QEMU process, and a saved one has an
-# image of its memory.
-
-
+BACKOFF_SECONDS_MIN: Final = 0.5
+BACKOFF_SECONDS_MAX: Final = 2.0
+"""Bounds of the delay between connection attempts, during which requests cannot be served."""
+READERS_MAX: Final = 4
+"""Maximum number of threads for read-only calls. More than one is needed only if calls hang."""
+KEEPALIVE_SECONDS: Final = 5
+KEEPALIVE_COUNT: Final = 2
+"""Number of unanswered keepalives that closes the connection and fails its pending calls."""
+CLOSE_SECONDS_MAX: Final = 1.0
+EXAMINE_SECONDS_MAX: Final = 2.0
+"""Timeout for reading a VM's definition and migration state before it is destroyed."""
 MIGRATION_POLL_SECONDS: Final = 0.1
 """Interval between checks of whether an aborted migration has ended."""
-_DOMAIN_0_UUID: Final = "00000000-0000-0000-0000-000000000000"
-"""UUID of Xen's Domain-0, which is listed as a VM but must never be fenced."""
+ENDINGS_MAX: Final = 1_024
+"""Maximum number of domains to remember after libvirt has forgotten them."""
+PID_FILES: Final = {"qemu:///system": Path("/run/libvirt/qemu")}
 LOG_DIRECTORY: Final = Path("/var/log/libvirt/qemu")
 LOG_TAIL_BYTES: Final = 32_768
 _LOG_EVENT: Final = re.compile(
     rb"^\d{4}-\S+ \S+: (starting up|initiating migration|shutting down, reason=\w+)", re.MULTILINE
 )
+_DOMAIN_0_UUID: Final = "00000000-0000-0000-0000-000000000000"
+"""UUID of Xen's Domain-0, which is listed as a VM but must never be fenced."""
 _ENDINGS: Final = {
     "migrated": Ending.MIGRATED,
     **dict.fromkeys(("shutdown", "destroyed", "crashed", "saved"), Ending.HERE),
 }
 """libvirt's reasons for being shut off. "failed" is missing: it means that no run began."""
+_NAME_LOST: Final = (
+    "the name of the saved domain {0} has been lost; restore the domain, or delete its image and "
+    "the empty file {0} below the state directory and restart the daemon"
+)
+"""An inventory error, because a request for any unknown name may refer to that domain."""
+_Result = TypeVar("_Result")
 
 
 class Condition(Enum):
@@ -159,6 +88,14 @@ class Condition(Enum):
     ORPHANED = auto()
     """Its QEMU process is alive, although libvirtd has lost track of it and reports it shut off."""
     OFF = auto()
+
+
+_OBSTACLES: Final = {
+    Condition.SAVED: "{0} was saved to a file, from which `virsh restore` can resume it; restore "
+    "it, or delete the file and start it paused on this host, then fence it again",
+    Condition.ORPHANED: "libvirtd reports {0} as shut off, but its QEMU process is alive; kill it",
+}
+"""Why a domain that libvirt cannot destroy is nevertheless not off."""
 
 
 class Domain(NamedTuple):
@@ -177,335 +114,6 @@ class Migration(Enum):
 
     INCOMING = auto()
     OUTGOING = auto()
-
-
-def list_domains(
-    connection: Any,
-    libvirt: ModuleType,
-    pid_files: Path | None,
-    were_saved: Collection[str],
-    had_image: Collection[str],
-) -> list[Domain]:
-    """Return all domains.
-
-    `pid_files` is the directory of QEMU's pid files, if it is local. The domains in `were_saved`
-    still count as saved if libvirtd has forgotten why they are shut off. Those in `had_image` had
-    a managed image in the previous scan.
-    """
-    states = _read_states(connection, libvirt)
-    is_any_off = any(state == libvirt.VIR_DOMAIN_SHUTOFF for _, state, _ in states)
-    without_image = _find_off_without_image(connection, libvirt) if is_any_off else set()
-    found = []
-    for domain, state, reason in states:
-        name, uuid = domain.name(), domain.UUIDString()
-        is_active = state != libvirt.VIR_DOMAIN_SHUTOFF
-        why = "" if is_active else _name_reason(libvirt, reason, name, uuid, pid_files)
-        is_forgotten = reason == libvirt.VIR_DOMAIN_SHUTOFF_UNKNOWN and uuid in were_saved
-        is_saved = not is_active and (why == "saved" or is_forgotten)
-        may_have_image = uuid not in without_image  # or it has just been started or undefined
-        if may_have_image and is_saved and uuid not in had_image:
-            # A file that is mistaken for a managed image would count as gone with the definition.
-            may_have_image = _has_image(connection, libvirt, uuid)
-        if is_active:
-            condition = Condition.ACTIVE
-        elif may_have_image:
-            condition = Condition.MANAGED_SAVE
-        elif is_saved:
-            condition = Condition.SAVED
-        elif pid_files is not None and _has_process(pid_files / f"{name}.pid", uuid):
-            condition, why = Condition.ORPHANED, ""
-        else:
-            condition = Condition.OFF
-        if uuid != _DOMAIN_0_UUID:
-            is_migrating, ending = _is_migrating(libvirt, state, reason), to_ending(why)
-            found.append(Domain(name, uuid, condition, is_migrating, ending))
-    return found
-
-
-def _is_migrating(libvirt: ModuleType, state: int, reason: int) -> bool:
-    return state == libvirt.VIR_DOMAIN_PAUSED and reason in (
-        libvirt.VIR_DOMAIN_PAUSED_MIGRATION,
-        libvirt.VIR_DOMAIN_PAUSED_POSTCOPY,
-        libvirt.VIR_DOMAIN_PAUSED_STARTING_UP,
-    )
-
-
-def _read_states(connection: Any, libvirt: ModuleType) -> list[tuple[Any, int, int]]:
-    try:
-        found = connection.getAllDomainStats(libvirt.VIR_DOMAIN_STATS_STATE, 0)
-        return [(domain, stats["state.state"], stats["state.reason"]) for domain, stats in found]
-    except libvirt.libvirtError as error:
-        if error.get_error_code() != libvirt.VIR_ERR_NO_SUPPORT:
-            raise
-    states = []
-    for domain in connection.listAllDomains():
-        try:
-            state, reason = domain.state()
-        except libvirt.libvirtError as error:  # it may have vanished since it was listed
-            if error.get_error_code() != libvirt.VIR_ERR_NO_DOMAIN:
-                raise
-        else:
-            states.append((domain, state, reason))
-    return states
-
-
-def _find_off_without_image(connection: Any, libvirt: ModuleType) -> set[str]:
-    """Return the UUIDs of the domains that are inactive and have no managed save image.
-
-    One call checks both. Separate calls would miss a domain that resumes between them.
-    """
-    flags = (
-        libvirt.VIR_CONNECT_LIST_DOMAINS_INACTIVE | libvirt.VIR_CONNECT_LIST_DOMAINS_NO_MANAGEDSAVE
-    )
-    return {domain.UUIDString() for domain in connection.listAllDomains(flags)}
-
-
-def _has_process(pid_file: Path, uuid: str) -> bool:
-    with suppress_unless_exhausted(), suppress(ValueError):
-        return read_command_line(int(pid_file.read_text())).machine.uuid == uuid
-    return False
-
-
-def describe_active(connection: Any, libvirt: ModuleType) -> list[tuple[str, str]]:
-    """Return the UUID and XML description of each active domain."""
-    found = []
-    for domain in connection.listAllDomains(libvirt.VIR_CONNECT_LIST_DOMAINS_ACTIVE):
-        with suppress(libvirt.libvirtError):  # it may have vanished since it was listed
-            found.append((domain.UUIDString(), domain.XMLDesc()))
-    return found
-
-
-def describe(connection: Any, libvirt: ModuleType, machine: Machine) -> str:
-    """Return the XML from which the domain can be created again."""
-    return str(connection.lookupByUUIDString(machine.uuid).XMLDesc(libvirt.VIR_DOMAIN_XML_SECURE))
-
-
-def find_migration(connection: Any, libvirt: ModuleType, machine: Machine) -> Migration | None:
-    """Return the direction of the domain's migration, if any. This blocks if QEMU hangs."""
-    domain = connection.lookupByUUIDString(machine.uuid)
-    try:
-        operation = domain.jobStats().get("operation")
-    except libvirt.libvirtError as error:  # libvirt reports no job on the destination host
-        is_refused = error.get_error_code() == libvirt.VIR_ERR_OPERATION_UNSUPPORTED
-        is_incoming = is_refused or may_be_migrating(connection, libvirt, machine)
-        return Migration.INCOMING if is_incoming else None
-    if operation == libvirt.VIR_DOMAIN_JOB_OPERATION_MIGRATION_IN:
-        return Migration.INCOMING
-    is_outgoing = operation == libvirt.VIR_DOMAIN_JOB_OPERATION_MIGRATION_OUT
-    return Migration.OUTGOING if is_outgoing or _is_in_post_copy(libvirt, domain) else None
-
-
-def may_be_migrating(connection: Any, libvirt: ModuleType, machine: Machine) -> bool:
-    """Return True if the domain's state suggests a migration, without asking QEMU.
-
-    This is only a hint: libvirt also reports a restored, paused domain as migrating.
-    """
-    domain = connection.lookupByUUIDString(machine.uuid)
-    migrating = [libvirt.VIR_DOMAIN_PAUSED, libvirt.VIR_DOMAIN_PAUSED_MIGRATION]
-    return domain.state() == migrating or _is_in_post_copy(libvirt, domain)
-
-
-def _is_in_post_copy(libvirt: ModuleType, domain: Any) -> bool:
-    return domain.state() in (
-        [libvirt.VIR_DOMAIN_PAUSED, libvirt.VIR_DOMAIN_PAUSED_POSTCOPY],
-        [libvirt.VIR_DOMAIN_PAUSED, libvirt.VIR_DOMAIN_PAUSED_POSTCOPY_FAILED],
-        [libvirt.VIR_DOMAIN_RUNNING, libvirt.VIR_DOMAIN_RUNNING_POSTCOPY],
-    )
-
-
-def abort_migration(connection: Any, libvirt: ModuleType, machine: Machine) -> bool:
-    """Abort an outgoing migration, which could keep the VM alive on the destination.
-
-    A migration that can no longer be aborted has to finish first. Return True if the migration
-    ended in time and the domain still exists.
-    """
-    deadline = time.monotonic() + FENCING_POWER_SECONDS_MAX
-    with suppress(libvirt.libvirtError):  # the migration has completed
-        domain = connection.lookupByUUIDString(machine.uuid)
-        while time.monotonic() < deadline:
-            if find_migration(connection, libvirt, machine) is None:
-                return True
-            with suppress(libvirt.libvirtError):
-                domain.abortJob()
-            time.sleep(MIGRATION_POLL_SECONDS)
-    return False
-
-
-def destroy(connection: Any, libvirt: ModuleType, machine: Machine) -> bool:
-    """Kill the domain's process; return False if it had none."""
-    try:
-        connection.lookupByUUIDString(machine.uuid).destroy()
-    except libvirt.libvirtError as error:
-        already_off = libvirt.VIR_ERR_OPERATION_INVALID, libvirt.VIR_ERR_NO_DOMAIN
-        if error.get_error_code() not in already_off:
-            raise
-        return False
-    return True
-
-
-def discard_image(connection: Any, libvirt: ModuleType, machine: Machine) -> bool:
-    """Remove the domain's managed save image; return False if it had none."""
-    if has_image := _has_image(connection, libvirt, machine.uuid):
-        connection.lookupByUUIDString(machine.uuid).managedSaveRemove()
-    return has_image
-
-
-def _has_image(connection: Any, libvirt: ModuleType, uuid: str) -> bool:
-    try:
-        return bool(connection.lookupByUUIDString(uuid).hasManagedSaveImage())
-    except libvirt.libvirtError as error:
-        if error.get_error_code() not in (libvirt.VIR_ERR_NO_SUPPORT, libvirt.VIR_ERR_NO_DOMAIN):
-            raise
-        return False
-
-
-def find_reason(
-    connection: Any, libvirt: ModuleType, machine: Machine, pid_files: Path | None
-) -> str:
-    """Return why the domain is shut off, or ""; raise OSError if libvirtd has lost its process."""
-    try:
-        state, reason = connection.lookupByUUIDString(machine.uuid).state()
-    except libvirt.libvirtError as error:
-        if error.get_error_code() != libvirt.VIR_ERR_NO_DOMAIN:
-            raise
-        state, reason = libvirt.VIR_DOMAIN_SHUTOFF, libvirt.VIR_DOMAIN_SHUTOFF_UNKNOWN
-    if state != libvirt.VIR_DOMAIN_SHUTOFF:
-        return ""
-    if pid_files is not None and _has_process(pid_files / f"{machine.name}.pid", machine.uuid):
-        raise OSError(f"the QEMU process of {machine.name} is alive")
-    return _name_reason(libvirt, reason, machine.name, machine.uuid, pid_files)
-
-
-def to_ending(reason: str) -> Ending:
-    """Return what a reason for being shut off says about the domain's last run."""
-    return _ENDINGS.get(reason, Ending.UNKNOWN)
-
-
-def _name_reason(
-    libvirt: ModuleType, reason: int, name: str, uuid: str, pid_files: Path | None
-) -> str:
-    for known in _ENDINGS:
-        if reason == getattr(libvirt, f"VIR_DOMAIN_SHUTOFF_{known.upper()}"):
-            return known
-    is_local = pid_files is not None
-    return read_logged_reason(LOG_DIRECTORY / f"{name}.log", uuid) if is_local else ""
-
-
-def has_failed(libvirt: ModuleType, domain: Any) -> bool:
-    """Return True if an inactive domain's latest start failed, even under an earlier libvirtd."""
-    if (reason := domain.state()[1]) != libvirt.VIR_DOMAIN_SHUTOFF_UNKNOWN:
-        return bool(reason == libvirt.VIR_DOMAIN_SHUTOFF_FAILED)
-    return _read_tail(LOG_DIRECTORY / f"{domain.name()}.log").endswith(b"reason=failed\n")
-
-
-def _read_tail(path: Path) -> bytes:
-    with suppress_unless_exhausted(), path.open("rb") as log:
-        log.seek(max(0, log.seek(0, os.SEEK_END) - LOG_TAIL_BYTES))
-        return log.read(LOG_TAIL_BYTES)
-    return b""
-
-
-def read_logged_reason(path: Path, uuid: str) -> str:
-    """Return why a domain has no process according to libvirt's log of it, or "".
-
-    libvirtd forgets the reason when it restarts, and a transient domain takes its reason with it.
-    """
-    tail = _read_last_run(path)
-    if b"-uuid " in tail and uuid.encode() not in tail:  # another domain had the name
-        return ""
-    events = (event.decode().rpartition("=")[2] for event in _LOG_EVENT.findall(tail))
-    # With these two, a restarted libvirtd only says that it found the process gone or killed it.
-    last = ["", *(event for event in events if event not in ("unknown", "daemon"))][-1]
-    return "crashed" if last == "starting up" else last if last in _ENDINGS else ""
-
-
-def find_logged_migrations(count_max: int) -> list[str]:
-    """Return the UUIDs of the domains whose latest logs end in a migration, oldest first.
-
-    Nothing else is left of a transient or undefined domain that migrated while nobody listened.
-    """
-    paths: list[Path] = []
-    with suppress_unless_exhausted():
-        paths = sorted(LOG_DIRECTORY.glob("*.log"), key=os.path.getmtime)[-count_max:]
-    return [
-        uuid
-        for path in paths
-        for uuid in map(os.fsdecode, re.findall(rb"-uuid ([-0-9a-f]{36})", _read_last_run(path)))
-        if read_logged_reason(path, uuid) == "migrated"
-    ]
-
-
-def _read_last_run(path: Path) -> bytes:
-    tail = _read_tail(path)
-    return tail[tail.rfind(b"\n", 0, max(0, tail.rfind(b": starting up"))) + 1 :]
-
-
-def create(connection: Any, libvirt: ModuleType, machine: Machine, saved_xml: str | None) -> None:
-    """Start the domain, from `saved_xml` if possible."""
-    if saved_xml is not None:
-        with suppress(libvirt.libvirtError):  # fall back to the persistent definition
-            connection.createXML(saved_xml)
-            return
-    connection.lookupByUUIDString(machine.uuid).create()
-
-
-# -- Libvirt events --------------------------------------------------------------------------------
-# Loads libvirt and runs its event loop in a daemon thread.
-#
-# The event loop drives keepalives, which detect dead connections. It must be registered once, before
-# the first connection; see virEventRegisterDefaultImpl and virConnectSetKeepAlive.
-
-
-@cache
-def load_libvirt() -> ModuleType:
-    """Import libvirt and start its event loop; raise ConfigError if it is not installed."""
-    try:
-        libvirt = import_module("libvirt")  # has no type stubs
-    except ImportError as error:
-        raise ConfigError(
-            f"cannot import the libvirt bindings ({error}): run pip install 'unisono[libvirt]' "
-            "or, with the Debian package, apt install python3-libvirt"
-        ) from error
-    libvirt.registerErrorHandler(lambda _context, _error: None, None)  # do not print errors
-    libvirt.virEventRegisterDefaultImpl()
-    threading.Thread(target=_run, args=(libvirt,), name="libvirt events", daemon=True).start()
-    return libvirt
-
-
-def _run(libvirt: ModuleType) -> None:
-    while True:
-        libvirt.virEventRunDefaultImpl()
-
-
-# -- Libvirt hypervisor ----------------------------------------------------------------------------
-
-
-BACKOFF_SECONDS_MIN: Final = 0.5
-BACKOFF_SECONDS_MAX: Final = 2.0
-"""Bounds of the delay between connection attempts, during which requests cannot be served."""
-READERS_MAX: Final = 4
-"""Maximum number of threads for read-only calls. More than one is needed only if calls hang."""
-KEEPALIVE_SECONDS: Final = 5
-KEEPALIVE_COUNT: Final = 2
-"""Number of unanswered keepalives that closes the connection and fails its pending calls."""
-CLOSE_SECONDS_MAX: Final = 1.0
-EXAMINE_SECONDS_MAX: Final = 2.0
-"""Timeout for reading a VM's definition and migration state before it is destroyed."""
-ENDINGS_MAX: Final = 1_024
-"""Maximum number of domains to remember after libvirt has forgotten them."""
-PID_FILES: Final = {"qemu:///system": Path("/run/libvirt/qemu")}
-_Result = TypeVar("_Result")
-_OBSTACLES: Final = {
-    Condition.SAVED: "{0} was saved to a file, from which `virsh restore` can resume it; restore "
-    "it, or delete the file and start it paused on this host, then fence it again",
-    Condition.ORPHANED: "libvirtd reports {0} as shut off, but its QEMU process is alive; kill it",
-}
-"""Why a domain that libvirt cannot destroy is nevertheless not off."""
-_NAME_LOST: Final = (
-    "the name of the saved domain {0} has been lost; restore the domain, or delete its image and "
-    "the empty file {0} below the state directory and restart the daemon"
-)
-"""An inventory error, because a request for any unknown name may refer to that domain."""
 
 
 class LibvirtHypervisor:
@@ -581,7 +189,7 @@ class LibvirtHypervisor:
         is_local = migration is None
         if migration is Migration.OUTGOING:
             is_local = await self._power(abort_migration, machine)
-        was_active = await self._power(destroy, machine)
+        was_active = await self._power(destroy_domain, machine)
         # An image outlives the process if the domain was being saved or restored.
         had_image = await self._power(discard_image, machine)
         if had_image:
@@ -615,7 +223,7 @@ class LibvirtHypervisor:
 
     async def start(self, machine: Machine, stopped: Stopped | None = None) -> None:
         """Start the domain, preferably from the XML saved by `stop`."""
-        await self._power(create, machine, stopped.description if stopped else None)
+        await self._power(create_domain, machine, stopped.description if stopped else None)
 
     async def reset(self, machine: Machine) -> bool:
         """Return False, because libvirt's reset has no effect on guests that do not support it."""
@@ -716,7 +324,7 @@ class LibvirtHypervisor:
                 if await self._power(may_be_migrating, machine):
                     migration = Migration.INCOMING  # stands only if libvirt does not answer below
                 with suppress(HypervisorError):
-                    description = await self._power(describe, machine)
+                    description = await self._power(describe_domain, machine)
                 migration = await self._power(find_migration, machine)
         return description, migration
 
@@ -750,7 +358,7 @@ class LibvirtHypervisor:
     async def _disconnect(self, connection: Any) -> None:
         with suppress(TooManyCalls, TimeoutError):
             async with asyncio.timeout(CLOSE_SECONDS_MAX):
-                await self._queries.run(_close, connection, self._libvirt, self._events)
+                await self._queries.run(_close_connection, connection, self._libvirt, self._events)
 
     def _on_connection_lost(self, connection: Any, reason: str) -> None:
         if connection is self._connection:
@@ -850,20 +458,333 @@ class LibvirtHypervisor:
         self._rescan.add_done_callback(_retrieve_exception)
 
 
-def _set_directory(state_dir: Path | None, name: str, uri: str) -> Path | None:
-    return state_dir / f"{name}-{crc32(uri.encode()):08x}" if state_dir else None
+@cache
+def load_libvirt() -> ModuleType:
+    """Import libvirt and start its event loop; raise ConfigError if it is not installed.
+
+    The loop runs in a daemon thread and drives keepalives, which detect dead connections. It must
+    be registered once, before the first connection; see virEventRegisterDefaultImpl and
+    virConnectSetKeepAlive.
+    """
+    try:
+        libvirt = import_module("libvirt")  # has no type stubs
+    except ImportError as error:
+        raise ConfigError(
+            f"cannot import the libvirt bindings ({error}): run pip install 'unisono[libvirt]' "
+            "or, with the Debian package, apt install python3-libvirt"
+        ) from error
+    libvirt.registerErrorHandler(lambda _context, _error: None, None)  # do not print errors
+    libvirt.virEventRegisterDefaultImpl()
+    threading.Thread(
+        target=_run_event_loop, args=(libvirt,), name="libvirt events", daemon=True
+    ).start()
+    return libvirt
 
 
-def _retrieve_exception(scan: "asyncio.Task[Any]") -> None:
+def _run_event_loop(libvirt: ModuleType) -> None:
+    while True:
+        libvirt.virEventRunDefaultImpl()
+
+
+def _retrieve_exception(scan: asyncio.Task[Any]) -> None:
     """Mark the task's exception as retrieved, in case its caller was cancelled."""
     if not scan.cancelled():
         scan.exception()
 
 
-# -- Blocking functions that run in worker threads -------------------------------------------------
+def _error_message(error: Exception) -> str:
+    """Return libvirt's own message for an error, or else its string form."""
+    get_message = getattr(error, "get_error_message", None)
+    return (get_message() if get_message else None) or str(error)
 
 
-def _close(connection: Any, libvirt: ModuleType, events: int) -> None:
+class DomainSet:
+    """A set of domains that survives restarts of the daemon.
+
+    It has a file for each UUID, and works from memory if files cannot be written.
+
+    Attributes:
+        names: The name of each domain, by UUID. It is "" if the file was found empty.
+    """
+
+    def __init__(self, directory: Path | None, log: Callable[[str], None]) -> None:
+        """Create an empty set, which is kept only in memory if `directory` is None."""
+        self._directory = directory
+        self._log = log
+        self.names: dict[str, str] = {}
+        self._stored: dict[str, str] = {}
+        self._is_loaded = False
+        self._is_failing = False
+
+    def __contains__(self, uuid: str) -> bool:
+        return uuid in self.names
+
+    def load(self) -> None:
+        """Read the files, unless that has been done. Call this before changing the set.
+
+        Raises:
+            HypervisorError: If the directory or one of its files exists but cannot be read.
+        """
+        if self._directory is not None and not self._is_loaded:
+            try:
+                self._stored = _read_names(self._directory)
+            except OSError as error:
+                path = error.filename or self._directory
+                raise HypervisorError(f"cannot read {path}: {error.strerror}") from error
+            self.names, self._is_loaded = dict(self._stored), True
+
+    def add(self, uuid: str, name: str) -> None:
+        """Add a domain, or update its name."""
+        if self.names.get(uuid) != name:
+            self.names[uuid] = name
+            self._store([uuid])
+
+    def discard(self, uuid: str) -> None:
+        """Remove a domain if it is present."""
+        if self.names.pop(uuid, None) is not None:
+            self._store([uuid])
+
+    def retry_writes(self) -> None:
+        """Write the changes that could not be written earlier."""
+        if self._is_failing:
+            self._store({uuid for uuid, _ in self.names.items() ^ self._stored.items()})
+
+    def _store(self, uuids: Iterable[str]) -> None:
+        if self._directory is None:
+            return
+        for uuid in uuids:
+            try:
+                self._store_file(self._directory / uuid)
+            except OSError as error:
+                if not self._is_failing:
+                    self._log(
+                        f"cannot update {self._directory}: {error.strerror}; "
+                        "a saved VM may count as off if the daemon restarts before a retry succeeds"
+                    )
+                self._is_failing = True
+        if self._is_failing and self.names == self._stored:
+            self._is_failing = False
+            self._log(f"{self._directory} is up to date again")
+
+    def _store_file(self, path: Path) -> None:
+        uuid = path.name
+        if uuid in self.names:
+            path.parent.mkdir(exist_ok=True)
+            with path.open("wb") as file:
+                self._stored[uuid] = ""  # on a full disk, an empty file remains
+                file.write(self.names[uuid].encode())
+            self._stored[uuid] = self.names[uuid]
+        elif uuid in self._stored:
+            path.unlink(missing_ok=True)
+            del self._stored[uuid]
+
+
+def _set_directory(state_dir: Path | None, name: str, uri: str) -> Path | None:
+    return state_dir / f"{name}-{crc32(uri.encode()):08x}" if state_dir else None
+
+
+def _read_names(directory: Path) -> dict[str, str]:
+    paths = []
+    with suppress(FileNotFoundError):
+        paths = list(directory.iterdir())
+    return {path.name: path.read_bytes().decode(errors="replace") for path in paths}
+
+
+# -- Blocking calls, which run in worker threads ---------------------------------------------------
+
+
+def list_domains(
+    connection: Any,
+    libvirt: ModuleType,
+    pid_files: Path | None,
+    were_saved: Collection[str],
+    had_image: Collection[str],
+) -> list[Domain]:
+    """Return all domains.
+
+    `pid_files` is the directory of QEMU's pid files, if it is local. The domains in `were_saved`
+    still count as saved if libvirtd has forgotten why they are shut off. Those in `had_image` had
+    a managed image in the previous scan.
+    """
+    states = _read_states(connection, libvirt)
+    is_any_off = any(state == libvirt.VIR_DOMAIN_SHUTOFF for _, state, _ in states)
+    without_image = _find_off_without_image(connection, libvirt) if is_any_off else set()
+    found = []
+    for domain, state, reason in states:
+        name, uuid = domain.name(), domain.UUIDString()
+        is_active = state != libvirt.VIR_DOMAIN_SHUTOFF
+        why = "" if is_active else _name_reason(libvirt, reason, name, uuid, pid_files)
+        is_forgotten = reason == libvirt.VIR_DOMAIN_SHUTOFF_UNKNOWN and uuid in were_saved
+        is_saved = not is_active and (why == "saved" or is_forgotten)
+        may_have_image = uuid not in without_image  # or it has just been started or undefined
+        if may_have_image and is_saved and uuid not in had_image:
+            # A file that is mistaken for a managed image would count as gone with the definition.
+            may_have_image = _has_image(connection, libvirt, uuid)
+        if is_active:
+            condition = Condition.ACTIVE
+        elif may_have_image:
+            condition = Condition.MANAGED_SAVE
+        elif is_saved:
+            condition = Condition.SAVED
+        elif pid_files is not None and _has_process(pid_files / f"{name}.pid", uuid):
+            condition, why = Condition.ORPHANED, ""
+        else:
+            condition = Condition.OFF
+        if uuid != _DOMAIN_0_UUID:
+            is_migrating, ending = _is_migrating(libvirt, state, reason), to_ending(why)
+            found.append(Domain(name, uuid, condition, is_migrating, ending))
+    return found
+
+
+def _is_migrating(libvirt: ModuleType, state: int, reason: int) -> bool:
+    return state == libvirt.VIR_DOMAIN_PAUSED and reason in (
+        libvirt.VIR_DOMAIN_PAUSED_MIGRATION,
+        libvirt.VIR_DOMAIN_PAUSED_POSTCOPY,
+        libvirt.VIR_DOMAIN_PAUSED_STARTING_UP,
+    )
+
+
+def _read_states(connection: Any, libvirt: ModuleType) -> list[tuple[Any, int, int]]:
+    try:
+        found = connection.getAllDomainStats(libvirt.VIR_DOMAIN_STATS_STATE, 0)
+        return [(domain, stats["state.state"], stats["state.reason"]) for domain, stats in found]
+    except libvirt.libvirtError as error:
+        if error.get_error_code() != libvirt.VIR_ERR_NO_SUPPORT:
+            raise
+    states = []
+    for domain in connection.listAllDomains():
+        try:
+            state, reason = domain.state()
+        except libvirt.libvirtError as error:  # it may have vanished since it was listed
+            if error.get_error_code() != libvirt.VIR_ERR_NO_DOMAIN:
+                raise
+        else:
+            states.append((domain, state, reason))
+    return states
+
+
+def _find_off_without_image(connection: Any, libvirt: ModuleType) -> set[str]:
+    """Return the UUIDs of the domains that are inactive and have no managed save image.
+
+    One call checks both. Separate calls would miss a domain that resumes between them.
+    """
+    flags = (
+        libvirt.VIR_CONNECT_LIST_DOMAINS_INACTIVE | libvirt.VIR_CONNECT_LIST_DOMAINS_NO_MANAGEDSAVE
+    )
+    return {domain.UUIDString() for domain in connection.listAllDomains(flags)}
+
+
+def _has_process(pid_file: Path, uuid: str) -> bool:
+    with suppress_unless_exhausted(), suppress(ValueError):
+        return read_command_line(int(pid_file.read_text())).machine.uuid == uuid
+    return False
+
+
+def describe_active(connection: Any, libvirt: ModuleType) -> list[tuple[str, str]]:
+    """Return the UUID and XML description of each active domain."""
+    found = []
+    for domain in connection.listAllDomains(libvirt.VIR_CONNECT_LIST_DOMAINS_ACTIVE):
+        with suppress(libvirt.libvirtError):  # it may have vanished since it was listed
+            found.append((domain.UUIDString(), domain.XMLDesc()))
+    return found
+
+
+def describe_domain(connection: Any, libvirt: ModuleType, machine: Machine) -> str:
+    """Return the XML from which the domain can be created again."""
+    return str(connection.lookupByUUIDString(machine.uuid).XMLDesc(libvirt.VIR_DOMAIN_XML_SECURE))
+
+
+def find_migration(connection: Any, libvirt: ModuleType, machine: Machine) -> Migration | None:
+    """Return the direction of the domain's migration, if any. This blocks if QEMU hangs."""
+    domain = connection.lookupByUUIDString(machine.uuid)
+    try:
+        operation = domain.jobStats().get("operation")
+    except libvirt.libvirtError as error:  # libvirt reports no job on the destination host
+        is_refused = error.get_error_code() == libvirt.VIR_ERR_OPERATION_UNSUPPORTED
+        is_incoming = is_refused or may_be_migrating(connection, libvirt, machine)
+        return Migration.INCOMING if is_incoming else None
+    if operation == libvirt.VIR_DOMAIN_JOB_OPERATION_MIGRATION_IN:
+        return Migration.INCOMING
+    is_outgoing = operation == libvirt.VIR_DOMAIN_JOB_OPERATION_MIGRATION_OUT
+    return Migration.OUTGOING if is_outgoing or _is_in_post_copy(libvirt, domain) else None
+
+
+def may_be_migrating(connection: Any, libvirt: ModuleType, machine: Machine) -> bool:
+    """Return True if the domain's state suggests a migration, without asking QEMU.
+
+    This is only a hint: libvirt also reports a restored, paused domain as migrating.
+    """
+    domain = connection.lookupByUUIDString(machine.uuid)
+    migrating = [libvirt.VIR_DOMAIN_PAUSED, libvirt.VIR_DOMAIN_PAUSED_MIGRATION]
+    return domain.state() == migrating or _is_in_post_copy(libvirt, domain)
+
+
+def _is_in_post_copy(libvirt: ModuleType, domain: Any) -> bool:
+    return domain.state() in (
+        [libvirt.VIR_DOMAIN_PAUSED, libvirt.VIR_DOMAIN_PAUSED_POSTCOPY],
+        [libvirt.VIR_DOMAIN_PAUSED, libvirt.VIR_DOMAIN_PAUSED_POSTCOPY_FAILED],
+        [libvirt.VIR_DOMAIN_RUNNING, libvirt.VIR_DOMAIN_RUNNING_POSTCOPY],
+    )
+
+
+def abort_migration(connection: Any, libvirt: ModuleType, machine: Machine) -> bool:
+    """Abort an outgoing migration, which could keep the VM alive on the destination.
+
+    A migration that can no longer be aborted has to finish first. Return True if the migration
+    ended in time and the domain still exists.
+    """
+    deadline = time.monotonic() + FENCING_POWER_SECONDS_MAX
+    with suppress(libvirt.libvirtError):  # the migration has completed
+        domain = connection.lookupByUUIDString(machine.uuid)
+        while time.monotonic() < deadline:
+            if find_migration(connection, libvirt, machine) is None:
+                return True
+            with suppress(libvirt.libvirtError):
+                domain.abortJob()
+            time.sleep(MIGRATION_POLL_SECONDS)
+    return False
+
+
+def destroy_domain(connection: Any, libvirt: ModuleType, machine: Machine) -> bool:
+    """Kill the domain's process; return False if it had none."""
+    try:
+        connection.lookupByUUIDString(machine.uuid).destroy()
+    except libvirt.libvirtError as error:
+        already_off = libvirt.VIR_ERR_OPERATION_INVALID, libvirt.VIR_ERR_NO_DOMAIN
+        if error.get_error_code() not in already_off:
+            raise
+        return False
+    return True
+
+
+def discard_image(connection: Any, libvirt: ModuleType, machine: Machine) -> bool:
+    """Remove the domain's managed save image; return False if it had none."""
+    if has_image := _has_image(connection, libvirt, machine.uuid):
+        connection.lookupByUUIDString(machine.uuid).managedSaveRemove()
+    return has_image
+
+
+def _has_image(connection: Any, libvirt: ModuleType, uuid: str) -> bool:
+    try:
+        return bool(connection.lookupByUUIDString(uuid).hasManagedSaveImage())
+    except libvirt.libvirtError as error:
+        if error.get_error_code() not in (libvirt.VIR_ERR_NO_SUPPORT, libvirt.VIR_ERR_NO_DOMAIN):
+            raise
+        return False
+
+
+def create_domain(
+    connection: Any, libvirt: ModuleType, machine: Machine, saved_xml: str | None
+) -> None:
+    """Start the domain, from `saved_xml` if possible."""
+    if saved_xml is not None:
+        with suppress(libvirt.libvirtError):  # fall back to the persistent definition
+            connection.createXML(saved_xml)
+            return
+    connection.lookupByUUIDString(machine.uuid).create()
+
+
+def _close_connection(connection: Any, libvirt: ModuleType, events: int) -> None:
     """Close a connection, first unregistering the callbacks that would keep it alive."""
     with suppress(libvirt.libvirtError):
         connection.domainEventDeregisterAny(events)
@@ -873,7 +794,85 @@ def _close(connection: Any, libvirt: ModuleType, events: int) -> None:
         connection.close()
 
 
-def _error_message(error: Exception) -> str:
-    """Return libvirt's own message for an error, or else its string form."""
-    get_message = getattr(error, "get_error_message", None)
-    return (get_message() if get_message else None) or str(error)
+# -- Why a domain is shut off, from its state and its log (also blocking) --------------------------
+
+
+def find_reason(
+    connection: Any, libvirt: ModuleType, machine: Machine, pid_files: Path | None
+) -> str:
+    """Return why the domain is shut off, or ""; raise OSError if libvirtd has lost its process."""
+    try:
+        state, reason = connection.lookupByUUIDString(machine.uuid).state()
+    except libvirt.libvirtError as error:
+        if error.get_error_code() != libvirt.VIR_ERR_NO_DOMAIN:
+            raise
+        state, reason = libvirt.VIR_DOMAIN_SHUTOFF, libvirt.VIR_DOMAIN_SHUTOFF_UNKNOWN
+    if state != libvirt.VIR_DOMAIN_SHUTOFF:
+        return ""
+    if pid_files is not None and _has_process(pid_files / f"{machine.name}.pid", machine.uuid):
+        raise OSError(f"the QEMU process of {machine.name} is alive")
+    return _name_reason(libvirt, reason, machine.name, machine.uuid, pid_files)
+
+
+def to_ending(reason: str) -> Ending:
+    """Return what a reason for being shut off says about the domain's last run."""
+    return _ENDINGS.get(reason, Ending.UNKNOWN)
+
+
+def _name_reason(
+    libvirt: ModuleType, reason: int, name: str, uuid: str, pid_files: Path | None
+) -> str:
+    for known in _ENDINGS:
+        if reason == getattr(libvirt, f"VIR_DOMAIN_SHUTOFF_{known.upper()}"):
+            return known
+    is_local = pid_files is not None
+    return read_logged_reason(LOG_DIRECTORY / f"{name}.log", uuid) if is_local else ""
+
+
+def has_failed(libvirt: ModuleType, domain: Any) -> bool:
+    """Return True if an inactive domain's latest start failed, even under an earlier libvirtd."""
+    if (reason := domain.state()[1]) != libvirt.VIR_DOMAIN_SHUTOFF_UNKNOWN:
+        return bool(reason == libvirt.VIR_DOMAIN_SHUTOFF_FAILED)
+    return _read_tail(LOG_DIRECTORY / f"{domain.name()}.log").endswith(b"reason=failed\n")
+
+
+def read_logged_reason(path: Path, uuid: str) -> str:
+    """Return why a domain has no process according to libvirt's log of it, or "".
+
+    libvirtd forgets the reason when it restarts, and a transient domain takes its reason with it.
+    """
+    tail = _read_last_run(path)
+    if b"-uuid " in tail and uuid.encode() not in tail:  # another domain had the name
+        return ""
+    events = (event.decode().rpartition("=")[2] for event in _LOG_EVENT.findall(tail))
+    # With these two, a restarted libvirtd only says that it found the process gone or killed it.
+    last = ["", *(event for event in events if event not in ("unknown", "daemon"))][-1]
+    return "crashed" if last == "starting up" else last if last in _ENDINGS else ""
+
+
+def find_logged_migrations(count_max: int) -> list[str]:
+    """Return the UUIDs of the domains whose latest logs end in a migration, oldest first.
+
+    Nothing else is left of a transient or undefined domain that migrated while nobody listened.
+    """
+    paths: list[Path] = []
+    with suppress_unless_exhausted():
+        paths = sorted(LOG_DIRECTORY.glob("*.log"), key=os.path.getmtime)[-count_max:]
+    return [
+        uuid
+        for path in paths
+        for uuid in map(os.fsdecode, re.findall(rb"-uuid ([-0-9a-f]{36})", _read_last_run(path)))
+        if read_logged_reason(path, uuid) == "migrated"
+    ]
+
+
+def _read_last_run(path: Path) -> bytes:
+    tail = _read_tail(path)
+    return tail[tail.rfind(b"\n", 0, max(0, tail.rfind(b": starting up"))) + 1 :]
+
+
+def _read_tail(path: Path) -> bytes:
+    with suppress_unless_exhausted(), path.open("rb") as log:
+        log.seek(max(0, log.seek(0, os.SEEK_END) - LOG_TAIL_BYTES))
+        return log.read(LOG_TAIL_BYTES)
+    return b""
