@@ -17,7 +17,7 @@ from tests.simulation.fault import (
     two_nodes,
 )
 from unisono._base.ids import MS, SECOND
-from unisono.testing.simulator.cluster import KINDS
+from unisono.testing.simulator.cluster import COUNTERFEIT_KINDS
 
 EFFECTS_MAX: Final = 40
 SLEEP_NS_MAX: Final = 600 * SECOND
@@ -208,7 +208,7 @@ def _forge(random: Random, window: FaultWindow, begin: int) -> list[Fault]:
     for _ in range(random.randint(1, 6)):
         sender, rep = random.choice(window.nodes), random.choice((0, 0, *window.nodes))
         arguments = (
-            random.choice(KINDS),
+            random.choice(COUNTERFEIT_KINDS),
             sender,
             rep,
             random.choice(RING_SEQ_OFFSETS),

@@ -45,14 +45,14 @@ from unisono.store.server.gateway.listeners import listener
 from unisono.store.wire.addresses import UNIX
 from unisono.testing.ipc_server import Direction, Labels, SimulatedIpcServer
 from unisono.testing.loop import Deadlock, VirtualLoop, task_owner, waiting_location
-from unisono.testing.process import Process, ProcessState
-from unisono.testing.services import (
+from unisono.testing.members import (
     PORT,
     ClientNetwork,
     SimulatedMember,
     StoreMembers,
     start_simulated,
 )
+from unisono.testing.process import Process, ProcessState
 from unisono.testing.simulated_host import CheckedReplica, SimulatedDisk, SimulatedHost
 from unisono.testing.simulator import cluster as simulated
 from unisono.testing.simulator.checkers import Violation, group_checkers, ring_checkers
@@ -62,8 +62,8 @@ from unisono.testing.simulator.network import NetworkOptions
 from unisono.testing.simulator.trace import format_record
 
 if TYPE_CHECKING:
+    from unisono.testing.ais_daemons import AisDaemons
     from unisono.testing.process import LocalSocket
-    from unisono.testing.services import AisDaemons
 
 _T = TypeVar("_T")
 
@@ -210,7 +210,7 @@ class Cluster:
         self._boots = dict.fromkeys(node_ids, 0)
         self._ais: AisDaemons | None = None
         if ais:
-            from unisono.testing.services import AisDaemons, describe
+            from unisono.testing.ais_daemons import AisDaemons, describe
 
             self._ais = AisDaemons(
                 lambda node: self._create_process(node, 0, 0),

@@ -1,4 +1,9 @@
-"""The simulated counterpart of the clock and the process table that leases use."""
+"""What leases and replicas run on in a simulation, in place of a real host.
+
+`Cluster` gives each process a `SimulatedHost` as its clock and process table, and opens its logs on
+the node's `SimulatedDisk`. Every replica runs as a `CheckedReplica`, so that a broken invariant
+fails the test at the step that broke it.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +37,22 @@ from unisono.replication.storage.records import PAGE_BYTES
 from unisono.replication.store import UnsyncedStore
 from unisono.testing.process import VIRTUAL_ROOT, ProcessState
 
-# -- Simulated host --------------------------------------------------------------------------------
+WRITE_LATENCY_SECONDS: Final = (0.000_1, 0.001)
+"""The range of the time until a write is durable, and again of the time until it returns."""
+DELAY_POLL_SECONDS: Final = 0.02
+REPLICA_STEPS: Final = (
+    "discard_state",
+    "execute",
+    "on_members",
+    "on_pair_changed",
+    "on_stored",
+    "receive",
+    "suspend",
+    "take_direct",
+    "take_messages",
+    "tick",
+)
+"""The methods through which an owner changes the state that the invariants describe."""
 
 
 class SimulatedHost(LeaseHost, ProcessTable):
@@ -70,21 +90,13 @@ class SimulatedHost(LeaseHost, ProcessTable):
         )
 
 
-# -- Simulated disk --------------------------------------------------------------------------------
-# The disk of a simulated node, with its faults.
-#
-# A directory that the test has chosen holds the real store's files, whose writes take virtual time.
-# Any other member gets a directory below `VIRTUAL_ROOT`, which exists only in the simulation and so
-# costs a test almost nothing.
-
-
-LATENCY_SECONDS: Final = (0.000_1, 0.001)
-"""The range of the time until a write is durable, and again of the time until it returns."""
-POLL_SECONDS: Final = 0.02
-
-
 class SimulatedDisk:
-    """The logs that the processes of one node have opened."""
+    """The disk of one node, with its faults and the logs that its processes have opened.
+
+    A directory that the test has chosen holds the real store's files, whose writes take virtual
+    time. Any other member gets a directory below `VIRTUAL_ROOT`, which exists only in the
+    simulation and so costs a test almost nothing.
+    """
 
     def __init__(self, random: Random) -> None:
         self.is_full = False
@@ -108,7 +120,7 @@ class SimulatedDisk:
 
     def draw_latency(self) -> float:
         """Return a random latency in seconds."""
-        return self._random.uniform(*LATENCY_SECONDS)
+        return self._random.uniform(*WRITE_LATENCY_SECONDS)
 
     def wipe(self) -> None:
         """Delete the files of all logs, and nothing else."""
@@ -155,8 +167,8 @@ class SimulatedStore(UnsyncedStore):
         disk, waited = self._disk, 0.0
         await asyncio.sleep(disk.draw_latency())
         while waited < disk.delay_seconds and self._process.is_alive:
-            await asyncio.sleep(POLL_SECONDS)
-            waited += POLL_SECONDS
+            await asyncio.sleep(DELAY_POLL_SECONDS)
+            waited += DELAY_POLL_SECONDS
         if not self._process.is_alive:
             raise asyncio.CancelledError
         if disk.is_full:
@@ -269,31 +281,15 @@ class VirtualStore:
             self._log.owner = None
 
 
-# -- Checked replica -------------------------------------------------------------------------------
-# A replica that checks its invariants, and those of its state machine, after every step.
-
-
-STEPS: Final = (
-    "discard_state",
-    "execute",
-    "on_members",
-    "on_pair_changed",
-    "on_stored",
-    "receive",
-    "suspend",
-    "take_direct",
-    "take_messages",
-    "tick",
-)
-"""The methods through which an owner changes the state that the invariants describe."""
-
-
 class BrokenInvariant(AssertionError):
     """An invariant of a replica or its state machine does not hold."""
 
 
 class CheckedReplica(ReplicaCore):
-    """The core that simulations use in place of `ReplicaCore`, which pays nothing for it."""
+    """A replica that checks its invariants, and those of its state machine, after every step.
+
+    Simulations use it in place of `ReplicaCore`, which therefore pays nothing for the checks.
+    """
 
     def __init__(
         self,
@@ -340,5 +336,5 @@ def _check_after(name: str) -> Callable[..., Any]:
     return step
 
 
-for _name in STEPS:
+for _name in REPLICA_STEPS:
     setattr(CheckedReplica, _name, _check_after(_name))

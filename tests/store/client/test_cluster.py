@@ -137,7 +137,7 @@ def test_simulated_members_restart_with_their_data(tmp_path: Path) -> None:
 def test_remote_client_may_inspect_but_not_change_the_cluster(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("unisono.testing.services.UNRESTRICTED", READ_WRITE)
+    monkeypatch.setattr("unisono.testing.members.UNRESTRICTED", READ_WRITE)
 
     async def main() -> None:
         sim.start_members()

@@ -16,7 +16,7 @@ from unittest.mock import patch
 from tests.store.recipes import page
 from tests.store.recipes.users import POISON, Users
 from unisono.testing import Cluster, Process
-from unisono.testing.services import ClientNetwork
+from unisono.testing.members import ClientNetwork
 
 FAULTS = ("restart", "kill", "kill_all", "crash", "break", "isolate", "depose", "split", "pause")
 HANDSHAKE_SECONDS = (0, 0.03, 0.1, 0.2)

@@ -1,8 +1,9 @@
 """A simulated cluster: nodes, network, scheduler, trace and checkers.
 
-Its methods start and stop nodes, inject faults and advance virtual time. Each fault is recorded in
-the trace, and `clear_faults` undoes all of them. The fault descriptions enter the trace hash, so
-rewording one changes the digest of every run that uses it.
+The methods of `Cluster` start and stop nodes, inject faults, including forged datagrams, and
+advance virtual time. Each fault is recorded in the trace, and `clear_faults` undoes all of them.
+The fault descriptions enter the trace hash, so rewording one changes the digest of every run that
+uses it.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -36,135 +37,13 @@ from unisono.testing.simulator.node import PendingRequest, SimulatedNode, Trap, 
 from unisono.testing.simulator.scheduler import CALLS_MAX, Scheduler
 from unisono.testing.simulator.stub_services import APPLICATION, StubServices
 
-# -- Packet crafting -------------------------------------------------------------------------------
-# Forged ring datagrams for randomised runs, each derived from a single number.
-#
-# The header is always valid, so that the receiver parses the datagram, but counts and lists may be
-# inconsistent.
-
-
-U32: Final = 0xFFFF_FFFF
-
-
-def tampered(datagram: bytes, word: int, value: int) -> bytes:
-    """Return `datagram` with the 32-bit field at index `word` (wrapping) set to `value`."""
-    fields = (len(datagram) - wire.HEADER_LAYOUT.size) // 4
-    if fields <= 0:
-        return datagram
-    begin = wire.HEADER_LAYOUT.size + 4 * (word % fields)
-    return datagram[:begin] + (value & U32).to_bytes(4, "little") + datagram[begin + 4 :]
-
-
-def counterfeit(
-    kind: str, sender: NodeId, ring: RingId, members: Sequence[NodeId], number: int
-) -> bytes:
-    """Return a datagram of `kind` for `ring`, with its other fields derived from `number`."""
-    return _BUILDERS[kind](sender, ring, members, number & U32)
-
-
-def _chosen(members: Sequence[NodeId], number: int) -> list[NodeId]:
-    return [node for index, node in enumerate(members) if number >> (index % 32) & 1]
-
-
-def _join(sender: NodeId, ring: RingId, members: Sequence[NodeId], number: int) -> bytes:
-    proc = sorted({*_chosen(members, number), sender})
-    failed = _chosen(members, number >> 8)
-    return wire.encode_join(wire.Join(sender, proc, failed, ring.seq))
-
-
-def _leave(sender: NodeId, ring: RingId, members: Sequence[NodeId], number: int) -> bytes:
-    proc = [node for node in members if node != sender]
-    return wire.encode_join(wire.Join(sender, proc, [sender], ring.seq, leave=True))
-
-
-def _merge(sender: NodeId, ring: RingId, members: Sequence[NodeId], number: int) -> bytes:
-    return wire.encode_merge_detect(wire.MergeDetect(sender, ring, sender))
-
-
-def _cancel(sender: NodeId, ring: RingId, members: Sequence[NodeId], number: int) -> bytes:
-    return wire.encode_hold_cancel(wire.HoldCancel(ring, sender))
-
-
-def _token(sender: NodeId, ring: RingId, members: Sequence[NodeId], number: int) -> bytes:
-    seq = number >> 4 & 0x7FFF
-    aru = seq if number & 1 else seq // 2
-    requests = [wire.Rtr(ring, seq + step) for step in range(number & 0xF)]
-    token_seq = U32 >> 1 if number & 2 else number >> 8 & 0xFFFF
-    return wire.encode_token(
-        wire.Token(sender, ring, seq, token_seq, aru, sender, number & U32, number >> 16,
-                  number >> 2 & 1, requests)
-    )  # fmt: skip
-
-
-def _commit(sender: NodeId, ring: RingId, members: Sequence[NodeId], number: int) -> bytes:
-    addr = sorted({*_chosen(members, number), sender})
-    entries = [wire.CommitEntry(ring, number >> 8 & 0xFF, number >> 4 & 0xFF, 0) for _ in addr]
-    return wire.encode_commit(
-        wire.CommitToken(sender, number >> 20, ring, 0, number >> 16 & 7, addr, entries)
-    )
-
-
-def _mcast(sender: NodeId, ring: RingId, members: Sequence[NodeId], number: int) -> bytes:
-    encapsulated, guarantee = bool(number >> 4 & 1), number >> 3 & 1
-    body = number.to_bytes(4, "little") * (number >> 20 & 0xFF)
-    message = wire.Mcast(
-        sender, sender, number & 0x3FFF, number >> 8, ring, guarantee, encapsulated, body
-    )
-    return wire.encode_mcast_header(message) + body
-
-
-_BUILDERS: Final[dict[str, Callable[[NodeId, RingId, Sequence[NodeId], int], bytes]]] = {
-    "join": _join,
-    "leave": _leave,
-    "merge": _merge,
-    "cancel": _cancel,
-    "token": _token,
-    "commit": _commit,
-    "mcast": _mcast,
-}
-KINDS: Final = tuple(_BUILDERS)
-
-
-# -- Cluster ---------------------------------------------------------------------------------------
-
-
 SETTLE_STEP_NS: Final = 5 * MS
 """The interval at which a run polls for convergence."""
 DATAGRAM_COST_NS: Final = 5_000
 """The nominal processing time of one datagram. A slow process takes a multiple of it."""
 TWIN_INCARNATION_OFFSET: Final = 1_000
 """The offset of a twin's incarnation numbers, which keeps them distinct from the original's."""
-
-
-def ring_settings(token_ms: int) -> RingSettings:
-    """Return ring settings derived from `totem.token`, as described in corosync.conf(5)."""
-    retransmit = int(token_ms / 4.2)
-    return RingSettings(
-        token_timeout_ns=token_ms * MS,
-        token_retransmit_ns=max(30, retransmit) * MS,
-        hold_ns=max(14, int(retransmit * 0.8 - 10)) * MS,
-        consensus_ns=int(token_ms * 1.2) * MS,
-        start_delay_ns=10 * MS,
-    )
-
-
-def engine_settings(
-    node: NodeId,
-    nodes: Sequence[NodeId],
-    ring: RingSettings,
-    *,
-    votequorum: bool,
-    config_version: int = 0,
-) -> Settings:
-    """Return one daemon's settings, which differ between nodes only in the node ID."""
-    return Settings(
-        node_id=node,
-        nodes=tuple(NodeSettings(entry, f"node{entry}", (f"10.0.0.{entry}",)) for entry in nodes),
-        transport=TransportSettings("udpu", ""),
-        quorum=QuorumSettings(votequorum=votequorum, expected_votes=len(nodes)),
-        config_version=config_version,
-        ring=ring,
-    )
+U32: Final = 0xFFFF_FFFF
 
 
 class StallableClients(Protocol):
@@ -510,7 +389,7 @@ class Cluster:
     def forge(
         self, target: NodeId, kind: str, sender: NodeId, rep: NodeId, ahead: int, number: int
     ) -> None:
-        """Deliver a forged datagram to `target`. See `packet_crafting.counterfeit`."""
+        """Deliver a forged datagram to `target`. See `counterfeit`."""
         totem = self.nodes[target].totem
         if totem is None:
             return
@@ -668,6 +547,37 @@ class Cluster:
         self.trace.add(trace.Faulted(self.now, description))
 
 
+def ring_settings(token_ms: int) -> RingSettings:
+    """Return ring settings derived from `totem.token`, as described in corosync.conf(5)."""
+    retransmit = int(token_ms / 4.2)
+    return RingSettings(
+        token_timeout_ns=token_ms * MS,
+        token_retransmit_ns=max(30, retransmit) * MS,
+        hold_ns=max(14, int(retransmit * 0.8 - 10)) * MS,
+        consensus_ns=int(token_ms * 1.2) * MS,
+        start_delay_ns=10 * MS,
+    )
+
+
+def engine_settings(
+    node: NodeId,
+    nodes: Sequence[NodeId],
+    ring: RingSettings,
+    *,
+    votequorum: bool,
+    config_version: int = 0,
+) -> Settings:
+    """Return one daemon's settings, which differ between nodes only in the node ID."""
+    return Settings(
+        node_id=node,
+        nodes=tuple(NodeSettings(entry, f"node{entry}", (f"10.0.0.{entry}",)) for entry in nodes),
+        transport=TransportSettings("udpu", ""),
+        quorum=QuorumSettings(votequorum=votequorum, expected_votes=len(nodes)),
+        config_version=config_version,
+        ring=ring,
+    )
+
+
 def calls_bound(nodes: int) -> int:
     """Return the scheduler call limit for a run. Forming a ring costs O(nodes^3) calls."""
     return CALLS_MAX + 40 * nodes**3
@@ -683,3 +593,89 @@ def _format_links(links: Sequence[Link]) -> str:
 
 def _format_options(changes: dict[str, float]) -> str:
     return " ".join(f"{name}={value:g}" for name, value in changes.items())
+
+
+# -- forged datagrams ------------------------------------------------------------------------------
+
+
+def tampered(datagram: bytes, word: int, value: int) -> bytes:
+    """Return `datagram` with the 32-bit field at index `word` (wrapping) set to `value`."""
+    fields = (len(datagram) - wire.HEADER_LAYOUT.size) // 4
+    if fields <= 0:
+        return datagram
+    begin = wire.HEADER_LAYOUT.size + 4 * (word % fields)
+    return datagram[:begin] + (value & U32).to_bytes(4, "little") + datagram[begin + 4 :]
+
+
+def counterfeit(
+    kind: str, sender: NodeId, ring: RingId, members: Sequence[NodeId], number: int
+) -> bytes:
+    """Return a datagram of `kind` for `ring`, with its other fields derived from `number`.
+
+    The header is always valid, so that the receiver parses the datagram, but counts and lists may
+    be inconsistent.
+    """
+    return _FORGERS[kind](sender, ring, members, number & U32)
+
+
+def _chosen(members: Sequence[NodeId], number: int) -> list[NodeId]:
+    return [node for index, node in enumerate(members) if number >> (index % 32) & 1]
+
+
+def _forge_join(sender: NodeId, ring: RingId, members: Sequence[NodeId], number: int) -> bytes:
+    proc = sorted({*_chosen(members, number), sender})
+    failed = _chosen(members, number >> 8)
+    return wire.encode_join(wire.Join(sender, proc, failed, ring.seq))
+
+
+def _forge_leave(sender: NodeId, ring: RingId, members: Sequence[NodeId], number: int) -> bytes:
+    proc = [node for node in members if node != sender]
+    return wire.encode_join(wire.Join(sender, proc, [sender], ring.seq, leave=True))
+
+
+def _forge_merge(sender: NodeId, ring: RingId, members: Sequence[NodeId], number: int) -> bytes:
+    return wire.encode_merge_detect(wire.MergeDetect(sender, ring, sender))
+
+
+def _forge_cancel(sender: NodeId, ring: RingId, members: Sequence[NodeId], number: int) -> bytes:
+    return wire.encode_hold_cancel(wire.HoldCancel(ring, sender))
+
+
+def _forge_token(sender: NodeId, ring: RingId, members: Sequence[NodeId], number: int) -> bytes:
+    seq = number >> 4 & 0x7FFF
+    aru = seq if number & 1 else seq // 2
+    requests = [wire.Rtr(ring, seq + step) for step in range(number & 0xF)]
+    token_seq = U32 >> 1 if number & 2 else number >> 8 & 0xFFFF
+    return wire.encode_token(
+        wire.Token(sender, ring, seq, token_seq, aru, sender, number & U32, number >> 16,
+                  number >> 2 & 1, requests)
+    )  # fmt: skip
+
+
+def _forge_commit(sender: NodeId, ring: RingId, members: Sequence[NodeId], number: int) -> bytes:
+    addr = sorted({*_chosen(members, number), sender})
+    entries = [wire.CommitEntry(ring, number >> 8 & 0xFF, number >> 4 & 0xFF, 0) for _ in addr]
+    return wire.encode_commit(
+        wire.CommitToken(sender, number >> 20, ring, 0, number >> 16 & 7, addr, entries)
+    )
+
+
+def _forge_mcast(sender: NodeId, ring: RingId, members: Sequence[NodeId], number: int) -> bytes:
+    encapsulated, guarantee = bool(number >> 4 & 1), number >> 3 & 1
+    body = number.to_bytes(4, "little") * (number >> 20 & 0xFF)
+    message = wire.Mcast(
+        sender, sender, number & 0x3FFF, number >> 8, ring, guarantee, encapsulated, body
+    )
+    return wire.encode_mcast_header(message) + body
+
+
+_FORGERS: Final[dict[str, Callable[[NodeId, RingId, Sequence[NodeId], int], bytes]]] = {
+    "join": _forge_join,
+    "leave": _forge_leave,
+    "merge": _forge_merge,
+    "cancel": _forge_cancel,
+    "token": _forge_token,
+    "commit": _forge_commit,
+    "mcast": _forge_mcast,
+}
+COUNTERFEIT_KINDS: Final = tuple(_FORGERS)

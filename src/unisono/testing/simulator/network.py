@@ -1,8 +1,9 @@
-"""A simulated datagram network with configurable faults.
+"""Simulated datagram networks with configurable faults.
 
-Datagrams between two nodes arrive in order unless reordering is enabled, and the number in flight
-is bounded. All randomness comes from one generator, and an inactive fault costs nothing. The
-network inspects only a datagram's type.
+In a `Network`, datagrams between two nodes arrive in order unless reordering is enabled, and the
+number in flight is bounded. All randomness comes from one generator, and an inactive fault costs
+nothing. The network inspects only a datagram's type. A `Fabric` combines several networks for the
+transports that use more than one.
 
 Compare TigerBeetle's testing/packet_simulator.zig and clogging in FoundationDB's sim2.actor.cpp.
 """
@@ -21,9 +22,6 @@ from unisono.engine.net.ust.wire import HEADER_BYTES, MAGIC, PacketType
 from unisono.engine.totem import wire
 from unisono.testing.simulator.scheduler import Scheduler
 
-# -- Network ---------------------------------------------------------------------------------------
-
-
 IN_FLIGHT_PER_PAIR_MAX: Final = 4_096
 """The maximum number of datagrams in flight on one link. As in a switch, any excess is dropped."""
 HELD_PER_PAIR_MAX: Final = 4_096
@@ -34,9 +32,11 @@ REPLAY_NS_MIN: Final = SECOND
 """The minimum delay of a replay, which distinguishes it from an ordinary duplicate."""
 RECORDED_MAX: Final = 512
 """The number of datagrams that the eavesdropper keeps."""
-
 Link: TypeAlias = tuple[NodeId, NodeId]
 """A (source, target) pair. Each direction is a separate link."""
+Inlet: TypeAlias = Callable[[bytes, NodeId], None]
+LinkInlet: TypeAlias = Callable[[bytes, NodeId, int], None]
+"""A callback that receives a packet, its source node and its link number."""
 
 
 class DatagramKind(IntEnum):
@@ -51,6 +51,27 @@ class DatagramKind(IntEnum):
     RECEIPT = wire.TYPE_ACK
     SLICE = wire.TYPE_SLICE
     LEAVE = 100
+
+
+_DATAGRAM_KINDS: Final = {int(kind): kind for kind in DatagramKind}
+_PACKET_TYPES: Final = {int(kind): kind for kind in PacketType}
+
+
+def kind_of(datagram: bytes) -> DatagramKind | None:
+    """Return the ring message type of `datagram`, or None if it is not a ring message."""
+    if len(datagram) < wire.HEADER_LAYOUT.size:
+        return None
+    _, _, number, _, sender, _ = wire.HEADER_LAYOUT.unpack_from(datagram)
+    if number == wire.TYPE_JOIN and sender == NO_NODE:
+        return DatagramKind.LEAVE
+    return _DATAGRAM_KINDS.get(number)
+
+
+def packet_type(packet: bytes) -> IntEnum | None:
+    """Return the type in a secure-transport packet's header, or None if it has no header."""
+    if len(packet) < HEADER_BYTES or packet[0] != MAGIC:
+        return None
+    return _PACKET_TYPES.get(packet[1] & 0x0F)
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,20 +144,6 @@ class LossFilter:
     source: NodeId | None
     target: NodeId | None
     loss: float
-
-
-_KINDS: Final = {int(kind): kind for kind in DatagramKind}
-Inlet: TypeAlias = Callable[[bytes, NodeId], None]
-
-
-def kind_of(datagram: bytes) -> DatagramKind | None:
-    """Return the ring message type of `datagram`, or None if it is not a ring message."""
-    if len(datagram) < wire.HEADER_LAYOUT.size:
-        return None
-    _, _, number, _, sender, _ = wire.HEADER_LAYOUT.unpack_from(datagram)
-    if number == wire.TYPE_JOIN and sender == NO_NODE:
-        return DatagramKind.LEAVE
-    return _KINDS.get(number)
 
 
 class Network:
@@ -558,29 +565,14 @@ def corrupted(random: Random, datagram: bytes) -> bytes:
     return bytes(changed)
 
 
-# -- Fabric ----------------------------------------------------------------------------------------
-# The networks of a cluster with several links, combined behind the `Network` interface.
-#
-# Each link, like an interface in corosync.conf(5), has its own network, called a plane. Faults
-# injected through the fabric affect all planes; use `planes` to affect one link. Packets that exceed
-# the path MTU are dropped silently, as by a router that sends no ICMP errors.
-
-
-_TYPES: Final = {int(kind): kind for kind in PacketType}
-
-LinkInlet: TypeAlias = Callable[[bytes, NodeId, int], None]
-"""A callback that receives a packet, its source node and its link number."""
-
-
-def packet_type(packet: bytes) -> IntEnum | None:
-    """Return the type in a secure-transport packet's header, or None if it has no header."""
-    if len(packet) < HEADER_BYTES or packet[0] != MAGIC:
-        return None
-    return _TYPES.get(packet[1] & 0x0F)
-
-
 class Fabric:
-    """A set of networks, one per link, each with its own random number generator."""
+    """The networks of a cluster with several links, combined behind the `Network` interface.
+
+    Each link, like an interface in corosync.conf(5), has its own network, called a plane, with its
+    own random number generator. Faults injected through the fabric affect all planes; use `planes`
+    to affect one link. Packets that exceed the path MTU are dropped silently, as by a router that
+    sends no ICMP errors.
+    """
 
     def __init__(
         self,

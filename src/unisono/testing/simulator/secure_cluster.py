@@ -1,4 +1,11 @@
-"""A simulated cluster that uses the secure transport."""
+"""A simulated cluster that uses the secure transport (`ust`).
+
+Each `SecureNode` of a `SecureCluster` runs the real transport with the shared `SimulatedKeys`. It
+gets its entropy and ciphers from a `RecordingCipher`, which reports every key and nonce to the
+checkers.
+"""
+
+from __future__ import annotations
 
 import gc
 from collections.abc import Callable, Iterable, Sequence
@@ -41,14 +48,14 @@ from unisono.testing.simulator.linked_cluster import (
 from unisono.testing.simulator.network import NetworkOptions, packet_type
 from unisono.testing.simulator.stub_services import StubServices
 
-# -- Secure options --------------------------------------------------------------------------------
-# The options and keys of the secure transport in a simulated run.
-#
-# All keys are derived from the seed and must not be used for anything else.
-
-
-AUTHKEY_BYTES: Final = 256
 CLUSTER: Final = "simulated"
+AUTHKEY_BYTES: Final = 256
+SECRET_BYTES: Final = 32
+"""The size of entropy requests that become keys. Nonces, IDs and salts are shorter."""
+PROBE_BYTES: Final = 16
+_PACKET_TYPES: Final = {kind.name.lower(): kind for kind in PacketType}
+_SHARED_CIPHERS: Final = (AESGCM, ChaCha20Poly1305)
+"""Stateless cipher types that cannot be deep-copied, and are shared between snapshots instead."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,170 +65,6 @@ class SecureOptions(LinkOptions):
     cipher: str = "aes256"
     has_node_keys: bool = False
     """Whether each node has its own key pair in addition to the authkey (security level 2)."""
-
-
-class SimulatedKeys(Addresses):
-    """The addresses, authkeys and node keys of one cluster."""
-
-    def __init__(self, seed: str, nodes: Sequence[NodeId]) -> None:
-        super().__init__(nodes)
-        self._seed = seed
-        self._authkeys: dict[int, bytes] = {}
-        self._derived: dict[int, ClusterKeys] = {}
-        self._private = {node: self._random(f"node {node}").randbytes(32) for node in nodes}
-        self._public = {
-            node: X25519PrivateKey.from_private_bytes(secret).public_key().public_bytes_raw()
-            for node, secret in self._private.items()
-        }
-
-    def _random(self, purpose: str) -> Random:
-        return Random(f"{self._seed}/keys/{purpose}")
-
-    def authkey(self, number: int) -> bytes:
-        """Return the authkey with the given number."""
-        if number not in self._authkeys:
-            self._authkeys[number] = self._random(f"authkey {number}").randbytes(AUTHKEY_BYTES)
-        return self._authkeys[number]
-
-    def keys(self, number: int) -> ClusterKeys:
-        """Return the cluster keys derived from the authkey with the given number."""
-        if number not in self._derived:
-            self._derived[number] = derive(self.authkey(number), CLUSTER)
-        return self._derived[number]
-
-    def secrets(self, numbers: Sequence[int]) -> list[tuple[str, bytes]]:
-        """Return the given authkeys, their derived keys and all node keys, with descriptions."""
-        found = [
-            (f"the private key of node {node}", secret) for node, secret in self._private.items()
-        ]
-        for number in numbers:
-            keys = self.keys(number)
-            found += [
-                ("authkey", self.authkey(number)),
-                ("psk", keys.psk),
-                ("mac1 key", keys.mac1),
-                ("cookie key", keys.cookie),
-            ]
-        return found
-
-    def static_keys(self, me: NodeId) -> dict[NodeId, StaticKeys]:
-        """Return the static keys that node `me` uses with each peer at security level 2."""
-        return {
-            node: StaticKeys(self._private[me], public)
-            for node, public in self._public.items()
-            if node != me
-        }
-
-
-# -- Recording cipher ------------------------------------------------------------------------------
-# An entropy source and cipher factory that report every key and nonce to the checkers.
-#
-# The entropy stream stands in for the kernel's random device. It is not part of a snapshot, so a node
-# that is rolled back never receives the same bytes twice.
-
-
-SECRET_BYTES: Final = 32
-"""The size of entropy requests that become keys. Nonces, IDs and salts are shorter."""
-
-PROBE_BYTES: Final = 16
-
-
-class RecordingCipher:
-    """The instrumented entropy source and ciphers of one process."""
-
-    def __init__(
-        self,
-        process: trace.Process,
-        event_trace: trace.Trace,
-        clock: Callable[[], int],
-        random: Random,
-        cipher: Cipher,
-    ) -> None:
-        self.decrypted: list[tuple[bytes, bytes]] = []
-        """The (key + nonce, plaintext) of each decryption since this list was last cleared."""
-        self._attributed: set[bytes] = set()
-        self._process = process
-        self._trace = event_trace
-        self._clock = clock
-        self._random = random
-        self._cipher = cipher
-
-    def __deepcopy__(self, memo: dict[int, Any]) -> "RecordingCipher":
-        """Return `self`, because this object is not part of a node's snapshot."""
-        return self
-
-    def entropy(self, count: int) -> bytes:
-        """Return `count` random bytes, reporting them as a secret if they are key-sized."""
-        drawn = self._random.randbytes(count)
-        if count == SECRET_BYTES:
-            self._trace.emit(trace.Secret(self._process, "a generated key", drawn))
-        return drawn
-
-    def cipher(self, key: bytes) -> Aead:
-        """Return a cipher for `key` that records its use."""
-        self._trace.emit(trace.Secret(self._process, "an encryption key", key))
-        return _RecordingAead(self, self._cipher(key), bytes(key))
-
-    def record_encryption(self, key: bytes, nonce: bytes) -> None:
-        """Report an encryption to the checkers."""
-        self._trace.emit(trace.Sealed(self._clock(), self._process, key, nonce))
-
-    def seal_of(self, frame: bytes) -> bytes:
-        """Return the key and nonce from which `frame` was just decrypted, or b"" if not just one.
-
-        If several decryptions had the same plaintext, prefer one that has not been returned before,
-        since duplicates are decrypted before the receiver drops them.
-        """
-        seals = [seal for seal, content in self.decrypted if content.endswith(frame)]
-        fresh = [seal for seal in seals if seal not in self._attributed]
-        if not fresh and any(_is_fragment(content, frame) for _, content in self.decrypted):
-            return b""
-        for seal in (fresh or seals)[:1]:
-            self._attributed.add(seal)
-            return seal
-        return b""
-
-    def reset_attribution(self) -> None:
-        """Forget which frames were accepted, after the node has been rolled back."""
-        self._attributed.clear()
-
-
-class _RecordingAead:
-    """An AEAD wrapper that reports to a `RecordingCipher`."""
-
-    __slots__ = ("_aead", "_key", "_recording")
-
-    def __init__(self, recording: RecordingCipher, aead: Aead, key: bytes) -> None:
-        self._recording = recording
-        self._aead = aead
-        self._key = key
-
-    def __deepcopy__(self, memo: dict[int, Any]) -> "_RecordingAead":
-        return self
-
-    def encrypt(self, nonce: bytes, data: Buffer, associated_data: Buffer, /) -> bytes:
-        self._recording.record_encryption(self._key, nonce)
-        return self._aead.encrypt(nonce, data, associated_data)
-
-    def decrypt(self, nonce: bytes, data: Buffer, associated_data: Buffer, /) -> bytes:
-        content = self._aead.decrypt(nonce, data, associated_data)
-        self._recording.decrypted.append((self._key + nonce, content))
-        return content
-
-
-def _is_fragment(content: bytes, frame: bytes) -> bool:
-    """Return True if `content` looks like a separately encrypted fragment of `frame`."""
-    return len(content) < len(frame) and content[-PROBE_BYTES:] in frame
-
-
-# -- Secure node -----------------------------------------------------------------------------------
-# A simulated node that uses the secure transport (`ust`).
-#
-# It supports key changes and snapshots, and reports every key and encryption to the checkers.
-
-
-_SHARED: Final = (AESGCM, ChaCha20Poly1305)
-"""Stateless cipher types that cannot be deep-copied, and are shared between snapshots instead."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -239,7 +82,7 @@ class Keys:
 
 
 class SecureNode(LinkedNode):
-    """A simulated node whose daemon uses the secure transport."""
+    """A simulated node that uses the secure transport, and supports key changes and snapshots."""
 
     link_options: SecureOptions
     addresses: SimulatedKeys
@@ -334,7 +177,7 @@ class SecureNode(LinkedNode):
         while level:
             unseen = [item for item in level if id(item) not in seen and not isinstance(item, type)]
             seen.update(map(id, unseen))
-            memo.update((id(item), item) for item in unseen if isinstance(item, _SHARED))
+            memo.update((id(item), item) for item in unseen if isinstance(item, _SHARED_CIPHERS))
             level = gc.get_referents(*(item for item in unseen if not _is_external(item)))
         return deepcopy(state, memo)
 
@@ -349,12 +192,6 @@ class SecureNode(LinkedNode):
 
 def _is_external(item: object) -> bool:
     return isinstance(item, RecordingCipher | partial) or callable(item)
-
-
-# -- Secure cluster --------------------------------------------------------------------------------
-
-
-_TYPES: Final = {kind.name.lower(): kind for kind in PacketType}
 
 
 class SecureCluster(LinkedCluster):
@@ -392,4 +229,152 @@ class SecureCluster(LinkedCluster):
 
     def _find_kind(self, name: str) -> IntEnum | None:
         """Return the named packet type. All ring datagram types map to GROUP."""
-        return _TYPES.get(name, PacketType.GROUP)
+        return _PACKET_TYPES.get(name, PacketType.GROUP)
+
+
+class SimulatedKeys(Addresses):
+    """The addresses, authkeys and node keys of one cluster.
+
+    All keys are derived from the seed and must not be used for anything else.
+    """
+
+    def __init__(self, seed: str, nodes: Sequence[NodeId]) -> None:
+        super().__init__(nodes)
+        self._seed = seed
+        self._authkeys: dict[int, bytes] = {}
+        self._derived: dict[int, ClusterKeys] = {}
+        self._private = {node: self._random(f"node {node}").randbytes(32) for node in nodes}
+        self._public = {
+            node: X25519PrivateKey.from_private_bytes(secret).public_key().public_bytes_raw()
+            for node, secret in self._private.items()
+        }
+
+    def _random(self, purpose: str) -> Random:
+        return Random(f"{self._seed}/keys/{purpose}")
+
+    def authkey(self, number: int) -> bytes:
+        """Return the authkey with the given number."""
+        if number not in self._authkeys:
+            self._authkeys[number] = self._random(f"authkey {number}").randbytes(AUTHKEY_BYTES)
+        return self._authkeys[number]
+
+    def keys(self, number: int) -> ClusterKeys:
+        """Return the cluster keys derived from the authkey with the given number."""
+        if number not in self._derived:
+            self._derived[number] = derive(self.authkey(number), CLUSTER)
+        return self._derived[number]
+
+    def secrets(self, numbers: Sequence[int]) -> list[tuple[str, bytes]]:
+        """Return the given authkeys, their derived keys and all node keys, with descriptions."""
+        found = [
+            (f"the private key of node {node}", secret) for node, secret in self._private.items()
+        ]
+        for number in numbers:
+            keys = self.keys(number)
+            found += [
+                ("authkey", self.authkey(number)),
+                ("psk", keys.psk),
+                ("mac1 key", keys.mac1),
+                ("cookie key", keys.cookie),
+            ]
+        return found
+
+    def static_keys(self, me: NodeId) -> dict[NodeId, StaticKeys]:
+        """Return the static keys that node `me` uses with each peer at security level 2."""
+        return {
+            node: StaticKeys(self._private[me], public)
+            for node, public in self._public.items()
+            if node != me
+        }
+
+
+class RecordingCipher:
+    """The instrumented entropy source and ciphers of one process.
+
+    The entropy stream stands in for the kernel's random device. It is not part of a snapshot, so a
+    node that is rolled back never receives the same bytes twice.
+    """
+
+    def __init__(
+        self,
+        process: trace.Process,
+        event_trace: trace.Trace,
+        clock: Callable[[], int],
+        random: Random,
+        cipher: Cipher,
+    ) -> None:
+        self.decrypted: list[tuple[bytes, bytes]] = []
+        """The (key + nonce, plaintext) of each decryption since this list was last cleared."""
+        self._attributed: set[bytes] = set()
+        self._process = process
+        self._trace = event_trace
+        self._clock = clock
+        self._random = random
+        self._cipher = cipher
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> RecordingCipher:
+        """Return `self`, because this object is not part of a node's snapshot."""
+        return self
+
+    def entropy(self, count: int) -> bytes:
+        """Return `count` random bytes, reporting them as a secret if they are key-sized."""
+        drawn = self._random.randbytes(count)
+        if count == SECRET_BYTES:
+            self._trace.emit(trace.Secret(self._process, "a generated key", drawn))
+        return drawn
+
+    def cipher(self, key: bytes) -> Aead:
+        """Return a cipher for `key` that records its use."""
+        self._trace.emit(trace.Secret(self._process, "an encryption key", key))
+        return _RecordingAead(self, self._cipher(key), bytes(key))
+
+    def record_encryption(self, key: bytes, nonce: bytes) -> None:
+        """Report an encryption to the checkers."""
+        self._trace.emit(trace.Sealed(self._clock(), self._process, key, nonce))
+
+    def seal_of(self, frame: bytes) -> bytes:
+        """Return the key and nonce from which `frame` was just decrypted, or b"" if not just one.
+
+        If several decryptions had the same plaintext, prefer one that has not been returned before,
+        since duplicates are decrypted before the receiver drops them.
+        """
+        seals = [seal for seal, content in self.decrypted if content.endswith(frame)]
+        fresh = [seal for seal in seals if seal not in self._attributed]
+        if not fresh and any(_is_fragment(content, frame) for _, content in self.decrypted):
+            return b""
+        for seal in (fresh or seals)[:1]:
+            self._attributed.add(seal)
+            return seal
+        return b""
+
+    def reset_attribution(self) -> None:
+        """Forget which frames were accepted, after the node has been rolled back."""
+        self._attributed.clear()
+
+
+class _RecordingAead:
+    """An AEAD wrapper that reports to a `RecordingCipher`."""
+
+    __slots__ = ("_aead", "_key", "_recording")
+
+    def __init__(self, recording: RecordingCipher, aead: Aead, key: bytes) -> None:
+        self._recording = recording
+        self._aead = aead
+        self._key = key
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> _RecordingAead:
+        return self
+
+    def encrypt(self, nonce: bytes, data: Buffer, associated_data: Buffer, /) -> bytes:
+        self._recording.record_encryption(self._key, nonce)
+        return self._aead.encrypt(nonce, data, associated_data)
+
+    def decrypt(self, nonce: bytes, data: Buffer, associated_data: Buffer, /) -> bytes:
+        content = self._aead.decrypt(nonce, data, associated_data)
+        self._recording.decrypted.append((self._key + nonce, content))
+        return content
+
+
+def _is_fragment(content: bytes, frame: bytes) -> bool:
+    """Return True if `content` looks like a separately encrypted fragment of `frame`."""
+    return len(content) < len(frame) and content[-PROBE_BYTES:] in frame

@@ -1,7 +1,8 @@
-"""The base class of all checkers, and the exception that they raise.
+"""The base classes of the checkers, and the exception that they raise.
 
 A checker subscribes to a type of record or fact by defining a method named after it:
-`on_token_passed` receives every `TokenPassed`.
+`on_token_passed` receives every `TokenPassed`. The checkers of one trace that need to know what was
+delivered earlier share a single `History`.
 """
 
 import re
@@ -21,13 +22,11 @@ from unisono.testing.simulator.trace import (
     Trace,
 )
 
-# -- Checker ---------------------------------------------------------------------------------------
-
-
 _METHOD_NAMES: Final = {
     kind: "on_" + re.sub(r"(?<!^)([A-Z])", r"_\1", kind.__name__).lower()
     for kind in (*get_args(Record), *get_args(Fact))
 }
+Entry = TypeVar("Entry")
 
 
 class Violation(Exception):
@@ -62,21 +61,13 @@ class Checker:
         return Violation(self.name, time, text)
 
 
-# -- History ---------------------------------------------------------------------------------------
-# The delivery history that the checkers of one trace share.
-#
-# In Corosync (exec/totempg.c), a fragmented message continues across a ring change, so a new member
-# can miss it. Only an origin's first application message on a ring can have started before that ring.
-
-
-Entry = TypeVar("Entry")
-
-
 class History:
     """The deliveries on each ring, and the messages that a new member is allowed to miss.
 
     On a ring with Corosync members, a message that was partly sent before a process joined reaches
-    only the older members. On an all-Unisono ring it is resent in full, so no member may miss it.
+    only the older members. Corosync (exec/totempg.c) continues a fragmented message across a ring
+    change, so only an origin's first application message on a ring can have started before that
+    ring. On an all-Unisono ring it is resent in full, so no member may miss it.
     """
 
     def __init__(self) -> None:
