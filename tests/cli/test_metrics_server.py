@@ -18,8 +18,8 @@ from unisono._daemon.metrics import Measured
 from unisono._daemon.scrape import serve_scrapes
 from unisono._os.linux import acceptor
 from unisono._os.linux.listen_socket import Listener
-from unisono.cli.metrics import command
-from unisono.cli.metrics.command import StatusCache
+from unisono.cli import metrics
+from unisono.cli.metrics import StatusCache
 from unisono.store.metrics import measure_down, measure_status
 
 SECONDS_MAX = 30
@@ -214,7 +214,7 @@ async def test_server_resumes_accepting_after_emfile(
 async def test_cancelled_caller_does_not_cancel_shared_query(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(command, "METRICS_QUERY_INTERVAL_SECONDS", math.inf)
+    monkeypatch.setattr(metrics, "METRICS_QUERY_INTERVAL_SECONDS", math.inf)
     measured_up = measure_status({})
 
     async def measure(_instance: Path | None) -> list[Measured]:
@@ -251,7 +251,7 @@ async def test_queries_are_limited_to_ten_per_second() -> None:
 
 
 async def test_expired_result_is_refreshed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(command, "METRICS_QUERY_INTERVAL_SECONDS", 0)
+    monkeypatch.setattr(metrics, "METRICS_QUERY_INTERVAL_SECONDS", 0)
     reported: list[str] = []
     async with asyncio.TaskGroup() as tasks:
         cache = StatusCache(tmp_path, tasks, reported.append)
@@ -278,7 +278,7 @@ async def test_close_cancels_pending_query(tmp_path: Path, monkeypatch: pytest.M
     async def never(_instance: Path) -> None:
         await asyncio.Event().wait()
 
-    monkeypatch.setattr(command, "measure_daemon", never)
+    monkeypatch.setattr(metrics, "measure_daemon", never)
     async with asyncio.timeout(SECONDS_MAX), asyncio.TaskGroup() as tasks:
         cache = StatusCache(tmp_path, tasks, print)
         waiting = tasks.create_task(cache.get())

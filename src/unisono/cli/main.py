@@ -39,14 +39,15 @@ COMMANDS: Final[dict[str, Command]] = {
     ),
     "lock": Command("run a command on one node at a time", "unisono.store.commands.lock.command"),
     "group": Command("send and receive ordered messages"),
-    "group send": Command("send messages to a group", "unisono.cli.send"),
+    "group send": Command("send messages to a group", "unisono.engine.commands.group_send"),
     "group listen": Command(
-        "print the messages and membership changes of a group", "unisono.cli.listen"
+        "print the messages and membership changes of a group",
+        "unisono.engine.commands.group_listen",
     ),
     "status": Command("show the state of the store and the ring", "unisono.cli.status"),
     "doctor": Command("find problems and suggest fixes", "unisono.cli.doctor.command"),
     "view": Command("show the cluster in a web browser", "unisono.cli.watch.view"),
-    "metrics": Command("export metrics for Prometheus", "unisono.cli.metrics.command"),
+    "metrics": Command("export metrics for Prometheus", "unisono.cli.metrics"),
     "blackbox": Command("print the blackbox of a daemon or member", "unisono.cli.blackbox"),
     "auth": Command("create and rotate keys and credentials"),
     "auth keygen": Command("create a cluster key", "unisono.engine.commands.keygen"),

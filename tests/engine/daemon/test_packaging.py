@@ -16,7 +16,7 @@ from unisono._os.linux.listen_socket import parse_loopback
 from unisono.ais.daemon import main as aisd
 from unisono.ais.paths import AIS_RUN_DIR
 from unisono.cli import main as umbrella
-from unisono.cli.metrics import command as metrics_command
+from unisono.cli import metrics
 from unisono.fencing.core.schema import FencingSettings
 from unisono.fencing.daemon import main as fenced
 from unisono.fencing.paths import FENCED_RUN_DIR
@@ -282,7 +282,7 @@ def test_metrics_unit_matches_the_command_and_its_user():
     assert command in umbrella.COMMANDS
     name, _, address = service["Environment"].partition("=")
     assert listen == f"${{{name}}}"
-    given = metrics_command.parser().parse_args([option, address])
+    given = metrics.parser().parse_args([option, address])
     assert parse_loopback(given.listen) == ("127.0.0.1", 9166)
     # The daemon's abstract socket is not visible from another network namespace.
     assert "PrivateNetwork" not in service

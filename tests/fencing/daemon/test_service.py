@@ -18,7 +18,7 @@ from unisono._base.errors import AddressUnavailable, ConnectionLost
 from unisono._daemon.logs import DaemonLog
 from unisono._daemon.metrics import Sample
 from unisono._os.linux.control_server import EVERYONE, ControlServer
-from unisono.cli.metrics.command import measure_fenced
+from unisono.cli.metrics import measure_fenced
 from unisono.fencing.core.admission import FINGERPRINT_BYTES
 from unisono.fencing.daemon import local_backend, responder, state_files
 from unisono.fencing.daemon.config_file import read_configuration

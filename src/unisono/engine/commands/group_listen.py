@@ -6,7 +6,6 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
-from unisono import blocking
 from unisono._base.errors import UnisonoError
 from unisono._os.command import (
     EXIT_FAILED,
@@ -17,6 +16,7 @@ from unisono._os.command import (
     printable,
 )
 from unisono.engine.client.sync.node import connect
+from unisono.engine.values import Message, View
 
 COUNT_MAX: Final = 10**12
 
@@ -63,7 +63,7 @@ def run(arguments: Sequence[str]) -> int:
                 lines = [json.dumps(as_json(event))] if options.json else describe(event)
                 for line in lines:
                     print(line, flush=True)
-                if remaining is not None and isinstance(event, blocking.Message):
+                if remaining is not None and isinstance(event, Message):
                     remaining -= 1
                     if not remaining:
                         break
@@ -76,10 +76,10 @@ def run(arguments: Sequence[str]) -> int:
 def describe(event: object) -> Iterator[str]:
     """Yield the lines of text that describe an event."""
     match event:
-        case blocking.Message(sender, data):
+        case Message(sender, data):
             text = data.decode(errors="backslashreplace")
             yield f"{sender}  {printable(text)}"
-        case blocking.View(members, joined, left):
+        case View(members, joined, left):
             yield from (f"* {member} joined" for member in joined)
             yield from (
                 f"* {member} left ({leave_reason.name.lower()})"
@@ -91,13 +91,13 @@ def describe(event: object) -> Iterator[str]:
 def as_json(event: object) -> dict[str, Any]:
     """Convert an event for JSON output."""
     match event:
-        case blocking.Message(sender, data):
+        case Message(sender, data):
             try:
                 content = {"text": data.decode()}
             except UnicodeDecodeError:
                 content = {"base64": base64.b64encode(data).decode()}
             return {"event": "message", "sender": str(sender), **content}
-        case blocking.View(members, joined, left):
+        case View(members, joined, left):
             return {
                 "event": "members",
                 "members": [str(member) for member in members],

@@ -10,10 +10,10 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Final
 
-from unisono import blocking
 from unisono._base.errors import UnisonoError, UsageError
 from unisono._base.limits import MIB
 from unisono._os.command import EXIT_FAILED, CommandParser, add_instance, as_bytes
+from unisono.engine.client.sync.group import Group
 from unisono.engine.client.sync.node import connect
 
 READ_BYTES: Final = 64 * 1024
@@ -74,7 +74,7 @@ def read_lines() -> Iterator[list[bytes]]:
         yield [rest]
 
 
-def _send(group: blocking.Group, batches: Iterator[list[bytes]]) -> None:
+def _send(group: Group, batches: Iterator[list[bytes]]) -> None:
     """Send the batches. Delivery is ordered, so committing the last message commits its batch."""
     receiver = threading.Thread(target=_discard, args=[group], daemon=True)
     receiver.start()
@@ -85,7 +85,7 @@ def _send(group: blocking.Group, batches: Iterator[list[bytes]]) -> None:
     receiver.join()
 
 
-def _discard(group: blocking.Group) -> None:
+def _discard(group: Group) -> None:
     """Read and discard events, because a member that stops reading blocks the others."""
     with suppress(UnisonoError):  # the sending thread gets the same error
         for _ in group.batches():
