@@ -253,7 +253,7 @@ def test_doctor_falls_back_from_a_damaged_save(tmp_path):
 def test_doctor_does_not_wait_for_a_hung_disk(tmp_path, monkeypatch):
     store(tmp_path, "a" * 32)
     recovered = threading.Event()
-    monkeypatch.setattr(command, "READ_SECONDS_MAX", 0)
+    monkeypatch.setattr(command, "BLACKBOX_SECONDS_MAX", 0)
     monkeypatch.setattr(command, "list_saves", lambda _path: recovered.wait(30) and [])
     _, [note] = read_last_minutes(tmp_path, 10)
     recovered.set()

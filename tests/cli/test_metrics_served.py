@@ -103,7 +103,7 @@ def test_counters_never_decrease_under_load(pair: Path) -> None:
 
 @pytest.mark.long
 def test_frequent_scrapes_are_rate_limited(instance: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(metrics, "METRICS_TIMEOUT_SECONDS", SECONDS_MAX)
+    monkeypatch.setattr(metrics, "DAEMON_TIMEOUT_SECONDS", SECONDS_MAX)
     monkeypatch.setattr(http_server, "HTTP_REQUEST_SECONDS_MAX", SECONDS_MAX)
     with run_server("127.0.0.1:0", instance) as server:
         arguments = "unisono_log_events_total", "client_connected"

@@ -214,7 +214,7 @@ async def test_server_resumes_accepting_after_emfile(
 async def test_cancelled_caller_does_not_cancel_shared_query(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(metrics, "METRICS_QUERY_INTERVAL_SECONDS", math.inf)
+    monkeypatch.setattr(metrics, "QUERY_INTERVAL_SECONDS", math.inf)
     measured_up = measure_status({})
 
     async def measure(_instance: Path | None) -> list[Measured]:
@@ -251,7 +251,7 @@ async def test_queries_are_limited_to_ten_per_second() -> None:
 
 
 async def test_expired_result_is_refreshed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(metrics, "METRICS_QUERY_INTERVAL_SECONDS", 0)
+    monkeypatch.setattr(metrics, "QUERY_INTERVAL_SECONDS", 0)
     reported: list[str] = []
     async with asyncio.TaskGroup() as tasks:
         cache = StatusCache(tmp_path, tasks, reported.append)

@@ -17,10 +17,16 @@ from tests.cli.view_status import (
 )
 from tests.support.cases import in_one_test
 from unisono.cli.events import read_events
-from unisono.cli.limits import WATCH_EVENTS_MAX, WATCH_GROUPS_MAX
 from unisono.cli.target import Target
 from unisono.cli.watch import poll, view
-from unisono.cli.watch.snapshot import ALWAYS_SHOWN, History, Measurement, summarize_status
+from unisono.cli.watch.snapshot import (
+    ALWAYS_SHOWN,
+    EVENTS_MAX,
+    GROUPS_MAX,
+    History,
+    Measurement,
+    summarize_status,
+)
 from unisono.engine.wire.stream_protocol import STREAM_LEVELS
 
 
@@ -141,7 +147,7 @@ def test_rates_are_averaged_and_reset_on_restart() -> None:
 def test_only_newest_and_ongoing_events_are_kept() -> None:
     rings = [ring(-at, [1]) for at in range(300)]
     events = history_of(reporting(link_down(1, 2, -999), *rings)).snapshot.events
-    assert (len(events), events[0].time) == (WATCH_EVENTS_MAX, START)
+    assert (len(events), events[0].time) == (EVENTS_MAX, START)
     assert events[-1].is_ongoing
 
 
@@ -162,13 +168,13 @@ async def test_status_socket_is_used_if_clients_are_not_served(
 
 
 def test_long_group_list_is_truncated_but_counted() -> None:
-    processes = [{"node": 1, "pid": number} for number in range(WATCH_GROUPS_MAX + 1)]
-    groups = {f"g{number:04}": processes for number in range(WATCH_GROUPS_MAX + 5)}
+    processes = [{"node": 1, "pid": number} for number in range(GROUPS_MAX + 1)]
+    groups = {f"g{number:04}": processes for number in range(GROUPS_MAX + 5)}
     daemon = summarize_status(healthy() | {"groups": groups})
     assert daemon.groups
-    assert (len(daemon.groups), daemon.groups_total) == (WATCH_GROUPS_MAX, WATCH_GROUPS_MAX + 5)
-    assert daemon.groups[0].size == WATCH_GROUPS_MAX + 1
-    assert len(daemon.groups[0].processes) == WATCH_GROUPS_MAX
+    assert (len(daemon.groups), daemon.groups_total) == (GROUPS_MAX, GROUPS_MAX + 5)
+    assert daemon.groups[0].size == GROUPS_MAX + 1
+    assert len(daemon.groups[0].processes) == GROUPS_MAX
 
 
 @in_one_test(

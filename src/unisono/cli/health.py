@@ -1,4 +1,9 @@
-"""Node names and the health monitor's verdicts, worded for `unisono status` and the live views."""
+"""The wording of a ring's status, which `unisono status`, `view` and `doctor` share.
+
+It covers the names of nodes, the health monitor's verdicts, the transport's links, keys and
+rejected packets, the members' releases, and the rates of the counters between two samples. Keys
+appear only as fingerprints.
+"""
 
 from __future__ import annotations
 
@@ -18,10 +23,6 @@ if TYPE_CHECKING:
         TransportStatus,
     )
 
-
-# -- Health ----------------------------------------------------------------------------------------
-
-
 NAMES_LISTED_MAX: Final = 3
 CAUSES: Final = {
     "silent": "it does not answer",
@@ -32,6 +33,19 @@ CAUSES: Final = {
     "lossy": "it loses too many packets",
     "stuttering": "it pauses repeatedly",
     "joining": "its admission is under way",
+}
+SECURE: Final = "ust"
+KNET: Final = "knet"
+_EXPLICIT_REASON: Final = "totem.transport"
+_UNAUTHENTICATED: Final = {
+    "udp": "udp multicast, unauthenticated (Corosync-compatible)",
+    "udpu": "udp unicast, unauthenticated (Corosync-compatible)",
+}
+_COUNTER_LABELS: Final = {
+    "transport port probes": "keepalive probes",
+    "transport unlisted": "packets from unknown peers dropped",
+    "dropped stranger": "packets from unknown nodes dropped",
+    "dropped no peer": "frames dropped: no peer connected",
 }
 
 
@@ -58,6 +72,17 @@ class Names:
         return f"{', '.join(others)} and {last}" if others else last
 
 
+def format_duration(seconds: float) -> str:
+    """Format a duration in the largest unit that keeps it meaningful."""
+    for unit, length in (("days", 86_400), ("h", 3_600), ("min", 60)):
+        if seconds >= 2 * length:
+            return f"{seconds // length:.0f} {unit}"
+    return f"{seconds:.2g} s" if seconds < 10 else f"{seconds:.0f} s"
+
+
+# -- the health monitor's verdicts -----------------------------------------------------------------
+
+
 def describe_cause(cause: str) -> str:
     """Explain a cause. One that a later version has added is returned as it is."""
     return CAUSES.get(cause) or printable(cause)
@@ -81,27 +106,7 @@ def describe_own_exclusion(status: Status) -> str:
     return describe_cause(status.get("daemon", {}).get("transport", {}).get("excluded_because", ""))
 
 
-def format_duration(seconds: float) -> str:
-    """Format a duration in the largest unit that keeps it meaningful."""
-    for unit, length in (("days", 86_400), ("h", 3_600), ("min", 60)):
-        if seconds >= 2 * length:
-            return f"{seconds // length:.0f} {unit}"
-    return f"{seconds:.2g} s" if seconds < 10 else f"{seconds:.0f} s"
-
-
-# -- Peers -----------------------------------------------------------------------------------------
-# Formatting of the transport section of `unisono status`: links, keys and rejected packets.
-#
-# Keys appear only as fingerprints.
-
-
-SECURE: Final = "ust"
-KNET: Final = "knet"
-_EXPLICIT_REASON: Final = "totem.transport"
-_UNAUTHENTICATED: Final = {
-    "udp": "udp multicast, unauthenticated (Corosync-compatible)",
-    "udpu": "udp unicast, unauthenticated (Corosync-compatible)",
-}
+# -- links, keys and rejected packets --------------------------------------------------------------
 
 
 def describe_transport(transport: TransportStatus) -> str:
@@ -149,10 +154,31 @@ def _describe_peer(transport: TransportStatus, peer: PeerStatus) -> Iterator[str
         yield f"session uses key {peer['key']}, which this node does not have"
 
 
+def _describe_link(link: LinkStatus) -> str:
+    state = "up" if link["up"] else "DOWN, one way" if link["one_way"] else "DOWN"
+    latency = f"{link['latency_us'] / 1000:.2f} ms" if link["latency_us"] else "-"
+    text = f"link {link['link']}  {state:<5} {latency:>9}  MTU {link['mtu']}"
+    notes = (
+        link["up"] and link.get("is_active") and "in use",
+        link["up"] and link.get("degraded") and "degraded",
+        link["up"] and link.get("loss_percent") and f"{link['loss_percent']}% loss",
+        link["losses"] and f"{link['losses']} pings lost",
+    )
+    return f"{text}  {', '.join(str(note) for note in notes if note)}".rstrip()
+
+
 def count_key_faults(transport: TransportStatus) -> int:
     """Count the sources of rejected packets and the connected peers that use an unknown key."""
     peers = [peer for peer in transport.get("peers", ()) if _uses_unknown_key(transport, peer)]
     return len(peers) + len(transport.get("complaints", ()))
+
+
+def _uses_unknown_key(transport: TransportStatus, peer: PeerStatus) -> bool:
+    """Return True if a connected ust peer has a session with a key that this node does not have."""
+    local_keys = {transport.get("key"), transport.get("key_next"), transport.get("key_previous")}
+    is_up = any(link["up"] for link in peer["links"])
+    key = peer.get("key")
+    return bool(is_up and key and key not in local_keys)
 
 
 def format_rejection(rejection: RejectionStatus) -> str:
@@ -169,29 +195,7 @@ def format_rejection(rejection: RejectionStatus) -> str:
     return f"{text} packets={rejection['packets']} {rejection['seconds_ago']} s ago"
 
 
-def _describe_link(link: LinkStatus) -> str:
-    state = "up" if link["up"] else "DOWN, one way" if link["one_way"] else "DOWN"
-    latency = f"{link['latency_us'] / 1000:.2f} ms" if link["latency_us"] else "-"
-    text = f"link {link['link']}  {state:<5} {latency:>9}  MTU {link['mtu']}"
-    notes = (
-        link["up"] and link.get("is_active") and "in use",
-        link["up"] and link.get("degraded") and "degraded",
-        link["up"] and link.get("loss_percent") and f"{link['loss_percent']}% loss",
-        link["losses"] and f"{link['losses']} pings lost",
-    )
-    return f"{text}  {', '.join(str(note) for note in notes if note)}".rstrip()
-
-
-def _uses_unknown_key(transport: TransportStatus, peer: PeerStatus) -> bool:
-    """Return True if a connected ust peer has a session with a key that this node does not have."""
-    local_keys = {transport.get("key"), transport.get("key_next"), transport.get("key_previous")}
-    is_up = any(link["up"] for link in peer["links"])
-    key = peer.get("key")
-    return bool(is_up and key and key not in local_keys)
-
-
-# -- Releases --------------------------------------------------------------------------------------
-# Wording of the members' releases and the ring level, for `status`, `view` and `doctor`.
+# -- releases and the ring level -------------------------------------------------------------------
 
 
 def release_name(member: ReleaseStatus) -> str:
@@ -221,16 +225,7 @@ def describe_level(status: Status) -> str:
     return f"ring level {level}" if level else "ring level 0 (Corosync's protocol only)"
 
 
-# -- Rates -----------------------------------------------------------------------------------------
-# Computation of per-second rates from the counters in two status samples.
-
-
-_LABELS: Final = {
-    "transport port probes": "keepalive probes",
-    "transport unlisted": "packets from unknown peers dropped",
-    "dropped stranger": "packets from unknown nodes dropped",
-    "dropped no peer": "frames dropped: no peer connected",
-}
+# -- counters --------------------------------------------------------------------------------------
 
 
 def counters(status: Status) -> dict[str, int]:
@@ -248,7 +243,7 @@ def counters(status: Status) -> dict[str, int]:
         for name, value in section.items():
             if isinstance(value, int):
                 label = f"{prefix} {name.replace('_', ' ')}"
-                values[_LABELS.get(label, label)] = value
+                values[_COUNTER_LABELS.get(label, label)] = value
     return values
 
 

@@ -1,4 +1,10 @@
-"""Entry point of `unisono metrics`."""
+"""`unisono metrics`: export metrics in the Prometheus or OpenMetrics text format.
+
+The `Exporter` is an ordinary client in a separate process. It sends its status queries through a
+`StatusCache`, which limits their rate, so scrapes cannot overload a daemon or a member.
+"""
+
+from __future__ import annotations
 
 import asyncio
 import os
@@ -16,11 +22,6 @@ from unisono._daemon.scrape import MISSING_DEPENDENCY, PATH, serve_scrapes
 from unisono._os.command import CommandParser, printable
 from unisono._os.linux.listen_socket import Listener
 from unisono._os.linux.notify import Notifier
-from unisono.cli.limits import (
-    METRICS_MEMBER_TIMEOUT_SECONDS,
-    METRICS_QUERY_INTERVAL_SECONDS,
-    METRICS_TIMEOUT_SECONDS,
-)
 from unisono.cli.target import Target, add_target
 from unisono.engine.client.aio import node as aio
 from unisono.engine.client.daemon_status import read_status
@@ -34,108 +35,117 @@ from unisono.store.metrics import (
     measure_store,
 )
 
-# -- Status cache ----------------------------------------------------------------------------------
-# A cache that limits how often scrapes query the daemon.
-#
-# At most one query is in flight, and its result is reused for a short time. An outage is logged once
-# when it starts and once when it ends.
-
-
+EXIT_NO_METRICS: Final = 1
+QUERY_INTERVAL_SECONDS: Final = 0.1
+"""Minimum interval between status queries. Scrapes within it share the previous result."""
+DAEMON_TIMEOUT_SECONDS: Final = 2
+"""Time after which an unresponsive daemon is reported as down."""
+MEMBER_TIMEOUT_SECONDS: Final = 4.7
+"""Time limit for a member, which may first wait 2 s for a commit and 2 s for a lagging peer."""
 Measure: TypeAlias = Callable[[Path | None], Awaitable[list[Measured]]]
 """A function that fetches the metrics of the daemon in an instance directory."""
 
 
-async def measure_daemon(instance: Path | None) -> list[Measured]:
-    """Fetch the metrics of unisonod. Raises UnisonoError if it is unreachable or times out."""
-    seconds = METRICS_TIMEOUT_SECONDS
+def parser() -> CommandParser:
+    """Build the argument parser."""
+    parser = CommandParser(
+        "metrics",
+        "Export the metrics of the daemon, a member or both for Prometheus. Print them once, or "
+        "serve them over HTTP until SIGTERM or Ctrl-C.",
+        {
+            0: "the metrics were printed, or the server was stopped",
+            EXIT_NO_METRICS: "one of them did not respond (with --listen, unisono_up or "
+            "unisono_store_up is 0 instead)",
+        },
+    )
+    add_target(parser)
+    parser.add_argument(
+        "--fenced",
+        action="store_true",
+        help="export the metrics of unisono-fenced instead of unisonod",
+    )
+    parser.add_argument(
+        "--listen",
+        metavar="ADDRESS",
+        help="serve http://ADDRESS/metrics: unix:PATH, 127.0.0.1:PORT or [::1]:PORT",
+    )
+    return parser
+
+
+def run(arguments: Sequence[str]) -> int:
+    """Print or serve the metrics and return the exit status."""
+    options = parser().parse_args(arguments)
     try:
-        async with (
-            asyncio.timeout(seconds),
-            aio.connect(instance, protocol="stream", timeout=seconds) as node,
-        ):
-            status = await node.status()
-    except TimeoutError:
-        raise ClusterError(CsError.TIMEOUT) from None
-    return measure_status(status)
+        import prometheus_client  # noqa: F401  this is the question: is it there?
+    except ImportError:
+        _log(MISSING_DEPENDENCY)
+        return EXIT_NO_METRICS
+    if options.fenced and (options.url or options.namespace):
+        parser().error("--fenced takes only --instance, not the location of a member")
+    try:
+        target = Target(options)
+        if options.listen is None:
+            return asyncio.run(_print_once(target, is_fenced=options.fenced))
+        listener = Listener(options.listen)
+    except UnisonoError as error:
+        _log(str(error))
+        return EXIT_NO_METRICS
+    target.timeout = min(target.timeout, MEMBER_TIMEOUT_SECONDS)
+    try:
+        asyncio.run(_serve(target, listener, is_fenced=options.fenced))
+    finally:
+        listener.close()
+    return 0
 
 
-async def measure_fenced(instance: Path | None) -> list[Measured]:
-    """Fetch the metrics of unisono-fenced, which sends its status to every client that connects."""
-    endpoint = fenced_endpoint(instance)
-    return measure_status(await asyncio.to_thread(read_status, endpoint, METRICS_TIMEOUT_SECONDS))
+def _log(text: str) -> None:
+    print(f"unisono metrics: {text}", file=sys.stderr, flush=True)
 
 
-class StatusCache:
-    """The most recent metrics of one daemon. Queries run in the caller's task group."""
+async def _print_once(target: Target, *, is_fenced: bool) -> int:
+    from unisono._daemon.exposition import expose
 
-    __slots__ = (
-        "_updated_at", "_instance", "_is_down", "_loop", "_measure", "_query", "_tasks",
-        "_log",
-    )  # fmt: skip
-
-    def __init__(
-        self,
-        instance: Path | None,
-        tasks: asyncio.TaskGroup,
-        log: Callable[[str], None],
-        measure: Measure | None = None,
-    ) -> None:
-        """Create an empty cache.
-
-        Args:
-            instance: The daemon's instance directory, or None for the default.
-            tasks: The task group in which to run queries.
-            log: Called with a message when the daemon stops or resumes responding.
-            measure: The function that fetches the metrics. By default, unisonod is queried.
-        """
-        self._measure = measure
-        self._instance = instance
-        self._tasks = tasks
-        self._log = log
-        self._loop = asyncio.get_running_loop()
-        self._query: asyncio.Task[list[Measured]] | None = None
-        self._updated_at = 0.0
-        self._is_down = False
-
-    async def get(self) -> list[Measured]:
-        """Return recent metrics, or only `unisono_up 0` if the daemon does not respond."""
-        query = self._query
-        if query is None or (query.done() and self._is_expired()):
-            query = self._query = self._tasks.create_task(self._refresh())
-        # Cancelling one caller must not cancel the query that other callers are waiting for.
-        return await asyncio.shield(query)
-
-    def close(self) -> None:
-        """Cancel the query in flight, if there is one."""
-        if self._query is not None:
-            self._query.cancel()
-
-    def _is_expired(self) -> bool:
-        return self._loop.time() - self._updated_at >= METRICS_QUERY_INTERVAL_SECONDS
-
-    async def _refresh(self) -> list[Measured]:
-        try:
-            measured = await (self._measure or measure_daemon)(self._instance)
-        except (UnisonoError, OSError) as error:  # OSError: out of file descriptors
-            if not self._is_down:
-                self._log(f"cannot query the daemon: {error}")
-            self._is_down = True
-            return measure_down()
-        else:
-            if self._is_down:
-                self._log("the daemon is responding again")
-            self._is_down = False
-            return measured
-        finally:
-            self._updated_at = self._loop.time()
+    async with aclosing(target), asyncio.TaskGroup() as tasks:
+        exporter = Exporter(target, tasks, _log, is_fenced=is_fenced)
+        measured = await exporter.get()
+    sys.stdout.write(expose(measured)[0].decode())
+    return EXIT_NO_METRICS if reports_outage(measured) else 0
 
 
-# -- Exporter --------------------------------------------------------------------------------------
-# The combined metrics of a daemon and a member, each of which can fail by itself.
+def reports_outage(measured: Sequence[Measured]) -> bool:
+    """Return True if the metrics say that the daemon or the member did not respond."""
+    return any(family in (UP, STORE_UP) and not samples[0].value for family, samples in measured)
+
+
+async def _serve(target: Target, listener: Listener, *, is_fenced: bool) -> None:
+    """Serve the metrics over HTTP until SIGTERM or SIGINT arrives."""
+    # An upgrade may replace these modules before the first scrape would load them.
+    import unisono.store.client.aio.connect
+    import unisono.store.wire.tls  # noqa: F401  # only loads them
+    from unisono._daemon.exposition import expose
+
+    stop = asyncio.Event()
+    loop = asyncio.get_running_loop()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(number, stop.set)
+    notifier = Notifier(os.environ)
+    async with aclosing(target), asyncio.TaskGroup() as tasks:
+        exporter = Exporter(target, tasks, _log, is_fenced=is_fenced)
+
+        async def page(accept: str) -> tuple[bytes, str]:
+            return expose(await exporter.get(), accept)
+
+        server = Server(listener.socket, serve_scrapes(page), tasks)
+        _log(f"serving {listener.display_address}{PATH}")
+        notifier.ready(f"Serving {listener.display_address}{PATH}")
+        await stop.wait()
+        notifier.stopping()
+        server.close()
+        exporter.close()
 
 
 class Exporter:
-    """Queries a target in the caller's task group."""
+    """The combined metrics of a daemon and a member, each of which can fail by itself."""
 
     def __init__(
         self,
@@ -185,105 +195,90 @@ class Exporter:
         self._member.close()
 
 
-def reports_outage(measured: Sequence[Measured]) -> bool:
-    """Return True if the metrics say that the daemon or the member did not respond."""
-    return any(family in (UP, STORE_UP) and not samples[0].value for family, samples in measured)
+class StatusCache:
+    """The most recent metrics of one daemon or member. Queries run in the caller's task group.
+
+    At most one query is in flight, and its result is reused for a short time. An outage is logged
+    once when it starts and once when it ends.
+    """
+
+    __slots__ = (
+        "_updated_at", "_instance", "_is_down", "_loop", "_measure", "_query", "_tasks",
+        "_log",
+    )  # fmt: skip
+
+    def __init__(
+        self,
+        instance: Path | None,
+        tasks: asyncio.TaskGroup,
+        log: Callable[[str], None],
+        measure: Measure | None = None,
+    ) -> None:
+        """Create an empty cache.
+
+        Args:
+            instance: The daemon's instance directory, or None for the default.
+            tasks: The task group in which to run queries.
+            log: Called with a message when the daemon stops or resumes responding.
+            measure: The function that fetches the metrics. By default, unisonod is queried.
+        """
+        self._measure = measure
+        self._instance = instance
+        self._tasks = tasks
+        self._log = log
+        self._loop = asyncio.get_running_loop()
+        self._query: asyncio.Task[list[Measured]] | None = None
+        self._updated_at = 0.0
+        self._is_down = False
+
+    async def get(self) -> list[Measured]:
+        """Return recent metrics, or only `unisono_up 0` if the daemon does not respond."""
+        query = self._query
+        if query is None or (query.done() and self._is_expired()):
+            query = self._query = self._tasks.create_task(self._refresh())
+        # Cancelling one caller must not cancel the query that other callers are waiting for.
+        return await asyncio.shield(query)
+
+    def close(self) -> None:
+        """Cancel the query in flight, if there is one."""
+        if self._query is not None:
+            self._query.cancel()
+
+    def _is_expired(self) -> bool:
+        return self._loop.time() - self._updated_at >= QUERY_INTERVAL_SECONDS
+
+    async def _refresh(self) -> list[Measured]:
+        try:
+            measured = await (self._measure or measure_daemon)(self._instance)
+        except (UnisonoError, OSError) as error:  # OSError: out of file descriptors
+            if not self._is_down:
+                self._log(f"cannot query the daemon: {error}")
+            self._is_down = True
+            return measure_down()
+        else:
+            if self._is_down:
+                self._log("the daemon is responding again")
+            self._is_down = False
+            return measured
+        finally:
+            self._updated_at = self._loop.time()
 
 
-# -- Command ---------------------------------------------------------------------------------------
-
-
-EXIT_NO_METRICS: Final = 1
-
-
-def parser() -> CommandParser:
-    """Build the argument parser."""
-    parser = CommandParser(
-        "metrics",
-        "Export the metrics of the daemon, a member or both for Prometheus. Print them once, or "
-        "serve them over HTTP until SIGTERM or Ctrl-C.",
-        {
-            0: "the metrics were printed, or the server was stopped",
-            EXIT_NO_METRICS: "one of them did not respond (with --listen, unisono_up or "
-            "unisono_store_up is 0 instead)",
-        },
-    )
-    add_target(parser)
-    parser.add_argument(
-        "--fenced",
-        action="store_true",
-        help="export the metrics of unisono-fenced instead of unisonod",
-    )
-    parser.add_argument(
-        "--listen",
-        metavar="ADDRESS",
-        help="serve http://ADDRESS/metrics: unix:PATH, 127.0.0.1:PORT or [::1]:PORT",
-    )
-    return parser
-
-
-def _log(text: str) -> None:
-    print(f"unisono metrics: {text}", file=sys.stderr, flush=True)
-
-
-def run(arguments: Sequence[str]) -> int:
-    """Print or serve the metrics and return the exit status."""
-    options = parser().parse_args(arguments)
+async def measure_daemon(instance: Path | None) -> list[Measured]:
+    """Fetch the metrics of unisonod. Raises UnisonoError if it is unreachable or times out."""
+    seconds = DAEMON_TIMEOUT_SECONDS
     try:
-        import prometheus_client  # noqa: F401  this is the question: is it there?
-    except ImportError:
-        _log(MISSING_DEPENDENCY)
-        return EXIT_NO_METRICS
-    if options.fenced and (options.url or options.namespace):
-        parser().error("--fenced takes only --instance, not the location of a member")
-    try:
-        target = Target(options)
-        if options.listen is None:
-            return asyncio.run(_print_once(target, is_fenced=options.fenced))
-        listener = Listener(options.listen)
-    except UnisonoError as error:
-        _log(str(error))
-        return EXIT_NO_METRICS
-    target.timeout = min(target.timeout, METRICS_MEMBER_TIMEOUT_SECONDS)
-    try:
-        asyncio.run(_serve(target, listener, is_fenced=options.fenced))
-    finally:
-        listener.close()
-    return 0
+        async with (
+            asyncio.timeout(seconds),
+            aio.connect(instance, protocol="stream", timeout=seconds) as node,
+        ):
+            status = await node.status()
+    except TimeoutError:
+        raise ClusterError(CsError.TIMEOUT) from None
+    return measure_status(status)
 
 
-async def _print_once(target: Target, *, is_fenced: bool) -> int:
-    from unisono._daemon.exposition import expose
-
-    async with aclosing(target), asyncio.TaskGroup() as tasks:
-        exporter = Exporter(target, tasks, _log, is_fenced=is_fenced)
-        measured = await exporter.get()
-    sys.stdout.write(expose(measured)[0].decode())
-    return EXIT_NO_METRICS if reports_outage(measured) else 0
-
-
-async def _serve(target: Target, listener: Listener, *, is_fenced: bool) -> None:
-    """Serve the metrics over HTTP until SIGTERM or SIGINT arrives."""
-    # An upgrade may replace these modules before the first scrape would load them.
-    import unisono.store.client.aio.connect
-    import unisono.store.wire.tls  # noqa: F401  # only loads them
-    from unisono._daemon.exposition import expose
-
-    stop = asyncio.Event()
-    loop = asyncio.get_running_loop()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stop.set)
-    notifier = Notifier(os.environ)
-    async with aclosing(target), asyncio.TaskGroup() as tasks:
-        exporter = Exporter(target, tasks, _log, is_fenced=is_fenced)
-
-        async def page(accept: str) -> tuple[bytes, str]:
-            return expose(await exporter.get(), accept)
-
-        server = Server(listener.socket, serve_scrapes(page), tasks)
-        _log(f"serving {listener.display_address}{PATH}")
-        notifier.ready(f"Serving {listener.display_address}{PATH}")
-        await stop.wait()
-        notifier.stopping()
-        server.close()
-        exporter.close()
+async def measure_fenced(instance: Path | None) -> list[Measured]:
+    """Fetch the metrics of unisono-fenced, which sends its status to every client that connects."""
+    endpoint = fenced_endpoint(instance)
+    return measure_status(await asyncio.to_thread(read_status, endpoint, DAEMON_TIMEOUT_SECONDS))

@@ -1,4 +1,11 @@
-"""The verbs of `unisono admin`."""
+"""The verbs of `unisono admin`: their arguments, their work and their output.
+
+`_VERBS` describes the arguments of each verb, and `_HANDLERS` maps it to a function. That function
+asks a running member or, where the verb allows it, reads the files instead. It returns an
+`_Outcome`, which `run` prints as text or as JSON.
+"""
+
+from __future__ import annotations
 
 import argparse
 import json
@@ -35,13 +42,8 @@ from unisono.store.server.admin.json_values import to_json
 from unisono.store.server.admin.overview import MemoryQuota
 from unisono.store.state.catalog import ObjectInfo, ObjectPage
 
-# -- Arguments -------------------------------------------------------------------------------------
-# The argument parser of `unisono admin`.
-
-
 EXIT_UNAVAILABLE: Final = 3
 TIMEOUT_SECONDS: Final = 30.0
-
 _FLAGS: Final = {
     "json": "print the result as JSON",
     "offline": "read the files even if the member is running; this needs no majority, but may miss "
@@ -58,7 +60,7 @@ _OPERANDS: Final = {
     "old": ("OLD", "name of the voter to remove"),
     "new": ("NEW", "name of the running member that takes its place"),
 }
-_ARGUMENTS_VERBS: Final = {
+_VERBS: Final = {
     "status": ("show the cluster's state, and why it is blocked", "member", "offline"),
     "members": ("list the voters and spares", "member", "offline"),
     "objects": ("list the replicated objects", "member", "offline timeout"),
@@ -81,21 +83,43 @@ _ARGUMENTS_VERBS: Final = {
     ),
 }
 """The summary, operands and options of each verb."""
+T = TypeVar("T")
 
 
-class _VerbParser(argparse.ArgumentParser):
-    """Accepts options between the operands, although the first of those is optional."""
+class _Outcome(NamedTuple):
+    json: Any
+    lines: Sequence[str]
+    exit_status: int = 0
 
-    _is_parsing = False
 
-    def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
-        if self._is_parsing:  # before Python 3.12.8, the call below comes back here
-            return super().parse_known_args(args, namespace)
-        self._is_parsing = True
-        try:
-            return self.parse_known_intermixed_args(args, namespace)
-        finally:
-            self._is_parsing = False
+def run(arguments: Sequence[str]) -> int:
+    """Run a verb and return the exit status."""
+    options = parser().parse_args(arguments)
+    try:
+        if options.offline and options.path is None and options.verb != "backup":
+            raise UsageError("--offline needs the PATH of a data directory or a backup")
+        with reach_member(options) if "url" in options else nullcontext():
+            outcome = _HANDLERS[options.verb](options)
+    except UnisonoError as error:
+        return report_error("admin", printable(str(error)), as_json=options.json)
+    if options.json:
+        print(json.dumps(outcome.json, indent=2))
+    else:
+        print("\n".join(map(printable, outcome.lines)))
+    return outcome.exit_status
+
+
+def _ask(
+    options: Namespace, method: str, arguments: tuple[object, ...], result: type[T]
+) -> T | None:
+    """Return the running member's response, or None if the files are to be read instead."""
+    try:
+        return None if options.offline else request(options, method, arguments, result)
+    except NotRunning:
+        return None
+
+
+# -- arguments -------------------------------------------------------------------------------------
 
 
 def parser() -> CommandParser:
@@ -117,13 +141,28 @@ def parser() -> CommandParser:
     verbs = parser.add_subparsers(
         dest="verb", required=True, metavar="VERB", parser_class=_VerbParser
     )
-    for name, (summary, operands, options) in _ARGUMENTS_VERBS.items():
+    for name, (summary, operands, options) in _VERBS.items():
         verb = verbs.add_parser(name, help=summary, description=f"{summary.capitalize()}.")
         _add_arguments(verb, operands.split(), ["json", *options.split()])
     for name, summary in list_commands("admin").items():
         verbs.add_parser(name, help=summary)  # only listed here: they have their own parsers
     parser.set_defaults(offline=False, timeout=TIMEOUT_SECONDS)
     return parser
+
+
+class _VerbParser(argparse.ArgumentParser):
+    """Accepts options between the operands, although the first of those is optional."""
+
+    _is_parsing = False
+
+    def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
+        if self._is_parsing:  # before Python 3.12.8, the call below comes back here
+            return super().parse_known_args(args, namespace)
+        self._is_parsing = True
+        try:
+            return self.parse_known_intermixed_args(args, namespace)
+        finally:
+            self._is_parsing = False
 
 
 def _add_arguments(verb: argparse.ArgumentParser, operands: list[str], options: list[str]) -> None:
@@ -135,13 +174,15 @@ def _add_arguments(verb: argparse.ArgumentParser, operands: list[str], options: 
     for name in operands:
         metavar, text = _OPERANDS[name]
         is_path = metavar in {"PATH", "DIR", "FILE"}
-        verb.add_argument(name, type=Path if is_path else _text, metavar=metavar, help=text)
+        verb.add_argument(
+            name, type=Path if is_path else _printable_text, metavar=metavar, help=text
+        )
     for name in options:
         if name in _FLAGS:
             verb.add_argument(f"--{name}", action="store_true", help=_FLAGS[name])
     if "owner" in options:
         text = "the user that the member runs as (default: the owner of DIR, or of its parent)"
-        verb.add_argument("--owner", type=_text, metavar="USER", help=text)
+        verb.add_argument("--owner", type=_printable_text, metavar="USER", help=text)
     if "set" in options:
         verb.add_argument(
             "--set",
@@ -159,146 +200,10 @@ def _add_arguments(verb: argparse.ArgumentParser, operands: list[str], options: 
         )
 
 
-def _text(argument: str) -> str:
+def _printable_text(argument: str) -> str:
     if not 0 < len(argument) <= 512 or not argument.isprintable():
         raise argparse.ArgumentTypeError("expected 1 to 512 printable characters")
     return argument
-
-
-# -- Terminal --------------------------------------------------------------------------------------
-# Progress bars and confirmation prompts.
-
-
-@contextmanager
-def progress_bar(label: str) -> Iterator[Callable[[int, int], None] | None]:
-    """Yield a `progress(done, total)` callback, or None if standard error is not a terminal."""
-    if not sys.stderr.isatty():
-        yield None
-        return
-    from rich.console import Console
-    from rich.progress import Progress
-
-    with Progress(console=Console(stderr=True), transient=True, redirect_stdout=False) as bar:
-        task = bar.add_task(label, total=None)
-        yield lambda done, total: bar.update(task, completed=done, total=total or None)
-
-
-def confirm(warning: str, *, is_confirmed: bool) -> None:
-    """Print a warning and, unless `is_confirmed`, prompt. Raises UsageError without consent."""
-    print(printable(warning), file=sys.stderr)
-    if is_confirmed:
-        return
-    if not sys.stdin.isatty():
-        raise UsageError("not confirmed: standard input is not a terminal; use --yes to confirm")
-    print("Type yes to continue: ", end="", file=sys.stderr, flush=True)
-    if sys.stdin.readline().strip() != "yes":
-        raise UsageError('not confirmed: the answer was not "yes"')
-
-
-# -- Text ------------------------------------------------------------------------------------------
-# The text output of `unisono admin`.
-
-
-def format_status(status: StoreStatus, *, is_live: bool) -> list[str]:
-    """Return the lines that describe a cluster and its members."""
-    condition = "blocked" if is_live else "offline"
-    rows = [
-        ("cluster", status.cluster or "not created yet"),
-        ("state", "available" if status.is_available else f"{condition}: {status.reason}"),
-        ("primary", status.primary or "-"),
-        ("view", status.view),
-        ("commit index", status.commit_index),
-        ("last index", status.last_index),
-        ("voters", f"{len(status.voters)} (intended: {status.size})"),
-        ("format level", _format_level(status)),
-        *((each.state, each.name) for each in status.missing_voters),
-        *(("waiting", format_wait(each)) for each in status.waits if each.text != status.reason),
-        *(("refused", each) for each in status.mismatches),
-    ]
-    if status.failover:
-        rows.append(("failover", status.failover))
-    if status.warning:
-        rows.append(("warning", status.warning))
-    if status.removed:
-        rows.append(("removed", ", ".join(status.removed)))
-    if status.clients:
-        counts = (f"{count} {name.replace('_', ' ')}" for name, count in status.clients.items())
-        rows.append(("clients", ", ".join(counts)))
-    return [*_format_table(rows), "", *format_members(status)]
-
-
-def _format_level(status: StoreStatus) -> str:
-    available = min((each.levels[1] if each.levels else 0 for each in status.members), default=0)
-    if available > status.level > 0:
-        return f"{status.level} (all members support {available}: see `unisono admin raise-level`)"
-    return str(status.level or "-")
-
-
-def format_members(status: StoreStatus) -> list[str]:
-    """Return a table of the members."""
-    rows = []
-    for each in status.members:
-        notes = ["this member"] * (each.id == status.member) + ["in memory"] * (not each.is_durable)
-        versions = each.release or "-", Levels(*each.levels) if each.levels else "-"
-        lag = "-" if each.lag is None else each.lag
-        rows.append((each.name, each.role, each.state, *versions, lag, each.id, ", ".join(notes)))
-    return _format_table([("NAME", "ROLE", "STATE", "RELEASE", "LEVELS", "LAG", "ID", ""), *rows])
-
-
-def format_objects(objects: Sequence[ObjectInfo]) -> list[str]:
-    """Return a table of the objects."""
-    rows = [(each.name, each.type_name, f"{each.size:,}") for each in objects]
-    return _format_table([("NAME", "TYPE", "BYTES"), *rows])
-
-
-def format_value(value: object) -> list[str]:
-    """Return the contents of an object as indented JSON that keeps non-ASCII text readable."""
-    return json.dumps(value, indent=2, ensure_ascii=False).split("\n")
-
-
-def _format_table(rows: Sequence[Sequence[object]]) -> list[str]:
-    cells = [[*map(str, row)] for row in rows]
-    widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
-    return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in cells]
-
-
-# -- Command ---------------------------------------------------------------------------------------
-
-
-T = TypeVar("T")
-
-
-class _Outcome(NamedTuple):
-    json: Any
-    lines: Sequence[str]
-    exit_status: int = 0
-
-
-def run(arguments: Sequence[str]) -> int:
-    """Run a store command and return the exit status."""
-    options = parser().parse_args(arguments)
-    try:
-        if options.offline and options.path is None and options.verb != "backup":
-            raise UsageError("--offline needs the PATH of a data directory or a backup")
-        with reach_member(options) if "url" in options else nullcontext():
-            outcome = _VERBS[options.verb](options)
-    except UnisonoError as error:
-        return report_error("admin", printable(str(error)), as_json=options.json)
-    if options.json:
-        print(json.dumps(outcome.json, indent=2))
-    else:
-        print("\n".join(map(printable, outcome.lines)))
-    return outcome.exit_status
-
-
-def _ask(
-    options: Namespace, method: str, arguments: tuple[object, ...], result: type[T]
-) -> T | None:
-    """Return the running member's response, or None if the files are to be read instead."""
-    try:
-        return None if options.offline else request(options, method, arguments, result)
-    except NotRunning:
-        return None
 
 
 # -- inspection ------------------------------------------------------------------------------------
@@ -486,7 +391,7 @@ def _describe_new_cluster(data_dir: Path, source: StoreStatus) -> _Outcome:
     return _Outcome({"data_dir": str(data_dir), "predecessor": source.cluster}, lines)
 
 
-# -- changing the voters ---------------------------------------------------------------------------
+# -- voters and upgrades ---------------------------------------------------------------------------
 
 
 def _change_voters(options: Namespace, *names: str) -> _Outcome:
@@ -497,9 +402,6 @@ def _change_voters(options: Namespace, *names: str) -> _Outcome:
 def _move_primary(options: Namespace) -> _Outcome:
     status = request(options, "move_primary", (options.name,), StoreStatus)
     return _Outcome({"primary": status.primary}, [f"The primary is {status.primary}."])
-
-
-# -- upgrades --------------------------------------------------------------------------------------
 
 
 def _raise_level(options: Namespace) -> _Outcome:
@@ -515,7 +417,7 @@ def _raise_level(options: Namespace) -> _Outcome:
     return _Outcome({"previous_level": before.level, "level": status.level}, [line])
 
 
-_VERBS: Final[dict[str, Callable[[Namespace], _Outcome]]] = {
+_HANDLERS: Final[dict[str, Callable[[Namespace], _Outcome]]] = {
     "status": _status,
     "members": _members,
     "objects": _objects,
@@ -533,3 +435,95 @@ _VERBS: Final[dict[str, Callable[[Namespace], _Outcome]]] = {
     "raise-level": _raise_level,
     "force-new-cluster": _force_new_cluster,
 }
+
+
+# -- prompts and text output -----------------------------------------------------------------------
+
+
+def confirm(warning: str, *, is_confirmed: bool) -> None:
+    """Print a warning and, unless `is_confirmed`, prompt. Raises UsageError without consent."""
+    print(printable(warning), file=sys.stderr)
+    if is_confirmed:
+        return
+    if not sys.stdin.isatty():
+        raise UsageError("not confirmed: standard input is not a terminal; use --yes to confirm")
+    print("Type yes to continue: ", end="", file=sys.stderr, flush=True)
+    if sys.stdin.readline().strip() != "yes":
+        raise UsageError('not confirmed: the answer was not "yes"')
+
+
+@contextmanager
+def progress_bar(label: str) -> Iterator[Callable[[int, int], None] | None]:
+    """Yield a `progress(done, total)` callback, or None if standard error is not a terminal."""
+    if not sys.stderr.isatty():
+        yield None
+        return
+    from rich.console import Console
+    from rich.progress import Progress
+
+    with Progress(console=Console(stderr=True), transient=True, redirect_stdout=False) as bar:
+        task = bar.add_task(label, total=None)
+        yield lambda done, total: bar.update(task, completed=done, total=total or None)
+
+
+def format_status(status: StoreStatus, *, is_live: bool) -> list[str]:
+    """Return the lines that describe a cluster and its members."""
+    condition = "blocked" if is_live else "offline"
+    rows = [
+        ("cluster", status.cluster or "not created yet"),
+        ("state", "available" if status.is_available else f"{condition}: {status.reason}"),
+        ("primary", status.primary or "-"),
+        ("view", status.view),
+        ("commit index", status.commit_index),
+        ("last index", status.last_index),
+        ("voters", f"{len(status.voters)} (intended: {status.size})"),
+        ("format level", _format_level(status)),
+        *((each.state, each.name) for each in status.missing_voters),
+        *(("waiting", format_wait(each)) for each in status.waits if each.text != status.reason),
+        *(("refused", each) for each in status.mismatches),
+    ]
+    if status.failover:
+        rows.append(("failover", status.failover))
+    if status.warning:
+        rows.append(("warning", status.warning))
+    if status.removed:
+        rows.append(("removed", ", ".join(status.removed)))
+    if status.clients:
+        counts = (f"{count} {name.replace('_', ' ')}" for name, count in status.clients.items())
+        rows.append(("clients", ", ".join(counts)))
+    return [*_format_table(rows), "", *format_members(status)]
+
+
+def _format_level(status: StoreStatus) -> str:
+    available = min((each.levels[1] if each.levels else 0 for each in status.members), default=0)
+    if available > status.level > 0:
+        return f"{status.level} (all members support {available}: see `unisono admin raise-level`)"
+    return str(status.level or "-")
+
+
+def format_members(status: StoreStatus) -> list[str]:
+    """Return a table of the members."""
+    rows = []
+    for each in status.members:
+        notes = ["this member"] * (each.id == status.member) + ["in memory"] * (not each.is_durable)
+        versions = each.release or "-", Levels(*each.levels) if each.levels else "-"
+        lag = "-" if each.lag is None else each.lag
+        rows.append((each.name, each.role, each.state, *versions, lag, each.id, ", ".join(notes)))
+    return _format_table([("NAME", "ROLE", "STATE", "RELEASE", "LEVELS", "LAG", "ID", ""), *rows])
+
+
+def format_objects(objects: Sequence[ObjectInfo]) -> list[str]:
+    """Return a table of the objects."""
+    rows = [(each.name, each.type_name, f"{each.size:,}") for each in objects]
+    return _format_table([("NAME", "TYPE", "BYTES"), *rows])
+
+
+def format_value(value: object) -> list[str]:
+    """Return the contents of an object as indented JSON that keeps non-ASCII text readable."""
+    return json.dumps(value, indent=2, ensure_ascii=False).split("\n")
+
+
+def _format_table(rows: Sequence[Sequence[object]]) -> list[str]:
+    cells = [[*map(str, row)] for row in rows]
+    widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
+    return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in cells]

@@ -31,7 +31,11 @@ def reach_member(options: Namespace) -> Iterator[None]:
 
 
 def request(options: Namespace, method: str, arguments: tuple[object, ...], result: type[T]) -> T:
-    """Call one of `live.REQUESTS`. Raises NotRunning if no member runs in `options.path`."""
+    """Call one of `replication.admin.REQUESTS`.
+
+    Raises:
+        NotRunning: If no member runs in `options.path`.
+    """
     seconds = options.timeout
     if options.path is None:
         value: T = options.client.admin._call(method, arguments, seconds, result)

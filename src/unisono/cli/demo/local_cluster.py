@@ -1,8 +1,12 @@
 """A cluster of daemons on the loopback interface, for `unisono dev run`, the demos and tests.
 
-Each node has its own instance directory. If a daemon fails to start or rejects the current user,
-the error includes the end of its log.
+Each node is a `Daemon` with its own instance directory, to which an `AisDaemon` and a `StoreMember`
+can be added. Each is a `ChildProcess`, and their files belong in a `private_directory`, so that a
+run leaves nothing behind. If a daemon fails to start or rejects the current user, the error
+includes the end of its log.
 """
+
+from __future__ import annotations
 
 import os
 import secrets
@@ -32,63 +36,21 @@ from unisono.store.client.url import member_socket
 if TYPE_CHECKING:
     from unisono.engine.status import Status
 
-
-# -- Child process ---------------------------------------------------------------------------------
-# Child processes and their temporary directory, for `unisono dev run`, the demos and tests.
-
-
+PORT: Final = 5405
+KEY_BYTES: Final = 256
+NETWORK_ATTEMPTS_MAX: Final = 100
+TOKEN_MILLISECONDS: Final = 1_000
+"""Token timeout. This was Corosync's default before 3.1; it detects a failure within seconds."""
 START_SECONDS_MAX: Final = 60.0
 STOP_SECONDS_MAX: Final = 5.0
+STATUS_TIMEOUT_SECONDS: Final = 5.0
 POLL_INTERVAL_SECONDS: Final = 0.05
 LOG_LINES_SHOWN: Final = 12
 TEMPORARY_BYTES_MAX: Final = 50
 """Maximum length of the temporary directory, so that socket paths below it fit into 107 bytes."""
+_LOGGING: Final = "logging {\n    to_syslog: no\n    to_stderr: yes\n}\n"
 _LAUNCHER: Final = Path(unisono._os.linux.__file__).with_name("bound_process.py")
 _INTERRUPTS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-
-
-def _raise_interrupt(_signal: int, _frame: FrameType | None) -> None:
-    raise KeyboardInterrupt
-
-
-@contextmanager
-def private_directory(prefix: str) -> Iterator[Path]:
-    """Create a temporary directory for child processes, and remove it on exit.
-
-    Inside the block, SIGTERM and SIGHUP raise KeyboardInterrupt so that the clean-up runs.
-    """
-    default = tempfile.gettempdir()
-    parent = default if len(os.fsencode(default)) <= TEMPORARY_BYTES_MAX else "/tmp"  # noqa: S108  # mkdtemp creates a private directory
-    previous_handlers = {number: signal.getsignal(number) for number in _INTERRUPTS}
-    directory = Path(tempfile.mkdtemp(prefix=prefix, dir=parent))
-    try:
-        signal.signal(signal.SIGTERM, _raise_interrupt)
-        signal.signal(signal.SIGHUP, _raise_interrupt)
-        yield directory
-    finally:
-        for number in _INTERRUPTS:  # a second Ctrl-C must not abort the removal
-            signal.signal(number, signal.SIG_IGN)
-        try:
-            _remove(directory)
-        finally:
-            for number, handler in previous_handlers.items():
-                signal.signal(number, handler)
-
-
-def _remove(directory: Path) -> None:
-    """Remove a tree, retrying because the crash dumper of a killed daemon may still add files."""
-    for _ in range(3):
-        shutil.rmtree(directory, ignore_errors=True)
-    if directory.exists():
-        shutil.rmtree(directory)
-
-
-def require_program(name: str) -> str:
-    """Return the path of a program. Raises UnisonoError if it is not installed."""
-    program = find_program(name)
-    if program is None:
-        raise UnisonoError(f"{name} is not installed")
-    return program
 
 
 class ChildProcess:
@@ -199,6 +161,14 @@ def stop_all(processes: Sequence[ChildProcess]) -> None:
             process.kill()
 
 
+def require_program(name: str) -> str:
+    """Return the path of a program. Raises UnisonoError if it is not installed."""
+    program = find_program(name)
+    if program is None:
+        raise UnisonoError(f"{name} is not installed")
+    return program
+
+
 def read_log_tail(path: Path) -> str:
     """Return the last lines of a log file, or an empty string if it does not exist."""
     if not path.exists():
@@ -206,62 +176,7 @@ def read_log_tail(path: Path) -> str:
     return "\n".join(path.read_text(errors="replace").splitlines()[-LOG_LINES_SHOWN:])
 
 
-# -- Local cluster ---------------------------------------------------------------------------------
-
-
-PORT: Final = 5405
-KEY_BYTES: Final = 256
-NETWORK_ATTEMPTS_MAX: Final = 100
-TOKEN_MILLISECONDS: Final = 1_000
-"""Token timeout. This was Corosync's default before 3.1; it detects a failure within seconds."""
-STATUS_TIMEOUT_SECONDS: Final = 5.0
-_LOGGING: Final = "logging {\n    to_syslog: no\n    to_stderr: yes\n}\n"
-
-
-def free_network(count: int) -> str:
-    """Return the prefix of a loopback /24 network whose first `count` addresses are unused.
-
-    The network is chosen at random, which makes it unlikely that another cluster takes the address
-    of a daemon while it restarts.
-    """
-    for _ in range(NETWORK_ATTEMPTS_MAX):
-        network = f"127.{64 + secrets.randbelow(64)}.{secrets.randbelow(256)}."
-        try:
-            for index in range(count):
-                with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-                    probe.bind((f"{network}{index + 1}", PORT))
-        except OSError:
-            continue
-        return network
-    raise UnisonoError(
-        f"found no loopback network with UDP port {PORT} free in {NETWORK_ATTEMPTS_MAX} attempts"
-    )
-
-
-def make_key(directory: Path, name: str = "authkey") -> Path:
-    """Write a random key to `directory`, readable only by its owner, and return its path."""
-    path = directory / name
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o400)
-    with os.fdopen(descriptor, "wb") as file:
-        file.write(secrets.token_bytes(KEY_BYTES))
-    return path
-
-
-def configuration(count: int, network: str, key_file: Path, failover_ms: int = 0) -> str:
-    """Return a corosync.conf for `count` nodes that uses the default transport."""
-    failover = f"    failover_timeout: {failover_ms}\n" if failover_ms else ""
-    nodes = "".join(
-        f"    node {{\n        ring0_addr: {network}{index + 1}\n"
-        f"        name: node{index + 1}\n        nodeid: {index + 1}\n    }}\n"
-        for index in range(count)
-    )
-    return (
-        "totem {\n    version: 2\n    cluster_name: demo\n"
-        f"    keyfile: {key_file}\n    token: {TOKEN_MILLISECONDS}\n{failover}"
-        f"    interface {{\n        linknumber: 0\n        mcastport: {PORT}\n    }}\n}}\n"
-        f"nodelist {{\n{nodes}}}\n"
-        "quorum {\n    provider: corosync_votequorum\n}\n" + _LOGGING
-    )
+# -- the daemons -----------------------------------------------------------------------------------
 
 
 class Daemon(ChildProcess):
@@ -329,7 +244,21 @@ def make_ais_daemons(directory: Path, nodes: Sequence[Daemon]) -> list[AisDaemon
     return [AisDaemon(node, key_file) for node in nodes]
 
 
-def member_status(daemon: Daemon) -> "Status | None":
+def await_members(daemons: Sequence[Daemon]) -> None:
+    """Wait until all daemons have joined one ring.
+
+    Raises:
+        UnisonoError: If a daemon exits, denies access or does not join in time.
+    """
+
+    def has_joined(daemon: Daemon) -> bool:
+        return len((member_status(daemon) or {}).get("members", ())) >= len(daemons)
+
+    for daemon in daemons:
+        daemon.wait_until(partial(has_joined, daemon), "join the cluster")
+
+
+def member_status(daemon: Daemon) -> Status | None:
     """Return the status of a daemon, or None if it is not responding yet.
 
     Raises:
@@ -347,20 +276,6 @@ def member_status(daemon: Daemon) -> "Status | None":
         return None
 
 
-def await_members(daemons: Sequence[Daemon]) -> None:
-    """Wait until all daemons have joined one ring.
-
-    Raises:
-        UnisonoError: If a daemon exits, denies access or does not join in time.
-    """
-
-    def has_joined(daemon: Daemon) -> bool:
-        return len((member_status(daemon) or {}).get("members", ())) >= len(daemons)
-
-    for daemon in daemons:
-        daemon.wait_until(partial(has_joined, daemon), "join the cluster")
-
-
 def await_service(daemons: Sequence[AisDaemon]) -> None:
     """Wait until all AIS daemons serve requests.
 
@@ -375,3 +290,88 @@ def await_service(daemons: Sequence[AisDaemon]) -> None:
 
     for daemon in daemons:
         daemon.wait_until(partial(is_serving, daemon), "start serving")
+
+
+# -- their files and addresses ---------------------------------------------------------------------
+
+
+def configuration(count: int, network: str, key_file: Path, failover_ms: int = 0) -> str:
+    """Return a corosync.conf for `count` nodes that uses the default transport."""
+    failover = f"    failover_timeout: {failover_ms}\n" if failover_ms else ""
+    nodes = "".join(
+        f"    node {{\n        ring0_addr: {network}{index + 1}\n"
+        f"        name: node{index + 1}\n        nodeid: {index + 1}\n    }}\n"
+        for index in range(count)
+    )
+    return (
+        "totem {\n    version: 2\n    cluster_name: demo\n"
+        f"    keyfile: {key_file}\n    token: {TOKEN_MILLISECONDS}\n{failover}"
+        f"    interface {{\n        linknumber: 0\n        mcastport: {PORT}\n    }}\n}}\n"
+        f"nodelist {{\n{nodes}}}\n"
+        "quorum {\n    provider: corosync_votequorum\n}\n" + _LOGGING
+    )
+
+
+def free_network(count: int) -> str:
+    """Return the prefix of a loopback /24 network whose first `count` addresses are unused.
+
+    The network is chosen at random, which makes it unlikely that another cluster takes the address
+    of a daemon while it restarts.
+    """
+    for _ in range(NETWORK_ATTEMPTS_MAX):
+        network = f"127.{64 + secrets.randbelow(64)}.{secrets.randbelow(256)}."
+        try:
+            for index in range(count):
+                with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+                    probe.bind((f"{network}{index + 1}", PORT))
+        except OSError:
+            continue
+        return network
+    raise UnisonoError(
+        f"found no loopback network with UDP port {PORT} free in {NETWORK_ATTEMPTS_MAX} attempts"
+    )
+
+
+def make_key(directory: Path, name: str = "authkey") -> Path:
+    """Write a random key to `directory`, readable only by its owner, and return its path."""
+    path = directory / name
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o400)
+    with os.fdopen(descriptor, "wb") as file:
+        file.write(secrets.token_bytes(KEY_BYTES))
+    return path
+
+
+@contextmanager
+def private_directory(prefix: str) -> Iterator[Path]:
+    """Create a temporary directory for child processes, and remove it on exit.
+
+    Inside the block, SIGTERM and SIGHUP raise KeyboardInterrupt so that the clean-up runs.
+    """
+    default = tempfile.gettempdir()
+    parent = default if len(os.fsencode(default)) <= TEMPORARY_BYTES_MAX else "/tmp"  # noqa: S108  # mkdtemp creates a private directory
+    previous_handlers = {number: signal.getsignal(number) for number in _INTERRUPTS}
+    directory = Path(tempfile.mkdtemp(prefix=prefix, dir=parent))
+    try:
+        signal.signal(signal.SIGTERM, _raise_interrupt)
+        signal.signal(signal.SIGHUP, _raise_interrupt)
+        yield directory
+    finally:
+        for number in _INTERRUPTS:  # a second Ctrl-C must not abort the removal
+            signal.signal(number, signal.SIG_IGN)
+        try:
+            _remove(directory)
+        finally:
+            for number, handler in previous_handlers.items():
+                signal.signal(number, handler)
+
+
+def _raise_interrupt(_signal: int, _frame: FrameType | None) -> None:
+    raise KeyboardInterrupt
+
+
+def _remove(directory: Path) -> None:
+    """Remove a tree, retrying because the crash dumper of a killed daemon may still add files."""
+    for _ in range(3):
+        shutil.rmtree(directory, ignore_errors=True)
+    if directory.exists():
+        shutil.rmtree(directory)

@@ -1,4 +1,11 @@
-"""The demo scenario: write, kill a node, restart it, and compare the replicas."""
+"""The default demo: write, kill a node, restart it, and compare the replicas.
+
+The `Runner` controls one `WorkerProcess` for each node. The workers need no daemon and no
+configuration file, and the first one to start creates the shared key. Progress is shown by a
+`TerminalView` on a terminal, and by a `PlainView` elsewhere.
+"""
+
+from __future__ import annotations
 
 import asyncio
 import json
@@ -16,210 +23,6 @@ from unisono._base.errors import UnisonoError
 from unisono.cli.demo.local_cluster import PORT, STOP_SECONDS_MAX, free_network, read_log_tail
 from unisono.cli.demo.store import Report, digest_items, read_items
 
-# -- Processes -------------------------------------------------------------------------------------
-# Control of the demo's worker processes.
-#
-# The workers need no daemon and no configuration file. The first one to start creates the shared key.
-
-
-class WorkerProcess:
-    """A worker child process that can be killed and restarted."""
-
-    def __init__(
-        self, directory: Path, node_id: int, peers: list[str], source: Path | None
-    ) -> None:
-        self.node_id = node_id
-        self.report = Report()
-        """The most recent report. Its commit counts include earlier incarnations."""
-        self._arguments = [
-            *(sys.executable, "-m", "unisono.cli.demo.worker"),
-            *(str(node_id), str(directory / "demo.key"), str(source or ""), *peers),
-        ]
-        self._log = directory / f"log{node_id}"
-        self._process: asyncio.subprocess.Process | None = None
-        self._readers: list[asyncio.Task[None]] = []
-        self._commands: list[str] = []
-
-    @property
-    def pid(self) -> int:
-        """The process ID, or 0 if the worker is not running."""
-        process = self._process
-        return process.pid if process is not None and process.returncode is None else 0
-
-    async def start(self) -> None:
-        """Start the worker, and replay the commands that earlier incarnations received."""
-        with self._log.open("ab") as log:
-            self._process = await asyncio.create_subprocess_exec(
-                *self._arguments,
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=log,
-                start_new_session=True,
-            )
-        self._readers.append(asyncio.create_task(self._read_reports(self._process, self.report)))
-        for command in self._commands:
-            self._write(command)
-
-    def send(self, command: str) -> None:
-        """Send `write`, `finish` or `compare` to the worker."""
-        self._commands.append(command)
-        self._write(command)
-
-    def kill(self) -> None:
-        """Kill the worker with SIGKILL."""
-        if self._process is not None:
-            self._process.kill()
-            self._process = None
-            last = self.report
-            self.report = Report(committed=last.committed, committed_bytes=last.committed_bytes)
-
-    async def stop(self) -> None:
-        """Shut the worker down gracefully, and kill it if that takes too long."""
-        process, self._process = self._process, None
-        if process is not None and process.returncode is None:
-            with suppress(ProcessLookupError):
-                process.terminate()
-            try:
-                async with asyncio.timeout(STOP_SECONDS_MAX):
-                    await process.wait()
-            except TimeoutError:
-                process.kill()
-        await asyncio.gather(*self._readers)
-
-    def check(self) -> None:
-        """Raise UnisonoError, with the end of the log, if the worker has exited unexpectedly."""
-        if self._process is not None and self._process.returncode is not None:
-            raise UnisonoError(
-                f"node {self.node_id} exited with status {self._process.returncode}:\n"
-                + self.log_tail()
-            )
-
-    def log_tail(self) -> str:
-        """Return the last lines of the worker's standard error."""
-        return read_log_tail(self._log)
-
-    def _write(self, command: str) -> None:
-        if self._process is not None and self._process.stdin is not None:
-            self._process.stdin.write(command.encode() + b"\n")
-
-    async def _read_reports(self, process: asyncio.subprocess.Process, baseline: Report) -> None:
-        """Update `report` until `process` exits, adding the commit counts of `baseline`."""
-        assert process.stdout is not None
-        async for line in process.stdout:
-            if process is self._process:
-                report = Report(**json.loads(line))
-                report.committed += baseline.committed
-                report.committed_bytes += baseline.committed_bytes
-                self.report = report
-        await process.wait()
-
-
-def create_workers(directory: Path, count: int, source: Path | None) -> list[WorkerProcess]:
-    """Return `count` workers on an unused loopback network, without starting them."""
-    network = free_network(count)
-    node_ids = range(1, count + 1)
-    peers = [f"{network}{node_id}:{PORT}" for node_id in node_ids]
-    return [WorkerProcess(directory, node_id, peers, source) for node_id in node_ids]
-
-
-# -- View ------------------------------------------------------------------------------------------
-# Output of the demo: a live display on a terminal, and plain lines elsewhere.
-
-
-FRAME_INTERVAL_SECONDS: Final = 0.1
-PLAIN_INTERVAL_SECONDS: Final = 2.0
-PHASE_WIDTH: Final = 20
-DISPLAY_WIDTH_MAX: Final = 100
-
-
-class Progress(NamedTuple):
-    """The current state of the demo."""
-
-    nodes: Sequence[Sequence[str]]
-    """One table row for each node."""
-    fraction: float
-    """Elapsed fraction of the writing time, from 0 to 1."""
-    phase: str
-    summary: str
-
-
-def supports_live_output(stream: TextIO) -> bool:
-    """Return True if `stream` is a terminal that supports cursor movement."""
-    return stream.isatty() and os.environ.get("TERM", "dumb") != "dumb"
-
-
-class PlainView:
-    """Output without escape sequences, for pipes and log files."""
-
-    def __init__(self) -> None:
-        self._updated_at = -math.inf
-
-    def log(self, line: str) -> None:
-        """Print a line."""
-        print(line, flush=True)
-
-    def update(self, progress: Progress) -> None:
-        """Print a progress line, at most once per `PLAIN_INTERVAL_SECONDS`."""
-        now = time.monotonic()
-        if now - self._updated_at >= PLAIN_INTERVAL_SECONDS:
-            self._updated_at = now
-            self.log(f"{progress.fraction:4.0%}  {progress.phase:<{PHASE_WIDTH}}{progress.summary}")
-
-    def close(self) -> None:
-        """Do nothing, since plain output leaves no terminal state to restore."""
-
-
-class TerminalView:
-    """A table of nodes and a progress bar, redrawn in place below the logged lines."""
-
-    def __init__(self, stream: TextIO | None = None) -> None:
-        from rich.console import Console
-        from rich.live import Live
-
-        self._console = Console(file=stream, force_terminal=True, markup=False, highlight=False)
-        self._live = Live(console=self._console, auto_refresh=False, transient=True)
-        self._live.start()
-        self._updated_at = -math.inf
-
-    def log(self, line: str) -> None:
-        """Print a line above the live display."""
-        self._console.print(line, emoji=False, soft_wrap=True)
-
-    def update(self, progress: Progress) -> None:
-        """Redraw the live display, at most once per `FRAME_INTERVAL_SECONDS`."""
-        from rich.console import Group
-        from rich.progress_bar import ProgressBar
-        from rich.table import Column, Table
-
-        now = time.monotonic()
-        if now - self._updated_at < FRAME_INTERVAL_SECONDS:
-            return
-        self._updated_at = now
-        nodes = Table.grid("", Column(min_width=11), Column(justify="right"), padding=(0, 2))
-        for row in progress.nodes:
-            nodes.add_row(*row)
-        bar = Table.grid(
-            Column(width=PHASE_WIDTH, no_wrap=True), Column(ratio=1), Column(no_wrap=True)
-        )
-        bar.width = min(self._console.width - 1, DISPLAY_WIDTH_MAX)
-        bar.add_row(
-            progress.phase,
-            ProgressBar(total=1.0, completed=progress.fraction),
-            f" {progress.fraction:4.0%} {progress.summary}",
-        )
-        self._live.update(Group(nodes, bar), refresh=True)
-
-    def close(self) -> None:
-        """Erase the live display and show the cursor again."""
-        self._live.stop()
-
-
-View: TypeAlias = PlainView | TerminalView
-
-
-# -- Runner ----------------------------------------------------------------------------------------
-
-
 TIMEOUT_SECONDS: Final = 110.0
 """Time limit for the whole run."""
 KILL_FRACTION: Final = 0.25
@@ -229,6 +32,10 @@ RESTART_FRACTION: Final = 0.5
 DOWNTIME_SECONDS_MIN: Final = 1.0
 POLL_INTERVAL_SECONDS: Final = 0.05
 RATE_WINDOW_SECONDS: Final = 1.0
+FRAME_INTERVAL_SECONDS: Final = 0.1
+PLAIN_INTERVAL_SECONDS: Final = 2.0
+PHASE_WIDTH: Final = 20
+DISPLAY_WIDTH_MAX: Final = 100
 
 
 class Runner:
@@ -430,3 +237,188 @@ def _format_node(worker: WorkerProcess) -> tuple[str, ...]:
         f"ring {' '.join(map(str, report.nodes))}",
         f"replicas {' '.join(map(str, report.members))}",
     )
+
+
+class WorkerProcess:
+    """A worker child process that can be killed and restarted."""
+
+    def __init__(
+        self, directory: Path, node_id: int, peers: list[str], source: Path | None
+    ) -> None:
+        self.node_id = node_id
+        self.report = Report()
+        """The most recent report. Its commit counts include earlier incarnations."""
+        self._arguments = [
+            *(sys.executable, "-m", "unisono.cli.demo.worker"),
+            *(str(node_id), str(directory / "demo.key"), str(source or ""), *peers),
+        ]
+        self._log = directory / f"log{node_id}"
+        self._process: asyncio.subprocess.Process | None = None
+        self._readers: list[asyncio.Task[None]] = []
+        self._commands: list[str] = []
+
+    @property
+    def pid(self) -> int:
+        """The process ID, or 0 if the worker is not running."""
+        process = self._process
+        return process.pid if process is not None and process.returncode is None else 0
+
+    async def start(self) -> None:
+        """Start the worker, and replay the commands that earlier incarnations received."""
+        with self._log.open("ab") as log:
+            self._process = await asyncio.create_subprocess_exec(
+                *self._arguments,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=log,
+                start_new_session=True,
+            )
+        self._readers.append(asyncio.create_task(self._read_reports(self._process, self.report)))
+        for command in self._commands:
+            self._write(command)
+
+    def send(self, command: str) -> None:
+        """Send `write`, `finish` or `compare` to the worker."""
+        self._commands.append(command)
+        self._write(command)
+
+    def kill(self) -> None:
+        """Kill the worker with SIGKILL."""
+        if self._process is not None:
+            self._process.kill()
+            self._process = None
+            last = self.report
+            self.report = Report(committed=last.committed, committed_bytes=last.committed_bytes)
+
+    async def stop(self) -> None:
+        """Shut the worker down gracefully, and kill it if that takes too long."""
+        process, self._process = self._process, None
+        if process is not None and process.returncode is None:
+            with suppress(ProcessLookupError):
+                process.terminate()
+            try:
+                async with asyncio.timeout(STOP_SECONDS_MAX):
+                    await process.wait()
+            except TimeoutError:
+                process.kill()
+        await asyncio.gather(*self._readers)
+
+    def check(self) -> None:
+        """Raise UnisonoError, with the end of the log, if the worker has exited unexpectedly."""
+        if self._process is not None and self._process.returncode is not None:
+            raise UnisonoError(
+                f"node {self.node_id} exited with status {self._process.returncode}:\n"
+                + self.log_tail()
+            )
+
+    def log_tail(self) -> str:
+        """Return the last lines of the worker's standard error."""
+        return read_log_tail(self._log)
+
+    def _write(self, command: str) -> None:
+        if self._process is not None and self._process.stdin is not None:
+            self._process.stdin.write(command.encode() + b"\n")
+
+    async def _read_reports(self, process: asyncio.subprocess.Process, baseline: Report) -> None:
+        """Update `report` until `process` exits, adding the commit counts of `baseline`."""
+        assert process.stdout is not None
+        async for line in process.stdout:
+            if process is self._process:
+                report = Report(**json.loads(line))
+                report.committed += baseline.committed
+                report.committed_bytes += baseline.committed_bytes
+                self.report = report
+        await process.wait()
+
+
+def create_workers(directory: Path, count: int, source: Path | None) -> list[WorkerProcess]:
+    """Return `count` workers on an unused loopback network, without starting them."""
+    network = free_network(count)
+    node_ids = range(1, count + 1)
+    peers = [f"{network}{node_id}:{PORT}" for node_id in node_ids]
+    return [WorkerProcess(directory, node_id, peers, source) for node_id in node_ids]
+
+
+class Progress(NamedTuple):
+    """The current state of the demo."""
+
+    nodes: Sequence[Sequence[str]]
+    """One table row for each node."""
+    fraction: float
+    """Elapsed fraction of the writing time, from 0 to 1."""
+    phase: str
+    summary: str
+
+
+def supports_live_output(stream: TextIO) -> bool:
+    """Return True if `stream` is a terminal that supports cursor movement."""
+    return stream.isatty() and os.environ.get("TERM", "dumb") != "dumb"
+
+
+class PlainView:
+    """Output without escape sequences, for pipes and log files."""
+
+    def __init__(self) -> None:
+        self._updated_at = -math.inf
+
+    def log(self, line: str) -> None:
+        """Print a line."""
+        print(line, flush=True)
+
+    def update(self, progress: Progress) -> None:
+        """Print a progress line, at most once per `PLAIN_INTERVAL_SECONDS`."""
+        now = time.monotonic()
+        if now - self._updated_at >= PLAIN_INTERVAL_SECONDS:
+            self._updated_at = now
+            self.log(f"{progress.fraction:4.0%}  {progress.phase:<{PHASE_WIDTH}}{progress.summary}")
+
+    def close(self) -> None:
+        """Do nothing, since plain output leaves no terminal state to restore."""
+
+
+class TerminalView:
+    """A table of nodes and a progress bar, redrawn in place below the logged lines."""
+
+    def __init__(self, stream: TextIO | None = None) -> None:
+        from rich.console import Console
+        from rich.live import Live
+
+        self._console = Console(file=stream, force_terminal=True, markup=False, highlight=False)
+        self._live = Live(console=self._console, auto_refresh=False, transient=True)
+        self._live.start()
+        self._updated_at = -math.inf
+
+    def log(self, line: str) -> None:
+        """Print a line above the live display."""
+        self._console.print(line, emoji=False, soft_wrap=True)
+
+    def update(self, progress: Progress) -> None:
+        """Redraw the live display, at most once per `FRAME_INTERVAL_SECONDS`."""
+        from rich.console import Group
+        from rich.progress_bar import ProgressBar
+        from rich.table import Column, Table
+
+        now = time.monotonic()
+        if now - self._updated_at < FRAME_INTERVAL_SECONDS:
+            return
+        self._updated_at = now
+        nodes = Table.grid("", Column(min_width=11), Column(justify="right"), padding=(0, 2))
+        for row in progress.nodes:
+            nodes.add_row(*row)
+        bar = Table.grid(
+            Column(width=PHASE_WIDTH, no_wrap=True), Column(ratio=1), Column(no_wrap=True)
+        )
+        bar.width = min(self._console.width - 1, DISPLAY_WIDTH_MAX)
+        bar.add_row(
+            progress.phase,
+            ProgressBar(total=1.0, completed=progress.fraction),
+            f" {progress.fraction:4.0%} {progress.summary}",
+        )
+        self._live.update(Group(nodes, bar), refresh=True)
+
+    def close(self) -> None:
+        """Erase the live display and show the cursor again."""
+        self._live.stop()
+
+
+View: TypeAlias = PlainView | TerminalView

@@ -1,4 +1,9 @@
-"""The arguments and output of `unisono doctor`."""
+"""The entry point of `unisono doctor`, which decides what to check and prints the result.
+
+It collects a `Report` for each daemon of this host and for a member of the store, which may be on
+another host. If an earlier unisonod has left a saved blackbox, it also shows what that daemon saw
+in the last minute before it ended.
+"""
 
 from __future__ import annotations
 
@@ -55,14 +60,22 @@ from unisono.store.server.admin.overview import Overview
 if TYPE_CHECKING:
     from unisono.engine.status import Status
 
-
-# -- Member ----------------------------------------------------------------------------------------
-# The condition of a member of the store, which may be on another host.
-
-
+EXIT_PROBLEMS_FOUND: Final = 1
 MEMBER: Final = "member"
+MINUTES_MAX: Final = 1_000_000
+ROWS_SHOWN_MAX: Final = 5
 PEER_REPORT_SECONDS: Final = 0.5
 """The time that the other nodes get for the reports that the first query requests."""
+BLACKBOX_SECONDS_MAX: Final = 10.0
+FRESH_BOOT_SECONDS: Final = 3600
+"""The uptime below which a save is shown however long the host has been off."""
+FREQUENT_MIN: Final = 10
+REPEATS_SHOWN: Final = 3
+"""How many of the first, and of the last, occurrences of a frequent event are shown."""
+_NOTABLE_NAMES: Final = frozenset(event.name.lower() for event in NOTABLE_EVENTS)
+_ROUTINE_NAMES: Final = ("blackbox_dumped", "sync_finished")
+_RAW_FIELDS: Final = re.compile(r" \([ab]=-?\d+( b=-?\d+)?\)$")
+_NO_BREAK: Final = "\N{NO-BREAK SPACE}"
 _RING_REMEDIES: Final = {
     **dict.fromkeys(
         (Cause.LATENCY, Cause.LOSS, Cause.MTU, Cause.ONE_WAY, Cause.PARTITION, Cause.CONGESTION),
@@ -75,6 +88,112 @@ _RING_REMEDIES: Final = {
     Cause.CLOCK_OFFSET: "Enable NTP on every host",
 }
 """The ring's faults that concern members. Their usual remedies assume a daemon."""
+
+
+def parser() -> CommandParser:
+    """Build the argument parser."""
+    parser = CommandParser(
+        "doctor",
+        "Check a member of the store and, unless a URL names that member, unisonod, unisono-aisd "
+        "and unisono-fenced on this host. Suggest a fix for each "
+        "problem. For unisonod, this host comes first, even if the daemon is down or hung: its "
+        "network, free space and limits, and whether the daemon could start again. Then the recent "
+        "incidents of all nodes are analysed, and the settings that matter to sbd, DLM and "
+        "Pacemaker. After a fencing or a crash, the last minute that unisonod saved is shown. "
+        "A note names each check that was not possible. A daemon that "
+        "is not configured is no problem, unless there is nothing to check.",
+        {
+            0: "the member and every configured daemon are healthy",
+            EXIT_PROBLEMS_FOUND: "there is or recently was a problem, or a check failed",
+        },
+    )
+    add_target(parser)
+    parser.add_argument(
+        "-c", dest="config", type=Path, metavar="FILE", help="configuration file of unisonod"
+    )
+    parser.add_argument(
+        "--since",
+        type=between(0, MINUTES_MAX, float),
+        default=RECENT_MINUTES,
+        metavar="MINUTES",
+        help="also report faults that ended within this time; 0 checks only the present "
+        f"(default {RECENT_MINUTES})",
+    )
+    parser.add_argument("--json", action="store_true", help="print the result as JSON")
+    return parser
+
+
+def run(arguments: Sequence[str]) -> int:
+    """Print the findings and return the exit status."""
+    options = parser().parse_args(arguments)
+    try:
+        target = Target(options)
+    except UnisonoError as error:
+        return report_error("doctor", printable(str(error)), as_json=options.json)
+    reading = next(reversed(target.read_once(PEER_REPORT_SECONDS)), None)
+    store = reading.store if reading else None
+    reports, saved = _check_all(target, reading, options.config, options.since)
+    is_ok = not any(report.findings for report in reports.values())
+    if options.json:
+        print(_format_json(reports, saved, store, is_ok=is_ok))
+    else:
+        print("\n".join(_format_text(reports, saved, store)))
+    return 0 if is_ok else EXIT_PROBLEMS_FOUND
+
+
+def _check_all(
+    target: Target, reading: Reading | None, config: Path | None, minutes: float
+) -> tuple[dict[str, Report], Sequence[LastMinute]]:
+    instance, member = target.instance, examine_member(reading, minutes) if reading else None
+    if reading and target.is_optional(reading):
+        member = Report(State.UNKNOWN, notes=[reading.error])
+    if member and target.is_named and not config:
+        return {MEMBER: member}, ()
+    reports = diagnose(config, instance, minutes)
+    used = {name: each for name, each in reports.items() if each.state is not State.NOT_CONFIGURED}
+    if member and not (config or target.has_daemon()):
+        if used.pop(RING.name, None):  # Corosync's package brings a configuration file
+            note = "it does not use unisonod, which has a configuration file but is not running"
+            member = member._replace(notes=[*member.notes, note])
+        return {MEMBER: member, **used}, ()
+    ring = reports[RING.name]
+    findings = [each for each in ring.findings if each.text != RUNS_COROSYNC.text]
+    if len(findings) < len(ring.findings) and (member or len(used) > 1):  # they run on either ring
+        note = f"{RUNS_COROSYNC.text}. {RUNS_COROSYNC.remedy}"
+        reports[RING.name] = Report(State.NOT_CONFIGURED, findings, [*ring.notes, note])
+    if member:
+        reports[MEMBER] = member
+    elif not used:
+        place = f"in {instance}" if instance else "on this host"
+        finding = Finding(
+            f"No daemon is running or configured {place}, and no member was found",
+            f"For a member, {target.url.advise()}. To try the daemons out, use `unisono dev run`",
+        )
+        reports[RING.name] = Report(State.NOT_CONFIGURED, [finding])
+    state_dir = instance or state_directory(config)
+    saved, notes = read_last_minutes(state_dir, minutes, find_ring_process(instance))
+    reports[RING.name] = reports[RING.name]._replace(notes=[*reports[RING.name].notes, *notes])
+    return reports, saved
+
+
+def diagnose(
+    config: Path | None, instance: Path | None, minutes: float = RECENT_MINUTES
+) -> dict[str, Report]:
+    """Return the report of each daemon, by name."""
+    further = [] if instance else find_fenced_instances()
+    return {
+        RING.name: check_ring(instance, config, minutes),
+        AIS.name: check_daemon(AIS, instance),
+        FENCING.name: check_daemon(FENCING, instance),
+        **{f"{FENCING.name} in {each}": _check_further(each) for each in further},
+    }
+
+
+def _check_further(directory: Path) -> Report:
+    """Check a further unisono-fenced, and name it in each finding."""
+    report = check_daemon(FENCING, directory)
+    findings = [each._replace(text=f"{directory}: {each.text}") for each in report.findings]
+    return report._replace(findings=findings)
 
 
 def examine_member(reading: Reading, minutes: float) -> Report:
@@ -107,19 +226,7 @@ def _examine_ring(status: Status, minutes: float) -> list[Finding]:
     return [each._replace(remedy=_RING_REMEDIES[each.cause]) for each in relevant]
 
 
-# -- Last minute -----------------------------------------------------------------------------------
-# What an earlier unisonod saw before it ended, read from the blackbox that it saved.
-
-
-READ_SECONDS_MAX: Final = 10.0
-FRESH_BOOT_SECONDS: Final = 3600
-"""The uptime below which a save is shown however long the host has been off."""
-FREQUENT_MIN: Final = 10
-REPEATS_SHOWN: Final = 3
-"""How many of the first, and of the last, occurrences of a frequent event are shown."""
-_NOTABLE: Final = frozenset(event.name.lower() for event in NOTABLE_EVENTS)
-_ROUTINE: Final = ("blackbox_dumped", "sync_finished")
-_RAW_FIELDS: Final = re.compile(r" \([ab]=-?\d+( b=-?\d+)?\)$")
+# -- the last minute of an earlier daemon ----------------------------------------------------------
 
 
 class Moment(TypedDict):
@@ -163,22 +270,22 @@ def read_last_minutes(
             return
         saves = [save for save in saves if save.process != running]
         for this_boot in (False, True):
-            for save in _candidates(saves, minutes, this_boot=this_boot):
+            for save in _relevant_saves(saves, minutes, this_boot=this_boot):
                 try:
-                    found.append(_read(directory, save, errors))
+                    found.append(_read_save(directory, save, errors))
                     break
                 except UnisonoError as error:
                     errors.append(str(error))
 
     reader = threading.Thread(target=read, daemon=True)  # a hung disk must not hide the findings
     reader.start()
-    reader.join(READ_SECONDS_MAX)
+    reader.join(BLACKBOX_SECONDS_MAX)
     if reader.is_alive():
         errors.append(f"reading {directory} timed out")
     return list(found), [f"a saved blackbox could not be read ({error})" for error in errors[:1]]
 
 
-def _candidates(saves: Sequence[Save], minutes: float, *, this_boot: bool) -> list[Save]:
+def _relevant_saves(saves: Sequence[Save], minutes: float, *, this_boot: bool) -> list[Save]:
     """Return the saves worth showing, best first. An abrupt end outranks an orderly one."""
     boot, now = boot_id().hex(), time.time()
     stopped = {save.process for save in saves if save.kind is SaveKind.STOPPED}
@@ -195,7 +302,7 @@ def _candidates(saves: Sequence[Save], minutes: float, *, this_boot: bool) -> li
     return sorted(relevant, key=lambda save: (save.process in stopped, -save.number))
 
 
-def _read(directory: Path, save: Save, errors: list[str]) -> LastMinute:
+def _read_save(directory: Path, save: Save, errors: list[str]) -> LastMinute:
     path = directory / save.name
     entries, damage = decode_libqb(read_file(path))
     if damage:
@@ -205,18 +312,18 @@ def _read(directory: Path, save: Save, errors: list[str]) -> LastMinute:
         "saved": save.unix_ms / 1000,
         "this_boot": save.boot_id == boot_id().hex(),
         "stopped": save.kind is SaveKind.STOPPED,
-        "events": list(_summarise(list(filter(_is_shown, entries)))),
+        "events": list(_timeline(list(filter(_is_shown, entries)))),
     }
 
 
 def _is_shown(entry: Entry) -> bool:
     if entry.function == "state_entered":
         return entry.text.startswith("Entering gather")
-    is_notable = entry.function in _NOTABLE or entry.priority <= PRIORITIES.index("info")
-    return is_notable and entry.function not in _ROUTINE
+    is_notable = entry.function in _NOTABLE_NAMES or entry.priority <= PRIORITIES.index("info")
+    return is_notable and entry.function not in _ROUTINE_NAMES
 
 
-def _summarise(entries: Sequence[Entry]) -> Iterator[Moment]:
+def _timeline(entries: Sequence[Entry]) -> Iterator[Moment]:
     totals = Counter(entry.function for entry in entries)
     seen: Counter[str] = Counter()
     for entry in entries:
@@ -233,127 +340,7 @@ def _summarise(entries: Sequence[Entry]) -> Iterator[Moment]:
             }
 
 
-def format_last_minute(minute: LastMinute) -> Iterator[str]:
-    """Yield the lines of a timeline, followed by an empty one."""
-    end = "it ended" if minute["this_boot"] else "this host went down"
-    end = "it was stopped" if minute["stopped"] else end
-    saved = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(minute["saved"]))
-    yield f"The last minute that unisonod saved before {end} (at {saved}):"
-    for moment in minute["events"]:
-        seconds, millis = divmod(int(moment["time"] * 1000), 1000)
-        clock = time.strftime("%H:%M:%S", time.localtime(seconds))
-        more = f" [{moment['omitted']} more like this omitted]" if moment["omitted"] else ""
-        yield f"  {clock}.{millis:03d}  {printable(moment['text'])}{more}"
-    yield f"For details, run `unisono blackbox {printable(minute['file'])}`."
-    yield ""
-
-
-# -- Command ---------------------------------------------------------------------------------------
-
-
-EXIT_PROBLEMS_FOUND: Final = 1
-MINUTES_MAX: Final = 1_000_000
-ROWS_SHOWN_MAX: Final = 5
-_NO_BREAK: Final = "\N{NO-BREAK SPACE}"
-
-
-def parser() -> CommandParser:
-    """Build the argument parser."""
-    parser = CommandParser(
-        "doctor",
-        "Check a member of the store and, unless a URL names that member, unisonod, unisono-aisd "
-        "and unisono-fenced on this host. Suggest a fix for each "
-        "problem. For unisonod, this host comes first, even if the daemon is down or hung: its "
-        "network, free space and limits, and whether the daemon could start again. Then the recent "
-        "incidents of all nodes are analysed, and the settings that matter to sbd, DLM and "
-        "Pacemaker. After a fencing or a crash, the last minute that unisonod saved is shown. "
-        "A note names each check that was not possible. A daemon that "
-        "is not configured is no problem, unless there is nothing to check.",
-        {
-            0: "the member and every configured daemon are healthy",
-            EXIT_PROBLEMS_FOUND: "there is or recently was a problem, or a check failed",
-        },
-    )
-    add_target(parser)
-    parser.add_argument(
-        "-c", dest="config", type=Path, metavar="FILE", help="configuration file of unisonod"
-    )
-    parser.add_argument(
-        "--since",
-        type=between(0, MINUTES_MAX, float),
-        default=RECENT_MINUTES,
-        metavar="MINUTES",
-        help="also report faults that ended within this time; 0 checks only the present "
-        f"(default {RECENT_MINUTES})",
-    )
-    parser.add_argument("--json", action="store_true", help="print the result as JSON")
-    return parser
-
-
-def diagnose(
-    config: Path | None, instance: Path | None, minutes: float = RECENT_MINUTES
-) -> dict[str, Report]:
-    """Return the report of each daemon, by name."""
-    further = [] if instance else find_fenced_instances()
-    return {
-        RING.name: check_ring(instance, config, minutes),
-        AIS.name: check_daemon(AIS, instance),
-        FENCING.name: check_daemon(FENCING, instance),
-        **{f"{FENCING.name} in {each}": _check_further(each) for each in further},
-    }
-
-
-def _check_further(directory: Path) -> Report:
-    """Check a further unisono-fenced, and name it in each finding."""
-    report = check_daemon(FENCING, directory)
-    findings = [each._replace(text=f"{directory}: {each.text}") for each in report.findings]
-    return report._replace(findings=findings)
-
-
-def _check_all(
-    target: Target, reading: Reading | None, config: Path | None, minutes: float
-) -> tuple[dict[str, Report], Sequence[LastMinute]]:
-    instance, member = target.instance, examine_member(reading, minutes) if reading else None
-    if reading and target.is_optional(reading):
-        member = Report(State.UNKNOWN, notes=[reading.error])
-    if member and target.is_named and not config:
-        return {MEMBER: member}, ()
-    reports = diagnose(config, instance, minutes)
-    used = {name: each for name, each in reports.items() if each.state is not State.NOT_CONFIGURED}
-    if member and not (config or target.has_daemon()):
-        if used.pop(RING.name, None):  # Corosync's package brings a configuration file
-            note = "it does not use unisonod, which has a configuration file but is not running"
-            member = member._replace(notes=[*member.notes, note])
-        return {MEMBER: member, **used}, ()
-    ring = reports[RING.name]
-    findings = [each for each in ring.findings if each.text != RUNS_COROSYNC.text]
-    if len(findings) < len(ring.findings) and (member or len(used) > 1):  # they run on either ring
-        note = f"{RUNS_COROSYNC.text}. {RUNS_COROSYNC.remedy}"
-        reports[RING.name] = Report(State.NOT_CONFIGURED, findings, [*ring.notes, note])
-    if member:
-        reports[MEMBER] = member
-    elif not used:
-        place = f"in {instance}" if instance else "on this host"
-        finding = Finding(
-            f"No daemon is running or configured {place}, and no member was found",
-            f"For a member, {target.url.advise()}. To try the daemons out, use `unisono dev run`",
-        )
-        reports[RING.name] = Report(State.NOT_CONFIGURED, [finding])
-    state_dir = instance or state_directory(config)
-    saved, notes = read_last_minutes(state_dir, minutes, find_ring_process(instance))
-    reports[RING.name] = reports[RING.name]._replace(notes=[*reports[RING.name].notes, *notes])
-    return reports, saved
-
-
-def _wrap(line: str) -> str:
-    """Fit a line to the terminal, if there is one, without splitting paths or commands."""
-    if not sys.stdout.isatty():
-        return line
-    width = shutil.get_terminal_size().columns
-    line = re.sub("`[^`]*`", lambda command: command[0].replace(" ", _NO_BREAK), line)
-    return textwrap.fill(
-        line, width, subsequent_indent="   ", break_long_words=False, break_on_hyphens=False
-    ).replace(_NO_BREAK, " ")
+# -- output ----------------------------------------------------------------------------------------
 
 
 def _format_text(
@@ -380,6 +367,32 @@ def _format_text(
         yield "No problems found."
 
 
+def format_last_minute(minute: LastMinute) -> Iterator[str]:
+    """Yield the lines of a timeline, followed by an empty one."""
+    end = "it ended" if minute["this_boot"] else "this host went down"
+    end = "it was stopped" if minute["stopped"] else end
+    saved = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(minute["saved"]))
+    yield f"The last minute that unisonod saved before {end} (at {saved}):"
+    for moment in minute["events"]:
+        seconds, millis = divmod(int(moment["time"] * 1000), 1000)
+        clock = time.strftime("%H:%M:%S", time.localtime(seconds))
+        more = f" [{moment['omitted']} more like this omitted]" if moment["omitted"] else ""
+        yield f"  {clock}.{millis:03d}  {printable(moment['text'])}{more}"
+    yield f"For details, run `unisono blackbox {printable(minute['file'])}`."
+    yield ""
+
+
+def _wrap(line: str) -> str:
+    """Fit a line to the terminal, if there is one, without splitting paths or commands."""
+    if not sys.stdout.isatty():
+        return line
+    width = shutil.get_terminal_size().columns
+    line = re.sub("`[^`]*`", lambda command: command[0].replace(" ", _NO_BREAK), line)
+    return textwrap.fill(
+        line, width, subsequent_indent="   ", break_long_words=False, break_on_hyphens=False
+    ).replace(_NO_BREAK, " ")
+
+
 def _format_json(
     reports: Mapping[str, Report],
     saved: Sequence[LastMinute],
@@ -393,21 +406,3 @@ def _format_json(
     }
     result = {"ok": is_ok, "daemons": daemons, "last_minutes": saved}
     return json.dumps(result | ({"store": to_builtins(store)} if store else {}), indent=2)
-
-
-def run(arguments: Sequence[str]) -> int:
-    """Print the findings and return the exit status."""
-    options = parser().parse_args(arguments)
-    try:
-        target = Target(options)
-    except UnisonoError as error:
-        return report_error("doctor", printable(str(error)), as_json=options.json)
-    reading = next(reversed(target.read_once(PEER_REPORT_SECONDS)), None)
-    store = reading.store if reading else None
-    reports, saved = _check_all(target, reading, options.config, options.since)
-    is_ok = not any(report.findings for report in reports.values())
-    if options.json:
-        print(_format_json(reports, saved, store, is_ok=is_ok))
-    else:
-        print("\n".join(_format_text(reports, saved, store)))
-    return 0 if is_ok else EXIT_PROBLEMS_FOUND

@@ -1,4 +1,10 @@
-"""Determine the condition of each daemon, including one that does not report its status."""
+"""Determine the condition of each daemon, including one that does not report its status.
+
+`check_daemon` reads the status of a daemon and passes it to the rules. For unisonod, it first waits
+for fresh reports from the peers. If there is no status, it finds out whether the daemon is hung,
+starting, stopped or not configured, and whether it could start. The checks of this host need no
+answer from unisonod, and then rely on its configuration file instead.
+"""
 
 from __future__ import annotations
 
@@ -55,15 +61,116 @@ from unisono.fencing.paths import FENCED_PID_FILES, FENCED_STATE_DIR, fenced_end
 if TYPE_CHECKING:
     from unisono.engine.status import Status
 
-
-# -- Ring status -----------------------------------------------------------------------------------
-# Reading the status of unisonod together with fresh reports from its peers.
-
-
-RING_STATUS_POLL_INTERVAL_SECONDS: Final = 0.1
+REPORT_POLL_SECONDS: Final = 0.1
 ABSENT_WAIT_SECONDS: Final = 1.0
 """How long to wait for nodes whose links are down, which may still get an answer through."""
-WAIT_SECONDS_MAX: Final = 3.0
+REPORT_SECONDS_MAX: Final = 3.0
+PROBE_SECONDS: Final = 5.0
+"""Time limit for a test request to unisono-aisd."""
+HYPERVISOR_CHECK_SECONDS: Final = 30.0
+"""Time limit for unisono-fenced to test its hypervisors, which it gives 5 s to respond."""
+HYPERVISOR_POLL_SECONDS: Final = 0.05
+CHECK_TIMEOUT_SECONDS: Final = 60
+"""Time limit for checking a configuration file, which may block on name resolution."""
+NON_ERROR_SUFFIXES: Final = (" (warning)", ": the daemon would wait for this to be resolved")
+"""Suffixes of the lines that a daemon's `-t` option prints and that are not errors."""
+UNITS_DIRECTORY: Final = Path("/etc/systemd/system")
+VIRTD_PACKAGE: Final = Path("/var/lib/dpkg/info/fence-virtd.list")
+"""Exists for as long as the package's configuration file does, even after `apt remove`."""
+RUNS_COROSYNC: Final = Finding(
+    "This node is running Corosync, not unisonod",
+    "Use Corosync's tools instead: `corosync-quorumtool`, `corosync-cfgtool -s`",
+)
+_NEEDS_PRIVILEGES: Final = "Run `unisono doctor` as root, or as the user that started the daemon"
+
+
+class Daemon(NamedTuple):
+    """How to find and examine one kind of daemon."""
+
+    name: str
+    unit: str
+    config_option: str
+    config_file: Callable[[], Path]
+    """Returns the system-wide configuration file."""
+    pid_files: tuple[str, ...]
+    """The possible PID files of the system-wide daemon."""
+    examine: Callable[[Commands, float], Report]
+    """Analyses the status over a number of minutes. Raises UnisonoError if there is no status."""
+
+
+def check_daemon(
+    daemon: Daemon,
+    instance: Path | None,
+    config: Path | None = None,
+    minutes: float = RECENT_MINUTES,
+) -> Report:
+    """Return the condition of a daemon. Passing `config` implies that it should be running."""
+    commands = Commands(daemon.name, daemon.unit, instance)
+    try:
+        try:
+            return daemon.examine(commands, minutes)
+        except ConnectionLost:
+            report = _check_absent(daemon, commands, config)
+    except (UnisonoError, OSError) as error:
+        report = _explain_failure(commands, error)
+    except (KeyError, TypeError):
+        text = f"{daemon.name} reports its status in an unknown format"
+        remedy = f"If it was upgraded, {commands.restart}"
+        report = Report(State.UNKNOWN, [Finding(text, remedy)])
+    if daemon.name != RING.name or report.state is State.NOT_CONFIGURED:
+        return report
+    return _check_without_status(
+        daemon, report, instance, config or _default_file(daemon, instance)
+    )
+
+
+def check_ring(instance: Path | None, config: Path | None, minutes: float) -> Report:
+    """Return the condition of unisonod and, unless it is an `instance`, of its systemd unit."""
+    try:
+        units = {} if instance else read_units()
+    except UnisonoError as error:
+        report = check_daemon(RING, instance, config, minutes)
+        return report._replace(notes=[*report.notes, f"the unit was not checked: {error}"])
+    # Starting the wrong one of the two units would stop the other, and Pacemaker with it.
+    examine_ring = partial(_examine_ring, has_sbd=uses_sbd(units))
+    daemon = RING._replace(unit=ring_unit(units), examine=examine_ring)
+    return _extend(check_daemon(daemon, instance, config, minutes), list(check_units(units)))
+
+
+def find_ring_process(instance: Path | None) -> int:
+    """Return the PID of unisonod, or 0 if it is not running or not visible."""
+    try:
+        return find_process(status_endpoint(instance))
+    except UnisonoError:
+        return lock_holder(str(Instance(instance).pid_file)) or 0
+
+
+def _default_file(daemon: Daemon, instance: Path | None) -> Path:
+    return instance / daemon.config_file().name if instance else daemon.config_file()
+
+
+def _extend(report: Report, findings: Sequence[Finding], notes: Sequence[str] = ()) -> Report:
+    is_worse = findings and report.state in (State.HEALTHY, State.RECOVERED)
+    state = State.DEGRADED if is_worse else report.state
+    return Report(state, [*report.findings, *findings], [*report.notes, *notes])
+
+
+# -- daemons that respond --------------------------------------------------------------------------
+
+
+def _examine_ring(commands: Commands, minutes: float, *, has_sbd: bool = False) -> Report:
+    instance, asked_at = commands.instance, time.monotonic()
+    network = inspect_network(read_ring_status(instance))
+    status, pid = await_reports(instance, asked_at), find_ring_process(instance)
+    notes = []
+    if pid != status.get("daemon", {}).get("pid"):
+        pid = 0
+        notes.append("its process could not be checked (it is in another PID namespace)")
+    if "self_check" not in status:
+        notes.append("it did not report whether it could start again; run `unisonod -t`")
+    report = examine(status, commands, minutes, network, pid)
+    unsafe = [] if instance else list(check_managers(status, notes, has_sbd=has_sbd))
+    return _extend(report, unsafe, notes)
 
 
 def await_reports(instance: Path | None, asked_at: float) -> Status:
@@ -78,9 +185,9 @@ def await_reports(instance: Path | None, asked_at: float) -> Status:
     while True:
         status, now = read_ring_status(instance), time.monotonic()
         is_ready = _is_complete(status, now - start) and _is_checked(status, now - asked_at)
-        if is_ready or now - start >= WAIT_SECONDS_MAX:
+        if is_ready or now - start >= REPORT_SECONDS_MAX:
             return status
-        time.sleep(RING_STATUS_POLL_INTERVAL_SECONDS)
+        time.sleep(REPORT_POLL_SECONDS)
 
 
 def read_ring_status(instance: Path | None) -> Status:
@@ -113,133 +220,6 @@ def _is_complete(status: Status, seconds: float) -> bool:
     return not missing
 
 
-# -- Offline ---------------------------------------------------------------------------------------
-# The checks of this host that need no answer from unisonod, and rely on its file instead.
-
-
-def add_host_checks(report: Report, commands: Commands, config: Path, pid: int) -> Report:
-    """Put this host's faults before the findings of `report`. `pid` is the daemon's, or 0."""
-    try:
-        loaded = _load(config, as_corosync=commands.unit == "corosync")
-    except (OSError, ConfigError):
-        evidence, causes, mistakes = Evidence({}, commands, 0), [], []
-        evidence.notes.append(
-            f"the network and disks could not be checked without a valid {config}"
-        )
-    else:
-        evidence = Evidence(_describe(loaded), commands, 0)
-        causes = list(_check_host(evidence, loaded))
-        mistakes = list(setup_rules.check_warnings(evidence, loaded.warnings))
-    causes += process_rules.check_kernel(evidence)
-    symptoms = list(report.findings)
-    if any(item.cause is Cause.INTERFACE_DOWN for item in causes):
-        symptoms = [item for item in symptoms if "local addresses: " not in item.text]
-    if pid:
-        is_frozen = report.state is State.FROZEN
-        found = list(process_rules.check_hang(evidence, pid)) if is_frozen else []
-        found += process_rules.check_process(evidence, pid, is_stalling=is_frozen and not found)
-        causes = found + causes
-        symptoms = [item for item in symptoms if not (found and item.cause is Cause.PAUSED)]
-    symptoms = [
-        item if item.cause is Cause.UNKNOWN else item._replace(nodes=evidence.local)
-        for item in symptoms
-    ]
-    notes = list(dict.fromkeys([*report.notes, *evidence.notes]))
-    return Report(report.state, causes + symptoms + mistakes, notes)
-
-
-def _load(config: Path, *, as_corosync: bool) -> LoadedConfig:
-    host = LocalHost()
-    with suppress(OSError, ValueError, KeyError):  # `inspect_network` reports an unusable `ip`
-        down = [item for item in query("ip", "address") if "UP" not in item["flags"]]
-        entries = [entry for interface in down for entry in interface["addr_info"]]
-        host.addresses = [*host.addresses, *(entry["local"] for entry in entries)]
-    text, resolver = config.read_bytes(), SystemResolver()
-    return load(text, str(config), (), resolver, host, environ=os.environ, as_corosync=as_corosync)
-
-
-def _describe(loaded: LoadedConfig) -> Status:
-    settings = loaded.settings
-    return {
-        "node_id": settings.node_id,
-        "nodes": [node.node_id for node in settings.nodes],
-        "names": {str(node.node_id): node.label for node in settings.nodes},
-        "setup": describe_setup(settings),
-    }
-
-
-def _check_host(evidence: Evidence, loaded: LoadedConfig) -> Iterator[Finding]:
-    yield from check_network(evidence, inspect_network(evidence.status))
-    for problem in find_storage_problems(loaded.settings, Instance(evidence.commands.instance)):
-        text = f"On this host, {problem}"
-        yield Finding(text, setup_rules.STORAGE_REMEDY, Cause.STORAGE, evidence.local)
-
-
-# -- Daemons ---------------------------------------------------------------------------------------
-
-
-PROBE_SECONDS: Final = 5.0
-"""Time limit for a test request to unisono-aisd."""
-HYPERVISOR_CHECK_SECONDS: Final = 30.0
-"""Time limit for unisono-fenced to test its hypervisors, which it gives 5 s to respond."""
-POLL_INTERVAL_SECONDS: Final = 0.05
-CHECK_TIMEOUT_SECONDS: Final = 60
-"""Time limit for checking a configuration file, which may block on name resolution."""
-NON_ERROR_SUFFIXES: Final = (" (warning)", ": the daemon would wait for this to be resolved")
-"""Suffixes of the lines that a daemon's `-t` option prints and that are not errors."""
-UNITS_DIRECTORY: Final = Path("/etc/systemd/system")
-VIRTD_PACKAGE: Final = Path("/var/lib/dpkg/info/fence-virtd.list")
-"""Exists for as long as the package's configuration file does, even after `apt remove`."""
-RUNS_COROSYNC: Final = Finding(
-    "This node is running Corosync, not unisonod",
-    "Use Corosync's tools instead: `corosync-quorumtool`, `corosync-cfgtool -s`",
-)
-_NEEDS_PRIVILEGES: Final = "Run `unisono doctor` as root, or as the user that started the daemon"
-
-
-class Daemon(NamedTuple):
-    """How to find and examine one kind of daemon."""
-
-    name: str
-    unit: str
-    config_option: str
-    config_file: Callable[[], Path]
-    """Returns the system-wide configuration file."""
-    pid_files: tuple[str, ...]
-    """The possible PID files of the system-wide daemon."""
-    examine: Callable[[Commands, float], Report]
-    """Analyses the status over a number of minutes. Raises UnisonoError if there is no status."""
-
-
-def _examine_ring(commands: Commands, minutes: float, *, has_sbd: bool = False) -> Report:
-    instance, asked_at = commands.instance, time.monotonic()
-    network = inspect_network(read_ring_status(instance))
-    status, pid = await_reports(instance, asked_at), find_ring_process(instance)
-    notes = []
-    if pid != status.get("daemon", {}).get("pid"):
-        pid = 0
-        notes.append("its process could not be checked (it is in another PID namespace)")
-    if "self_check" not in status:
-        notes.append("it did not report whether it could start again; run `unisonod -t`")
-    report = examine(status, commands, minutes, network, pid)
-    unsafe = [] if instance else list(check_managers(status, notes, has_sbd=has_sbd))
-    return _extend(report, unsafe, notes)
-
-
-def find_ring_process(instance: Path | None) -> int:
-    """Return the PID of unisonod, or 0 if it is not running or not visible."""
-    try:
-        return find_process(status_endpoint(instance))
-    except UnisonoError:
-        return lock_holder(str(Instance(instance).pid_file)) or 0
-
-
-def _extend(report: Report, findings: Sequence[Finding], notes: Sequence[str] = ()) -> Report:
-    is_worse = findings and report.state in (State.HEALTHY, State.RECOVERED)
-    state = State.DEGRADED if is_worse else report.state
-    return Report(state, [*report.findings, *findings], [*report.notes, *notes])
-
-
 def _examine_ais(commands: Commands, _minutes: float) -> Report:
     """Analyse the status and send a request, because the daemon notices hung peers only later."""
     instance = commands.instance
@@ -266,7 +246,7 @@ def _examine_fencing(commands: Commands, _minutes: float) -> Report:
     checks = read_status(endpoint)["fencing"]["hypervisor_checks"]
     deadline = time.monotonic() + HYPERVISOR_CHECK_SECONDS
     while time.monotonic() < deadline:
-        time.sleep(POLL_INTERVAL_SECONDS)
+        time.sleep(HYPERVISOR_POLL_SECONDS)
         status = read_status(endpoint)
         if status["fencing"]["hypervisor_checks"] != checks:
             return examine_fencing(status, commands)
@@ -294,64 +274,7 @@ FENCING: Final = Daemon(
 )
 
 
-def check_daemon(
-    daemon: Daemon,
-    instance: Path | None,
-    config: Path | None = None,
-    minutes: float = RECENT_MINUTES,
-) -> Report:
-    """Return the condition of a daemon. Passing `config` implies that it should be running."""
-    commands = Commands(daemon.name, daemon.unit, instance)
-    try:
-        try:
-            return daemon.examine(commands, minutes)
-        except ConnectionLost:
-            report = _check_absent(daemon, commands, config)
-    except (UnisonoError, OSError) as error:
-        report = _explain_failure(commands, error)
-    except (KeyError, TypeError):
-        text = f"{daemon.name} reports its status in an unknown format"
-        remedy = f"If it was upgraded, {commands.restart}"
-        report = Report(State.UNKNOWN, [Finding(text, remedy)])
-    if daemon.name != RING.name or report.state is State.NOT_CONFIGURED:
-        return report
-    return _check_without_status(
-        daemon, report, instance, config or _default_file(daemon, instance)
-    )
-
-
-def _default_file(daemon: Daemon, instance: Path | None) -> Path:
-    return instance / daemon.config_file().name if instance else daemon.config_file()
-
-
-def _check_without_status(
-    daemon: Daemon, report: Report, instance: Path | None, config: Path
-) -> Report:
-    """Check the host of a unisonod that is down, hung, still starting or closed to this user."""
-    pid = find_ring_process(instance)
-    if process_name(pid) == "corosync":
-        daemon = daemon._replace(unit="corosync")
-    if report.state in (State.FROZEN, State.NOT_SERVING):
-        # Unless `-t` sees the lock, it takes the daemon's own port for that of another program.
-        if os.access(config, os.R_OK) and lock_holder(str(Instance(instance).pid_file)):
-            errors = _check_start(daemon, config, instance)
-            report = report._replace(findings=[*errors, *report.findings])
-        else:
-            report = _extend(report, [], ["whether it could start again could not be checked"])
-    return add_host_checks(report, Commands(daemon.name, daemon.unit, instance), config, pid)
-
-
-def check_ring(instance: Path | None, config: Path | None, minutes: float) -> Report:
-    """Return the condition of unisonod and, unless it is an `instance`, of its systemd unit."""
-    try:
-        units = {} if instance else read_units()
-    except UnisonoError as error:
-        report = check_daemon(RING, instance, config, minutes)
-        return report._replace(notes=[*report.notes, f"the unit was not checked: {error}"])
-    # Starting the wrong one of the two units would stop the other, and Pacemaker with it.
-    examine_ring = partial(_examine_ring, has_sbd=uses_sbd(units))
-    daemon = RING._replace(unit=ring_unit(units), examine=examine_ring)
-    return _extend(check_daemon(daemon, instance, config, minutes), list(check_units(units)))
+# -- daemons that do not respond -------------------------------------------------------------------
 
 
 def _explain_failure(commands: Commands, error: Exception) -> Report:
@@ -487,3 +410,81 @@ def _is_corosync(instance: Path | None) -> bool:
     except UnisonoError:
         return False
     return True
+
+
+# -- this host, without the status of unisonod -----------------------------------------------------
+
+
+def _check_without_status(
+    daemon: Daemon, report: Report, instance: Path | None, config: Path
+) -> Report:
+    """Check the host of a unisonod that is down, hung, still starting or closed to this user."""
+    pid = find_ring_process(instance)
+    if process_name(pid) == "corosync":
+        daemon = daemon._replace(unit="corosync")
+    if report.state in (State.FROZEN, State.NOT_SERVING):
+        # Unless `-t` sees the lock, it takes the daemon's own port for that of another program.
+        if os.access(config, os.R_OK) and lock_holder(str(Instance(instance).pid_file)):
+            errors = _check_start(daemon, config, instance)
+            report = report._replace(findings=[*errors, *report.findings])
+        else:
+            report = _extend(report, [], ["whether it could start again could not be checked"])
+    return add_host_checks(report, Commands(daemon.name, daemon.unit, instance), config, pid)
+
+
+def add_host_checks(report: Report, commands: Commands, config: Path, pid: int) -> Report:
+    """Put this host's faults before the findings of `report`. `pid` is the daemon's, or 0."""
+    try:
+        loaded = _load_config(config, as_corosync=commands.unit == "corosync")
+    except (OSError, ConfigError):
+        evidence, causes, mistakes = Evidence({}, commands, 0), [], []
+        evidence.notes.append(
+            f"the network and disks could not be checked without a valid {config}"
+        )
+    else:
+        evidence = Evidence(_status_from_config(loaded), commands, 0)
+        causes = list(_check_host(evidence, loaded))
+        mistakes = list(setup_rules.check_warnings(evidence, loaded.warnings))
+    causes += process_rules.check_kernel(evidence)
+    symptoms = list(report.findings)
+    if any(item.cause is Cause.INTERFACE_DOWN for item in causes):
+        symptoms = [item for item in symptoms if "local addresses: " not in item.text]
+    if pid:
+        is_frozen = report.state is State.FROZEN
+        found = list(process_rules.check_hang(evidence, pid)) if is_frozen else []
+        found += process_rules.check_process(evidence, pid, is_stalling=is_frozen and not found)
+        causes = found + causes
+        symptoms = [item for item in symptoms if not (found and item.cause is Cause.PAUSED)]
+    symptoms = [
+        item if item.cause is Cause.UNKNOWN else item._replace(nodes=evidence.local)
+        for item in symptoms
+    ]
+    notes = list(dict.fromkeys([*report.notes, *evidence.notes]))
+    return Report(report.state, causes + symptoms + mistakes, notes)
+
+
+def _load_config(config: Path, *, as_corosync: bool) -> LoadedConfig:
+    host = LocalHost()
+    with suppress(OSError, ValueError, KeyError):  # `inspect_network` reports an unusable `ip`
+        down = [item for item in query("ip", "address") if "UP" not in item["flags"]]
+        entries = [entry for interface in down for entry in interface["addr_info"]]
+        host.addresses = [*host.addresses, *(entry["local"] for entry in entries)]
+    text, resolver = config.read_bytes(), SystemResolver()
+    return load(text, str(config), (), resolver, host, environ=os.environ, as_corosync=as_corosync)
+
+
+def _status_from_config(loaded: LoadedConfig) -> Status:
+    settings = loaded.settings
+    return {
+        "node_id": settings.node_id,
+        "nodes": [node.node_id for node in settings.nodes],
+        "names": {str(node.node_id): node.label for node in settings.nodes},
+        "setup": describe_setup(settings),
+    }
+
+
+def _check_host(evidence: Evidence, loaded: LoadedConfig) -> Iterator[Finding]:
+    yield from check_network(evidence, inspect_network(evidence.status))
+    for problem in find_storage_problems(loaded.settings, Instance(evidence.commands.instance)):
+        text = f"On this host, {problem}"
+        yield Finding(text, setup_rules.STORAGE_REMEDY, Cause.STORAGE, evidence.local)

@@ -1,4 +1,9 @@
-"""Collecting what this host's kernel knows about the paths to the other nodes."""
+"""Collecting what this host's kernel knows about the paths to the other nodes.
+
+`inspect_network` reads the interfaces, routes, queues and firewall, and adds brief probes, none of
+which changes the state of another host. `network_rules` draws the conclusions from the resulting
+`HostNetwork`.
+"""
 
 from __future__ import annotations
 
@@ -25,20 +30,153 @@ from unisono.engine.node_setup import network_namespace
 if TYPE_CHECKING:
     from unisono.engine.status import Status, TransportStatus
 
-
-# -- Probes ----------------------------------------------------------------------------------------
-# Brief observations of the network. None of them changes the state of another host.
-
-
+SAMPLE_SECONDS: Final = 0.5
+FAULT_SAMPLE_SECONDS: Final = 3.0
+"""How long traffic is observed if something is amiss, so that it includes a few heartbeats."""
 REPLY_SECONDS: Final = 0.3
 PACKETS_MAX: Final = 20_000
 """The number of packets after which an observation ends early."""
+_IP_KERNEL_ERROR: Final = 2
+"""The exit status of ip(8) if the kernel has refused the request."""
 _ETH_P_ARP: Final = 0x0806
 _ARP: Final = struct.Struct("!HHBBH6s4s6s4s")
 _ARP_IPV4_OVER_ETHERNET: Final = (1, 0x0800, 6, 4)
 _ARP_REQUEST, _ARP_REPLY = 1, 2
 _PORTS: Final = struct.Struct("!HH")
 _HEADER_BYTES_MAX: Final = 64
+_INBOUND_HOOKS: Final = ("ingress", "prerouting", "input")
+_OUTBOUND_HOOKS: Final = ("output", "postrouting", "egress")
+_VERDICTS: Final = ("accept", "drop", "reject", "jump", "goto", "return")
+_ORDERINGS: Final = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
+
+
+def inspect_network(status: Status) -> HostNetwork:
+    """Observe the links of the node that `status` describes. This takes up to a few seconds."""
+    network = HostNetwork(earlier=status.get("daemon", {}).get("transport"))
+    setup, ours = status.get("setup"), network_namespace()
+    if setup is None or setup.get("network_namespace", ours) != ours:
+        reason = "runs in another network namespace" if setup else "did not report its addresses"
+        network.notes.append(f"this host's network could not be checked (the daemon {reason})")
+        return network
+    links = _configured_links(status)
+    with attempt("the ports of the absent nodes", network.notes):
+        network.closed_ports = _confirm_exits(status, links)
+    if links := [link for link in links if not ipaddress.ip_address(link.address).is_loopback]:
+        with attempt("this host's network", network.notes):
+            network.interfaces = query("ip", "-s", "-d", "address")
+            network.links = links
+        with attempt("the firewall", network.notes):
+            network.firewall = Firewall(query("nft", "list", "ruleset")["nftables"])
+        seconds = FAULT_SAMPLE_SECONDS if _is_amiss(status) else SAMPLE_SECONDS
+        with ThreadPoolExecutor(len(links)) as pool:
+            list(pool.map(lambda link: _inspect_link(link, network, seconds), network.links))
+    return network
+
+
+def _configured_links(status: Status) -> list[LocalLink]:
+    addresses: dict[tuple[int, int], dict[int, str]] = {}
+    for end in status["setup"]["endpoints"]:
+        addresses.setdefault((end["link"], end["port"]), {})[end["node"]] = end["address"]
+    me = status["node_id"]
+    return [
+        LocalLink(
+            number,
+            nodes[me].partition("%")[0],
+            port,
+            {node: address.partition("%")[0] for node, address in nodes.items() if node != me},
+        )
+        for (number, port), nodes in sorted(addresses.items())
+        if me in nodes
+    ]
+
+
+def _is_amiss(status: Status) -> bool:
+    transport = status.get("daemon", {}).get("transport", {})
+    links = [link for peer in transport.get("peers", ()) for link in peer["links"]]
+    return bool(transport.get("unlisted")) or not all(link["up"] for link in links)
+
+
+def _confirm_exits(status: Status, links: list[LocalLink]) -> set[int]:
+    """Probe only the nodes that the daemon has probed itself, which never run Corosync."""
+    incidents = status["diagnosis"]["incidents"] if "diagnosis" in status else []
+    exited = {item["node"] for item in incidents if item["kind"] == Kind.EXITED}
+    with ThreadPoolExecutor() as pool:
+        results = [
+            (node, pool.submit(is_port_closed, address, link.port))
+            for link in links
+            for node, address in link.peers.items()
+            if node in exited
+        ]
+    return {node for node, is_closed in results if is_closed.result()}
+
+
+def _inspect_link(link: LocalLink, network: HostNetwork, seconds: float) -> None:
+    for interface in network.interfaces:
+        addresses = [entry.get("local") for entry in interface.get("addr_info", ())]
+        if link.address in addresses and not link.has_carrier:
+            link.interface = interface
+    if not link.has_carrier:
+        return
+    deadline, notes = time.monotonic() + seconds, network.notes
+    with attempt("the routes", notes):
+        link.routes = {node: _route(link, address) for node, address in link.peers.items()}
+        link.neighbours = query("ip", "neighbour", "show", "dev", link.device)
+    with attempt("duplicate addresses", notes):
+        link.owners = _probe_owners(link, network)
+    with attempt("the sources of incoming packets", notes):
+        link.flows = _sample_flows(link, deadline - time.monotonic())
+    time.sleep(max(0, deadline - time.monotonic()))
+    with attempt("traffic shaping", notes):
+        link.queues = query("tc", "-s", "qdisc", "show", "dev", link.device)
+    with attempt("the error counters of the interfaces", notes):
+        (later,) = query("ip", "-s", "link", "show", "dev", link.device)
+        link.new_errors = _errors(later) - _errors(link.interface)
+
+
+def _route(link: LocalLink, address: str) -> dict[str, Any]:
+    selectors = ["from", link.address, "ipproto", "17"]
+    selectors += ["sport", str(link.port), "dport", str(link.port)]
+    if ipaddress.ip_address(address).is_link_local:
+        selectors += ["oif", link.device]
+    try:
+        return dict(query("ip", "route", "get", address, *selectors)[0])
+    except ToolError as error:
+        if error.status != _IP_KERNEL_ERROR or "not supported" in str(error):
+            raise
+        return {}
+
+
+def _probe_owners(link: LocalLink, network: HostNetwork) -> dict[str, set[str]]:
+    if ":" in link.address or link.interface["link_type"] != "ether":
+        return {}  # for IPv6, the kernel detects duplicates itself
+    addresses = [link.address, *filter(link.is_on_subnet, link.peers.values())]
+    ours = {interface.get("address") for interface in network.interfaces}
+    owners = find_owners(link.device, addresses)
+    claims = Counter(owner for found in owners.values() for owner in found)
+    # A proxy, such as a cloud's virtual switch, answers for every address.
+    if len(addresses) < 2 or len(addresses) in claims.values():
+        return {}
+    return {address: found - ours for address, found in owners.items()}
+
+
+def _sample_flows(link: LocalLink, seconds: float) -> Counter[Flow]:
+    address = ipaddress.ip_address(link.address)
+    zone = f"%{link.device}" if address.version == 6 and address.is_link_local else ""
+    flows = count_flows(link.address + zone, seconds)
+    ports = {flow.port for flow in flows if flow.port == flow.source_port}
+    unused = {
+        port
+        for port in ports
+        if not (is_port_taken(link.address, port) or is_port_taken("::", port))
+    }
+    return Counter({flow: flows[flow] for flow in flows if flow.port in {link.port, *unused}})
+
+
+def _errors(interface: dict[str, Any]) -> int:
+    return sum(interface["stats64"][direction]["errors"] for direction in ("rx", "tx"))
+
+
+# -- raw sockets -----------------------------------------------------------------------------------
 
 
 class Flow(NamedTuple):
@@ -105,17 +243,7 @@ def _receive(source: socket.socket, seconds: float) -> Iterator[tuple[bytes, str
         yield packet, sender[0]
 
 
-# -- Firewall --------------------------------------------------------------------------------------
-# Finding the nftables rule that drops a packet, in the format of libnftables-json(5).
-#
-# The kernel has no dry run, and tracing would change the rule set. This evaluation knows only common
-# matches, and gives up on a chain if a rule that it does not understand might accept the packet.
-
-
-_INBOUND_HOOKS: Final = ("ingress", "prerouting", "input")
-_OUTBOUND_HOOKS: Final = ("output", "postrouting", "egress")
-_VERDICTS: Final = ("accept", "drop", "reject", "jump", "goto", "return")
-_ORDERINGS: Final = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
+# -- nftables --------------------------------------------------------------------------------------
 
 
 class Extent(IntEnum):
@@ -167,7 +295,12 @@ class Verdict(NamedTuple):
 
 
 class Firewall:
-    """The rule set that `nft -j list ruleset` prints."""
+    """The rule set that `nft -j list ruleset` prints, in the format of libnftables-json(5).
+
+    It finds the rule that drops a packet. The kernel has no dry run, and tracing would change the
+    rule set. This evaluation knows only common matches, and gives up on a chain if a rule that it
+    does not understand might accept the packet.
+    """
 
     def __init__(self, items: Sequence[Mapping[str, Any]] = ()) -> None:
         self._chains = [item["chain"] for item in items if "chain" in item]
@@ -281,14 +414,7 @@ def _contains(pattern: Any, value: Any) -> bool:
             return fnmatchcase(str(value), str(pattern))
 
 
-# -- Host network ----------------------------------------------------------------------------------
-
-
-SAMPLE_SECONDS: Final = 0.5
-FAULT_SAMPLE_SECONDS: Final = 3.0
-"""How long traffic is observed if something is amiss, so that it includes a few heartbeats."""
-_IP_KERNEL_ERROR: Final = 2
-"""The exit status of ip(8) if the kernel has refused the request."""
+# -- the observations ------------------------------------------------------------------------------
 
 
 @dataclass
@@ -344,129 +470,3 @@ class HostNetwork:
     earlier: TransportStatus | None = None
     """The daemon's counters before the observation."""
     notes: list[str] = field(default_factory=list)
-
-
-def inspect_network(status: Status) -> HostNetwork:
-    """Observe the links of the node that `status` describes. This takes up to a few seconds."""
-    network = HostNetwork(earlier=status.get("daemon", {}).get("transport"))
-    setup, ours = status.get("setup"), network_namespace()
-    if setup is None or setup.get("network_namespace", ours) != ours:
-        reason = "runs in another network namespace" if setup else "did not report its addresses"
-        network.notes.append(f"this host's network could not be checked (the daemon {reason})")
-        return network
-    links = _configured_links(status)
-    with attempt("the ports of the absent nodes", network.notes):
-        network.closed_ports = _confirm_exits(status, links)
-    if links := [link for link in links if not ipaddress.ip_address(link.address).is_loopback]:
-        with attempt("this host's network", network.notes):
-            network.interfaces = query("ip", "-s", "-d", "address")
-            network.links = links
-        with attempt("the firewall", network.notes):
-            network.firewall = Firewall(query("nft", "list", "ruleset")["nftables"])
-        seconds = FAULT_SAMPLE_SECONDS if _is_amiss(status) else SAMPLE_SECONDS
-        with ThreadPoolExecutor(len(links)) as pool:
-            list(pool.map(lambda link: _inspect_link(link, network, seconds), network.links))
-    return network
-
-
-def _configured_links(status: Status) -> list[LocalLink]:
-    addresses: dict[tuple[int, int], dict[int, str]] = {}
-    for end in status["setup"]["endpoints"]:
-        addresses.setdefault((end["link"], end["port"]), {})[end["node"]] = end["address"]
-    me = status["node_id"]
-    return [
-        LocalLink(
-            number,
-            nodes[me].partition("%")[0],
-            port,
-            {node: address.partition("%")[0] for node, address in nodes.items() if node != me},
-        )
-        for (number, port), nodes in sorted(addresses.items())
-        if me in nodes
-    ]
-
-
-def _is_amiss(status: Status) -> bool:
-    transport = status.get("daemon", {}).get("transport", {})
-    links = [link for peer in transport.get("peers", ()) for link in peer["links"]]
-    return bool(transport.get("unlisted")) or not all(link["up"] for link in links)
-
-
-def _confirm_exits(status: Status, links: list[LocalLink]) -> set[int]:
-    """Probe only the nodes that the daemon has probed itself, which never run Corosync."""
-    incidents = status["diagnosis"]["incidents"] if "diagnosis" in status else []
-    exited = {item["node"] for item in incidents if item["kind"] == Kind.EXITED}
-    with ThreadPoolExecutor() as pool:
-        results = [
-            (node, pool.submit(is_port_closed, address, link.port))
-            for link in links
-            for node, address in link.peers.items()
-            if node in exited
-        ]
-    return {node for node, is_closed in results if is_closed.result()}
-
-
-def _inspect_link(link: LocalLink, network: HostNetwork, seconds: float) -> None:
-    for interface in network.interfaces:
-        addresses = [entry.get("local") for entry in interface.get("addr_info", ())]
-        if link.address in addresses and not link.has_carrier:
-            link.interface = interface
-    if not link.has_carrier:
-        return
-    deadline, notes = time.monotonic() + seconds, network.notes
-    with attempt("the routes", notes):
-        link.routes = {node: _route(link, address) for node, address in link.peers.items()}
-        link.neighbours = query("ip", "neighbour", "show", "dev", link.device)
-    with attempt("duplicate addresses", notes):
-        link.owners = _find_owners(link, network)
-    with attempt("the sources of incoming packets", notes):
-        link.flows = _count_flows(link, deadline - time.monotonic())
-    time.sleep(max(0, deadline - time.monotonic()))
-    with attempt("traffic shaping", notes):
-        link.queues = query("tc", "-s", "qdisc", "show", "dev", link.device)
-    with attempt("the error counters of the interfaces", notes):
-        (later,) = query("ip", "-s", "link", "show", "dev", link.device)
-        link.new_errors = _errors(later) - _errors(link.interface)
-
-
-def _route(link: LocalLink, address: str) -> dict[str, Any]:
-    selectors = ["from", link.address, "ipproto", "17"]
-    selectors += ["sport", str(link.port), "dport", str(link.port)]
-    if ipaddress.ip_address(address).is_link_local:
-        selectors += ["oif", link.device]
-    try:
-        return dict(query("ip", "route", "get", address, *selectors)[0])
-    except ToolError as error:
-        if error.status != _IP_KERNEL_ERROR or "not supported" in str(error):
-            raise
-        return {}
-
-
-def _find_owners(link: LocalLink, network: HostNetwork) -> dict[str, set[str]]:
-    if ":" in link.address or link.interface["link_type"] != "ether":
-        return {}  # for IPv6, the kernel detects duplicates itself
-    addresses = [link.address, *filter(link.is_on_subnet, link.peers.values())]
-    ours = {interface.get("address") for interface in network.interfaces}
-    owners = find_owners(link.device, addresses)
-    claims = Counter(owner for found in owners.values() for owner in found)
-    # A proxy, such as a cloud's virtual switch, answers for every address.
-    if len(addresses) < 2 or len(addresses) in claims.values():
-        return {}
-    return {address: found - ours for address, found in owners.items()}
-
-
-def _count_flows(link: LocalLink, seconds: float) -> Counter[Flow]:
-    address = ipaddress.ip_address(link.address)
-    zone = f"%{link.device}" if address.version == 6 and address.is_link_local else ""
-    flows = count_flows(link.address + zone, seconds)
-    ports = {flow.port for flow in flows if flow.port == flow.source_port}
-    unused = {
-        port
-        for port in ports
-        if not (is_port_taken(link.address, port) or is_port_taken("::", port))
-    }
-    return Counter({flow: flows[flow] for flow in flows if flow.port in {link.port, *unused}})
-
-
-def _errors(interface: dict[str, Any]) -> int:
-    return sum(interface["stats64"][direction]["errors"] for direction in ("rx", "tx"))

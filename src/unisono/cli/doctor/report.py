@@ -1,4 +1,8 @@
-"""The results of `unisono doctor`."""
+"""What all checks of `unisono doctor` share: their results, and a way to run the system's tools.
+
+Each daemon or member gets a `Report`, whose findings are its problems. A check that is not
+possible, for example because a tool is missing, is no problem: `attempt` turns it into a note.
+"""
 
 import json
 import os
@@ -10,23 +14,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-# -- Report ----------------------------------------------------------------------------------------
-
-
-class State(StrEnum):
-    """The condition of one daemon."""
-
-    HEALTHY = "healthy"
-    RECOVERED = "recovered"
-    """It is healthy now, but there has been a fault recently."""
-    DEGRADED = "degraded"
-    """It serves requests, but something needs attention."""
-    NOT_SERVING = "not serving"
-    FROZEN = "frozen"
-    NOT_RUNNING = "not running"
-    NOT_CONFIGURED = "not configured"
-    UNKNOWN = "unknown"
-    """It could not be checked, for example for lack of permission."""
+TOOL_SECONDS_MAX: Final = 10
 
 
 class Cause(StrEnum):
@@ -79,29 +67,20 @@ class Cause(StrEnum):
     """The cause is known, and only the text describes it."""
 
 
-class Commands(NamedTuple):
-    """How remedies refer to a daemon, which systemd manages unless it is an `instance`."""
+class State(StrEnum):
+    """The condition of one daemon."""
 
-    name: str
-    unit: str
-    instance: Path | None = None
-
-    @property
-    def start(self) -> str:
-        """The command that starts the daemon."""
-        if self.instance:
-            return f"`{self.name} --instance {self.instance} ...`"
-        return f"`systemctl start {self.unit}`"
-
-    @property
-    def restart(self) -> str:
-        """The instruction to restart the daemon."""
-        return f"restart {self.name}" if self.instance else f"run `systemctl restart {self.unit}`"
-
-    @property
-    def log(self) -> str:
-        """Where to read the daemon's log."""
-        return f"the log of {self.name}" if self.instance else f"`journalctl -u {self.unit}`"
+    HEALTHY = "healthy"
+    RECOVERED = "recovered"
+    """It is healthy now, but there has been a fault recently."""
+    DEGRADED = "degraded"
+    """It serves requests, but something needs attention."""
+    NOT_SERVING = "not serving"
+    FROZEN = "frozen"
+    NOT_RUNNING = "not running"
+    NOT_CONFIGURED = "not configured"
+    UNKNOWN = "unknown"
+    """It could not be checked, for example for lack of permission."""
 
 
 class Finding(NamedTuple):
@@ -136,24 +115,45 @@ def report_running(
     return Report(state, [*blockers, *others], notes)
 
 
-# -- Tools -----------------------------------------------------------------------------------------
-# Running the system's own tools, and saying so when a check is not possible.
+class Commands(NamedTuple):
+    """How remedies refer to a daemon, which systemd manages unless it is an `instance`."""
+
+    name: str
+    unit: str
+    instance: Path | None = None
+
+    @property
+    def start(self) -> str:
+        """The command that starts the daemon."""
+        if self.instance:
+            return f"`{self.name} --instance {self.instance} ...`"
+        return f"`systemctl start {self.unit}`"
+
+    @property
+    def restart(self) -> str:
+        """The instruction to restart the daemon."""
+        return f"restart {self.name}" if self.instance else f"run `systemctl restart {self.unit}`"
+
+    @property
+    def log(self) -> str:
+        """Where to read the daemon's log."""
+        return f"the log of {self.name}" if self.instance else f"`journalctl -u {self.unit}`"
 
 
-TOOL_SECONDS_MAX: Final = 10
+@contextmanager
+def attempt(subject: str, notes: list[str]) -> Iterator[None]:
+    """Add a note, instead of failing, if the block cannot read or understand its source."""
+    try:
+        yield
+    except OSError as error:
+        notes.append(f"{subject} could not be checked ({error.strerror or error})")
+    except (ValueError, LookupError, TypeError, SyntaxError) as error:
+        notes.append(f"{subject} could not be checked (unexpected data: {error})")
 
 
-class ToolError(OSError):
-    """A tool could not be run, or has failed with the exit status `status`."""
-
-    def __init__(self, text: str, status: int | None = None) -> None:
-        super().__init__(text)
-        self.status = status
-
-
-def find_tool(name: str) -> str | None:
-    """Return the path of a tool, also if it is not on an ordinary user's PATH."""
-    return shutil.which(name) or shutil.which(name, path="/usr/sbin:/sbin")
+def query(name: str, *arguments: str) -> Any:
+    """Return the decoded output of a tool that prints JSON when given `-j`."""
+    return json.loads(run_tool(name, "-j", *arguments))
 
 
 def run_tool(name: str, *arguments: str) -> str:
@@ -178,17 +178,14 @@ def run_tool(name: str, *arguments: str) -> str:
     return result.stdout
 
 
-def query(name: str, *arguments: str) -> Any:
-    """Return the decoded output of a tool that prints JSON when given `-j`."""
-    return json.loads(run_tool(name, "-j", *arguments))
+def find_tool(name: str) -> str | None:
+    """Return the path of a tool, also if it is not on an ordinary user's PATH."""
+    return shutil.which(name) or shutil.which(name, path="/usr/sbin:/sbin")
 
 
-@contextmanager
-def attempt(subject: str, notes: list[str]) -> Iterator[None]:
-    """Add a note, instead of failing, if the block cannot read or understand its source."""
-    try:
-        yield
-    except OSError as error:
-        notes.append(f"{subject} could not be checked ({error.strerror or error})")
-    except (ValueError, LookupError, TypeError, SyntaxError) as error:
-        notes.append(f"{subject} could not be checked (unexpected data: {error})")
+class ToolError(OSError):
+    """A tool could not be run, or has failed with the exit status `status`."""
+
+    def __init__(self, text: str, status: int | None = None) -> None:
+        super().__init__(text)
+        self.status = status

@@ -1,7 +1,10 @@
 """The analysis of unisonod's status: which rules apply, and in which order findings are listed.
 
 Current faults come before those that have ended, and causes before their consequences. This host
-is examined first, because its own faults make healthy peers look faulty.
+is examined first, because its own faults make healthy peers look faulty. After the rules that find
+causes, others report each change of the ring that no finding explains, so that none passes for
+health. The rules about the ring as a whole are here; those about one node or link are in
+`node_rules` and `link_rules`.
 """
 
 from __future__ import annotations
@@ -32,51 +35,14 @@ from unisono.engine.incidents import Kind
 if TYPE_CHECKING:
     from unisono.engine.status import RingChangeStatus, Status
 
-
-# -- Version rules ---------------------------------------------------------------------------------
-# Rules for nodes that run different releases.
-
-
-def check_refused(evidence: Evidence) -> Iterator[Finding]:
-    """Report nodes that the transport refuses because they share no ring level with the others."""
-    for group in concurrent(evidence.episodes(Kind.VERSION_MISMATCH)):
-        nodes = blame(group, evidence)
-        claim_rejection(evidence, nodes, span(group))
-        episode = max(group, key=lambda item: item.reporter == evidence.me)
-        yield evidence.finding(
-            Cause.VERSION_MISMATCH,
-            nodes,
-            span(group),
-            f"The release of {evidence.names(nodes)} is incompatible. The daemon of "
-            f"{evidence.name(episode.reporter)} reports a {episode.detail.partition('. ')[0]}",
-            "Install the release that most nodes run, then upgrade one release at a time",
-        )
-
-
-def check_members(evidence: Evidence) -> Iterator[Finding]:
-    """Report Unisono members that share only Corosync's protocol, and note a pending upgrade."""
-    status = evidence.status
-    members = [item for item in status.get("releases", ()) if item["software"] == "unisono"]
-    text = f"{describe_releases(status, evidence.name)}, at {describe_level(status)}"
-    if members and not common(Levels(*item["levels"]) for item in members):
-        newest = max(item["levels"][1] for item in members)
-        yield Finding(
-            f"The members' releases have no ring level in common: {text}",
-            "Upgrade the older nodes. Until then the ring is slower, and a reload is not atomic",
-            Cause.VERSION_MISMATCH,
-            tuple(item["node"] for item in members if item["levels"][1] < newest),
-        )
-    elif len(nodes_by_release({"releases": members})) > 1:
-        evidence.notes.append(f"the members run different releases: {text}")
-
-
-# -- Membership rules ------------------------------------------------------------------------------
-# Rules for changes of the ring that no finding explains, so that none passes for health.
-
-
+RECENT_MINUTES: Final = 15
+"""How long a fault that has ended is reported by default."""
+CLOCK_OFFSET_MS_MIN: Final = 1_000
+"""Clock offset worth reporting, because it reorders merged log lines."""
 ANSWER_MS_MAX: Final = 1_000
 """The age beyond which a row was not an answer to the doctor's own requests."""
-_WAIT: Final = "Wait a few seconds, then run `unisono doctor` again"
+_WAIT_FOR_ALL: Final = "wait_for_all"
+_TRY_AGAIN: Final = "Wait a few seconds, then run `unisono doctor` again"
 _HARMLESS: Final = (Cause.CLIENT_BACKLOG, Cause.DISK_ERROR)
 """The causes that never remove a node from the ring."""
 _DISRUPTIVE: Final = (
@@ -95,186 +61,6 @@ _VERDICTS: Final = {
     "joining": (Cause.UNKNOWN, "its admission took unusually long"),
 }
 """The cause and the description of each reason for which a node is excluded."""
-
-
-def _is_explained(node: int | None, at: float, findings: Sequence[Finding]) -> bool:
-    """Return True if a finding covers the time `at`, and can affect `node` if one is given."""
-    return any(
-        (node is None or node in finding.nodes or finding.cause in _DISRUPTIVE)
-        and finding.start is not None
-        and finding.start - RECOVERY_SECONDS <= at
-        and (finding.end is None or at <= finding.end + RECOVERY_SECONDS)
-        for finding in findings
-        if finding.cause not in _HARMLESS
-    )
-
-
-def check_exclusions(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Finding]:
-    """Report the failure detector's own verdict where the measurements show no cause."""
-    for node, group in evidence.by_node(Kind.EXCLUDED):
-        local = [episode for episode in group if episode.reporter == evidence.me]
-        if (
-            not local
-            or node in evidence.out_of_sight
-            or any(_is_explained(end, local[-1].last, findings) for end in (node, evidence.me))
-        ):
-            continue
-        verdict = local[-1].detail.rpartition(" ")[2]
-        cause, reason = _VERDICTS.get(verdict, (Cause.UNKNOWN, f"of the verdict {verdict}"))
-        text = f"{evidence.name(node)} was excluded from the ring because {reason}"
-        remedy = "Check the load and the network of that node; `unisono view` shows its links"
-        yield evidence.finding(cause, [node], span(local), text, remedy)
-
-
-def _is_part_of_joining(evidence: Evidence, at: float, ring: RingChangeStatus) -> bool:
-    """Return True if starting nodes dissolved their own ring to enter the main one one by one."""
-    previous = {*ring["members"], *ring["left"]}.difference(ring["joined"])
-    starts = evidence.episodes(Kind.STARTED, node=evidence.me)
-    is_starting = any(at - start.last < RECOVERY_SECONDS for start in starts)
-    return is_starting and 2 * len(previous) < len(evidence.nodes)
-
-
-def check_removals(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Finding]:
-    """Report members that were lost, and tokens that timed out, for no known reason."""
-    remedy = f"Check {evidence.commands.log} on the nodes, and `unisono blackbox`"
-    losses: dict[int, list[float]] = {}
-    for at, ring in evidence.rings:
-        lost = set(ring["left"]).difference(ring["stopped"], evidence.out_of_sight)
-        if evidence.monitors_links:
-            lost &= evidence.nodes
-        if _is_part_of_joining(evidence, at, ring):
-            continue
-        for node in lost:
-            if not any(_is_explained(end, at, findings) for end in (node, evidence.me)):
-                losses.setdefault(node, []).append(at)
-    for node, moments in sorted(losses.items()):
-        period = Period(moments[0], evidence.absence(node, moments[-1]).end)
-        if not evidence.monitors_links:
-            text = (
-                f"{evidence.name(node)} stopped responding. This transport does not monitor links, "
-                "so it is not known whether it crashed, was paused or was cut off"
-            )
-            verdict = _silence(evidence, node, text, remedy)
-            if period.is_ongoing:
-                evidence.account_for([node], None)
-            yield evidence.finding(verdict.cause, verdict.nodes, period, verdict.text, remedy)
-        else:
-            text = f"{evidence.name(node)} dropped out of the ring, and the cause is not known"
-            yield evidence.finding(Cause.UNKNOWN, [node], period, text, remedy)
-    for episode in evidence.episodes(Kind.TOKEN_LOST):
-        if not losses and not _is_explained(None, episode.last, findings):
-            text = "The token was lost, and the cause is not known"
-            yield evidence.finding(Cause.UNKNOWN, (), episode.period, text, remedy)
-
-
-def _explained_nodes(evidence: Evidence, findings: Sequence[Finding]) -> set[int]:
-    current = [item for item in findings if item.end is None and item.cause not in _HARMLESS]
-    return evidence.out_of_sight.union(*(finding.nodes for finding in current))
-
-
-def _silence(evidence: Evidence, node: int, text: str, remedy: str) -> Finding:
-    """Blame a silent node only if another one shows that this node's own network works."""
-    witnesses = {peer for peer, row in evidence.rows.items() if row["age_ms"] < ANSWER_MS_MAX}
-    if not (evidence.monitors_links and evidence.status.get("all_unisono")):
-        witnesses |= evidence.members
-    if witnesses - {evidence.me, node}:
-        return Finding(text, remedy, Cause.SILENT, (node,))
-    return Finding(f"{text}; it is not known at which end the fault is", remedy, Cause.UNKNOWN)
-
-
-def check_unresponsive(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Finding]:
-    """Report members that answer neither pings nor requests, but have not timed out yet."""
-    explained = _explained_nodes(evidence, findings)
-    for peer in evidence.transport.get("health", ()):
-        node, row = peer["node"], evidence.rows.get(peer["node"])
-        is_overdue = peer["state"] == "suspect" and peer["cause"] in ("", "silent")
-        has_answered = row is not None and row["age_ms"] < ANSWER_MS_MAX
-        if is_overdue and not has_answered and node in evidence.members - explained:
-            text = f"{evidence.name(node)} has stopped answering, but is still in the ring"
-            remedy = "Run `unisono doctor` on that node; the ring waits for it until it times out"
-            yield _silence(evidence, node, text, remedy)
-
-
-def _check_joining(evidence: Evidence) -> Iterator[Finding]:
-    """Report healthy nodes whose admission is under way."""
-    nodes = [p["node"] for p in evidence.transport.get("health", ()) if p["cause"] == "joining"]
-    if evidence.transport.get("excluded_because") == "joining":
-        nodes = [evidence.me]
-    for node in nodes:
-        text = f"{evidence.name(node)} is being admitted to the ring"
-        yield Finding(text, _WAIT, Cause.JOINING, (node,))
-
-
-def check_absent(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Finding]:
-    """Report the configured nodes that are outside the ring, unless a current fault says why."""
-    transport = evidence.transport
-    answering = {
-        peer["node"]
-        for peer in transport.get("peers", ())
-        if any(link["up"] for link in peer["links"])
-    }
-    explained = _explained_nodes(evidence, findings)
-    own = {item.cause for item in findings if item.end is None and evidence.me in item.nodes}
-    if evidence.members == {evidence.me} and own.intersection((*_DISRUPTIVE, Cause.MTU)):
-        return  # it is this node that is outside the ring
-    refusals = evidence.episodes(Kind.KEY_MISMATCH, Kind.VERSION_MISMATCH)
-    explained.update(  # their packets do arrive, even if it is this node that gets the blame
-        item.node for item in refusals if item.reporter == evidence.me and item.period.is_ongoing
-    )
-    for finding in _check_joining(evidence):
-        if explained.isdisjoint(finding.nodes):
-            yield finding
-        explained.update(answering if finding.nodes == (evidence.me,) else finding.nodes)
-    for node in sorted(evidence.nodes - evidence.members - explained - {evidence.me}):
-        name = evidence.name(node)
-        recent = [item for item in findings if node in item.nodes]
-        cause, nodes = (recent[0].cause, recent[0].nodes) if recent else (Cause.UNKNOWN, (node,))
-        if (node in answering or cause is Cause.PAUSED) and _is_explained(
-            node, evidence.now, recent
-        ):
-            yield Finding(f"{name} has not rejoined the ring yet", _WAIT, cause, nodes)
-        elif node in answering or node in evidence.rows:
-            text = f"{name} answers but is not in the ring, and the cause is not known"
-            remedy = f"Unless it has just started, check {evidence.commands.log} on that node"
-            yield Finding(text, remedy, Cause.UNKNOWN, (node,))
-        else:
-            yield _silence(
-                evidence,
-                node,
-                f"No packets are arriving from {name}",
-                f"Run `unisono doctor` on that node, and allow UDP (port {evidence.ports}) in both "
-                "directions",
-            )
-
-
-# -- Ring rules ------------------------------------------------------------------------------------
-
-
-RECENT_MINUTES: Final = 15
-"""How long a fault that has ended is reported by default."""
-CLOCK_OFFSET_MS_MIN: Final = 1_000
-"""Clock offset worth reporting, because it reorders merged log lines."""
-_WAIT_FOR_ALL: Final = "wait_for_all"
-_CAUSE_RULES: Final = (
-    check_refused,
-    check_members,
-    node_rules.check_configuration,
-    node_rules.check_interfaces,
-    node_rules.check_disks,
-    node_rules.check_clients,
-    node_rules.check_pauses,
-    node_rules.check_exits,
-    link_rules.check_quality,
-    link_rules.check_direction,
-    link_rules.check_outages,
-)
-"""The rules that find causes. Each may explain the symptoms that later ones would report."""
-_REMAINDER_RULES: Final = (
-    check_exclusions,
-    check_removals,
-    check_unresponsive,
-    check_absent,
-)
 
 
 def examine(
@@ -383,6 +169,37 @@ def _rank(finding: Finding, now: float) -> tuple[bool, bool]:
     return is_past, is_restart or is_overload or finding.cause in (Cause.UNKNOWN, Cause.JOINING)
 
 
+def _notes(evidence: Evidence, older: Sequence[Finding]) -> Iterator[str]:
+    """Yield harmless observations, and what limits the analysis."""
+    status = evidence.status
+    yield from evidence.notes
+    if status.get("daemon", {}).get("log_events", {}).get("socket_buffer_refused"):
+        yield "its socket buffers are small for a busy ring; raise net.core.rmem_max and wmem_max"
+    if older:
+        yield f"{len(older)} earlier fault(s) are not shown; use --since to include them"
+    is_truncated = "diagnosis" in status and status["diagnosis"]["is_truncated"]
+    if is_truncated:
+        yield "its report was too large, so some incidents or links were not checked"
+    if mute := evidence.members - evidence.rows.keys():
+        reason = "they did not answer"
+        if not evidence.monitors_links:
+            reason = "this transport cannot carry them"
+        elif is_truncated:
+            reason = "they did not answer or the report was too large"
+        elif not status.get("all_unisono"):
+            reason = "Corosync sends none"
+        yield (
+            f"there are no reports from {evidence.names(mute)}, because {reason}; their pauses, "
+            "disks and clients were not checked"
+        )
+    for episode in evidence.episodes(Kind.RELOAD_FAILED):
+        if episode.period.end >= evidence.since:
+            yield f"{evidence.name(episode.node)} {episode.detail}"
+
+
+# -- settings, clocks, quorum and releases ---------------------------------------------------------
+
+
 def _check_settings(evidence: Evidence, findings: Sequence[Finding]) -> list[Finding]:
     """Report differences in configuration between the current members."""
     status = evidence.status
@@ -489,29 +306,211 @@ def _check_quorum_device(evidence: Evidence) -> Iterator[Finding]:
         )
 
 
-def _notes(evidence: Evidence, older: Sequence[Finding]) -> Iterator[str]:
-    """Yield harmless observations, and what limits the analysis."""
-    status = evidence.status
-    yield from evidence.notes
-    if status.get("daemon", {}).get("log_events", {}).get("socket_buffer_refused"):
-        yield "its socket buffers are small for a busy ring; raise net.core.rmem_max and wmem_max"
-    if older:
-        yield f"{len(older)} earlier fault(s) are not shown; use --since to include them"
-    is_truncated = "diagnosis" in status and status["diagnosis"]["is_truncated"]
-    if is_truncated:
-        yield "its report was too large, so some incidents or links were not checked"
-    if mute := evidence.members - evidence.rows.keys():
-        reason = "they did not answer"
-        if not evidence.monitors_links:
-            reason = "this transport cannot carry them"
-        elif is_truncated:
-            reason = "they did not answer or the report was too large"
-        elif not status.get("all_unisono"):
-            reason = "Corosync sends none"
-        yield (
-            f"there are no reports from {evidence.names(mute)}, because {reason}; their pauses, "
-            "disks and clients were not checked"
+def check_refused(evidence: Evidence) -> Iterator[Finding]:
+    """Report nodes that the transport refuses because they share no ring level with the others."""
+    for group in concurrent(evidence.episodes(Kind.VERSION_MISMATCH)):
+        nodes = blame(group, evidence)
+        claim_rejection(evidence, nodes, span(group))
+        episode = max(group, key=lambda item: item.reporter == evidence.me)
+        yield evidence.finding(
+            Cause.VERSION_MISMATCH,
+            nodes,
+            span(group),
+            f"The release of {evidence.names(nodes)} is incompatible. The daemon of "
+            f"{evidence.name(episode.reporter)} reports a {episode.detail.partition('. ')[0]}",
+            "Install the release that most nodes run, then upgrade one release at a time",
         )
-    for episode in evidence.episodes(Kind.RELOAD_FAILED):
-        if episode.period.end >= evidence.since:
-            yield f"{evidence.name(episode.node)} {episode.detail}"
+
+
+def check_ring_levels(evidence: Evidence) -> Iterator[Finding]:
+    """Report Unisono members that share only Corosync's protocol, and note a pending upgrade."""
+    status = evidence.status
+    members = [item for item in status.get("releases", ()) if item["software"] == "unisono"]
+    text = f"{describe_releases(status, evidence.name)}, at {describe_level(status)}"
+    if members and not common(Levels(*item["levels"]) for item in members):
+        newest = max(item["levels"][1] for item in members)
+        yield Finding(
+            f"The members' releases have no ring level in common: {text}",
+            "Upgrade the older nodes. Until then the ring is slower, and a reload is not atomic",
+            Cause.VERSION_MISMATCH,
+            tuple(item["node"] for item in members if item["levels"][1] < newest),
+        )
+    elif len(nodes_by_release({"releases": members})) > 1:
+        evidence.notes.append(f"the members run different releases: {text}")
+
+
+# -- changes of the ring that no finding explains --------------------------------------------------
+
+
+def check_exclusions(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Finding]:
+    """Report the failure detector's own verdict where the measurements show no cause."""
+    for node, group in evidence.by_node(Kind.EXCLUDED):
+        local = [episode for episode in group if episode.reporter == evidence.me]
+        if (
+            not local
+            or node in evidence.out_of_sight
+            or any(_is_explained(end, local[-1].last, findings) for end in (node, evidence.me))
+        ):
+            continue
+        verdict = local[-1].detail.rpartition(" ")[2]
+        cause, reason = _VERDICTS.get(verdict, (Cause.UNKNOWN, f"of the verdict {verdict}"))
+        text = f"{evidence.name(node)} was excluded from the ring because {reason}"
+        remedy = "Check the load and the network of that node; `unisono view` shows its links"
+        yield evidence.finding(cause, [node], span(local), text, remedy)
+
+
+def check_removals(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Finding]:
+    """Report members that were lost, and tokens that timed out, for no known reason."""
+    remedy = f"Check {evidence.commands.log} on the nodes, and `unisono blackbox`"
+    losses: dict[int, list[float]] = {}
+    for at, ring in evidence.rings:
+        lost = set(ring["left"]).difference(ring["stopped"], evidence.out_of_sight)
+        if evidence.monitors_links:
+            lost &= evidence.nodes
+        if _is_part_of_joining(evidence, at, ring):
+            continue
+        for node in lost:
+            if not any(_is_explained(end, at, findings) for end in (node, evidence.me)):
+                losses.setdefault(node, []).append(at)
+    for node, moments in sorted(losses.items()):
+        period = Period(moments[0], evidence.absence(node, moments[-1]).end)
+        if not evidence.monitors_links:
+            text = (
+                f"{evidence.name(node)} stopped responding. This transport does not monitor links, "
+                "so it is not known whether it crashed, was paused or was cut off"
+            )
+            verdict = _silence(evidence, node, text, remedy)
+            if period.is_ongoing:
+                evidence.account_for([node], None)
+            yield evidence.finding(verdict.cause, verdict.nodes, period, verdict.text, remedy)
+        else:
+            text = f"{evidence.name(node)} dropped out of the ring, and the cause is not known"
+            yield evidence.finding(Cause.UNKNOWN, [node], period, text, remedy)
+    for episode in evidence.episodes(Kind.TOKEN_LOST):
+        if not losses and not _is_explained(None, episode.last, findings):
+            text = "The token was lost, and the cause is not known"
+            yield evidence.finding(Cause.UNKNOWN, (), episode.period, text, remedy)
+
+
+def check_unresponsive(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Finding]:
+    """Report members that answer neither pings nor requests, but have not timed out yet."""
+    explained = _explained_nodes(evidence, findings)
+    for peer in evidence.transport.get("health", ()):
+        node, row = peer["node"], evidence.rows.get(peer["node"])
+        is_overdue = peer["state"] == "suspect" and peer["cause"] in ("", "silent")
+        has_answered = row is not None and row["age_ms"] < ANSWER_MS_MAX
+        if is_overdue and not has_answered and node in evidence.members - explained:
+            text = f"{evidence.name(node)} has stopped answering, but is still in the ring"
+            remedy = "Run `unisono doctor` on that node; the ring waits for it until it times out"
+            yield _silence(evidence, node, text, remedy)
+
+
+def check_absent(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Finding]:
+    """Report the configured nodes that are outside the ring, unless a current fault says why."""
+    transport = evidence.transport
+    answering = {
+        peer["node"]
+        for peer in transport.get("peers", ())
+        if any(link["up"] for link in peer["links"])
+    }
+    explained = _explained_nodes(evidence, findings)
+    own = {item.cause for item in findings if item.end is None and evidence.me in item.nodes}
+    if evidence.members == {evidence.me} and own.intersection((*_DISRUPTIVE, Cause.MTU)):
+        return  # it is this node that is outside the ring
+    refusals = evidence.episodes(Kind.KEY_MISMATCH, Kind.VERSION_MISMATCH)
+    explained.update(  # their packets do arrive, even if it is this node that gets the blame
+        item.node for item in refusals if item.reporter == evidence.me and item.period.is_ongoing
+    )
+    for finding in _check_joining(evidence):
+        if explained.isdisjoint(finding.nodes):
+            yield finding
+        explained.update(answering if finding.nodes == (evidence.me,) else finding.nodes)
+    for node in sorted(evidence.nodes - evidence.members - explained - {evidence.me}):
+        name = evidence.name(node)
+        recent = [item for item in findings if node in item.nodes]
+        cause, nodes = (recent[0].cause, recent[0].nodes) if recent else (Cause.UNKNOWN, (node,))
+        if (node in answering or cause is Cause.PAUSED) and _is_explained(
+            node, evidence.now, recent
+        ):
+            yield Finding(f"{name} has not rejoined the ring yet", _TRY_AGAIN, cause, nodes)
+        elif node in answering or node in evidence.rows:
+            text = f"{name} answers but is not in the ring, and the cause is not known"
+            remedy = f"Unless it has just started, check {evidence.commands.log} on that node"
+            yield Finding(text, remedy, Cause.UNKNOWN, (node,))
+        else:
+            yield _silence(
+                evidence,
+                node,
+                f"No packets are arriving from {name}",
+                f"Run `unisono doctor` on that node, and allow UDP (port {evidence.ports}) in both "
+                "directions",
+            )
+
+
+def _check_joining(evidence: Evidence) -> Iterator[Finding]:
+    """Report healthy nodes whose admission is under way."""
+    nodes = [p["node"] for p in evidence.transport.get("health", ()) if p["cause"] == "joining"]
+    if evidence.transport.get("excluded_because") == "joining":
+        nodes = [evidence.me]
+    for node in nodes:
+        text = f"{evidence.name(node)} is being admitted to the ring"
+        yield Finding(text, _TRY_AGAIN, Cause.JOINING, (node,))
+
+
+def _is_explained(node: int | None, at: float, findings: Sequence[Finding]) -> bool:
+    """Return True if a finding covers the time `at`, and can affect `node` if one is given."""
+    return any(
+        (node is None or node in finding.nodes or finding.cause in _DISRUPTIVE)
+        and finding.start is not None
+        and finding.start - RECOVERY_SECONDS <= at
+        and (finding.end is None or at <= finding.end + RECOVERY_SECONDS)
+        for finding in findings
+        if finding.cause not in _HARMLESS
+    )
+
+
+def _is_part_of_joining(evidence: Evidence, at: float, ring: RingChangeStatus) -> bool:
+    """Return True if starting nodes dissolved their own ring to enter the main one one by one."""
+    previous = {*ring["members"], *ring["left"]}.difference(ring["joined"])
+    starts = evidence.episodes(Kind.STARTED, node=evidence.me)
+    is_starting = any(at - start.last < RECOVERY_SECONDS for start in starts)
+    return is_starting and 2 * len(previous) < len(evidence.nodes)
+
+
+def _explained_nodes(evidence: Evidence, findings: Sequence[Finding]) -> set[int]:
+    current = [item for item in findings if item.end is None and item.cause not in _HARMLESS]
+    return evidence.out_of_sight.union(*(finding.nodes for finding in current))
+
+
+def _silence(evidence: Evidence, node: int, text: str, remedy: str) -> Finding:
+    """Blame a silent node only if another one shows that this node's own network works."""
+    witnesses = {peer for peer, row in evidence.rows.items() if row["age_ms"] < ANSWER_MS_MAX}
+    if not (evidence.monitors_links and evidence.status.get("all_unisono")):
+        witnesses |= evidence.members
+    if witnesses - {evidence.me, node}:
+        return Finding(text, remedy, Cause.SILENT, (node,))
+    return Finding(f"{text}; it is not known at which end the fault is", remedy, Cause.UNKNOWN)
+
+
+# -- the order of the rules ------------------------------------------------------------------------
+
+_CAUSE_RULES: Final = (
+    check_refused,
+    check_ring_levels,
+    node_rules.check_configuration,
+    node_rules.check_interfaces,
+    node_rules.check_disks,
+    node_rules.check_clients,
+    node_rules.check_pauses,
+    node_rules.check_exits,
+    link_rules.check_quality,
+    link_rules.check_direction,
+    link_rules.check_outages,
+)
+"""The rules that find causes. Each may explain the symptoms that later ones would report."""
+_REMAINDER_RULES: Final = (
+    check_exclusions,
+    check_removals,
+    check_unresponsive,
+    check_absent,
+)

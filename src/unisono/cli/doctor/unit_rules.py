@@ -1,8 +1,12 @@
-"""Rules for systemd settings that are unsafe on a host with sbd or DLM.
+"""Rules for settings of systemd, sbd and Pacemaker with which fencing can fail.
 
 sbd releases the watchdog when it is stopped, and systemd stops it along with corosync.service. A
 setting that turns a failure into a stop or a restart therefore keeps the node from being reset,
 while its peers assume that it was. DLM needs a fenced node too: its locks outlive the daemon.
+
+The timeouts of sbd and Pacemaker must also fit the ring's effective timers. Pacemaker's options
+come from crm_mon, which evaluates them as the scheduler does. The CIB can set an option several
+times, and neither a search nor crm_attribute tells which value applies.
 """
 
 from __future__ import annotations
@@ -21,18 +25,14 @@ from unisono.cli.doctor.report import Cause, Finding, ToolError, attempt, find_t
 if TYPE_CHECKING:
     from unisono.engine.status import Status
 
-
-# -- Unit rules ------------------------------------------------------------------------------------
-
-
 Units: TypeAlias = Mapping[str, Mapping[str, str]]
 """The properties of each unit, by its name without `.service`."""
-
 SYSTEMD_RUN_DIR: Final = Path("/run/systemd/system")
 DLM_LOCKSPACES: Final = Path("/sys/kernel/dlm")
 """Exists once the DLM module is loaded. Pacemaker starts dlm_controld without its unit."""
+SBD_FILES: Final = (Path("/etc/default/sbd"), Path("/etc/sysconfig/sbd"))
 QUERY_SECONDS_MAX: Final = 30
-_NAMES: Final = ("corosync", "unisono", "sbd", "dlm")
+_UNIT_NAMES: Final = ("corosync", "unisono", "sbd", "dlm")
 _PROPERTIES: Final = (
     "Id,ActiveState,UnitFileState,ExecStart,Restart,RestartForceExitStatus,StopWhenUnneeded,"
     "BoundBy,PropagatesStopTo"
@@ -52,43 +52,11 @@ _USE_COROSYNC_UNIT: Final = (
     "Run the daemon as corosync.service: install the package unisono-corosync, or the drop-in "
     "that the reference page on the Corosync service describes"
 )
+_PACEMAKER_NOT_RUNNING: Final = 102
+_SUFFIX_SECONDS: Final = {"": 1, "s": 1, "sec": 1, "ms": 1e-3, "m": 60, "min": 60, "h": 3_600}
 
 
-def read_units() -> Units:
-    """Return the effective settings of the cluster's units, or nothing if systemd is not running.
-
-    Raises:
-        UnisonoError: If systemd does not answer.
-    """
-    if not SYSTEMD_RUN_DIR.is_dir():
-        return {}
-    command = ["systemctl", "show", f"--property={_PROPERTIES}"]
-    command += [f"{name}.service" for name in _NAMES]
-    try:
-        output = subprocess.run(
-            command, capture_output=True, text=True, timeout=QUERY_SECONDS_MAX, check=True
-        ).stdout
-    except (OSError, subprocess.SubprocessError) as error:
-        detail = getattr(error, "stderr", None) or error
-        raise UnisonoError(f"`systemctl show` failed: {str(detail).strip()}") from error
-    return {
-        name: dict(re.findall(r"(?m)^(\w+)=(.*)$", block))
-        for name, block in zip(_NAMES, output.split("\n\n"), strict=False)
-    }
-
-
-def ring_unit(units: Units) -> str:
-    """Return the name of the unit that runs unisonod on this host."""
-    if _is_active(units.get("unisono", {})):
-        return "unisono"
-    program = re.search(r"path=(\S+)", units.get("corosync", {}).get("ExecStart", ""))
-    is_ours = program is not None and Path(program[1]).resolve().name.startswith("unisono")
-    return "corosync" if is_ours else "unisono"
-
-
-def uses_sbd(units: Units) -> bool:
-    """Return True if sbd is running or enabled."""
-    return _is_in_use(units.get("sbd", {}))
+# -- systemd ---------------------------------------------------------------------------------------
 
 
 def check_units(units: Units) -> Iterator[Finding]:
@@ -120,6 +88,43 @@ def check_units(units: Units) -> Iterator[Finding]:
         yield Finding(text, _remove("sbd corosync"), Cause.UNSAFE_UNIT)
 
 
+def read_units() -> Units:
+    """Return the effective settings of the cluster's units, or nothing if systemd is not running.
+
+    Raises:
+        UnisonoError: If systemd does not answer.
+    """
+    if not SYSTEMD_RUN_DIR.is_dir():
+        return {}
+    command = ["systemctl", "show", f"--property={_PROPERTIES}"]
+    command += [f"{name}.service" for name in _UNIT_NAMES]
+    try:
+        output = subprocess.run(
+            command, capture_output=True, text=True, timeout=QUERY_SECONDS_MAX, check=True
+        ).stdout
+    except (OSError, subprocess.SubprocessError) as error:
+        detail = getattr(error, "stderr", None) or error
+        raise UnisonoError(f"`systemctl show` failed: {str(detail).strip()}") from error
+    return {
+        name: dict(re.findall(r"(?m)^(\w+)=(.*)$", block))
+        for name, block in zip(_UNIT_NAMES, output.split("\n\n"), strict=False)
+    }
+
+
+def ring_unit(units: Units) -> str:
+    """Return the name of the unit that runs unisonod on this host."""
+    if _is_active(units.get("unisono", {})):
+        return "unisono"
+    program = re.search(r"path=(\S+)", units.get("corosync", {}).get("ExecStart", ""))
+    is_ours = program is not None and Path(program[1]).resolve().name.startswith("unisono")
+    return "corosync" if is_ours else "unisono"
+
+
+def uses_sbd(units: Units) -> bool:
+    """Return True if sbd is running or enabled."""
+    return _is_in_use(units.get("sbd", {}))
+
+
 def _remove(names: str) -> str:
     return (
         f"Remove the setting (`systemctl cat {names}` shows the file), then run `systemctl "
@@ -135,16 +140,7 @@ def _is_in_use(unit: Mapping[str, str]) -> bool:
     return _is_active(unit) or unit.get("UnitFileState", "").startswith("enabled")
 
 
-# -- Manager rules ---------------------------------------------------------------------------------
-# Rules for settings of sbd and Pacemaker that do not fit the ring's effective timers.
-#
-# Pacemaker's options come from crm_mon, which evaluates them as the scheduler does. The CIB can set
-# an option several times, and neither a search nor crm_attribute tells which value applies.
-
-
-SBD_FILES: Final = (Path("/etc/default/sbd"), Path("/etc/sysconfig/sbd"))
-_PACEMAKER_NOT_RUNNING: Final = 102
-_UNIT_SECONDS: Final = {"": 1, "s": 1, "sec": 1, "ms": 1e-3, "m": 60, "min": 60, "h": 3_600}
+# -- sbd and Pacemaker -----------------------------------------------------------------------------
 
 
 def check_managers(status: Status, notes: list[str], *, has_sbd: bool) -> Iterator[Finding]:
@@ -246,4 +242,4 @@ def _watchdog_seconds(sbd: Mapping[str, str]) -> float:
 
 def _seconds(text: str) -> float:
     unit = text.lstrip("0123456789")
-    return int(text.removesuffix(unit)) * _UNIT_SECONDS[unit.strip().lower()]
+    return int(text.removesuffix(unit)) * _SUFFIX_SECONDS[unit.strip().lower()]

@@ -7,10 +7,9 @@ import time
 from collections.abc import Callable
 from contextlib import aclosing
 from pathlib import Path
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Final, cast
 
 from unisono._base.errors import ClusterError, CsError, UnisonoError
-from unisono.cli.limits import WATCH_TIMEOUT_SECONDS
 from unisono.cli.target import Target
 from unisono.cli.watch.snapshot import History, Timestamp
 from unisono.cli.watch.store_panel import summarize_store
@@ -20,6 +19,9 @@ from unisono.engine.client.discovery import status_endpoint
 
 if TYPE_CHECKING:
     from unisono.engine.status import Status
+
+TIMEOUT_SECONDS: Final = 2
+"""Time that the live views wait for the client socket, and then for the status socket."""
 
 
 def now() -> Timestamp:
@@ -65,7 +67,7 @@ async def _follow_daemon(
     """Query the daemon until the connection fails."""
     instance = target.instance
     try:
-        async with aio.connect(instance, protocol="stream", timeout=WATCH_TIMEOUT_SECONDS) as node:
+        async with aio.connect(instance, protocol="stream", timeout=TIMEOUT_SECONDS) as node:
             while True:
                 history.record_status(await _query_status(node), now())
                 on_update()
@@ -80,10 +82,10 @@ async def _follow_daemon(
 
 async def _query_status(node: aio.Node) -> Status:
     try:
-        async with asyncio.timeout(WATCH_TIMEOUT_SECONDS):
+        async with asyncio.timeout(TIMEOUT_SECONDS):
             return cast("Status", await node.status(diagnosis=True))
     except TimeoutError:
-        text = f"status request timed out after {WATCH_TIMEOUT_SECONDS} s"
+        text = f"status request timed out after {TIMEOUT_SECONDS} s"
         raise ClusterError(CsError.TIMEOUT, text) from None
 
 
@@ -91,7 +93,7 @@ async def _query_status_socket(instance: Path | None) -> Status | None:
     """Query the socket that answers even during a membership change, but lists no groups."""
     try:
         endpoint = status_endpoint(instance)
-        status = await asyncio.to_thread(read_status, endpoint, WATCH_TIMEOUT_SECONDS)
+        status = await asyncio.to_thread(read_status, endpoint, TIMEOUT_SECONDS)
         check_ring_status(status)
     except (UnisonoError, OSError):
         return None

@@ -1,4 +1,9 @@
-"""The data that the live views display. None means that a value is unknown."""
+"""The data that the live views display, and how it is derived from the daemon's status.
+
+A `History` records successive status responses and offers the current `Snapshot`, in which None
+means that a value is unknown. Missing keys in a response are tolerated, because the daemon may run
+a different version. This module does no I/O; the caller supplies the time.
+"""
 
 from __future__ import annotations
 
@@ -17,52 +22,83 @@ from unisono.cli.health import (
     rates,
     release_name,
 )
-from unisono.cli.limits import WATCH_EVENTS_MAX, WATCH_GROUPS_MAX
 from unisono.cli.watch.store_panel import StorePanel
 from unisono.engine.incidents import Kind
 
 if TYPE_CHECKING:
     from unisono.engine.status import GroupMember, MatrixCell, MatrixRow, Status, TimeSeries
 
-
-# -- Snapshot --------------------------------------------------------------------------------------
-
-
+EVENTS_MAX: Final = 200
+"""Number of recent events that `unisono view` and `unisono status --watch` keep."""
+GROUPS_MAX: Final = 100
+"""Maximum number of groups, and of processes per group, that the live views list."""
+RATE_WINDOW_SAMPLES: Final = 5
+"""Number of responses over which rates are averaged, to smooth them."""
+# The values from which a measurement is rated `warn` and `bad`. From the second one on, the daemon
+# records an incident.
+LATENCY_MS: Final = (25, 100)
+LOSS_PERCENT: Final = (2, 5)
+PAUSED_MS: Final = (100, 1_000)
+NOT_POLLED_YET: Final = "waiting for the first response"
+ALWAYS_SHOWN: Final = {
+    "messages cpg": "CPG messages delivered",
+    "messages batches": "message blocks delivered",
+    "ring messages sent": "ring messages sent",
+    "ring messages received": "ring messages received",
+    "ring retransmitted": "ring messages retransmitted",
+    "ring token visits": "token visits",
+    "transport bytes sent": "bytes sent",
+    "transport bytes received": "bytes received",
+}
+"""Display labels of the rates that are shown even when they are zero."""
+NEVER_SHOWN: Final = frozenset(
+    {"transport reads", "transport received", "transport sent", "transport batches sent"}
+)
+"""Packet I/O counters that are hidden because the byte rates convey the same information."""
 Level: TypeAlias = Literal["good", "warn", "bad"]
 
 
 @dataclass(frozen=True, slots=True)
-class Measurement:
-    """A measured value, and how worrying it is."""
+class Snapshot:
+    """Everything that a live view displays at one point in time."""
 
-    value: float
-    level: Level
+    time: float
+    """The time of the last update, in seconds since the Unix epoch."""
+    error: str
+    """The reason why `daemon` is None, or an empty string if the daemon is responding."""
+    daemon: Daemon | None
+    rates: dict[str, float] | None
+    """Rates per second, or None until there are two responses to compare."""
+    events: tuple[Event, ...]
+    """Recent events, newest first."""
+    store: StorePanel | None = None
+    """None if there is no member."""
+    has_ring: bool = True
+    """False if only a member is observed, and it has not reported on its ring."""
 
 
 @dataclass(frozen=True, slots=True)
-class Link:
-    """One node's measurements of its link to `node`. A link that is not up has none."""
+class Daemon:
+    """A summary of the daemon's latest status response."""
 
-    node: int
-    number: int
+    node_id: int
+    name: str
+    cluster: str
+    version: str
+    uptime_seconds: float
     state: str
-    """`up`, `down`, or `one way` if packets arrive but outgoing packets go unanswered."""
-    is_active: bool
-    """Whether the link carries the traffic."""
-    latency_ms: Measurement | None = None
-    loss_percent: Measurement | None = None
-    mtu: Measurement | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class Report:
-    """What a node reports about itself: its row of the link matrix."""
-
-    links: tuple[Link, ...]
-    paused_ms: Measurement | None
-    """The sum of its pauses during the last minute."""
-    stale_seconds: int | None
-    """The age of the report, if the node has stopped sending new ones."""
+    ring: str
+    quorate: bool
+    quorum_reason: str
+    votes_needed: int | None
+    transport: str
+    measures_links: bool
+    nodes: tuple[Node, ...]
+    groups: tuple[Group, ...] | None
+    groups_total: int
+    warnings: tuple[str, ...]
+    series: TimeSeries | None
+    ring_level: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,108 +130,160 @@ class Group:
 
 
 @dataclass(frozen=True, slots=True)
-class Daemon:
-    """A summary of the daemon's latest status response."""
+class Report:
+    """What a node reports about itself: its row of the link matrix."""
 
-    node_id: int
-    name: str
-    cluster: str
-    version: str
-    uptime_seconds: float
-    state: str
-    ring: str
-    quorate: bool
-    quorum_reason: str
-    votes_needed: int | None
-    transport: str
-    measures_links: bool
-    nodes: tuple[Node, ...]
-    groups: tuple[Group, ...] | None
-    groups_total: int
-    warnings: tuple[str, ...]
-    series: TimeSeries | None
-    ring_level: int | None = None
+    links: tuple[Link, ...]
+    paused_ms: Measurement | None
+    """The sum of its pauses during the last minute."""
+    stale_seconds: int | None
+    """The age of the report, if the node has stopped sending new ones."""
 
 
 @dataclass(frozen=True, slots=True)
-class Snapshot:
-    """Everything that a live view displays at one point in time."""
+class Link:
+    """One node's measurements of its link to `node`. A link that is not up has none."""
 
-    time: float
-    """The time of the last update, in seconds since the Unix epoch."""
-    error: str
-    """The reason why `daemon` is None, or an empty string if the daemon is responding."""
-    daemon: Daemon | None
-    rates: dict[str, float] | None
-    """Rates per second, or None until there are two responses to compare."""
-    events: tuple[Event, ...]
-    """Recent events, newest first."""
-    store: StorePanel | None = None
-    """None if there is no member."""
-    has_ring: bool = True
-    """False if only a member is observed, and it has not reported on its ring."""
+    node: int
+    number: int
+    state: str
+    """`up`, `down`, or `one way` if packets arrive but outgoing packets go unanswered."""
+    is_active: bool
+    """Whether the link carries the traffic."""
+    latency_ms: Measurement | None = None
+    loss_percent: Measurement | None = None
+    mtu: Measurement | None = None
 
 
-# -- Matrix ----------------------------------------------------------------------------------------
-# Extraction of the link matrix from a status response, and rating of its measurements.
+@dataclass(frozen=True, slots=True)
+class Measurement:
+    """A measured value, and how worrying it is."""
+
+    value: float
+    level: Level
 
 
-# The values from which a measurement is rated `warn` and `bad`. From the second one on, the daemon
-# records an incident.
-LATENCY_MS: Final = (25, 100)
-LOSS_PERCENT: Final = (2, 5)
-PAUSED_MS: Final = (100, 1_000)
+# -- successive responses --------------------------------------------------------------------------
 
 
-def read_reports(status: Status) -> dict[int, Report]:
-    """Return the row of each node that has reported, by node ID."""
-    rows = status["diagnosis"]["matrix"] if "diagnosis" in status else []
-    widest = _widest_paths([cell for row in rows for cell in row["links"]])
-    return {row["node"]: _report(row, widest, is_stale(row, status)) for row in rows}
+class Timestamp(NamedTuple):
+    """A point in time on both the wall clock and the monotonic clock."""
+
+    wall: float
+    """Seconds since the Unix epoch, for display."""
+    monotonic: float
+    """Seconds on the monotonic clock, for rates."""
 
 
-def _widest_paths(cells: list[MatrixCell]) -> dict[int, int]:
-    """Return the largest path MTU for each link number. Different networks may well differ."""
-    widest: dict[int, int] = {}
-    for cell in cells:
-        if cell["state"] == "up":
-            widest[cell["link"]] = max(cell["mtu"], widest.get(cell["link"], 0))
-    return widest
+class _Sample(NamedTuple):
+    monotonic: float
+    status: Status
 
 
-def _report(row: MatrixRow, widest: dict[int, int], stale: bool) -> Report:
-    return Report(
-        links=tuple(_link(cell, widest) for cell in row["links"]),
-        paused_ms=_rate(row["paused_ms"], PAUSED_MS),
-        stale_seconds=row["age_ms"] // 1_000 if stale else None,
-    )
+class History:
+    """The recent status responses of one daemon, and the times when it gave none.
+
+    Events come from the daemon's incident history. This class adds only what the daemon cannot
+    know: that it did not respond, and what it had reported before it restarted.
+    """
+
+    __slots__ = (
+        "_daemon", "_earlier", "_error", "_events", "_last", "_now", "_outage", "_samples",
+        "has_ring", "store",
+    )  # fmt: skip
+
+    def __init__(self, now: Timestamp) -> None:
+        self.store: StorePanel | None = None
+        self.has_ring = True
+        self._now = now
+        self._error = NOT_POLLED_YET
+        self._daemon: Daemon | None = None
+        self._last: Status | None = None
+        """The latest response, which is kept during an outage."""
+        self._samples: deque[_Sample] = deque(maxlen=RATE_WINDOW_SAMPLES)
+        """Consecutive responses from one incarnation of the daemon."""
+        self._events: list[Event] = []
+        """The events in the latest response."""
+        self._earlier: deque[Event] = deque(maxlen=EVENTS_MAX)
+        """Past outages, and what earlier incarnations of the daemon observed."""
+        self._outage: Event | None = None
+
+    def record_status(self, status: Status, now: Timestamp) -> None:
+        """Record a status response."""
+        if self._last is not None and _is_restarted(self._last, status):
+            self._samples.clear()
+            self._earlier.extend(map(_unconfirmed, reversed(_own_events(self._last))))
+        if self._outage is not None:
+            self._earlier.append(replace(self._outage, end=now.wall, is_ongoing=False))
+        self._now, self._error, self._outage, self._last = now, "", None, status
+        self._daemon, self._events = summarize_status(status), read_events(status)
+        self._samples.append(_Sample(now.monotonic, status))
+
+    def record_error(self, reason: str, now: Timestamp, source: str = "daemon") -> None:
+        """Record a failed attempt to query the ring's status."""
+        if self._outage is None:
+            text = f"no response from the {source}: {reason}"
+            self._outage = Event("outage", True, None, text, now.wall, now.wall, None, True)
+            self._events = list(map(_unconfirmed, self._events))
+        self._now, self._error, self._daemon = now, reason, None
+        self._samples.clear()
+
+    @property
+    def snapshot(self) -> Snapshot:
+        """The current state of the cluster, as far as it is known."""
+        events = [*filter(None, [self._outage]), *self._events, *self._earlier]
+        events.sort(key=_importance, reverse=True)
+        kept = events[:EVENTS_MAX]
+        recent = tuple(sorted(kept, key=lambda event: event.time, reverse=True))
+        return Snapshot(
+            self._now.wall,
+            self._error,
+            self._daemon,
+            self._rates(),
+            recent,
+            self.store,
+            self.has_ring,
+        )
+
+    def _rates(self) -> dict[str, float] | None:
+        if len(self._samples) < 2:
+            return None
+        first, last = self._samples[0], self._samples[-1]
+        measured = rates(first.status, last.status, last.monotonic - first.monotonic)
+        fixed_rates = {text: measured.pop(name, 0.0) for name, text in ALWAYS_SHOWN.items()}
+        return fixed_rates | {
+            name: rate for name, rate in measured.items() if name not in NEVER_SHOWN
+        }
 
 
-def _link(cell: MatrixCell, widest: dict[int, int]) -> Link:
-    node, number, mtu = cell["node"], cell["link"], cell["mtu"]
-    if cell["state"] != "up":
-        return Link(node, number, cell["state"].replace("_", " "), is_active=False)
-    latency_us, loss = cell["latency_us"], cell["loss_percent"]
-    return Link(
-        node,
-        number,
-        "up",
-        cell["active"],
-        latency_ms=_rate(latency_us / 1_000, LATENCY_MS) if latency_us else None,
-        loss_percent=_rate(loss, LOSS_PERCENT) if loss >= 0 else None,
-        mtu=Measurement(mtu, "warn" if mtu < widest[number] else "good") if mtu else None,
-    )
+def _importance(event: Event) -> tuple[bool, bool, float]:
+    """Rank events so that neither later ones nor a busy host's short pauses displace a fault."""
+    return event.is_ongoing, event.kind != Kind.SHORT_PAUSE, event.time
 
 
-def _rate(value: float, thresholds: tuple[int, int]) -> Measurement:
-    warn, bad = thresholds
-    return Measurement(value, "bad" if value >= bad else "warn" if value >= warn else "good")
+def _is_restarted(before: Status, after: Status) -> bool:
+    old, new = before.get("daemon", {}), after.get("daemon", {})
+    is_younger = new.get("uptime_seconds", 0) < old.get("uptime_seconds", 0)
+    return is_younger or old.get("pid") != new.get("pid")  # in a container, the PID may repeat
 
 
-# -- Summary ---------------------------------------------------------------------------------------
-# Conversion of a status response into the summary that the live views display.
-#
-# Missing keys are tolerated, because the daemon may run a different version.
+def _own_events(status: Status) -> list[Event]:
+    """Return what the daemon itself observed. Its peers report the rest again after a restart."""
+    if "diagnosis" not in status:
+        return []
+    diagnosis = status["diagnosis"].copy()
+    local = status.get("node_id")
+    diagnosis["incidents"] = [item for item in diagnosis["incidents"] if item["reporter"] == local]
+    diagnosis["observations"] = []
+    return read_events({**status, "diagnosis": diagnosis})
+
+
+def _unconfirmed(event: Event) -> Event:
+    """Return an event without the claim that it is still going on."""
+    return replace(event, is_ongoing=False)
+
+
+# -- one response ----------------------------------------------------------------------------------
 
 
 def summarize_status(status: Status) -> Daemon:
@@ -203,7 +291,7 @@ def summarize_status(status: Status) -> Daemon:
     daemon = status.get("daemon", {})
     transport = daemon.get("transport", {})
     groups = status.get("groups", {})
-    listed = tuple(_group(name, groups[name]) for name in sorted(groups)[:WATCH_GROUPS_MAX])
+    listed = tuple(_group(name, groups[name]) for name in sorted(groups)[:GROUPS_MAX])
     return Daemon(
         node_id=status.get("node_id", 0),
         name=Names(status).short(status.get("node_id", 0)),
@@ -239,7 +327,7 @@ def _quorum_reason(status: Status) -> str:
 
 
 def _group(name: str, processes: list[GroupMember]) -> Group:
-    listed = processes[:WATCH_GROUPS_MAX]
+    listed = processes[:GROUPS_MAX]
     return Group(
         name, len(processes), tuple(f"{member['node']}:{member['pid']}" for member in listed)
     )
@@ -299,142 +387,49 @@ def _warnings(status: Status) -> Iterator[str]:
         yield "the daemon's report was too large, so some incidents or links are missing"
 
 
-# -- History ---------------------------------------------------------------------------------------
-# The state of a live view: the daemon's latest responses, and the times when it gave none.
-#
-# Events come from the daemon's incident history. This module adds only what the daemon cannot know:
-# that it did not respond, and what it had reported before it restarted. It does no I/O; the caller
-# supplies the time.
+# -- the link matrix -------------------------------------------------------------------------------
 
 
-NOT_POLLED_YET: Final = "waiting for the first response"
-RATE_WINDOW_SAMPLES: Final = 5
-"""Number of responses over which rates are averaged, to smooth them."""
-ALWAYS_SHOWN: Final = {
-    "messages cpg": "CPG messages delivered",
-    "messages batches": "message blocks delivered",
-    "ring messages sent": "ring messages sent",
-    "ring messages received": "ring messages received",
-    "ring retransmitted": "ring messages retransmitted",
-    "ring token visits": "token visits",
-    "transport bytes sent": "bytes sent",
-    "transport bytes received": "bytes received",
-}
-"""Display labels of the rates that are shown even when they are zero."""
-NEVER_SHOWN: Final = frozenset(
-    {"transport reads", "transport received", "transport sent", "transport batches sent"}
-)
-"""Packet I/O counters that are hidden because the byte rates convey the same information."""
+def read_reports(status: Status) -> dict[int, Report]:
+    """Return the row of each node that has reported, by node ID."""
+    rows = status["diagnosis"]["matrix"] if "diagnosis" in status else []
+    widest = _widest_paths([cell for row in rows for cell in row["links"]])
+    return {row["node"]: _report(row, widest, is_stale(row, status)) for row in rows}
 
 
-class Timestamp(NamedTuple):
-    """A point in time on both the wall clock and the monotonic clock."""
-
-    wall: float
-    """Seconds since the Unix epoch, for display."""
-    monotonic: float
-    """Seconds on the monotonic clock, for rates."""
-
-
-class _Sample(NamedTuple):
-    monotonic: float
-    status: Status
+def _widest_paths(cells: list[MatrixCell]) -> dict[int, int]:
+    """Return the largest path MTU for each link number. Different networks may well differ."""
+    widest: dict[int, int] = {}
+    for cell in cells:
+        if cell["state"] == "up":
+            widest[cell["link"]] = max(cell["mtu"], widest.get(cell["link"], 0))
+    return widest
 
 
-class History:
-    """The recent status responses and events of one daemon."""
-
-    __slots__ = (
-        "_daemon", "_earlier", "_error", "_events", "_last", "_now", "_outage", "_samples",
-        "has_ring", "store",
-    )  # fmt: skip
-
-    def __init__(self, now: Timestamp) -> None:
-        self.store: StorePanel | None = None
-        self.has_ring = True
-        self._now = now
-        self._error = NOT_POLLED_YET
-        self._daemon: Daemon | None = None
-        self._last: Status | None = None
-        """The latest response, which is kept during an outage."""
-        self._samples: deque[_Sample] = deque(maxlen=RATE_WINDOW_SAMPLES)
-        """Consecutive responses from one incarnation of the daemon."""
-        self._events: list[Event] = []
-        """The events in the latest response."""
-        self._earlier: deque[Event] = deque(maxlen=WATCH_EVENTS_MAX)
-        """Past outages, and what earlier incarnations of the daemon observed."""
-        self._outage: Event | None = None
-
-    def record_status(self, status: Status, now: Timestamp) -> None:
-        """Record a status response."""
-        if self._last is not None and _is_restarted(self._last, status):
-            self._samples.clear()
-            self._earlier.extend(map(_unconfirmed, reversed(_own_events(self._last))))
-        if self._outage is not None:
-            self._earlier.append(replace(self._outage, end=now.wall, is_ongoing=False))
-        self._now, self._error, self._outage, self._last = now, "", None, status
-        self._daemon, self._events = summarize_status(status), read_events(status)
-        self._samples.append(_Sample(now.monotonic, status))
-
-    def record_error(self, reason: str, now: Timestamp, source: str = "daemon") -> None:
-        """Record a failed attempt to query the ring's status."""
-        if self._outage is None:
-            text = f"no response from the {source}: {reason}"
-            self._outage = Event("outage", True, None, text, now.wall, now.wall, None, True)
-            self._events = list(map(_unconfirmed, self._events))
-        self._now, self._error, self._daemon = now, reason, None
-        self._samples.clear()
-
-    @property
-    def snapshot(self) -> Snapshot:
-        """The current state of the cluster, as far as it is known."""
-        events = [*filter(None, [self._outage]), *self._events, *self._earlier]
-        events.sort(key=_importance, reverse=True)
-        kept = events[:WATCH_EVENTS_MAX]
-        recent = tuple(sorted(kept, key=lambda event: event.time, reverse=True))
-        return Snapshot(
-            self._now.wall,
-            self._error,
-            self._daemon,
-            self._rates(),
-            recent,
-            self.store,
-            self.has_ring,
-        )
-
-    def _rates(self) -> dict[str, float] | None:
-        if len(self._samples) < 2:
-            return None
-        first, last = self._samples[0], self._samples[-1]
-        measured = rates(first.status, last.status, last.monotonic - first.monotonic)
-        fixed_rates = {text: measured.pop(name, 0.0) for name, text in ALWAYS_SHOWN.items()}
-        return fixed_rates | {
-            name: rate for name, rate in measured.items() if name not in NEVER_SHOWN
-        }
+def _report(row: MatrixRow, widest: dict[int, int], stale: bool) -> Report:
+    return Report(
+        links=tuple(_link(cell, widest) for cell in row["links"]),
+        paused_ms=_grade(row["paused_ms"], PAUSED_MS),
+        stale_seconds=row["age_ms"] // 1_000 if stale else None,
+    )
 
 
-def _importance(event: Event) -> tuple[bool, bool, float]:
-    """Rank events so that neither later ones nor a busy host's short pauses displace a fault."""
-    return event.is_ongoing, event.kind != Kind.SHORT_PAUSE, event.time
+def _link(cell: MatrixCell, widest: dict[int, int]) -> Link:
+    node, number, mtu = cell["node"], cell["link"], cell["mtu"]
+    if cell["state"] != "up":
+        return Link(node, number, cell["state"].replace("_", " "), is_active=False)
+    latency_us, loss = cell["latency_us"], cell["loss_percent"]
+    return Link(
+        node,
+        number,
+        "up",
+        cell["active"],
+        latency_ms=_grade(latency_us / 1_000, LATENCY_MS) if latency_us else None,
+        loss_percent=_grade(loss, LOSS_PERCENT) if loss >= 0 else None,
+        mtu=Measurement(mtu, "warn" if mtu < widest[number] else "good") if mtu else None,
+    )
 
 
-def _is_restarted(before: Status, after: Status) -> bool:
-    old, new = before.get("daemon", {}), after.get("daemon", {})
-    is_younger = new.get("uptime_seconds", 0) < old.get("uptime_seconds", 0)
-    return is_younger or old.get("pid") != new.get("pid")  # in a container, the PID may repeat
-
-
-def _own_events(status: Status) -> list[Event]:
-    """Return what the daemon itself observed. Its peers report the rest again after a restart."""
-    if "diagnosis" not in status:
-        return []
-    diagnosis = status["diagnosis"].copy()
-    local = status.get("node_id")
-    diagnosis["incidents"] = [item for item in diagnosis["incidents"] if item["reporter"] == local]
-    diagnosis["observations"] = []
-    return read_events({**status, "diagnosis": diagnosis})
-
-
-def _unconfirmed(event: Event) -> Event:
-    """Return an event without the claim that it is still going on."""
-    return replace(event, is_ongoing=False)
+def _grade(value: float, thresholds: tuple[int, int]) -> Measurement:
+    warn, bad = thresholds
+    return Measurement(value, "bad" if value >= bad else "warn" if value >= warn else "good")

@@ -1,4 +1,9 @@
-"""`unisono view`: serve a live view of the cluster to a web browser."""
+"""`unisono view`: serve a live view of the cluster to a web browser.
+
+The server offers the static files in `page` and the current snapshot as JSON. All paths start with
+a secret token, and requests without it are rejected. So are requests whose Host header is not a
+loopback name, which prevents DNS rebinding attacks.
+"""
 
 import asyncio
 import json
@@ -12,18 +17,39 @@ from importlib.resources import files
 from typing import Any, Final
 
 from unisono._base.errors import UnisonoError
-from unisono._daemon.http_server import Handler, HttpError, Request, Response, is_loopback
+from unisono._daemon.http_server import Handler, HttpError, Request, Response, Server, is_loopback
 from unisono._os.command import EXIT_FAILED, CommandParser
 from unisono._os.linux.listen_socket import UNIX, Listener
 from unisono.cli.events import Event
 from unisono.cli.target import Target, add_target
-from unisono.cli.watch.snapshot import Snapshot
-
-# -- View ------------------------------------------------------------------------------------------
-
+from unisono.cli.watch.poll import now, poll
+from unisono.cli.watch.snapshot import History, Snapshot
 
 TOKEN_BYTES: Final = 16
 POLL_INTERVAL_SECONDS: Final = 1.0
+SNAPSHOT_FILE: Final = "snapshot.json"
+_FILES: Final = {
+    "": ("cli/watch/page/page.html", "text/html; charset=utf-8"),
+    "style.css": ("_base/style.css", "text/css; charset=utf-8"),
+    "watch.css": ("cli/watch/page/watch.css", "text/css; charset=utf-8"),
+    "dom.js": ("cli/watch/page/dom.js", "text/javascript; charset=utf-8"),
+    "matrix.js": ("cli/watch/page/matrix.js", "text/javascript; charset=utf-8"),
+    "charts.js": ("cli/watch/page/charts.js", "text/javascript; charset=utf-8"),
+    "store.js": ("cli/watch/page/store.js", "text/javascript; charset=utf-8"),
+    "watch.js": ("cli/watch/page/watch.js", "text/javascript; charset=utf-8"),
+}
+"""The resource path and content type of each static file, by URL path below the token."""
+_CONTENT_SECURITY_POLICY: Final = (
+    "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src data:; "
+    "base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+)
+_HEADERS: Final = (
+    ("Content-Security-Policy", _CONTENT_SECURITY_POLICY),
+    ("Cross-Origin-Resource-Policy", "same-origin"),
+    ("Referrer-Policy", "no-referrer"),
+    ("X-Content-Type-Options", "nosniff"),
+    ("Cache-Control", "no-store"),
+)
 
 
 def parser() -> CommandParser:
@@ -64,12 +90,6 @@ def run(arguments: Sequence[str]) -> int:
 
 
 async def _serve(target: Target, listener: Listener) -> None:
-    from unisono._daemon.http_server import Server
-    from unisono.cli.watch.snapshot import History
-
-    pass
-    from unisono.cli.watch.poll import now, poll
-
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -94,38 +114,6 @@ def _format_address(address: str, token: str) -> str:
             f"then open http://localhost:8080/{token}/"
         )
     return f"{address}/{token}/\nOpen this address in a browser. Press Ctrl-C to stop."
-
-
-# -- Page server -----------------------------------------------------------------------------------
-# The HTTP handler of `unisono view`, which serves the static files and the current snapshot.
-#
-# All paths start with a secret token, and requests without it are rejected. So are requests whose
-# Host header is not a loopback name, which prevents DNS rebinding attacks.
-
-
-_FILES: Final = {
-    "": ("cli/watch/page/page.html", "text/html; charset=utf-8"),
-    "style.css": ("_base/style.css", "text/css; charset=utf-8"),
-    "watch.css": ("cli/watch/page/watch.css", "text/css; charset=utf-8"),
-    "dom.js": ("cli/watch/page/dom.js", "text/javascript; charset=utf-8"),
-    "matrix.js": ("cli/watch/page/matrix.js", "text/javascript; charset=utf-8"),
-    "charts.js": ("cli/watch/page/charts.js", "text/javascript; charset=utf-8"),
-    "store.js": ("cli/watch/page/store.js", "text/javascript; charset=utf-8"),
-    "watch.js": ("cli/watch/page/watch.js", "text/javascript; charset=utf-8"),
-}
-"""The resource path and content type of each static file, by URL path below the token."""
-SNAPSHOT_FILE: Final = "snapshot.json"
-_CONTENT_SECURITY_POLICY: Final = (
-    "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src data:; "
-    "base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
-)
-_HEADERS: Final = (
-    ("Content-Security-Policy", _CONTENT_SECURITY_POLICY),
-    ("Cross-Origin-Resource-Policy", "same-origin"),
-    ("Referrer-Policy", "no-referrer"),
-    ("X-Content-Type-Options", "nosniff"),
-    ("Cache-Control", "no-store"),
-)
 
 
 def serve_page(token: str, get_snapshot: Callable[[], Snapshot]) -> Handler:
@@ -154,12 +142,12 @@ def serve_page(token: str, get_snapshot: Callable[[], Snapshot]) -> Handler:
     return handle_request
 
 
+def _snapshot_response(snapshot: Snapshot) -> Response:
+    body = json.dumps({**_as_json(snapshot), "now": time.time()}, default=_as_json)
+    return Response(body.encode(), "application/json", _HEADERS)
+
+
 def _as_json(value: Any) -> dict[str, object]:
     """Convert one level of a dataclass. `asdict` would copy the whole matrix and every series."""
     members = {name: getattr(value, name) for name in value.__slots__}
     return members | {"extent": value.extent} if isinstance(value, Event) else members
-
-
-def _snapshot_response(snapshot: Snapshot) -> Response:
-    body = json.dumps({**_as_json(snapshot), "now": time.time()}, default=_as_json)
-    return Response(body.encode(), "application/json", _HEADERS)
