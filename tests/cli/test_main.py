@@ -76,7 +76,8 @@ def test_help_lists_exit_statuses_within_80_columns(
 def test_version_does_not_import_asyncio() -> None:
     script = (
         "import sys; from unisono.cli.main import main; status = main(['version']);"
-        "heavy = {'asyncio', 'unisono.engine.client.aio', 'unisono.engine.daemon'} & set(sys.modules);"
+        "heavy = {'asyncio', 'unisono.engine.client.aio', 'unisono.engine.daemon'};"
+        "heavy &= set(sys.modules);"
         "sys.exit(status or ','.join(heavy) or 0)"
     )
     result = subprocess.run(

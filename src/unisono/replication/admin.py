@@ -20,7 +20,7 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from math import inf
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from msgspec import ValidationError, convert, to_builtins
 
@@ -33,12 +33,14 @@ from unisono._os import forks
 from unisono._os.entropy import random_bytes
 from unisono._os.linux.control_server import OWNER, ControlServer, Response
 from unisono._os.linux.endpoint import Endpoint
-from unisono.replication.driver import ReplicaDriver
 from unisono.replication.protocol.configuration import Reconfiguration, majority
 from unisono.replication.status import StoreStatus, describe_cluster, find_slow_disks, list_waits
 from unisono.replication.storage import maintenance
 from unisono.replication.storage.backup_file import encode_backup
 from unisono.replication.storage.records import Progress
+
+if TYPE_CHECKING:  # `unisono admin` imports this module, and has no use for a replica
+    from unisono.replication.driver import ReplicaDriver
 
 LOG: Final = logging.getLogger("unisono")
 SOCKET_NAME: Final = "admin.sock"
