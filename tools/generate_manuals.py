@@ -289,8 +289,7 @@ def manual(program: Program) -> str:
             usage = escape(f"See {program.page}-{verb}(1).")
         parts += [f".SS {verb}: {escape(summary)}", usage, *options(actions)]
     if program.name == "unisono corosync link-tools":
-        modules = {name: f"unisono.engine.commands.{module}" for name, module in TOOLS.items()}
-        tools = {name: import_module(module).parser() for name, module in modules.items()}
+        tools = {name: import_module(module).parser() for name, module in TOOLS.items()}
         descriptions = {name: " ".join(tool.description.split()) for name, tool in tools.items()}
         parts.append(f".SH TOOLS\n{table(descriptions)}")
     statuses = {str(status): text for status, text in program.statuses.items()}

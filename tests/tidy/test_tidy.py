@@ -184,8 +184,8 @@ def test_every_blackbox_requirement_has_a_test() -> None:
 @pytest.mark.parametrize(
     ("module", "page", "submodules"),
     [
-        (unisono, "python", {"admin", "ais", "blocking", "replication", "sam"}),
-        (unisono.ais, "python-ais", {"blocking", "sa"}),
+        (unisono, "python", {"admin", "ais", "blocking", "replication", "sam", "store"}),
+        (unisono.ais, "python-ais", {"blocking", "client", "sa", "wire"}),
         (unisono.admin, "python-replicated", set()),
         (unisono.replication, "python-replicated", set()),
     ],
