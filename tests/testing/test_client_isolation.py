@@ -10,7 +10,7 @@ from tests.testing.programs import collect
 from unisono import Message
 from unisono._base.limits import KIB
 from unisono.engine.services.readers import Bounds
-from unisono.replication.driver import _replica_group
+from unisono.replication.host import Host
 from unisono.testing import Cluster
 
 pytestmark = pytest.mark.long
@@ -98,7 +98,7 @@ def test_hung_replica_holds_its_group_for_less_than_a_second(cluster: MakeCluste
 
     async def main() -> None:
         async with c.connect(1) as a, c.connect(2) as b, a.group("x") as one:
-            async with _replica_group(b, "x"), asyncio.timeout(1):
+            async with Host(b).group("x"), asyncio.timeout(1):
                 await asyncio.gather(send_all(one), read_all(one))
 
     c.run(main())
