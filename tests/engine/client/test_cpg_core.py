@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.engine.wire.extra_codecs import encode_deliver
 from unisono._base.errors import ClusterError, CsError, UsageError, WireError
 from unisono._base.ids import NodeId, Pid, RingId, RingSeq
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX, CPG_ATOMIC_BYTES_MAX, MESSAGE_BYTES_MAX
@@ -153,11 +154,11 @@ def test_consecutive_messages_of_one_sender_form_a_batch() -> None:
     ring = RingId(NodeId(1), RingSeq(8))
     core.receive(
         [
-            cpg.encode_deliver(b"g", 2, 200, b"1"),
-            cpg.encode_deliver(b"g", 2, 200, b"2"),
-            cpg.encode_deliver(b"g", 1, 100, b"3"),
+            encode_deliver(b"g", 2, 200, b"1"),
+            encode_deliver(b"g", 2, 200, b"2"),
+            encode_deliver(b"g", 1, 100, b"3"),
             cpg.encode_totem_confchg(ring, [1, 2]),
-            cpg.encode_deliver(b"g", 1, 100, b"4"),
+            encode_deliver(b"g", 1, 100, b"4"),
             cpg.encode_confchg(b"g", [ME], [OTHER._replace(reason=3)], []),
         ]
     )

@@ -101,7 +101,7 @@ async def test_stalled_client_is_reported_and_releases_its_group(ring):
             received = 0
             while received < 61 * 100_000:
                 received += len(await loop.sock_recv(client, 1 << 20))
-            await node.until(lambda: node.counters.of(LogEvent.CLIENT_AWAKE) == 1)
+            await node.until(lambda: node.counters.counts[LogEvent.CLIENT_AWAKE] == 1)
             assert node.status_report()["unread"] == []
 
 

@@ -82,13 +82,15 @@ async def test_clients_on_all_nodes_see_the_same_message_order(ring):
 async def test_clean_stop_causes_no_token_loss(ring):
     ring.start(1, 2, 3, ring=LONG_TIMEOUTS)
     await ring.until_agreed(1, 2, 3)
-    lost = ring.nodes[1].counters.of(LogEvent.TOKEN_LOST)  # tokens may be lost while the ring forms
+    lost = ring.nodes[1].counters.counts[
+        LogEvent.TOKEN_LOST
+    ]  # tokens may be lost while the ring forms
     ring.nodes[3].stop("Node was shut down by a signal")
     assert await ring.nodes[3].stopped == 0
     ring.nodes[3].close()
     await ring.until_agreed(1, 2)
     assert ring.nodes[1].texts(LogEvent.VIEW_INSTALLED)[-1].endswith("formed. Members left: 3")
-    assert ring.nodes[1].counters.of(LogEvent.TOKEN_LOST) == lost
+    assert ring.nodes[1].counters.counts[LogEvent.TOKEN_LOST] == lost
 
 
 @pytest.mark.long
@@ -97,7 +99,7 @@ async def test_crashed_node_is_removed_and_can_rejoin(ring):
     await ring.until_agreed(1, 2, 3)
     ring.nodes[2].close()
     await ring.until_agreed(1, 3)
-    assert sum(ring.nodes[number].counters.of(LogEvent.TOKEN_LOST) for number in (1, 3)) > 0
+    assert sum(ring.nodes[number].counters.counts[LogEvent.TOKEN_LOST] for number in (1, 3)) > 0
     ring.start(2)
     await ring.until_agreed(1, 2, 3)
 

@@ -62,7 +62,7 @@ async def ring(tmp_path: Path) -> AsyncIterator[SecureRing]:
 
 
 def tokens_lost(ring: SecureRing, *numbers: int) -> int:
-    return sum(ring.nodes[number].counters.of(LogEvent.TOKEN_LOST) for number in numbers)
+    return sum(ring.nodes[number].counters.counts[LogEvent.TOKEN_LOST] for number in numbers)
 
 
 @pytest.mark.long
@@ -98,7 +98,7 @@ async def test_clean_stop_notifies_the_peers(ring, monkeypatch):
     await ring.until(lambda: departures == [3, 3])
     ring.nodes[3].close()
     for number in (1, 2):
-        assert ring.nodes[number].counters.of(LogEvent.PEER_GONE) == 0
+        assert ring.nodes[number].counters.counts[LogEvent.PEER_GONE] == 0
     assert tokens_lost(ring, 1) == lost
 
 

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.engine.wire.extra_codecs import encode_zc_alloc, encode_zc_execute, encode_zc_free
 from unisono._base.errors import CsError, WireError
 from unisono.engine.ipc.connection import DescriptorBudget, ZeroCopyBuffers
 from unisono.engine.ipc.directory import SHARED_MEMORY
@@ -30,12 +31,12 @@ def file() -> Iterator[Path]:
 
 
 def allocate(buffers: ZeroCopyBuffers, path: Path, size: int = SIZE) -> int:
-    request = cpg.encode_zc_alloc(size, str(path).encode())
+    request = encode_zc_alloc(size, str(path).encode())
     return decode_status(memoryview(buffers.allocate(memoryview(request))))
 
 
 def execute(buffers: ZeroCopyBuffers, token: int) -> bytes:
-    whole = buffers.read(memoryview(cpg.encode_zc_execute(token)))
+    whole = buffers.read(memoryview(encode_zc_execute(token)))
     return bytes(cpg.decode_zc_send(memoryview(whole))[1])
 
 
@@ -55,7 +56,7 @@ def test_allocated_buffer_is_unlinked_and_reread_for_each_send(file: Path) -> No
         client.truncate(cpg.ZC_MESSAGE_OFFSET + cpg.MCAST_HEADER_BYTES + 3)
         with pytest.raises(WireError, match="got 3 bytes, expected 14"):
             execute(buffers, token)
-    request = memoryview(cpg.encode_zc_free(token))
+    request = memoryview(encode_zc_free(token))
     assert decode_status(memoryview(buffers.free(request))) == CsError.OK
     assert decode_status(memoryview(buffers.free(request))) == CsError.NOT_EXIST
     with pytest.raises(WireError, match="unknown"):

@@ -12,6 +12,7 @@ from itertools import count
 from math import inf
 from typing import Any, NamedTuple, TypeAlias
 
+from tests.engine.wire.extra_codecs import encode_partial_mcast
 from unisono._base.config.directive import KeyValue, ValueType
 from unisono._base.control import Credentials
 from unisono._base.ids import ClientId, Nanos, NodeId, Pid, RingId, RingSeq, Seq
@@ -539,7 +540,7 @@ class LibcpgClient(Client):
 
     def send_partial(self, data: bytes, whole: int, fragment: int) -> int:
         part = ipc.PartialMcast(ipc.GUARANTEE_AGREED, whole, fragment, memoryview(data))
-        return self._error(ipc.encode_partial_mcast(part))
+        return self._error(encode_partial_mcast(part))
 
 
 class StreamClient(Client):

@@ -1,13 +1,21 @@
 """Test clients that speak the libvotequorum protocol."""
 
 from tests.engine.services.bus import Bus, Client
+from tests.engine.wire.extra_codecs import (
+    NodelistEvent,
+    QuorumEvent,
+    decode_expectedvotes,
+    decode_nodelist_event,
+    decode_quorum_event,
+    encode_poll,
+)
 from unisono._base.errors import CsError
 from unisono._base.ids import NodeId
 from unisono.engine.ipc_interface import Service
 from unisono.engine.wire.ipc import votequorum as ipc
 from unisono.engine.wire.ipc.qb import decode_status, message_id
 
-Notification = ipc.QuorumEvent | ipc.NodelistEvent | tuple[int, int]
+Notification = QuorumEvent | NodelistEvent | tuple[int, int]
 
 
 class VotequorumClient(Client):
@@ -25,11 +33,11 @@ class VotequorumClient(Client):
         view = memoryview(message)
         match message_id(view):
             case ipc.Response.QUORUM:
-                self.notifications.append(ipc.decode_quorum(view))
+                self.notifications.append(decode_quorum_event(view))
             case ipc.Response.EXPECTEDVOTES:
-                self.notifications.append(ipc.decode_expectedvotes(view))
+                self.notifications.append(decode_expectedvotes(view))
             case ipc.Response.NODELIST:
-                self.notifications.append(ipc.decode_nodelist(view))
+                self.notifications.append(decode_nodelist_event(view))
             case unknown:
                 raise AssertionError(unknown)
 
@@ -65,6 +73,6 @@ class DeviceProgram(VotequorumClient):
     def poll(self) -> CsError:
         ring = self.node.ring
         assert ring is not None
-        reply = self.ask(ipc.encode_poll(ipc.Poll(self.name, self.casts_vote, ring)))
+        reply = self.ask(encode_poll(ipc.Poll(self.name, self.casts_vote, ring)))
         assert reply is not None
         return CsError(decode_status(memoryview(reply)))

@@ -9,6 +9,18 @@ from random import Random
 import pytest
 
 from tests.engine.services.bus import Bus, Client, Node, cluster
+from tests.engine.wire.extra_codecs import (
+    encode_adjust_int,
+    encode_cpg_finalize,
+    encode_device_update,
+    encode_iteration_finalize,
+    encode_master_wins,
+    encode_partial_mcast,
+    encode_poll,
+    encode_quorum_trackstop,
+    encode_reply_to_shutdown,
+    encode_votequorum_trackstart,
+)
 from tests.support.cases import examples
 from unisono._base.ids import SECOND, NodeId
 from unisono.engine.config.settings import QuorumSettings
@@ -56,12 +68,12 @@ def ask_cpg(random: Random, client: SilentClient) -> list[bytes]:
         *[cpg.encode_join(name, client.pid, random.randrange(2))] * 3,
         cpg.encode_leave(name, client.pid),
         *[cpg.encode_mcast(bytes(random.randrange(50)), random.randrange(4))] * 3,
-        cpg.encode_partial_mcast(part),
+        encode_partial_mcast(part),
         cpg.encode_membership_get(name),
         cpg.encode_iteration_initialize(random.randint(1, 3), name),
         cpg.encode_iteration_next(handle),
-        cpg.encode_iteration_finalize(handle),
-        cpg.encode_finalize(),
+        encode_iteration_finalize(handle),
+        encode_cpg_finalize(),
     ]
 
 
@@ -83,7 +95,7 @@ def ask_cmap(random: Random, _client: SilentClient) -> list[bytes]:
         cmap.encode_set(key, random.randrange(14), value),
         cmap.encode_delete(key),
         cmap.encode_get(key, random.choice((0, 1, 100))),
-        cmap.encode_adjust_int(key, random.choice((1, -1, 1 - 2**31))),
+        encode_adjust_int(key, random.choice((1, -1, 1 - 2**31))),
         cmap.encode_iter_init(key[:3]),
         cmap.encode_iter_next(handle),
         cmap.encode_iter_finalize(handle),
@@ -97,7 +109,7 @@ def ask_quorum(random: Random, _client: SilentClient) -> list[bytes]:
     return [
         quorum.encode_getquorate(),
         quorum.encode_trackstart(random.randrange(8)),
-        quorum.encode_trackstop(),
+        encode_quorum_trackstop(),
         quorum.encode_model_gettype(random.randrange(3)),
     ]
 
@@ -111,12 +123,12 @@ def ask_votequorum(random: Random, client: SilentClient) -> list[bytes]:
         votequorum.encode_getinfo(random.randrange(5)),
         votequorum.encode_setexpected(votes),
         votequorum.encode_setvotes(votes, random.randrange(5)),
-        votequorum.encode_trackstart(7, random.randrange(8)),
+        encode_votequorum_trackstart(7, random.randrange(8)),
         votequorum.encode_device_name(kinds.QDEVICE_REGISTER, name),
         votequorum.encode_device_name(kinds.QDEVICE_UNREGISTER, name),
-        votequorum.encode_update(name, other),
-        votequorum.encode_poll(poll),
-        votequorum.encode_master_wins(name, allow=random.random() < 0.5),
+        encode_device_update(name, other),
+        encode_poll(poll),
+        encode_master_wins(name, allow=random.random() < 0.5),
     ]
 
 
@@ -124,7 +136,7 @@ def ask_cfg(random: Random, _client: SilentClient) -> list[bytes]:
     return [
         *[encode_request(random.randrange(13), bytes(random.choice((0, 8, 272))))] * 3,
         cfg.encode_tryshutdown(random.randrange(3)),
-        cfg.encode_reply_to_shutdown(random.randrange(2)),
+        encode_reply_to_shutdown(random.randrange(2)),
         cfg.encode_trackstart(),
     ]
 

@@ -5,6 +5,7 @@ from dataclasses import replace
 from ipaddress import ip_address
 
 from tests.engine.services.bus import Bus, Client, Node, cluster, settings
+from tests.engine.wire.extra_codecs import encode_ringreenable
 from tests.support.cases import in_one_test
 from unisono._base.config.directive import ValueType
 from unisono._base.control import Credentials
@@ -144,7 +145,7 @@ def test_shutdown_message_stops_only_sender() -> None:
 @in_one_test(
     "payload",
     [
-        wire.encode_ringreenable(2),
+        encode_ringreenable(2),
         wire.encode_crypto_reconfig(1),
     ],
 )

@@ -3,6 +3,11 @@
 import pytest
 
 from tests.engine.services.bus import Bus, LibcpgClient, Message, StreamClient, View, cluster
+from tests.engine.wire.extra_codecs import (
+    encode_cpg_finalize,
+    encode_iteration_finalize,
+    encode_partial_mcast,
+)
 from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
 from unisono._base.ids import ClientId, NodeId, Pid
@@ -87,7 +92,7 @@ def test_disconnect_is_reported_as_procdown() -> None:
 def test_finalize_is_reported_as_procdown() -> None:
     bus = cluster(2)
     one, two = joined(bus, 1, 2)
-    reply = one.ask(ipc.encode_finalize())
+    reply = one.ask(encode_cpg_finalize())
     assert reply is not None
     one.die()
     bus.settle()
@@ -99,7 +104,7 @@ def test_join_after_finalize_is_bad_handle() -> None:
     bus = cluster(2)
     one, two = joined(bus, 1, 2)
     for client in (one, bus.libcpg(1)):
-        assert decode_status(memoryview(client.ask(ipc.encode_finalize()) or b"")) == CsError.OK
+        assert decode_status(memoryview(client.ask(encode_cpg_finalize()) or b"")) == CsError.OK
         bus.settle()
         assert client.join(b"g") == CsError.BAD_HANDLE
     bus.settle()
@@ -370,7 +375,7 @@ def test_undeliverable_message_size_disconnects_sender() -> None:
     assert len(two.messages) == 1
     one.node.tell(ClientRequest(one.id, memoryview(ipc.encode_mcast(bytes(TOO_LARGE)))))
     part = ipc.PartialMcast(0, TOO_LARGE, ipc.Fragment.FIRST, memoryview(bytes(TOO_LARGE - 16)))
-    three.node.tell(ClientRequest(three.id, memoryview(ipc.encode_partial_mcast(part))))
+    three.node.tell(ClientRequest(three.id, memoryview(encode_partial_mcast(part))))
     bus.settle()
     assert one.is_dropped
     assert three.is_dropped
@@ -504,7 +509,7 @@ def test_iteration_ends_with_no_sections(
         found.append((entry.name, entry.node_id))
     assert found == expected
     for error in (CsError.OK, CsError.LIBRARY):
-        reply = client.ask(ipc.encode_iteration_finalize(handle))
+        reply = client.ask(encode_iteration_finalize(handle))
         assert reply is not None
         assert decode_status(memoryview(reply)) == error
 
@@ -535,7 +540,7 @@ def test_iteration_entries_are_limited_per_user(
     two.ask(ipc.encode_iteration_next(1))
     assert begin(two) == CsError.OK
     assert begin(two) == CsError.NO_RESOURCES
-    two.ask(ipc.encode_iteration_finalize(1))
+    two.ask(encode_iteration_finalize(1))
     one.die()
     assert begin(two) == CsError.OK
 

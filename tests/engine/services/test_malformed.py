@@ -5,6 +5,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.engine.services.bus import Bus, Client, cluster
+from tests.engine.wire.extra_codecs import (
+    encode_iteration_finalize,
+    encode_partial_mcast,
+    encode_ringreenable,
+)
 from tests.support.cases import in_one_test
 from unisono._base.ids import NodeId, Pid, Seq
 from unisono._base.log_events import LogEvent
@@ -33,7 +38,7 @@ def messages(bus: Bus) -> dict[str, tuple[bytes, bytes]]:
     assert ring is not None
     services = {
         "cmap": cmap_wire.encode_config_version(7, 0),
-        "ringreenable": cfg.encode_ringreenable(2),
+        "ringreenable": encode_ringreenable(2),
         "killnode": cfg.encode_killnode(cfg.KillNode(NodeId(2), b"why")),
         "shutdown": cfg.encode_shutdown(),
         "reload": cfg.encode_reload_config(2),
@@ -143,8 +148,8 @@ REQUESTS: dict[Service, list[bytes]] = {
         cpg_ipc.encode_iteration_initialize(3),
         cpg_ipc.encode_iteration_initialize(2, b"g"),
         cpg_ipc.encode_iteration_next(1),
-        cpg_ipc.encode_iteration_finalize(1),
-        cpg_ipc.encode_partial_mcast(cpg_ipc.PartialMcast(2, 5, 1, memoryview(b"hello"))),
+        encode_iteration_finalize(1),
+        encode_partial_mcast(cpg_ipc.PartialMcast(2, 5, 1, memoryview(b"hello"))),
     ],
     Service.CFG: [
         cfg_ipc.encode_killnode(2, b"why"),

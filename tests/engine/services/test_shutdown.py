@@ -3,6 +3,7 @@
 from tests.engine.services.bus import Bus, cluster
 from tests.engine.services.test_cmap import MapClient
 from tests.engine.services.test_commands import RequestClient
+from tests.engine.wire.extra_codecs import decode_testshutdown, encode_reply_to_shutdown
 from tests.support.cases import in_one_test
 from unisono._base.config.directive import ValueType
 from unisono._base.errors import CsError
@@ -25,10 +26,10 @@ class Voter(RequestClient):
             assert decode_status(self.get(cfg.encode_trackstart())) == CsError.OK
 
     def on_event(self, message: bytes) -> None:
-        self.asked.append(cfg.decode_testshutdown(memoryview(message)))
+        self.asked.append(decode_testshutdown(memoryview(message)))
 
     def vote(self, answer: int) -> int:
-        return decode_status(self.get(cfg.encode_reply_to_shutdown(answer)))
+        return decode_status(self.get(encode_reply_to_shutdown(answer)))
 
     @property
     def outcome(self) -> int:

@@ -6,6 +6,7 @@ import pytest
 
 from tests.engine.services.bus import Bus, cluster
 from tests.engine.services.test_cmap import EVERYTHING, MapClient, guest_of, notifications
+from tests.engine.wire.extra_codecs import encode_adjust_int
 from unisono._base.config.directive import ValueType
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, Nanos, NodeId
@@ -108,7 +109,7 @@ def test_statistics_are_read_only(bus: Bus) -> None:
     assert client.put(b"stats.srp.mcast_tx", ValueType.UINT64, 1) == CsError.ACCESS
     assert client.put(b"foo.bar", ValueType.UINT8, 1) == CsError.ACCESS
     assert client.delete(b"stats.srp.mcast_tx") == CsError.ACCESS
-    assert decode_status(client.get(cmap.encode_adjust_int(b"totem.version", 1))) == CsError.ACCESS
+    assert decode_status(client.get(encode_adjust_int(b"totem.version", 1))) == CsError.ACCESS
     guest = reader(guest_of(bus))
     assert guest.put(b"stats.clear.all", ValueType.UINT32, 1) == CsError.ACCESS
 

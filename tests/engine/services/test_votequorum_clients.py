@@ -6,6 +6,15 @@ from dataclasses import replace
 
 from tests.engine.services.bus import Bus, Node, cluster, settings
 from tests.engine.services.libvotequorum import DeviceProgram, VotequorumClient
+from tests.engine.wire.extra_codecs import (
+    NodelistEvent,
+    QuorumEvent,
+    encode_device_update,
+    encode_master_wins,
+    encode_poll,
+    encode_votequorum_trackstart,
+    encode_votequorum_trackstop,
+)
 from tests.engine.wire.test_ipc import VECTORS, load
 from tests.support.cases import in_one_test
 from unisono._base.config.directive import ValueType
@@ -140,7 +149,7 @@ def test_getinfo_flags_reflect_options(quorum: QuorumSettings, flags: int) -> No
 def test_tracker_gets_nodelist_before_quorum() -> None:
     bus = cluster(3)
     client = VotequorumClient(bus, 1)
-    assert client.execute(ipc.encode_trackstart(7, TRACK_CHANGES_ONLY)) == CsError.OK
+    assert client.execute(encode_votequorum_trackstart(7, TRACK_CHANGES_ONLY)) == CsError.OK
     assert client.notifications == []
     bus.form([1], [2, 3])
     bus.settle()
@@ -148,11 +157,11 @@ def test_tracker_gets_nodelist_before_quorum() -> None:
     assert ring is not None
     member, dead = NodeState.MEMBER, NodeState.DEAD
     assert client.notifications == [
-        ipc.NodelistEvent(7, ring, [NodeId(1)]),
-        ipc.QuorumEvent(7, False, [(NodeId(1), member), (NodeId(2), dead), (NodeId(3), dead)]),
+        NodelistEvent(7, ring, [NodeId(1)]),
+        QuorumEvent(7, False, [(NodeId(1), member), (NodeId(2), dead), (NodeId(3), dead)]),
     ]
-    assert client.execute(ipc.encode_trackstop()) == CsError.OK
-    assert client.execute(ipc.encode_trackstop()) == CsError.NOT_EXIST
+    assert client.execute(encode_votequorum_trackstop()) == CsError.OK
+    assert client.execute(encode_votequorum_trackstop()) == CsError.NOT_EXIST
     bus.form([1, 2, 3])
     bus.settle()
     assert len(client.notifications) == 2
@@ -160,9 +169,9 @@ def test_tracker_gets_nodelist_before_quorum() -> None:
 
 def test_repeated_trackstart_still_sends_current_state() -> None:
     client = VotequorumClient(cluster(2), 1)
-    assert client.execute(ipc.encode_trackstart(1, TRACK_CURRENT)) == CsError.OK
-    assert client.execute(ipc.encode_trackstart(1, TRACK_CHANGES)) == CsError.OK
-    assert client.execute(ipc.encode_trackstart(1, TRACK_CHANGES)) == CsError.EXIST
+    assert client.execute(encode_votequorum_trackstart(1, TRACK_CURRENT)) == CsError.OK
+    assert client.execute(encode_votequorum_trackstart(1, TRACK_CHANGES)) == CsError.OK
+    assert client.execute(encode_votequorum_trackstart(1, TRACK_CHANGES)) == CsError.EXIST
     assert len(client.notifications) == 6
 
 
@@ -184,7 +193,7 @@ def test_setexpected_must_preserve_quorum(expected: int, error: CsError) -> None
     bus = cluster(3)
     clients = [VotequorumClient(bus, one) for one in (1, 2, 3)]
     for client in clients:
-        client.execute(ipc.encode_trackstart(client.id, TRACK_CHANGES_ONLY))
+        client.execute(encode_votequorum_trackstart(client.id, TRACK_CHANGES_ONLY))
     assert clients[0].execute(ipc.encode_setexpected(expected)) == error
     assert quorate(bus) == [True] * 3
     for client in clients:
@@ -297,7 +306,7 @@ def test_vote_change_updates_cmap_keys() -> None:
 def test_last_man_standing_lowers_expected_votes_after_window() -> None:
     bus = cluster(3, quorum=LAST_MAN_STANDING)
     client = VotequorumClient(bus, 1)
-    client.execute(ipc.encode_trackstart(0, TRACK_CHANGES_ONLY))
+    client.execute(encode_votequorum_trackstart(0, TRACK_CHANGES_ONLY))
     bus.form([1, 2])
     bus.settle()
     bus.wait(9_999 * MS)
@@ -398,9 +407,9 @@ def test_sync_finishes_after_device_timeout() -> None:
 def test_tracker_lists_device_as_node_0() -> None:
     bus = pair()
     device = DeviceProgram(bus, 1)
-    device.ask(ipc.encode_trackstart(7, TRACK_CURRENT))
+    device.ask(encode_votequorum_trackstart(7, TRACK_CURRENT))
     event = device.notifications[-1]
-    assert isinstance(event, ipc.QuorumEvent)
+    assert isinstance(event, QuorumEvent)
     assert event.nodes[-1] == (0, 0)
 
 
@@ -410,10 +419,8 @@ def test_poll_with_wrong_ring_or_name_is_rejected() -> None:
     ring = bus.nodes[NodeId(1)].ring
     assert ring is not None
     stale = RingId(ring.rep, RingSeq(ring.seq - 4))
-    assert (
-        device.execute(ipc.encode_poll(ipc.Poll(b"device", True, stale))) == CsError.MESSAGE_ERROR
-    )
-    assert device.execute(ipc.encode_poll(ipc.Poll(b"other", True, ring))) == CsError.INVALID_PARAM
+    assert device.execute(encode_poll(ipc.Poll(b"device", True, stale))) == CsError.MESSAGE_ERROR
+    assert device.execute(encode_poll(ipc.Poll(b"other", True, ring))) == CsError.INVALID_PARAM
     assert votes(bus) == (3, 2, 2)
 
 
@@ -439,8 +446,8 @@ def test_device_name_must_match_across_cluster() -> None:
     assert other.execute(ipc.encode_device_name(REGISTER, b"device")) == CsError.OK
     assert device.execute(ipc.encode_device_name(REGISTER, b"device")) == CsError.OK
     assert device.execute(ipc.encode_device_name(REGISTER, b"new")) == CsError.EXIST
-    assert device.execute(ipc.encode_update(b"new", b"x")) == CsError.INVALID_PARAM
-    assert device.execute(ipc.encode_update(b"device", b"new")) == CsError.OK
+    assert device.execute(encode_device_update(b"new", b"x")) == CsError.INVALID_PARAM
+    assert device.execute(encode_device_update(b"device", b"new")) == CsError.OK
     assert other.info().device_name == b"new"
     for client in (device, other):
         assert client.execute(ipc.encode_device_name(UNREGISTER, b"new")) == CsError.OK
@@ -475,7 +482,7 @@ def test_master_wins_makes_whole_partition_quorate() -> None:
     peers = bus.nodes[NodeId(4)].engine.status()["peer_quorum_devices"]
     assert peers == {"1": "votes", "2": "abstains", "3": "absent"}
     for device in (first, second):
-        assert device.execute(ipc.encode_master_wins(b"device", allow=True)) == CsError.OK
+        assert device.execute(encode_master_wins(b"device", allow=True)) == CsError.OK
     bus.form([1, 2], [3, 4])
     for device in (first, second):
         bus.settle()
@@ -489,8 +496,8 @@ def test_device_is_rejected_with_incompatible_option() -> None:
     client = VotequorumClient(cluster(3, quorum=LAST_MAN_STANDING), 1)
     assert client.execute(ipc.encode_device_name(REGISTER, b"device")) == CsError.ACCESS
     ring = RingId(NodeId(1), RingSeq(4))
-    assert client.execute(ipc.encode_poll(ipc.Poll(b"device", True, ring))) == CsError.ACCESS
-    assert client.execute(ipc.encode_master_wins(b"device", allow=True)) == CsError.ACCESS
+    assert client.execute(encode_poll(ipc.Poll(b"device", True, ring))) == CsError.ACCESS
+    assert client.execute(encode_master_wins(b"device", allow=True)) == CsError.ACCESS
 
 
 @in_one_test("request_id", list(Request))

@@ -6,6 +6,12 @@ import pytest
 
 from tests.engine.services.bus import Bus, Client, Node, cluster, settings
 from tests.engine.services.libvotequorum import DeviceProgram, VotequorumClient
+from tests.engine.wire.extra_codecs import (
+    V1Nodelist,
+    decode_v1_nodelist,
+    encode_quorum_trackstop,
+    encode_votequorum_trackstart,
+)
 from tests.support.cases import in_one_test
 from unisono._base.errors import CsError
 from unisono._base.ids import NO_RING, NodeId, Seq
@@ -34,7 +40,7 @@ class QuorumClient(Client):
 
     def __init__(self, bus: Bus, node_id: int, model: int = 0, track: bool = True) -> None:
         super().__init__(bus, bus.nodes[NodeId(node_id)])
-        self.notifications: list[ipc.Notification | ipc.V1Quorum | ipc.V1Nodelist] = []
+        self.notifications: list[ipc.Notification | ipc.V1Quorum | V1Nodelist] = []
         if model:
             self.ask(ipc.encode_model_gettype(model))
         if track:
@@ -48,7 +54,7 @@ class QuorumClient(Client):
             case ipc.Response.V1_QUORUM:
                 self.notifications.append(ipc.decode_v1_quorum(view))
             case ipc.Response.V1_NODELIST:
-                self.notifications.append(ipc.decode_v1_nodelist(view))
+                self.notifications.append(decode_v1_nodelist(view))
             case unknown:
                 raise AssertionError(unknown)
 
@@ -252,7 +258,7 @@ def test_tracker_is_notified_in_its_api_model() -> None:
     assert ring is not None
     assert old.notifications == [ipc.Notification(False, ring.seq, [NodeId(1)])]
     assert new.notifications == [
-        ipc.V1Nodelist(ring, [NodeId(1)], [], [NodeId(2), NodeId(3)]),
+        V1Nodelist(ring, [NodeId(1)], [], [NodeId(2), NodeId(3)]),
         ipc.V1Quorum(False, ring, [NodeId(1)]),
     ]
     bus.form([1, 2, 3])
@@ -262,7 +268,7 @@ def test_tracker_is_notified_in_its_api_model() -> None:
     assert ring is not None
     assert old.notifications[1:] == [ipc.Notification(True, ring.seq, nodes)]
     assert new.notifications[2:] == [
-        ipc.V1Nodelist(ring, nodes, nodes[1:], []),
+        V1Nodelist(ring, nodes, nodes[1:], []),
         ipc.V1Quorum(True, ring, nodes),
     ]
 
@@ -280,7 +286,7 @@ def test_quick_restart_is_reported_as_leave_and_join() -> None:
     assert ring is not None
     nodes = [NodeId(1), NodeId(2), NodeId(3)]
     assert client.notifications == [
-        ipc.V1Nodelist(ring, nodes, nodes[2:], nodes[2:]),
+        V1Nodelist(ring, nodes, nodes[2:], nodes[2:]),
         ipc.V1Quorum(True, ring, nodes),
     ]
 
@@ -322,7 +328,7 @@ def test_trackstart_during_sync_reports_previous_ring(
     everyone = [NodeId(1), NodeId(2), NodeId(3)]
     assert clients[0].notifications == [ipc.Notification(True, old.seq, everyone)]
     assert clients[1].notifications == [
-        ipc.V1Nodelist(new, [NodeId(1)], [], []),
+        V1Nodelist(new, [NodeId(1)], [], []),
         ipc.V1Quorum(True, old, everyone),
     ]
 
@@ -334,8 +340,8 @@ def test_repeated_trackstart_still_sends_current_state(model: int) -> None:
     assert client.status(ipc.encode_trackstart(3)) == CsError.OK
     assert client.status(ipc.encode_trackstart(3)) == CsError.EXIST
     assert len(client.notifications) == 2 * (1 + model)
-    assert client.status(ipc.encode_trackstop()) == CsError.OK
-    assert client.status(ipc.encode_trackstop()) == CsError.OK
+    assert client.status(encode_quorum_trackstop()) == CsError.OK
+    assert client.status(encode_quorum_trackstop()) == CsError.OK
     bus.form([1], [2])
     bus.settle()
     assert len(client.notifications) == 2 * (1 + model)
@@ -489,7 +495,7 @@ def test_resumed_daemon_answers_try_again_until_it_knows(verdict: bool) -> None:
         (late, ipc.encode_getquorate()),
         (late, ipc.encode_trackstart(ipc.TRACK_CURRENT)),
         (votes, votequorum.encode_getinfo(0)),
-        (votes, votequorum.encode_trackstart(0, ipc.TRACK_CURRENT)),
+        (votes, encode_votequorum_trackstart(0, ipc.TRACK_CURRENT)),
     ]
 
     def answers() -> set[int]:

@@ -10,6 +10,28 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.engine.wire.extra_codecs import (
+    decode_cfg_trackstart,
+    decode_expectedvotes,
+    decode_nodelist_event,
+    decode_quorum_event,
+    decode_testshutdown,
+    decode_v1_nodelist,
+    encode_adjust_int,
+    encode_cfg_trackstop,
+    encode_cpg_finalize,
+    encode_deliver,
+    encode_device_update,
+    encode_iteration_finalize,
+    encode_master_wins,
+    encode_partial_deliver,
+    encode_partial_mcast,
+    encode_poll,
+    encode_quorum_trackstop,
+    encode_reply_to_shutdown,
+    encode_votequorum_trackstart,
+    encode_votequorum_trackstop,
+)
 from tests.support.cases import in_one_test
 from unisono._base.config.directive import ValueType
 from unisono._base.errors import CsError, UsageError, WireError
@@ -141,7 +163,7 @@ def recode_deliver(m: memoryview) -> bytes:
     headers = cpg.DeliverHeaders(event.name)
     header = headers.header(event.node_id, event.pid, len(event.payload))
     assert header is headers.header(event.node_id, event.pid, len(event.payload))
-    encoded_event = cpg.encode_deliver(event.name, event.node_id, event.pid, event.payload)
+    encoded_event = encode_deliver(event.name, event.node_id, event.pid, event.payload)
     assert encoded_event == header + event.payload
     return encoded_event
 
@@ -171,9 +193,9 @@ CPG_REQUESTS: dict[int, Recode] = {
     4: empty_request(cpg.encode_local_get),
     5: lambda m: cpg.encode_iteration_initialize(*cpg.decode_iteration_initialize(m)),
     6: lambda m: cpg.encode_iteration_next(cpg.decode_iteration_handle(m)),
-    7: lambda m: cpg.encode_iteration_finalize(cpg.decode_iteration_handle(m)),
-    8: empty_request(cpg.encode_finalize),
-    12: lambda m: cpg.encode_partial_mcast(cpg.decode_partial_mcast(m)),
+    7: lambda m: encode_iteration_finalize(cpg.decode_iteration_handle(m)),
+    8: empty_request(encode_cpg_finalize),
+    12: lambda m: encode_partial_mcast(cpg.decode_partial_mcast(m)),
 }
 CPG_REPLIES: dict[int, Recode] = {
     0: status(0),
@@ -190,7 +212,7 @@ CPG_EVENTS: dict[int, Recode] = {
     4: recode_confchg,
     5: recode_deliver,
     13: recode_totem_confchg,
-    17: lambda m: cpg.encode_partial_deliver(cpg.decode_partial_deliver(m)),
+    17: lambda m: encode_partial_deliver(cpg.decode_partial_deliver(m)),
 }
 
 
@@ -214,12 +236,12 @@ def recode_node_status(m: memoryview) -> bytes:
 
 CFG_REQUESTS: dict[int, Recode] = {
     2: recode_killnode,
-    4: lambda m: cfg.encode_reply_to_shutdown(cfg.decode_reply_to_shutdown(m)),
+    4: lambda m: encode_reply_to_shutdown(cfg.decode_reply_to_shutdown(m)),
     5: lambda m: cfg.encode_get_node_addrs(cfg.decode_get_node_addrs(m)),
     6: empty_request(cfg.encode_local_get),
     9: lambda m: cfg.encode_node_status_get(*cfg.decode_node_status_get(m)),
-    10: lambda m: cfg.encode_trackstart(cfg.decode_trackstart(m)),
-    11: empty_request(cfg.encode_trackstop),
+    10: lambda m: cfg.encode_trackstart(decode_cfg_trackstart(m)),
+    11: empty_request(encode_cfg_trackstop),
 }
 CFG_REPLIES: dict[int, Recode] = {
     2: status(2),
@@ -230,12 +252,12 @@ CFG_REPLIES: dict[int, Recode] = {
     13: status(13),
     16: recode_node_status,
 }
-CFG_EVENTS: dict[int, Recode] = {10: swap(cfg.decode_testshutdown, cfg.encode_testshutdown)}
+CFG_EVENTS: dict[int, Recode] = {10: swap(decode_testshutdown, cfg.encode_testshutdown)}
 
 QUORUM_REQUESTS: dict[int, Recode] = {
     0: empty_request(quorum.encode_getquorate),
     1: lambda m: quorum.encode_trackstart(quorum.decode_trackstart(m)),
-    2: empty_request(quorum.encode_trackstop),
+    2: empty_request(encode_quorum_trackstop),
     3: empty_request(quorum.encode_gettype),
     4: lambda m: quorum.encode_model_gettype(quorum.decode_model_gettype(m)),
 }
@@ -257,7 +279,7 @@ def recode_v1_quorum(m: memoryview) -> bytes:
 
 
 def recode_v1_nodelist(m: memoryview) -> bytes:
-    event = quorum.decode_v1_nodelist(m)
+    event = decode_v1_nodelist(m)
     return quorum.encode_v1_nodelist(event.ring, event.members, event.joined, event.left)
 
 
@@ -281,7 +303,7 @@ def recode_device_name(request: votequorum.Request) -> Recode:
 
 def recode_master_wins(m: memoryview) -> bytes:
     name, allow = votequorum.decode_master_wins(m)
-    return votequorum.encode_master_wins(name, allow=allow)
+    return encode_master_wins(name, allow=allow)
 
 
 def recode_getinfo(m: memoryview) -> bytes:
@@ -292,12 +314,12 @@ def recode_getinfo(m: memoryview) -> bytes:
 
 
 def recode_vq_quorum(m: memoryview) -> bytes:
-    event = votequorum.decode_quorum(m)
+    event = decode_quorum_event(m)
     return votequorum.encode_quorum(event.context, event.quorate, event.nodes)
 
 
 def recode_vq_nodelist(m: memoryview) -> bytes:
-    event = votequorum.decode_nodelist(m)
+    event = decode_nodelist_event(m)
     return votequorum.encode_nodelist(event.context, event.ring, event.nodes)
 
 
@@ -305,18 +327,18 @@ VOTEQUORUM_REQUESTS: dict[int, Recode] = {
     0: lambda m: votequorum.encode_getinfo(votequorum.decode_getinfo(m)),
     1: lambda m: votequorum.encode_setexpected(votequorum.decode_setexpected(m)),
     2: lambda m: votequorum.encode_setvotes(*votequorum.decode_setvotes(m)),
-    3: lambda m: votequorum.encode_trackstart(*votequorum.decode_trackstart(m)),
-    4: empty_request(votequorum.encode_trackstop),
+    3: lambda m: encode_votequorum_trackstart(*votequorum.decode_trackstart(m)),
+    4: empty_request(encode_votequorum_trackstop),
     5: recode_device_name(votequorum.Request.QDEVICE_REGISTER),
     6: recode_device_name(votequorum.Request.QDEVICE_UNREGISTER),
-    7: lambda m: votequorum.encode_update(*votequorum.decode_update(m)),
-    8: lambda m: votequorum.encode_poll(votequorum.decode_poll(m)),
+    7: lambda m: encode_device_update(*votequorum.decode_update(m)),
+    8: lambda m: encode_poll(votequorum.decode_poll(m)),
     9: recode_master_wins,
 }
 VOTEQUORUM_REPLIES: dict[int, Recode] = {0: status(0), 1: recode_getinfo}
 VOTEQUORUM_EVENTS: dict[int, Recode] = {
     3: recode_vq_quorum,
-    4: lambda m: votequorum.encode_expectedvotes(*votequorum.decode_expectedvotes(m)),
+    4: lambda m: votequorum.encode_expectedvotes(*decode_expectedvotes(m)),
     5: recode_vq_nodelist,
 }
 
@@ -350,7 +372,7 @@ CMAP_REQUESTS: dict[int, Recode] = {
     0: recode_set,
     1: lambda m: cmap.encode_delete(cmap.decode_key_request(m)),
     2: lambda m: cmap.encode_get(*cmap.decode_get(m)),
-    3: lambda m: cmap.encode_adjust_int(*cmap.decode_adjust_int(m)),
+    3: lambda m: encode_adjust_int(*cmap.decode_adjust_int(m)),
     4: lambda m: cmap.encode_iter_init(cmap.decode_iter_init(m)),
     5: lambda m: cmap.encode_iter_next(cmap.decode_iter_handle(m)),
     6: lambda m: cmap.encode_iter_finalize(cmap.decode_iter_handle(m)),
@@ -414,12 +436,12 @@ def recoder(case: Case) -> Recode:
     ("message", "struct", "fields"),
     [
         (
-            votequorum.encode_update(b"old", b"new"),
+            encode_device_update(b"old", b"new"),
             "req_lib_votequorum_qdevice_update",
             {"oldname": b"old", "newname": b"new"},
         ),
         (
-            votequorum.encode_master_wins(b"net", allow=True),
+            encode_master_wins(b"net", allow=True),
             "req_lib_votequorum_qdevice_master_wins",
             {"name": b"net", "allow": b"\1"},
         ),

@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.engine.wire.extra_codecs import encode_ringreenable
 from tests.support.cases import in_one_test
 from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import NodeId, Pid, RingId, RingSeq
@@ -228,7 +229,7 @@ SAMPLES: dict[str, tuple[bytes, Callable[[memoryview], object], object]] = {
     ),
     "shutdown": (cfg.encode_shutdown(), cfg.decode_shutdown, None),
     "reload_config": (cfg.encode_reload_config(4), cfg.decode_source_node, 4),
-    "ringreenable": (cfg.encode_ringreenable(4), cfg.decode_source_node, 4),
+    "ringreenable": (encode_ringreenable(4), cfg.decode_source_node, 4),
     "crypto_reconfig": (cfg.encode_crypto_reconfig(2), cfg.decode_crypto_reconfig, 2),
     "hello": (
         extension.encode_hello(extension.Hello(RING, extension.SettingsFingerprints(1, 2, 3))),

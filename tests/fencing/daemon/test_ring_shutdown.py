@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from tests.engine.wire.extra_codecs import encode_reply_to_shutdown
 from tests.sam.trees import wait_until
 from unisono._base.errors import ClusterError, CsError
 from unisono.cli.demo.local_cluster import Daemon, await_members, make_daemons
@@ -85,7 +86,7 @@ async def test_group_resumes_after_a_veto(daemon: Daemon, group: Group) -> None:
         await asyncio.to_thread(other.execute, cfg.encode_trackstart())
         stopping = asyncio.create_task(asyncio.to_thread(request_shutdown, daemon))
         await group.is_asked.wait()
-        await asyncio.to_thread(other.execute, cfg.encode_reply_to_shutdown(0))
+        await asyncio.to_thread(other.execute, encode_reply_to_shutdown(0))
         group.may_resign.set()
         with pytest.raises(ClusterError) as raised:
             await stopping

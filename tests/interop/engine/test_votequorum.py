@@ -6,6 +6,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -202,14 +203,16 @@ def test_device_vote_keeps_survivor_quorate(make_lab: MakeLab, kinds: str) -> No
         assert first.do("unregister", "Qdevice") == NOT_EXIST
 
 
+ROOT = Path(__file__).resolve().parents[3]
 MEMBERS_PROGRAM = """
+from tests.engine.wire.extra_codecs import decode_v1_nodelist
 from unisono.engine.client.service import Service
 from unisono.engine.wire.ipc import quorum
 with Service("quorum") as service:
     service.call(quorum.encode_model_gettype(1))
     service.execute(quorum.encode_trackstart(quorum.TRACK_CHANGES_ONLY))
     print("tracks", flush=True)
-    told = quorum.decode_v1_nodelist(service.wait_for_event())
+    told = decode_v1_nodelist(service.wait_for_event())
     print(*map(list, (told.members, told.joined, told.left)))
 """
 
@@ -218,7 +221,9 @@ with Service("quorum") as service:
 def test_fast_restart_is_reported_as_both_left_and_joined(make_lab: MakeLab, kinds: str) -> None:
     lab = make_lab(kinds, totem={"token": 10_000})
     lab.form()
-    command = lab.network.host(1).command(sys.executable, "-c", MEMBERS_PROGRAM)
+    command = lab.network.host(1).command(
+        "env", f"PYTHONPATH={ROOT}", sys.executable, "-c", MEMBERS_PROGRAM
+    )
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd="/") as tracker:
         assert tracker.stdout is not None
         assert tracker.stdout.readline() == "tracks\n"

@@ -3,6 +3,7 @@
 from collections.abc import Collection
 from typing import Final
 
+from tests.engine.wire.extra_codecs import encode_poll
 from tests.simulation.checkers.splits import QuorumNotified
 from tests.simulation.clients import SimulatedIpc
 from unisono._base.control import Credentials
@@ -100,5 +101,5 @@ class Arbiter:
             poll = votequorum.Poll(
                 _DEVICE_NAME, vote, RingId(view.ring.rep, RingSeq(view.ring.seq))
             )
-            request = ClientRequest(_DEVICE, memoryview(votequorum.encode_poll(poll)))
+            request = ClientRequest(_DEVICE, memoryview(encode_poll(poll)))
             self._cluster.nodes[view.process.node].post_notification(request)  # type: ignore[arg-type]  # The daemon reads it even during a sync.

@@ -119,10 +119,6 @@ class Counters:
     def count(self, entry: Log) -> None:
         self.counts[entry.event] += 1
 
-    def of(self, event: LogEvent) -> int:
-        """Return the number of occurrences of `event`."""
-        return self.counts[event]
-
     @property
     def uptime_seconds(self) -> float:
         """Seconds since the counters were created."""

@@ -153,11 +153,6 @@ def decode_tryshutdown(message: memoryview) -> int:
     return qb.decode_u32_request(message)
 
 
-def encode_reply_to_shutdown(response: int) -> bytes:
-    """Encode a vote on a shutdown: 1 to allow it, 0 to veto it."""
-    return qb.encode_u32_request(Request.REPLYTOSHUTDOWN, response)
-
-
 def decode_reply_to_shutdown(message: memoryview) -> int:
     """Return a client's vote on a shutdown: 1 to allow it, 0 to veto it."""
     return qb.decode_u32_request(message)
@@ -218,25 +213,9 @@ def encode_trackstart(flags: int = 0) -> bytes:
     return _TRACKSTART.pack(Request.TRACKSTART, 24, flags)
 
 
-def decode_trackstart(message: memoryview) -> int:
-    """Return the flags of a TRACKSTART request."""
-    qb.check_request(message, 24)
-    return int(_TRACKSTART.unpack_from(message)[2])
-
-
-def encode_trackstop() -> bytes:
-    return qb.encode_request(Request.TRACKSTOP)
-
-
 def encode_testshutdown(flags: int, error: int = _OK) -> bytes:
     """Encode a TESTSHUTDOWN event. Error OK asks for a vote; TIMEOUT means the vote timed out."""
     return qb.encode_u32_reply(Response.TESTSHUTDOWN, error, flags)
-
-
-def decode_testshutdown(message: memoryview) -> tuple[int, int]:
-    """Return the error code and flags of a TESTSHUTDOWN event."""
-    qb.check_event(message, Response.TESTSHUTDOWN, 32)
-    return qb.decode_u32_reply(message)
 
 
 # -- Link and node status --------------------------------------------------------------------------

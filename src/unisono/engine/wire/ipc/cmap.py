@@ -251,10 +251,6 @@ def encode_delete(key: bytes) -> bytes:
     return _KEYED.pack(Request.DELETE, _KEYED.size, _encode_key(key))
 
 
-def encode_adjust_int(key: bytes, step: int) -> bytes:
-    return _ADJUST.pack(Request.ADJUST_INT, _ADJUST.size, _encode_key(key), step)
-
-
 def decode_adjust_int(message: memoryview) -> tuple[bytes, int]:
     """Return the key and the increment in an ADJUST_INT request."""
     qb.check_request(message, _ADJUST.size)

@@ -310,11 +310,6 @@ def agreed_payload(message: memoryview) -> memoryview | None:
     return message[40:] if is_mcast and guarantee != GUARANTEE_SAFE else None
 
 
-def encode_zc_alloc(map_bytes: int, path: bytes) -> bytes:
-    """Encode a ZC_ALLOC request, which registers a file of `map_bytes` as a zero-copy buffer."""
-    return _ZC_ALLOC.pack(Request.ZC_ALLOC, _ZC_ALLOC.size, map_bytes, path)
-
-
 def decode_zc_alloc(message: memoryview) -> tuple[int, bytes]:
     """Return the file size and path in a ZC_ALLOC request."""
     qb.check_request(message, _ZC_ALLOC.size)
@@ -322,19 +317,10 @@ def decode_zc_alloc(message: memoryview) -> tuple[int, bytes]:
     return map_bytes, path.partition(b"\0")[0]
 
 
-def encode_zc_free(token: int) -> bytes:
-    return _ZC_FREE.pack(Request.ZC_FREE, _ZC_FREE.size, token)
-
-
 def decode_zc_free(message: memoryview) -> int:
     """Return the buffer token in a ZC_FREE request."""
     qb.check_request(message, _ZC_FREE.size)
     return int(_ZC_FREE.unpack_from(message)[2])
-
-
-def encode_zc_execute(token: int) -> bytes:
-    """Encode a ZC_EXECUTE request, which multicasts the contents of a zero-copy buffer."""
-    return qb.encode_u64_request(Request.ZC_EXECUTE, token)
 
 
 def decode_zc_execute(message: memoryview) -> int:
@@ -376,13 +362,6 @@ def partial_mcast_header(
     return _PARTIAL.pack(
         Request.PARTIAL_MCAST, size, guarantee, message_bytes, payload_bytes, fragment
     )
-
-
-def encode_partial_mcast(partial: PartialMcast) -> bytes:
-    header = partial_mcast_header(
-        len(partial.payload), partial.message_bytes, partial.fragment, partial.guarantee
-    )
-    return header + partial.payload
 
 
 def decode_partial_mcast(message: memoryview) -> PartialMcast:
@@ -437,17 +416,9 @@ def encode_iteration_next(handle: int) -> bytes:
     return qb.encode_u64_request(Request.ITERATION_NEXT, handle)
 
 
-def encode_iteration_finalize(handle: int) -> bytes:
-    return qb.encode_u64_request(Request.ITERATION_FINALIZE, handle)
-
-
 def decode_iteration_handle(message: memoryview) -> int:
     """Return the iterator handle in an ITERATION_NEXT or ITERATION_FINALIZE request."""
     return qb.decode_u64_request(message)
-
-
-def encode_finalize() -> bytes:
-    return qb.encode_request(Request.FINALIZE)
 
 
 # -- Replies ---------------------------------------------------------------------------------------
@@ -569,11 +540,6 @@ class DeliverHeaders:
         return header
 
 
-def encode_deliver(name: bytes, node_id: int, pid: int, payload: Buffer) -> bytes:
-    """Encode a DELIVER event. Use `DeliverHeaders` to avoid copying the payload."""
-    return deliver_header(encode_name(name), node_id, pid, len(payload)) + payload
-
-
 def decode_deliver(message: memoryview) -> Deliver:
     """Decode a DELIVER event. The payload is a view of `message`."""
     length = len(message)
@@ -608,18 +574,6 @@ def partial_deliver_header(
         pid,
         fragment,
     )
-
-
-def encode_partial_deliver(partial: PartialDeliver) -> bytes:
-    header = partial_deliver_header(
-        encode_name(partial.name),
-        partial.node_id,
-        partial.pid,
-        message_bytes=partial.message_bytes,
-        payload_bytes=len(partial.payload),
-        fragment=partial.fragment,
-    )
-    return header + partial.payload
 
 
 def decode_partial_deliver(message: memoryview) -> PartialDeliver:

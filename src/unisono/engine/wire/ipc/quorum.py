@@ -72,16 +72,6 @@ class V1Quorum:
     nodes: list[NodeId]
 
 
-@event
-class V1Nodelist:
-    """The membership event of API model 1."""
-
-    ring: RingId
-    members: list[NodeId]
-    joined: list[NodeId]
-    left: list[NodeId]
-
-
 def encode_getquorate() -> bytes:
     return qb.encode_request(Request.GETQUORATE)
 
@@ -103,10 +93,6 @@ def encode_trackstart(flags: int) -> bytes:
 def decode_trackstart(message: memoryview) -> int:
     """Return the flags of a TRACKSTART request."""
     return qb.decode_u32_request(message)
-
-
-def encode_trackstop() -> bytes:
-    return qb.encode_request(Request.TRACKSTOP)
 
 
 def encode_gettype() -> bytes:
@@ -171,16 +157,6 @@ def encode_v1_nodelist(
     counts = (len(members), len(joined), len(left))
     head = _V1_NODELIST.pack(Response.V1_NODELIST, size, _OK, *ring, *counts)
     return head + _encode_nodes(nodes)
-
-
-def decode_v1_nodelist(message: memoryview) -> V1Nodelist:
-    qb.check_event(message, Response.V1_NODELIST, 60)
-    _, _, _, rep, seq, n_members, n_joined, n_left = _V1_NODELIST.unpack_from(message)
-    ring = RingId(NodeId(rep), RingSeq(seq))
-    members = _decode_nodes(message, 60, n_members)
-    joined = _decode_nodes(message, 60 + 4 * n_members, n_joined)
-    left = _decode_nodes(message, 60 + 4 * (n_members + n_joined), n_left)
-    return V1Nodelist(ring, members, joined, left)
 
 
 def _encode_nodes(nodes: Sequence[int]) -> bytes:

@@ -12,7 +12,6 @@ from typing import Final
 from unisono._base.errors import CsError, WireError
 from unisono._base.event import event
 from unisono._base.ids import NodeId, RingId, RingSeq
-from unisono._base.limits import NODES_MAX
 from unisono.engine.wire.ipc import qb
 
 NAME_BYTES_MAX: Final = 254
@@ -114,24 +113,6 @@ class Poll:
     ring: RingId
 
 
-@event
-class QuorumEvent:
-    """The quorum status and the state of each known node. Node 0 is the quorum device."""
-
-    context: int
-    quorate: bool
-    nodes: list[tuple[NodeId, int]]
-
-
-@event
-class NodelistEvent:
-    """The membership of a new ring, sent before the corresponding `QuorumEvent`."""
-
-    context: int
-    ring: RingId
-    nodes: list[NodeId]
-
-
 # -- Requests --------------------------------------------------------------------------------------
 
 
@@ -166,20 +147,11 @@ def decode_setvotes(message: memoryview) -> tuple[int, NodeId]:
     return votes, NodeId(node_id)
 
 
-def encode_trackstart(context: int, flags: int) -> bytes:
-    """Encode a TRACKSTART request. Each event echoes `context`."""
-    return _TRACKSTART.pack(Request.TRACKSTART, 32, context, flags)
-
-
 def decode_trackstart(message: memoryview) -> tuple[int, int]:
     """Return the context and flags of a TRACKSTART request."""
     qb.check_request(message, 32)
     _, _, context, flags = _TRACKSTART.unpack_from(message)
     return context, flags
-
-
-def encode_trackstop() -> bytes:
-    return qb.encode_request(Request.TRACKSTOP)
 
 
 def encode_device_name(request: Request, name: bytes) -> bytes:
@@ -193,11 +165,6 @@ def decode_device_name(message: memoryview) -> bytes:
     return _decode_name(_NAME.unpack_from(message)[2])
 
 
-def encode_update(old_name: bytes, new_name: bytes) -> bytes:
-    """Encode a QDEVICE_UPDATE request, which renames the quorum device."""
-    return _UPDATE.pack(Request.QDEVICE_UPDATE, 528, old_name, new_name)
-
-
 def decode_update(message: memoryview) -> tuple[bytes, bytes]:
     """Return the old and new device names in a QDEVICE_UPDATE request."""
     qb.check_request(message, 528)
@@ -205,18 +172,10 @@ def decode_update(message: memoryview) -> tuple[bytes, bytes]:
     return _decode_name(old), _decode_name(new)
 
 
-def encode_poll(poll: Poll) -> bytes:
-    return _POLL.pack(Request.QDEVICE_POLL, 296, poll.name, int(poll.casts_vote), *poll.ring)
-
-
 def decode_poll(message: memoryview) -> Poll:
     qb.check_request(message, 296)
     _, _, name, casts, rep, seq = _POLL.unpack_from(message)
     return Poll(_decode_name(name), casts != 0, RingId(NodeId(rep), RingSeq(seq)))
-
-
-def encode_master_wins(name: bytes, *, allow: bool) -> bytes:
-    return _MASTER_WINS.pack(Request.QDEVICE_MASTER_WINS, 280, name, int(allow))
 
 
 def decode_master_wins(message: memoryview) -> tuple[bytes, bool]:
@@ -274,39 +233,11 @@ def encode_quorum(context: int, quorate: bool, nodes: Sequence[tuple[int, int]])
     return head + Struct(f"<{2 * count}I").pack(*(word for node in nodes for word in node))
 
 
-def decode_quorum(message: memoryview) -> QuorumEvent:
-    qb.check_event(message, Response.QUORUM, 48)
-    _, _, _, quorate, context, count = _QUORUM.unpack_from(message)
-    words = _decode_words(message, 48, 2 * count)
-    nodes = [(NodeId(node), state) for node, state in zip(words[::2], words[1::2], strict=True)]
-    return QuorumEvent(context, quorate != 0, nodes)
-
-
 def encode_expectedvotes(context: int, votes: int) -> bytes:
     return _EXPECTEDVOTES.pack(Response.EXPECTEDVOTES, 40, CsError.OK, context, votes)
-
-
-def decode_expectedvotes(message: memoryview) -> tuple[int, int]:
-    """Return the context and the expected votes in an EXPECTEDVOTES event."""
-    qb.check_event(message, Response.EXPECTEDVOTES, 40)
-    _, _, _, context, votes = _EXPECTEDVOTES.unpack_from(message)
-    return context, votes
 
 
 def encode_nodelist(context: int, ring: RingId, nodes: Sequence[int]) -> bytes:
     count = len(nodes)
     head = _NODELIST.pack(Response.NODELIST, 56 + 4 * count, CsError.OK, context, *ring, count)
     return head + Struct(f"<{count}I").pack(*nodes)
-
-
-def decode_nodelist(message: memoryview) -> NodelistEvent:
-    qb.check_event(message, Response.NODELIST, 56)
-    _, _, _, context, rep, seq, count = _NODELIST.unpack_from(message)
-    nodes = [NodeId(node) for node in _decode_words(message, 56, count)]
-    return NodelistEvent(context, RingId(NodeId(rep), RingSeq(seq)), nodes)
-
-
-def _decode_words(message: memoryview, offset: int, count: int) -> tuple[int, ...]:
-    if count > 2 * (NODES_MAX + 1) or offset + 4 * count > len(message):
-        raise WireError(f"invalid list length {count} in votequorum event of {len(message)} bytes")
-    return Struct(f"<{count}I").unpack_from(message, offset)

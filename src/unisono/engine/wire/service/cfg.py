@@ -66,10 +66,6 @@ def encode_reload_config(source: int) -> bytes:
     return _WITH_SOURCE.pack(RELOAD_CONFIG, 32, source)
 
 
-def encode_ringreenable(source: int) -> bytes:
-    return _WITH_SOURCE.pack(RINGREENABLE, 32, source)
-
-
 def decode_source_node(message: memoryview) -> NodeId:
     """Return the node whose client requested a reload_config or ringreenable."""
     header.check(message, _WITH_SOURCE.size)
