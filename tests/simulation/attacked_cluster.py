@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from typing import Any
 
 from tests.simulation.attacker import Attacker
+from tests.simulation.byzantine_cluster import counterfeit
 from unisono._base.ids import MS, NodeId, RingId, RingSeq
-from unisono.testing.simulator.cluster import counterfeit
 from unisono.testing.simulator.linked_cluster import Origin
 from unisono.testing.simulator.network import NetworkOptions
 from unisono.testing.simulator.secure_cluster import Keys, SecureCluster

@@ -10,6 +10,7 @@ from enum import IntEnum
 from random import Random
 from typing import Final
 
+from tests.simulation.byzantine_cluster import counterfeit
 from tests.simulation.knet_node import KnetNode, KnetOptions
 from unisono._base.ids import NodeId, RingId, RingSeq
 from unisono.engine.config.settings import RingSettings
@@ -17,7 +18,6 @@ from unisono.engine.core import Services
 from unisono.engine.net.knet.crypto import PacketCrypto
 from unisono.engine.net.knet.wire import Data, encode_packet
 from unisono.testing.simulator.checkers import Checker
-from unisono.testing.simulator.cluster import counterfeit
 from unisono.testing.simulator.linked_cluster import Addresses, LinkedCluster, LinkedNode, Origin
 from unisono.testing.simulator.network import NetworkOptions
 from unisono.testing.simulator.stub_services import StubServices

@@ -19,6 +19,7 @@ from tests.simulation.faults import plan_faults
 from tests.simulation.gray.deployment import Deployment
 from tests.simulation.gray.generators import LINKS
 from tests.simulation.knet_node import KnetOptions
+from tests.simulation.quorum_options import draw_quorum
 from tests.simulation.workload import ClientAction, Message, plan_clients, plan_messages
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono._base.limits import KNET_FRAME_BYTES_MAX, SECURE_FRAME_BYTES_MAX
@@ -28,7 +29,6 @@ from unisono.engine.net.knet.wire import HOST_MAX
 from unisono.engine.net.ust.sender_keys import CIPHERS
 from unisono.testing.simulator.cluster import ring_settings
 from unisono.testing.simulator.network import NetworkOptions
-from unisono.testing.simulator.quorum_options import draw_quorum
 from unisono.testing.simulator.secure_cluster import SecureOptions
 
 RING: Final = "ring"

@@ -8,6 +8,7 @@ MachineAttrition workload.
 from random import Random
 from typing import Final
 
+from tests.simulation.byzantine_cluster import COUNTERFEIT_KINDS
 from tests.simulation.fault import (
     Fault,
     FaultGenerator,
@@ -17,7 +18,6 @@ from tests.simulation.fault import (
     two_nodes,
 )
 from unisono._base.ids import MS, SECOND
-from unisono.testing.simulator.cluster import COUNTERFEIT_KINDS
 
 EFFECTS_MAX: Final = 40
 SLEEP_NS_MAX: Final = 600 * SECOND

@@ -10,6 +10,7 @@ from functools import partial
 
 from tests.simulation.attacked_cluster import AttackedCluster
 from tests.simulation.attacks import is_harmless
+from tests.simulation.byzantine_cluster import ByzantineCluster
 from tests.simulation.checkers import (
     attack_checkers,
     knet_checkers,
@@ -28,6 +29,7 @@ from tests.simulation.idle_check import check_idle
 from tests.simulation.knet_cluster import KnetCluster
 from tests.simulation.knet_faults import is_harmless_for_knet, writes_clear
 from tests.simulation.plan import GRAY, KNET, RING, SECURE, Plan, Request, draw_plan
+from tests.simulation.quorum_options import with_options
 from tests.simulation.workload import Message
 from unisono._base.ids import MS, NodeId
 from unisono.engine.config.settings import RingSettings, TransportSettings
@@ -36,7 +38,6 @@ from unisono.engine.services import ServiceManager
 from unisono.testing.simulator import trace
 from unisono.testing.simulator.checkers import Checker, Violation, group_checkers, ring_checkers
 from unisono.testing.simulator.cluster import Cluster, engine_settings
-from unisono.testing.simulator.quorum_options import with_options
 from unisono.testing.simulator.scheduler import Livelock
 from unisono.testing.simulator.stub_services import StubServices
 
@@ -132,7 +133,7 @@ def _build(plan: Plan, checkers: Sequence[Checker]) -> Cluster:
             return ServiceManager(settings, highest_expected=expected_votes.get(node, 0))
         return StubServices(node, is_stream=plan.is_stream)
 
-    cluster_class: Callable[..., Cluster] = Cluster
+    cluster_class: Callable[..., Cluster] = ByzantineCluster
     if plan.stack == SECURE:
         cluster_class = partial(AttackedCluster, secure_options=plan.secure_options)
     elif plan.stack == KNET:

@@ -12,6 +12,7 @@ from tests.simulation.delivery_log import DeliveryLog
 from tests.simulation.gray.cluster import GrayCluster, gray_cluster
 from tests.simulation.gray.deployment import Deployment
 from tests.simulation.interceptor import Interceptor
+from tests.simulation.quorum_options import with_options
 from tests.simulation.trace_text import TraceText
 from unisono._base.ids import MS, NodeId
 from unisono._base.log_events import LogEvent
@@ -25,7 +26,6 @@ from unisono.testing.simulator.cluster import Cluster, engine_settings, ring_set
 from unisono.testing.simulator.messages import key_of
 from unisono.testing.simulator.network import NetworkOptions
 from unisono.testing.simulator.node import SimulatedNode
-from unisono.testing.simulator.quorum_options import with_options
 from unisono.testing.simulator.stub_services import StubServices
 
 TOKEN_MS: Final = 1_000

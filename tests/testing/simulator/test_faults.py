@@ -8,6 +8,7 @@ import pytest
 
 from tests.simulation.attacked_cluster import AttackedCluster
 from tests.simulation.attacks import ATTACKS
+from tests.simulation.byzantine_cluster import ByzantineCluster
 from tests.simulation.checkers import secure_checkers
 from tests.simulation.clients import SimulatedIpc
 from tests.simulation.datagram_crafting import forge
@@ -54,7 +55,7 @@ QUIET = NetworkOptions(delay_min_ns=100_000, delay_mean_ns=0)
 
 
 def build(*nodes: NodeId, strict: bool = True) -> Cluster:
-    cluster = Cluster(
+    cluster = ByzantineCluster(
         nodes or (ONE, TWO, THREE),
         seed="faults",
         settings=ring_settings(200),
@@ -380,7 +381,7 @@ def test_twin_shares_node_id_until_faults_are_cleared() -> None:
 
 def test_byzantine_datagrams_raise_no_exception() -> None:
     random = Random(1)
-    cluster = Cluster(
+    cluster = ByzantineCluster(
         (ONE, TWO, THREE), seed="lies", settings=ring_settings(200), options=QUIET, checkers=[]
     )
     for node in cluster.nodes:
@@ -401,7 +402,7 @@ def test_byzantine_datagrams_raise_no_exception() -> None:
 
 def build_with_clients() -> Cluster:
     nodes = (ONE, TWO)
-    cluster = Cluster(
+    cluster = ByzantineCluster(
         nodes,
         seed="clients",
         settings=ring_settings(200),

@@ -5,7 +5,7 @@ import pytest
 from tests.simulation.plan import SERVICES, draw_plan
 from tests.simulation.run import Request
 from tests.testing.simulator.quorum_runs import run_votes, voting_plan
-from unisono.testing.simulator.quorum_options import is_exclusive
+from unisono.testing.simulator.checkers.votes import is_exclusive
 
 
 @pytest.mark.long

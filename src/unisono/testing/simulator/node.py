@@ -256,11 +256,6 @@ class SimulatedNode:
         return 0 if self.totem is None else max(0, self.totem.join_backoff_until - self._clock.now)
 
     @property
-    def ring_rep(self) -> NodeId:
-        """The representative of the last installed ring, or 0 if there is none yet."""
-        return self._current.rep
-
-    @property
     def extra_components(self) -> dict[str, object]:
         """Components other than the ring and services whose memory is measured, by name."""
         return {}

@@ -10,7 +10,6 @@ from typing import Final
 from unisono._base.ids import NodeId
 from unisono.engine.config.settings import QuorumSettings
 from unisono.testing.simulator.checkers.checker import Checker
-from unisono.testing.simulator.quorum_options import counts_all, is_exclusive
 from unisono.testing.simulator.trace import (
     Installed,
     Process,
@@ -191,3 +190,20 @@ class QuorumOverlap(Checker):
             raise self.fail(
                 fact.time, f"successive quorate views are disjoint: {last}, then {view}"
             )
+
+
+def is_exclusive(options: QuorumSettings) -> bool:
+    """Return True if the options allow at most one quorate partition at a time.
+
+    two_node relies on fencing instead. Options that can grant quorum to a minority of the
+    configured votes are safe only with wait_for_all, which stops the other nodes from forming their
+    own majority.
+    """
+    can_shrink = options.last_man_standing or options.allow_downscale
+    return not options.two_node and (options.wait_for_all or not can_shrink)
+
+
+def counts_all(options: QuorumSettings) -> bool:
+    """Return True if quorum always requires a majority of all configured votes."""
+    can_shrink = options.last_man_standing or options.allow_downscale
+    return not (options.two_node or can_shrink or options.auto_tie_breaker)

@@ -44,20 +44,3 @@ def with_options(settings: QuorumSettings, options: QuorumSettings) -> QuorumSet
         expected_votes=settings.expected_votes,
         votes=settings.votes,
     )
-
-
-def is_exclusive(options: QuorumSettings) -> bool:
-    """Return True if the options allow at most one quorate partition at a time.
-
-    two_node relies on fencing instead. Options that can grant quorum to a minority of the
-    configured votes are safe only with wait_for_all, which stops the other nodes from forming their
-    own majority.
-    """
-    can_shrink = options.last_man_standing or options.allow_downscale
-    return not options.two_node and (options.wait_for_all or not can_shrink)
-
-
-def counts_all(options: QuorumSettings) -> bool:
-    """Return True if quorum always requires a majority of all configured votes."""
-    can_shrink = options.last_man_standing or options.allow_downscale
-    return not (options.two_node or can_shrink or options.auto_tie_breaker)
