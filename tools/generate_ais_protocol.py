@@ -10,6 +10,7 @@ from types import NoneType
 from typing import Any, get_args, get_origin, get_type_hints
 
 from tools.pages import REFERENCE, finish
+from unisono.ais.limits import AIS_ITEMS_MAX
 from unisono.ais.wire import ckpt, clm, evt, lck, msg, objects
 from unisono.ais.wire.messages import MESSAGES
 from unisono.ais.wire.objects import Response
@@ -39,7 +40,8 @@ HEAD = f"""\
 
 Clients in other languages can use checkpoints, events, queues and locks without a library. They
 connect to the Unix stream socket `/run/unisono-aisd/ais.sock` and speak level {CLIENT_LEVELS} of
-this protocol. The daemon identifies them by their kernel credentials. Integers are little-endian.
+this protocol. The daemon identifies them by their kernel credentials. Integers outside of
+MessagePack are little-endian.
 
 `Hello` states the lowest and highest [level](formats.md#ais-daemon) that the client supports, and a
 release for error messages, which may be empty. `Welcome` returns the chosen level.
@@ -58,14 +60,14 @@ byte), three zero bytes and the sequence number (eight bytes). The body follows.
 | type | number | sender | body |
 |---|---|---|---|
 """
-RECORDS = """
+RECORDS = f"""
 The daemons keep each response until the client acknowledges it with `CONFIRMED`. While 256
 responses are unacknowledged, requests fail with TRY_AGAIN. A notification can arrive before the
 response to the request that caused it.
 
 ## Leases
 
-From level 4, a client that holds or waits for locks sends `RENEW` eight times per
+A client that holds or waits for locks sends `RENEW` eight times per
 [lease](../explanation/ais.md#locks-are-leases), starting before its first `Lock`. These frames have
 increasing sequence numbers of their own, and only one may be unanswered. If `Renewed` has a
 duration, the lease lasts that long from when the frame was *sent*. Use a grant only while the lease
@@ -77,18 +79,26 @@ report their loss, which a daemon that hangs cannot do.
 
 ## Records
 
-A record consists of a fixed part and a variable part. The fixed part holds, in field order, eight
-bytes for each integer or enumeration (signed), eight for each boolean (0 or 1) and four for the
-length of each byte string. The variable part holds the byte strings and all remaining fields, also
-in field order:
+A record is a [MessagePack](https://msgpack.org/) array of its fields, in the order below. Send all
+of them. The daemon accepts every MessagePack format that can hold a value, so a client without a
+library can always write the widest one.
 
-| field | encoding |
+| field | MessagePack type |
 |---|---|
-| record | the record |
-| list | a four-byte count, followed by the items |
-| optional | a list of zero or one items |
+| integer, enumeration | int, from -2^63 to 2^63 - 1 |
+| boolean | bool |
+| byte string | bin |
+| record | array |
+| list | array of at most {AIS_ITEMS_MAX:,} items |
+| optional | nil, or the value |
 
-Within a list, a byte string is encoded as a four-byte length followed by the bytes.
+`Hello` and `Goodbye` are not MessagePack. Their layout never changes, so that any two releases can
+report a version mismatch:
+
+| record | layout |
+|---|---|
+| `Hello` | length of the release (four bytes), lowest and highest level (eight each), release |
+| `Goodbye` | code (eight bytes), length of the reason (four bytes), reason |
 
 Times are in nanoseconds, and `END` is 2^63 - 1. A successful `Response` has code 1, and its body is
 a message.

@@ -27,7 +27,7 @@ from unisono.ais.wire.ckpt import (
 )
 from unisono.ais.wire.evt import OpenChannel, Publish
 from unisono.ais.wire.lck import Lock, Locked, LockMode, OpenResource, Unlock
-from unisono.ais.wire.messages import DONE_RESPONSE, decode_message, encode_message
+from unisono.ais.wire.messages import decode_message, encode_message
 from unisono.ais.wire.objects import Done, Opened
 from unisono.ais.wire.stream import (
     HEADER,
@@ -36,7 +36,6 @@ from unisono.ais.wire.stream import (
     Hello,
     decode_body,
     encode_frame,
-    encode_results,
 )
 
 DATA: Final = bytes(range(100))
@@ -133,13 +132,11 @@ class Unisono(Client):
         for key in range(KEYS):
             self.call(CreateSection(handle, b"%d" % key), SectionName)
         self.bodies = [encode_message(Overwrite(handle, b"%d" % key, DATA)) for key in range(KEYS)]
-        self.result_bytes = len(encode_results(1, (DONE_RESPONSE,)))
 
     def prepare_events(self, node: int) -> None:
         """Open an event channel and prepare the publish request."""
         handle = self.call(OpenChannel(b"bench", 7), Opened).handle
         self.bodies = [encode_message(Publish(handle, (b"bench",), DATA))]
-        self.result_bytes = len(encode_results(1, (DONE_RESPONSE,)))
 
     def requests(self, count: int) -> bytes:
         frames = [encode_frame(FrameKind.CONFIRMED, None, self.acknowledged)]
@@ -152,14 +149,14 @@ class Unisono(Client):
 
     def count(self, data: bytes) -> int:
         data = self.buffer + data
-        size = self.result_bytes
+        size = max(HEADER.size, int.from_bytes(data[:4], "little"))
         responses = len(data) // size
         self.buffer = data[responses * size :]
         for offset in range(
             0, responses * size, size
         ):  # Every successful result has the same size.
             length, kind, _, self.acknowledged = HEADER.unpack_from(data, offset)
-            assert (length, kind, data[offset + HEADER.size]) == (size, FrameKind.RESULT, 1)
+            assert (length, kind, data[offset + HEADER.size + 1]) == (size, FrameKind.RESULT, 1)
         return responses
 
     def prepare_locks(self, _node: int) -> None:

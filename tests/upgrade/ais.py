@@ -1,5 +1,7 @@
 """unisono-aisd under clients of both releases on every node."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any, Final
 
 from tests.upgrade.deployment import OnRing
@@ -18,6 +20,7 @@ class Ais(OnRing):
     def __init__(self, hosts: Hosts, old: Release, new: Release) -> None:
         super().__init__(hosts, old, new)
         self._state_id = ""
+        self._clients: dict[tuple[int, Release], str] = {}
         self._old_level = 0
         self._level_max = 0
         for n in NODES:
@@ -37,8 +40,19 @@ class Ais(OnRing):
         return "-f", "-c", CONFIGURATION, "--instance", AIS_INSTANCE
 
     def start_clients(self, release: Release) -> list[str]:
-        progress = ("written", "locked")
-        return [self.hosts.start_client(n, release, "ais", progress=progress) for n in NODES]
+        return [self._start_client(n, release) for n in NODES]
+
+    def _start_client(self, n: int, release: Release) -> str:
+        name = self.hosts.start_client(n, release, "ais", progress=("written", "locked"))
+        self._clients[n, release] = name
+        return name
+
+    @contextmanager
+    def giving_up_clients(self, n: int) -> Iterator[tuple[str, ...]]:
+        client = self._clients[n, self.old]
+        with self.hosts.expendable(client):
+            yield (client,)
+        self._start_client(n, self.old)
 
     def _status(self, n: int) -> Any:
         return self.hosts.query(

@@ -1,6 +1,7 @@
 """The procedure of docs/how-to/upgrade.md, for any service that runs on three nodes."""
 
 from abc import ABC, abstractmethod
+from contextlib import AbstractContextManager, nullcontext
 from typing import ClassVar, Final
 
 from tests.rigs.namespaces.conf import CONF_PATH, Section
@@ -59,6 +60,10 @@ class Deployment(ABC):
     def outage_of(self, *nodes: int) -> tuple[int, ...]:
         """Return the hosts whose clients may be interrupted while `nodes` restart."""
         return nodes
+
+    def giving_up_clients(self, n: int) -> AbstractContextManager[tuple[str, ...]]:
+        """Name the clients that exit if node `n` refuses their release, and replace them later."""
+        return nullcontext(())
 
     def other_release(self, n: int) -> Release:
         """Return the release whose commands query node `n`: not its own, if possible."""

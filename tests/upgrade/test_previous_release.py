@@ -46,7 +46,8 @@ def check_directory_and_peer(deployment: Deployment, other: Release, directory: 
         assert read_tree(path) == before
 
         kept = path.rename(path.with_name("kept"))
-        try_release(deployment, other, running)
+        with deployment.giving_up_clients(3) as clients:
+            try_release(deployment, other, running, *clients)
         shutil.rmtree(path)
         kept.rename(path)
         deployment.start(3, running)
@@ -75,12 +76,12 @@ def test_store_is_refused(deploy: Deploy, pair: list[Release]) -> None:
     assert not store.hosts.path(1, "/run/restored").exists()
 
 
-def test_ais_refuses_data_and_peers_but_serves_clients(deploy: Deploy, pair: list[Release]) -> None:
+def test_ais_is_refused(deploy: Deploy, pair: list[Release]) -> None:
     running, other = pair
     ais = deploy(Ais, running, running)
-    ais.client_releases = running, other
     ais.boot()
     check_directory_and_peer(ais, other, STATE_DIR)
+    assert_clients_refused(ais, other, running)
 
 
 def test_fencing_peer_is_refused(deploy: Deploy, pair: list[Release]) -> None:

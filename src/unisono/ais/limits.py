@@ -61,10 +61,6 @@ AIS_DELIVERY_QUEUE_EVENTS_MAX: Final = 1_000
 """The maximum number of undelivered events per client (event.delivery_queue_size in OpenAIS)."""
 AIS_EVENT_BYTES_WAITING_MAX: Final = 64 * MIB
 """The maximum size of one user's undelivered events on a node. Further events are dropped."""
-AIS_EVENTS_ENCODED_MAX: Final = 512
-"""The number of small events whose encoding is cached for delivery to further clients."""
-AIS_EVENT_BYTES_SMALL: Final = KIB
-"""The maximum data size of an event whose encoding is cached."""
 AIS_EVENT_OVERHEAD_BYTES: Final = 512
 """The memory overhead charged for each undelivered event."""
 AIS_NOTIFICATIONS_UNREAD_MAX: Final = 1_000
@@ -90,6 +86,8 @@ AIS_TIMERS_MAX: Final = 4_096
 """The maximum number of timers in one process."""
 AIS_REQUEST_BYTES_MAX: Final = CPG_ATOMIC_BYTES_MAX - KIB
 """The maximum size of a request, which must fit in one group message."""
+AIS_ITEMS_MAX: Final = 65_536
+"""The maximum length of any list in a message. It bounds the cost of decoding a hostile one."""
 AIS_FAULTS_MAX: Final = 16
 """The maximum number of internal errors that are buffered until they are logged."""
 AIS_AUDIT_LINES_MAX: Final = 100

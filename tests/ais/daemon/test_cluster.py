@@ -104,7 +104,7 @@ async def test_at_39_operation_for_another_nodes_client_is_rejected(
     state = cluster.services[1]._state
     assert state is not None
     assert state.driver is not None
-    root = encode(Principal, Principal(2, 0, 0))
+    root = encode(Principal(2, 0, 0))
     forged = Operation(OperationType.CONNECT, ConnectionId(2, END, 1), 1, body=root)
     await state.driver.commit(*pack([encode_operation(forged)]))
     await cluster.agree()

@@ -208,8 +208,8 @@ async def test_at_40_root_on_untrusted_node_is_anonymous(
         OpenCheckpoint(b"system/x", 7, ATTRIBUTES),
         OpenCheckpoint(b"x", 1),
     ]
-    root = encode(Principal, Principal(2, 0, 0))
-    permissive = encode(Settings, Settings(is_permissive=True, version=99))
+    root = encode(Principal(2, 0, 0))
+    permissive = encode(Settings(is_permissive=True, version=99))
     await forge(
         pair, 2,
         Operation(OperationType.SETTINGS, client, 1, body=permissive),

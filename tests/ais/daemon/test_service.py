@@ -68,8 +68,9 @@ async def test_request_size_limit_is_exact(
     handle = (await client.ask(OpenCheckpoint(b"x", 7, two))).handle
     for name in (b"a", b"b"):
         await client.ask(CreateSection(handle, name))
-    empty = Write(handle, (Part(b"a", 0, b""), Part(b"b", 0, b"")))
-    space = AIS_REQUEST_BYTES_MAX - len(encode_message(empty))
+    data = bytes(2**16)  # large enough for the widest length field
+    overhead = len(encode_message(Write(handle, (Part(b"a", 0, data),) * 2))) - 2 * len(data)
+    space = AIS_REQUEST_BYTES_MAX - overhead
     for more, result in ((0, Done(2)), (1, CsError.TOO_BIG)):
         parts = Part(b"a", 0, bytes(space // 2)), Part(b"b", 0, bytes(space - space // 2 + more))
         assert await client.ask(Write(handle, parts)) == result

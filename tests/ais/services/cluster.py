@@ -47,7 +47,7 @@ class Client:
         self.responses: dict[int, Response] = {}
         self.notifications: list[Any] = []
         cluster.clients[ident] = self
-        cluster.order(OperationType.CONNECT, encode(Principal, principal), ident)
+        cluster.order(OperationType.CONNECT, encode(principal), ident)
 
     def send(self, request: Any) -> int:
         """Submit a request and return its sequence number."""
@@ -101,7 +101,7 @@ class ReplicaPair:
         self.audit: list[AuditRecord] = []
         self.numbers = iter(range(1, 1 << 30))
         if settings:
-            self.order(OperationType.SETTINGS, encode(Settings, settings))
+            self.order(OperationType.SETTINGS, encode(settings))
 
     def order(
         self,
@@ -156,7 +156,7 @@ class ReplicaPair:
         self.exclude(*gone)
         leases = self.states[0].locks.leases
         if renewals := {each: lease.renewal for each, lease in leases.items() if each.node in gone}:
-            self.order(OperationType.EXPIRE, encode(dict[ConnectionId, int], renewals))
+            self.order(OperationType.EXPIRE, encode(renewals))
 
     def exclude(self, *gone: int) -> None:
         """Remove nodes from the membership."""

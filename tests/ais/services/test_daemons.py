@@ -74,7 +74,7 @@ def test_only_the_holders_daemon_renews_the_grace_period(
 ) -> None:
     lose_holders_daemon(cluster)
     cluster.wait(AIS_GRACE_SECONDS - 1)
-    body = encode(tuple[ClientProcess, ...], (ClientProcess(2, 7, 70),))
+    body = encode((ClientProcess(2, 7, 70),))
     cluster.order(OperationType.RENEW, body, ConnectionId(node, 2, 0))
     cluster.wait(2)
     assert count_objects(cluster) == left
@@ -105,8 +105,8 @@ def test_request_on_an_unannounced_connection_was_not_executed(cluster: ReplicaP
 
 def announce(state: State, node: int, newer: int, rules: tuple[NodeRule, ...] = ()) -> int:
     """Announce `newer` levels beyond the lowest, and return how far the state is beyond it."""
-    body = encode(
-        Announcement, Announcement(Levels(LEVELS.low, LEVELS.low + newer), rules, b"", START_TIME)
+    body = Announcement.encode(
+        Announcement(Levels(LEVELS.low, LEVELS.low + newer), rules, b"", START_TIME)
     )
     operation = Operation(OperationType.JOINED, ConnectionId(node, 1, 0), START_TIME, body=body)
     state.apply(encode_operation(operation), node)
@@ -124,14 +124,14 @@ def test_level_rises_only_when_all_voters_support_it() -> None:
 
 def test_snapshot_of_a_newer_level_is_refused_before_it_is_decoded() -> None:
     with pytest.raises(UnsupportedLevel, match="format level 7, but this daemon supports level 1"):
-        Snapshot(0, Levels(1, 1)).add(b"\0" + encode(int, 7) + b"any layout")
+        Snapshot(0, Levels(1, 1)).add(b"\0" + (7).to_bytes(8, "little") + b"any layout")
 
 
 def test_replay_uses_the_node_rules_in_the_log() -> None:
     state = State(rules=(NodeRule(1, trust=Trust.DENY),))
     announce(state, 1, 0, (NodeRule(1, realm=5),))
     state, client = restored(state), ConnectionId(1, 1, 1)
-    body = encode(Principal, Principal(1, 1001, 1001))
+    body = encode(Principal(1, 1001, 1001))
     state.apply(encode_operation(Operation(OperationType.CONNECT, client, START_TIME, body=body)))
     assert state.connections[client].principal.realm == 5
 

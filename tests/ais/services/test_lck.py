@@ -304,11 +304,11 @@ def test_unused_resource_is_deleted(cluster: ReplicaPair) -> None:
 
 
 def renew(client: Client, number: int = 1, seconds: int = 8) -> None:
-    client.cluster.order(OperationType.LEASE, encode(int, seconds * SECOND), client.ident, number)
+    client.cluster.order(OperationType.LEASE, encode(seconds * SECOND), client.ident, number)
 
 
 def expire(cluster: ReplicaPair, ident: ConnectionId, renewal: int = 1) -> None:
-    cluster.order(OperationType.EXPIRE, encode(dict[ConnectionId, int], {ident: renewal}))
+    cluster.order(OperationType.EXPIRE, encode({ident: renewal}))
 
 
 def lease_holder(cluster: ReplicaPair, mode: LockMode = EX, flags: int = 0) -> Client:
@@ -384,9 +384,7 @@ def test_unlinked_resource_holds_up_its_successor(cluster: ReplicaPair, holder_e
 
 
 def test_nothing_is_granted_for_a_lease_after_operations_were_lost(cluster: ReplicaPair) -> None:
-    cluster.order(
-        OperationType.JOINED, encode(Announcement, Announcement(LEVELS, (), b"", cluster.now))
-    )
+    cluster.order(OperationType.JOINED, Announcement(LEVELS, (), b"", cluster.now).encode())
     for state in cluster.states:
         state.start_view(state.daemons, token_base=10**9)
     client = cluster.connect()

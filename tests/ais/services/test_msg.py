@@ -307,7 +307,7 @@ def test_call_fails_as_soon_as_reply_is_impossible(
 
 def test_unacknowledged_replies_count_against_quota() -> None:
     limits = list(LIMITS)
-    limits[Quota.RESPONSES] = Limit(300, 9_000)
+    limits[Quota.RESPONSES] = Limit(200, 9_000)
     cluster = ReplicaPair(Settings(limits=tuple(limits)))
     server, caller = cluster.connect(), cluster.connect(uid=1002)
     handle = queue(server, policy=EVERYBODY_SENDS)

@@ -223,7 +223,7 @@ def test_permissive_mode_only_audits_denials() -> None:
     ann.open(opened())
     handle = bob.open(opened(expect=(Entry(0, uid=1001),)))
     assert cluster.audit[-1].is_denied
-    cluster.order(OperationType.SETTINGS, encode(Settings, Settings(version=1)))
+    cluster.order(OperationType.SETTINGS, encode(Settings(version=1)))
     assert [item.handle for item in bob.take_notifications()] == [handle]
     assert bob.ask(Overwrite(handle, b"", b"his")) == CsError.BAD_HANDLE
     ann.open(opened())

@@ -80,7 +80,7 @@ def test_query_sees_earlier_write() -> None:
     written: list[Operation] = []
     requests = Requests(state, written.append, lambda connection: True)
     requests.begin(ME, ANN)
-    principal = encode(Principal, Principal(1, 1001, 100))
+    principal = encode(Principal(1, 1001, 100))
     state.apply(encode_operation(Operation(OperationType.CONNECT, ME, 1, body=principal)))
     for sequence, body in enumerate((OPEN, ASK, OPEN), 1):
         requests.add(ME, sequence, body)
@@ -106,7 +106,7 @@ def test_clients_of_one_user_share_query_budget(
     requests = Requests(state, lambda _: None, lambda connection: True)
     for number, account in enumerate((ANN, ANN, BOB), 1):
         client = ConnectionId(1, 1, number)
-        principal = encode(Principal, Principal(1, account[1], 100))
+        principal = encode(Principal(1, account[1], 100))
         state.apply(encode_operation(Operation(OperationType.CONNECT, client, 1, body=principal)))
         requests.begin(client, account)
         for sequence in range(1, 5):
@@ -120,7 +120,7 @@ def test_clients_of_one_user_share_query_budget(
 def test_slow_queries_yield_to_other_users() -> None:
     state = State(1)
     requests = Requests(state, lambda _: None, lambda connection: True, count().__next__)
-    principal = encode(Principal, Principal(1, 1001, 100))
+    principal = encode(Principal(1, 1001, 100))
     state.apply(encode_operation(Operation(OperationType.CONNECT, ME, 1, body=principal)))
     requests.begin(ME, ANN)
     for sequence in (1, 2):
@@ -175,11 +175,11 @@ def test_acknowledgement_releases_scarce_quota_promptly() -> None:
     limits = list(LIMITS)
     limits[Quota.RESPONSES] = Limit(AIS_MESSAGE_BYTES_MAX, 10 * AIS_MESSAGE_BYTES_MAX)
     state = State(1)
-    settings = encode(Settings, Settings(limits=tuple(limits)))
+    settings = encode(Settings(limits=tuple(limits)))
     state.apply(
         encode_operation(Operation(OperationType.SETTINGS, ME._replace(number=0), 1, body=settings))
     )
-    principal = encode(Principal, Principal(1, 1001, 100))
+    principal = encode(Principal(1, 1001, 100))
     state.apply(encode_operation(Operation(OperationType.CONNECT, ME, 1, body=principal)))
     written: list[Operation] = []
     requests = Requests(state, written.append, lambda connection: True)

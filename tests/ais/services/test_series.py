@@ -78,8 +78,8 @@ def ask(state: State, request: Any, sequence: int) -> Any:
 def create_state() -> tuple[State, list[int]]:
     """Return a state whose client tracks a checkpoint and a channel, and their handles."""
     state = State()
-    apply(state, OperationType.SETTINGS, encode(Settings, Settings(version=1, limits=SMALL_LIMITS)))
-    apply(state, OperationType.CONNECT, encode(Principal, Principal(1, 1001, 1001)))
+    apply(state, OperationType.SETTINGS, encode(Settings(version=1, limits=SMALL_LIMITS)))
+    apply(state, OperationType.CONNECT, encode(Principal(1, 1001, 1001)))
     attributes = CheckpointAttributes(1, 300, 0, 3, 100, 10)
     table = ask(state, OpenCheckpoint(b"x", 7, attributes), 1).handle
     channel = ask(state, OpenChannel(b"x", 7), 2).handle
@@ -146,7 +146,8 @@ def test_run_encoding_round_trips_and_is_compact() -> None:
     assert [item.messages for item in found] == [50, 50, 1]
     assert list(split_run(body)) == messages
     assert list(found[0].split(48)) == messages[48:50]
-    assert len(body) < 0.5 * sum(map(len, messages))
+    assert body.count(b"me") == 1, "the common fields are sent once"
+    assert len(body) < 0.8 * sum(map(len, messages))
 
 
 def test_corrupt_run_raises_only_wire_error() -> None:

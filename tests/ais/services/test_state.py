@@ -79,7 +79,7 @@ def operation(
 def state() -> State:
     """A state with one connection."""
     state = State()
-    state.apply(operation(OperationType.CONNECT, encode(Principal, ANN)))
+    state.apply(operation(OperationType.CONNECT, encode(ANN)))
     return state
 
 
@@ -180,8 +180,8 @@ def test_message_stays_queued_when_response_quota_is_full(
     state: State,
 ) -> None:
     limits = list(LIMITS)
-    limits[Quota.RESPONSES] = Limit(300, 1000)
-    state.apply(operation(OperationType.SETTINGS, encode(Settings, Settings(limits=tuple(limits)))))
+    limits[Quota.RESPONSES] = Limit(200, 1000)
+    state.apply(operation(OperationType.SETTINGS, encode(Settings(limits=tuple(limits)))))
     submit(state, OpenQueue(b"x", 1, QueueAttributes((1000,) * 4)), 1)
     (handle,) = state.connections[HERE].handles
     for sequence in range(2, 6):
@@ -272,9 +272,9 @@ def test_connection_over_quota_is_closed(
 ) -> None:
     limits = list(LIMITS)
     limits[Quota.CONNECTIONS] = Limit(1, 5)
-    state.apply(operation(OperationType.SETTINGS, encode(Settings, Settings(limits=tuple(limits)))))
+    state.apply(operation(OperationType.SETTINGS, encode(Settings(limits=tuple(limits)))))
     other = HERE._replace(number=2)
-    body = encode(Principal, ANN)
+    body = encode(ANN)
     state.apply(encode_operation(Operation(OperationType.CONNECT, other, START_TIME, body=body)))
     (notification,) = state.drain()
     assert isinstance(notification, Notification)
@@ -284,10 +284,10 @@ def test_connection_over_quota_is_closed(
 
 def test_older_settings_are_ignored(state: State) -> None:
     for settings in (Settings(version=2), Settings(is_permissive=True, version=1)):
-        state.apply(operation(OperationType.SETTINGS, encode(Settings, settings)))
+        state.apply(operation(OperationType.SETTINGS, encode(settings)))
     assert state.context.settings == Settings(version=2)
     broken = Settings(limits=LIMITS[1:], version=3)
-    state.apply(operation(OperationType.SETTINGS, encode(Settings, broken)))
+    state.apply(operation(OperationType.SETTINGS, encode(broken)))
     assert (state.context.settings.version, state.rejected) == (2, 1)
 
 
@@ -331,9 +331,9 @@ def test_dist_1_corrupt_operations_are_handled_deterministically() -> None:
         Subscribe(1004, 1, (Filter(FilterKind.PASS_ALL),)), Lock(1006, LockMode.SHARED),
         Send(b"x", b"data", reply_bytes_max=4), Get(1008), Read(1002, (Range(b"s"),)),
     )  # fmt: skip
-    limits = encode(Settings, Settings())
+    limits = encode(Settings())
     valid = [
-        operation(OperationType.CONNECT, encode(Principal, ANN)),
+        operation(OperationType.CONNECT, encode(ANN)),
         operation(OperationType.SETTINGS, limits),
     ]
     valid += [operation(OperationType.JOINED), operation(9)]
@@ -375,11 +375,9 @@ def test_dist_11_oversized_request_is_rejected(state: State) -> None:
 
 
 def test_connect_for_another_node_is_rejected(state: State) -> None:
-    other = Operation(
-        OperationType.CONNECT, HERE._replace(number=2), START_TIME, body=encode(Principal, ANN)
-    )
+    other = Operation(OperationType.CONNECT, HERE._replace(number=2), START_TIME, body=encode(ANN))
     state.apply(encode_operation(other), 2)
-    foreign = encode(Principal, ANN._replace(node=2))
+    foreign = encode(ANN._replace(node=2))
     state.apply(encode_operation(other._replace(body=foreign)), 1)
     assert (len(state.connections), state.rejected) == (1, 2)
     state.apply(encode_operation(other), 1)

@@ -141,15 +141,15 @@ def create_state() -> State:
 def generate_operations(state: State) -> Iterator[Operation]:
     """Yield random requests of several clients. The caller applies each one to `state`."""
     random, time = Random(5), START_TIME
-    announcement = encode(Announcement, Announcement(LEVELS, (), b"", time))
+    announcement = Announcement(LEVELS, (), b"", time).encode()
     clients = {ConnectionId(1 + n % 2, 1, n): RequestGenerator(random) for n in range(1, 5)}
     for node in (1, 2):
         yield Operation(OperationType.JOINED, ConnectionId(node, 1, 0), time, body=announcement)
     for ident in clients:
         principal = Principal(ident.node, 1001 + ident.number // 4, 100, pid=ident.number)
-        yield Operation(OperationType.CONNECT, ident, time, body=encode(Principal, principal))
+        yield Operation(OperationType.CONNECT, ident, time, body=encode(principal))
         if ident.number > 1:
-            yield Operation(OperationType.LEASE, ident, time, 1, body=encode(int, 8 * SECOND))
+            yield Operation(OperationType.LEASE, ident, time, 1, body=encode(8 * SECOND))
     for sequence in range(1, REQUESTS):
         ident, generator = random.choice([*clients.items()])
         time += SECOND // 200

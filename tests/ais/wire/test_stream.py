@@ -1,13 +1,12 @@
 """Tests for the framing between clients and the AIS daemon."""
 
-from random import Random
+from struct import pack
 
 import pytest
 
-from tests.ais.services.samples import sample
 from unisono._base.errors import CsError, WireError
+from unisono._base.levels import Levels
 from unisono.ais.limits import AIS_RUN_BYTES_MAX
-from unisono.ais.wire.evt import EventDelivered
 from unisono.ais.wire.messages import DONE_RESPONSE, encode_message
 from unisono.ais.wire.objects import Closed, ConnectionId, Opened, Response
 from unisono.ais.wire.series import split_run
@@ -21,7 +20,6 @@ from unisono.ais.wire.stream import (
     Hello,
     Welcome,
     decode_body,
-    encode_delivery,
     encode_frame,
     encode_results,
 )
@@ -91,16 +89,24 @@ def test_result_fast_path_matches_generic_encoding() -> None:
         assert encode_results(7, (response,)) == encode_frame(FrameKind.RESULT, response, 7)
 
 
-def test_event_fast_path_matches_generic_encoding() -> None:
-    random = Random(1)
-    for _ in range(50):
-        delivered = sample(EventDelivered, random, data=(b"", b"x", bytes(5000)))
-        for item in (delivered, delivered._replace(handle=8)):
-            assert encode_delivery(item) == encode_frame(FrameKind.NOTICE, item)
+@pytest.mark.parametrize(
+    ("kind", "value", "body"),
+    [
+        (FrameKind.HELLO, Hello(Levels(3, 4), b"0.3.0"), pack("<Iqq", 5, 3, 4) + b"0.3.0"),
+        (FrameKind.GOODBYE, Goodbye(CsError.VERSION, b"why"), pack("<qI", 3, 3) + b"why"),
+    ],
+)
+def test_hello_and_goodbye_keep_their_layout(kind: FrameKind, value: object, body: bytes) -> None:
+    """Otherwise two releases could not report that they have no level in common."""
+    assert encode_frame(kind, value)[HEADER.size :] == body
+    assert decode_body(Frame(kind, 0, body)) == value
+    for malformed in (*(body[:end] for end in range(len(body))), body + b"x"):
+        with pytest.raises(WireError):
+            decode_body(Frame(kind, 0, malformed))
 
 
 def test_frame_header_layout() -> None:
-    expected = b"\x1e\0\0\0" + b"\2\0\0\0" + b"\3" + bytes(7)
+    expected = b"\x16\0\0\0" + b"\2\0\0\0" + b"\3" + bytes(7)
     assert encode_frame(FrameKind.REQUEST, Opened(5), 3)[:16] == expected
 
 

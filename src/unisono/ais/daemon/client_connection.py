@@ -38,7 +38,6 @@ from unisono.ais.wire.stream import (
     Goodbye,
     Welcome,
     decode_body,
-    encode_delivery,
     encode_frame,
     encode_results,
 )
@@ -370,7 +369,7 @@ class ClientConnection:
             self._output.append(frame)
             self._count(len(frame))
         while self.unread_bytes < EVENT_BYTES and (event := self._events.take()) is not None:
-            frame = encode_delivery(event)
+            frame = encode_frame(FrameKind.NOTICE, event)
             self._output.append(frame)
             self._count(len(frame))
         return bool(self._output)

@@ -35,7 +35,7 @@ class DivergenceDetector:
         while True:
             await asyncio.sleep(AIS_COMPARE_SECONDS)
             if is_leader():
-                self._write(OperationType.COMPARE, encode(StatePart, self._comparison.next))
+                self._write(OperationType.COMPARE, encode(self._comparison.next))
 
     def check(
         self, operation: Operation, payload: StatePart | Digest, nodes: tuple[int, ...]
@@ -47,7 +47,7 @@ class DivergenceDetector:
         """
         if isinstance(payload, StatePart):
             digest = self._comparison.measure(operation, payload)
-            self._write(OperationType.DIGEST, encode(Digest, digest))
+            self._write(OperationType.DIGEST, encode(digest))
             return False
         diverged = [*self._comparison.record_digest(operation.connection.node, payload, nodes)]
         for node in diverged:

@@ -81,7 +81,7 @@ class Leases:
     def take_renewals(self, time: int) -> list[bytes]:
         """Return the operations for the next batch. Call `confirm` once that has finished."""
         self._in_flight, self.requested = self.requested, {}
-        body = encode(int, self.seconds * SECOND)
+        body = encode(self.seconds * SECOND)
         return [
             encode_operation(Operation(OperationType.LEASE, connection, time, number, body=body))
             for connection, number in self._in_flight.items()
@@ -117,7 +117,7 @@ class Leases:
 
     def encode_final_leases(self, time: int) -> list[bytes]:
         """Return short leases for the local holders without one, which are about to be told."""
-        locks, body = self._state.locks, encode(int, int(RECALL_SECONDS * SECOND))
+        locks, body = self._state.locks, encode(int(RECALL_SECONDS * SECOND))
         return [
             encode_operation(Operation(OperationType.LEASE, each, time, 1, body=body))
             for each in self._state.connections
@@ -139,7 +139,7 @@ class Leases:
                 if now >= self._find_end(connection, lease) or self._has_exited(connection)
             }
             if overdue and self._state.may_expire(self._node):
-                self._write(OperationType.EXPIRE, encode(dict[ConnectionId, int], overdue))
+                self._write(OperationType.EXPIRE, encode(overdue))
 
     def describe_delay(self) -> str:
         """Return for how long no lock is granted because data may be lost, or an empty string."""

@@ -38,10 +38,10 @@ from unisono.ais.services.configuration import DaemonSettings
 from unisono.ais.services.delivery_queue import Backlog
 from unisono.ais.services.policy import find_rule
 from unisono.ais.services.state import Origin
+from unisono.ais.wire.messages import encode_rules
 from unisono.ais.wire.objects import (
     AuditRecord,
     ConnectionId,
-    NodeRule,
     Notification,
     Output,
     Principal,
@@ -49,7 +49,6 @@ from unisono.ais.wire.objects import (
     Replies,
     Reply,
 )
-from unisono.ais.wire.records import encode
 from unisono.ais.wire.versions import CLIENT_LEVELS, GROUP_PROTOCOL, UnsupportedLevel
 from unisono.engine.client.aio.node import connect
 from unisono.replication.host import Host
@@ -244,7 +243,7 @@ class AisService:
 
     def _bind_rules(self) -> list[bytes]:
         """Bind the keys to the node rules, so daemons with other rules fail to authenticate."""
-        rules = encode(tuple[NodeRule, ...], self._settings.rules)
+        rules = encode_rules(self._settings.rules)
         return [hmac_sha256(rules, secret) for secret in self._secrets]
 
     async def _flush_audit(self) -> None:

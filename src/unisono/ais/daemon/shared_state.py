@@ -55,7 +55,6 @@ from unisono.ais.services.state import Snapshot, State
 from unisono.ais.wire.messages import (
     DROPPED,
     Announcement,
-    ClientProcess,
     Operation,
     OperationType,
     encode_operation,
@@ -212,9 +211,7 @@ class SharedState:
         self._accounts[connection] = principal.account
         self._unannounced.add(connection)
         self.requests.begin(connection, principal.account)
-        self._write(
-            Operation(OperationType.CONNECT, connection, 0, body=encode(Principal, principal))
-        )
+        self._write(Operation(OperationType.CONNECT, connection, 0, body=encode(principal)))
 
     def disconnect(self, connection: ConnectionId, *, by_client: bool = True) -> None:
         """Announce that a connection has closed. Only its client can end its lease that way."""
@@ -445,7 +442,7 @@ class SharedState:
 
     def _encode_announcement(self) -> bytes:
         fields = self._accepted_levels, self._rules, self._settings.digest
-        return encode(Announcement, Announcement(*fields, *self._clocks.announce()))
+        return Announcement(*fields, *self._clocks.announce()).encode()
 
     def _encode_own(self, kind: OperationType, body: bytes = b"") -> bytes:
         self._own_sequence += 1
@@ -554,7 +551,7 @@ class SharedState:
             and self._is_running(each.process.pid, each.process.process)
         )
         if running:
-            self._write_own(OperationType.RENEW, encode(tuple[ClientProcess, ...], running))
+            self._write_own(OperationType.RENEW, encode(running))
 
     def _recover_from_divergence(self) -> None:
         """Request a state transfer and disconnect the clients, which may have read bad data."""
@@ -721,7 +718,7 @@ class LocalSettings:
         self._settings = settings
         self.is_trusted = is_trusted
         """Whether this node may change the cluster's settings."""
-        self.encoded = encode(Settings, settings)
+        self.encoded = encode(settings)
         self.digest = sha256(self.encoded).digest()
 
     def should_replace(self, state: State) -> bool:

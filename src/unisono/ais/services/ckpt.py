@@ -6,11 +6,11 @@ collocated checkpoints. Writers other than the owner get only a share of the sec
 The requests are defined in `unisono.ais.wire.ckpt`.
 """
 
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final, assert_never
 
 from unisono._base.errors import CsError
-from unisono._base.event import event
 from unisono.ais.limits import (
     AIS_PARTS_MAX,
     AIS_SECTION_BYTES_MAX,
@@ -35,6 +35,7 @@ from unisono.ais.wire.objects import (
     Right,
     add_duration,
 )
+from unisono.ais.wire.records import Record
 
 _RETENTION: Final = 0
 _SECTION: Final = 1
@@ -43,8 +44,7 @@ _FAST_SCAN_SECTIONS: Final = 1_000
 """The section count up to which searching for a free name is always fast enough."""
 
 
-@event
-class Section:
+class Section(Record):
     """A section of a checkpoint."""
 
     data: bytes
@@ -64,7 +64,6 @@ class Section:
         return buffer
 
 
-@event
 class Checkpoint(Object):
     """A checkpoint and its sections."""
 
@@ -385,15 +384,14 @@ class Checkpoints(Collection[Checkpoint]):
         return DONE
 
     def overwrite_all(
-        self, connection: ConnectionId, first: wire.Overwrite, strings: list[bytes]
+        self, connection: ConnectionId, first: wire.Overwrite, later: Sequence[tuple[bytes, bytes]]
     ) -> list[Response]:
         """Overwrite a series of sections, stopping before the first request that fails."""
         checkpoint, _ = self._resolve(connection, first.handle, CheckpointFlag.WRITE)
         guest = self._guest(connection, checkpoint)
         responses: list[Response] = []
         with suppress(RequestError):
-            pairs = zip(strings[::2], strings[1::2], strict=True)
-            for name, data in ((first.section, first.data), *pairs):
+            for name, data in ((first.section, first.data), *later):
                 self._overwrite(checkpoint, guest, first.handle, name, data)
                 responses.append(DONE_RESPONSE)
         return responses

@@ -12,7 +12,6 @@ from heapq import nsmallest
 from typing import Any, ClassVar, Generic, Protocol, TypeAlias, TypeVar
 
 from unisono._base.errors import CsError
-from unisono._base.event import event
 from unisono.ais.limits import (
     AIS_HANDLES_PER_CONNECTION_MAX,
     AIS_LIST_PAGE_SIZE,
@@ -50,11 +49,10 @@ from unisono.ais.wire.objects import (
     SetPolicy,
     Unlink,
 )
-from unisono.ais.wire.records import decode, encode
+from unisono.ais.wire.records import Record, decode, encode
 
 
-@event
-class Handle:
+class Handle(Record):
     """A connection's reference to an open object."""
 
     connection: ConnectionId
@@ -66,8 +64,7 @@ class Handle:
     """Whether the client stated the policy. The handle is closed if another user replaces it."""
 
 
-@event
-class Object:
+class Object(Record):
     """The fields common to all kinds of named objects."""
 
     ident: int
@@ -107,14 +104,11 @@ Handlers: TypeAlias = dict[type[Any], Callable[[ConnectionId, Any], Any]]
 """Handlers by request type. Each takes a connection and a request and returns a result or
 `Pending`.
 """
-SeriesHandlers: TypeAlias = dict[
-    type[Any], Callable[[ConnectionId, Any, list[bytes]], list[Response]]
-]
+SeriesHandlers: TypeAlias = dict[type[Any], Callable[[ConnectionId, Any, Any], list[Response]]]
 """Handlers for series of requests, by request type.
 
-Each takes the connection, the first request and the varying strings (see
-`unisono.ais.wire.series`). It executes the requests before the first one that would fail, and
-returns their responses.
+Each takes the connection, the first request and `Series.later`. It executes the requests before the
+first one that would fail, and returns their responses.
 """
 
 
@@ -510,7 +504,7 @@ class Collection(Generic[O]):
             if is_visible or (is_admin and principal.realm == obj.owner.realm):
                 owner = self.redact(obj.owner, principal, obj)._replace(groups=(), group_names=())
                 listed.append(ObjectInfo(obj.name, owner, obj.policy, len(obj.handles)))
-                size += len(encode(ObjectInfo, listed[-1]))
+                size += len(encode(listed[-1]))
                 if size > AIS_SECTION_BYTES_MAX:  # policies can be long
                     last = ident
                     break
@@ -565,7 +559,7 @@ class Collection(Generic[O]):
 
     def snapshot(self) -> Iterator[bytes]:
         """Return an iterator over the encoded objects."""
-        return (encode(self.record, obj) for obj in self.objects.values())
+        return (encode(obj) for obj in self.objects.values())
 
     def restore(self, record: bytes) -> None:
         """Add an object from another node's snapshot."""
@@ -578,5 +572,5 @@ def _incarnation(ident: int, now: int, connection: ConnectionId, creator: Princi
     After a loss of the state, the ID and the time are new only if the clocks are right. The creator
     is included so that not even a faulty clock lets another user's object match.
     """
-    origin = encode(tuple[int, ...], (ident, now, *connection)) + encode(Principal, creator)
+    origin = encode((ident, now, *connection)) + encode(creator)
     return sha256(origin).digest()[:16]

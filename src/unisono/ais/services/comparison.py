@@ -68,4 +68,4 @@ def _read(state: State, part: StatePart) -> Iterator[tuple[StatePart, bytes]]:
         after = part.after if kind == part.kind else 0
         for ident in sorted(collection.objects) if kind >= part.kind else ():
             if ident > after:
-                yield StatePart(kind, ident), encode(collection.record, collection.objects[ident])
+                yield StatePart(kind, ident), encode(collection.objects[ident])

@@ -22,7 +22,6 @@ from itertools import takewhile
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from unisono._base.errors import CsError
-from unisono._base.event import event
 from unisono._base.ids import SECOND
 from unisono.ais.limits import (
     AIS_MESSAGE_BYTES_MAX,
@@ -44,7 +43,7 @@ from unisono.ais.wire.objects import (
     Response,
     Settings,
 )
-from unisono.ais.wire.records import decode, encode
+from unisono.ais.wire.records import Record, decode, encode
 
 CLOCK_TOLERANCE_NS: Final = SECOND
 """Shorter outages and smaller differences between wall clocks are ignored."""
@@ -84,8 +83,7 @@ class DryRunPassed(Exception):
     """Raised in a dry run when a mutating request has passed all checks."""
 
 
-@event
-class Connection:
+class Connection(Record):
     """The replicated record of a client connection."""
 
     principal: Principal
@@ -99,8 +97,7 @@ class Connection:
     """The connection's open handles of all kinds."""
 
 
-@event
-class LostConnection:
+class LostConnection(Record):
     """A connection that was lost together with its daemon."""
 
     connection: Connection
@@ -422,8 +419,7 @@ class Deadlines:
 # -- Grace periods ---------------------------------------------------------------------------------
 
 
-@event
-class Absence:
+class Absence(Record):
     """One process's claim on the objects that it has not reopened yet."""
 
     process: ClientProcess
@@ -506,7 +502,7 @@ def process_of(principal: Principal) -> ClientProcess:
 
 
 def _grace_key(process: ClientProcess) -> Key:
-    return GRACE_DEADLINE, 0, 0, encode(ClientProcess, process)
+    return GRACE_DEADLINE, 0, 0, encode(process)
 
 
 # -- Fair shares -----------------------------------------------------------------------------------

@@ -2,9 +2,9 @@
 
 from typing import Final, NamedTuple
 
-from unisono._base.event import event
 from unisono.ais.wire.messages import Announcement
 from unisono.ais.wire.objects import ConnectionId
+from unisono.ais.wire.records import Record
 from unisono.ais.wire.versions import NO_LEVEL
 
 INCARNATIONS_MAX: Final = 4
@@ -18,8 +18,7 @@ class DaemonProcess(NamedTuple):
     pid: int
 
 
-@event
-class Daemons:
+class Daemons(Record):
     """The membership according to the last view record."""
 
     processes: tuple[DaemonProcess, ...]
@@ -70,8 +69,7 @@ class Daemons:
         )
 
 
-@event
-class ConnectionHistory:
+class ConnectionHistory(Record):
     """The last connection that each of the recent daemons has announced.
 
     A daemon can stop after it has accepted a client's request but before the CONNECT is committed.

@@ -8,11 +8,10 @@ Deliveries pass through the connection's `DeliveryQueue` on its own node. The re
 in `unisono.ais.wire.evt`.
 """
 
-from collections.abc import Iterable, Iterator
-from typing import Final, TypeAlias
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Final, TypeAlias
 
 from unisono._base.errors import CsError
-from unisono._base.event import event
 from unisono.ais.limits import (
     AIS_EVENT_BYTES_MAX,
     AIS_PATTERN_BYTES_MAX,
@@ -42,8 +41,7 @@ from unisono.ais.wire.objects import (
     Right,
     add_duration,
 )
-from unisono.ais.wire.records import decode
-from unisono.ais.wire.series import PATTERNS
+from unisono.ais.wire.records import Record
 
 _RIGHTS: Final = {
     ChannelFlag.PUBLISHER: Right.SEND,
@@ -55,8 +53,7 @@ _Receivers: TypeAlias = dict[Principal, list[tuple[ConnectionId, int, int]]]
 """(connection, handle, subscription) triples, grouped by the view of the sender that they get."""
 
 
-@event
-class Subscription:
+class Subscription(Record):
     """A subscription made through a channel handle."""
 
     ident: int
@@ -66,8 +63,7 @@ class Subscription:
     """The last event ID that the subscription could have received, or `END` while it is active."""
 
 
-@event
-class Retained:
+class Retained(Record):
     """An event that is retained for later subscribers."""
 
     event: Event
@@ -75,7 +71,6 @@ class Retained:
     until: int
 
 
-@event
 class Channel(Object):
     """An event channel with its subscriptions and retained events."""
 
@@ -128,24 +123,18 @@ class Channels(Collection[Channel]):
         )
 
     def publish_all(
-        self, connection: ConnectionId, first: wire.Publish, strings: list[bytes]
+        self, connection: ConnectionId, first: wire.Publish, later: Sequence[tuple[Any, bytes]]
     ) -> list[Response]:
         """Publish a series of events that differ only in patterns and data."""
-        patterns = [first.patterns]
-        if any(others := strings[::2]):
-            for encoded in others:
-                patterns.append(decode(PATTERNS, encoded) if encoded else patterns[-1])
-        else:
-            patterns *= 1 + len(others)
-        contents = [first.data, *strings[1::2]]
+        patterns, contents = zip((first.patterns, first.data), *later, strict=True)
         return encode_published(self._publish(connection, first, patterns, contents))
 
     def _publish(
         self,
         connection: ConnectionId,
         request: wire.Publish,
-        patterns: list[tuple[bytes, ...]],
-        contents: list[bytes],
+        patterns: Sequence[tuple[bytes, ...]],
+        contents: Sequence[bytes],
     ) -> range:
         """Publish one event per item of `contents`, atomically, and return their IDs."""
         channel, _ = self._resolve(connection, request.handle, ChannelFlag.PUBLISHER)

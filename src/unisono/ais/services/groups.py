@@ -7,7 +7,6 @@ full queue is selected only if all are full.
 """
 
 from unisono._base.errors import CsError
-from unisono._base.event import event
 from unisono.ais.limits import AIS_QUEUES_PER_GROUP_MAX
 from unisono.ais.services.collection import Collection, Handlers, Object
 from unisono.ais.services.context import RequestError
@@ -18,7 +17,6 @@ from unisono.ais.wire.msg import GroupChange, GroupMember, GroupPolicy, GroupTra
 from unisono.ais.wire.objects import ConnectionId, Done, Kind, Right
 
 
-@event
 class Group(Object):
     """A queue group. Its handles belong to the clients that track it."""
 

@@ -15,7 +15,6 @@ from itertools import takewhile
 from typing import Final, NamedTuple
 
 from unisono._base.errors import CsError
-from unisono._base.event import event
 from unisono.ais.limits import AIS_DEADLOCK_STEPS_MAX
 from unisono.ais.services.arguments import check_lock_flags
 from unisono.ais.services.collection import Collection, Handlers, Object
@@ -36,6 +35,7 @@ from unisono.ais.wire.objects import (
     Unlink,
     add_duration,
 )
+from unisono.ais.wire.records import Record
 
 _TIMEOUT: Final = 0
 _DELAYED: Final = 1 << 16
@@ -53,8 +53,7 @@ class Lease(NamedTuple):
     """The length in nanoseconds, or 0 if the client never renewed and relies on its daemon."""
 
 
-@event
-class Lock:
+class Lock(Record):
     """A held, orphaned or waiting lock."""
 
     connection: ConnectionId
@@ -69,7 +68,6 @@ class Lock:
     deadline: int
 
 
-@event
 class Resource(Object):
     """A lock resource with its holders and waiters."""
 

@@ -13,7 +13,6 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from unisono._base.errors import CsError
-from unisono._base.event import event
 from unisono.ais.limits import (
     AIS_MESSAGE_BYTES_MAX,
     AIS_NAME_BYTES_MAX,
@@ -40,6 +39,7 @@ from unisono.ais.wire.objects import (
     Right,
     add_duration,
 )
+from unisono.ais.wire.records import Record
 
 _RETENTION: Final = 0
 _GET: Final = 1
@@ -50,8 +50,7 @@ _NO_REPLY: Final = RequestError(
 )
 
 
-@event
-class Area:
+class Area(Record):
     """The messages of one priority. `used` is their total size and never exceeds `size`."""
 
     size: int
@@ -74,8 +73,7 @@ class Area:
         self.used += len(message.data)
 
 
-@event
-class Getter:
+class Getter(Record):
     """A `Get` request that is waiting for a message."""
 
     sequence: int
@@ -83,8 +81,7 @@ class Getter:
     deadline: int
 
 
-@event
-class Call:
+class Call(Record):
     """A `Send` request that is waiting for a reply."""
 
     connection: ConnectionId
@@ -95,7 +92,6 @@ class Call:
     """The handle that received the message, or 0 while it is still queued."""
 
 
-@event
 class Queue(Object):
     """A message queue with its pending requests."""
 

@@ -496,8 +496,11 @@ def _count_handles(state: State, request: bytes) -> int:
 
 
 def _read_handle(request: bytes) -> int:
-    """Return the handle, which is the first field of any request that uses one."""
-    return int.from_bytes(request[2:10], "little")
+    """Return a request's handle, or 0 if the request is malformed and will be rejected."""
+    try:
+        return int(decode_message(request).handle)
+    except WireError:
+        return 0
 
 
 _ESTIMATORS: Final[dict[bytes, Callable[[State, bytes], int]]] = {

@@ -54,6 +54,7 @@ from unisono.ais.services.policy import (
 )
 from unisono.ais.wire.messages import (
     DONE,
+    MESSAGES,
     Announcement,
     ClientProcess,
     Digest,
@@ -98,7 +99,7 @@ from unisono.ais.wire.objects import (
     Unlink,
     add_duration,
 )
-from unisono.ais.wire.records import NUMBER, decode, encode
+from unisono.ais.wire.records import decode, encode
 from unisono.ais.wire.series import Series, decode_run
 from unisono.ais.wire.versions import LEVELS, NO_LEVEL, check_level
 
@@ -110,6 +111,8 @@ _CONNECTION: Final = 255
 _LOST_CONNECTION: Final = 254
 _ABSENCE: Final = 253
 _LEASE: Final = 252
+_LEVEL_BYTES: Final = 8
+"""The size of the format level that starts a snapshot, which every release must be able to read."""
 _ID_GAP: Final = 2**32
 """How far IDs jump to pass any that lost operations may have used, if the clock cannot tell."""
 _HANDLED: Final = Pending(0, 0)
@@ -127,10 +130,8 @@ class Origin(NamedTuple):
 
 
 class _SharedRecord(NamedTuple):
-    """The first record of a snapshot."""
+    """The first record of a snapshot. It follows the format level."""
 
-    level: int
-    """The format level, which comes first at every level."""
     now: int
     last_id: int
     settings: Settings
@@ -289,7 +290,7 @@ class State:
                     self.locks.end_lease(origin)
             case OperationType.JOINED:
                 if operation.body:
-                    self._on_announcement(origin.node, decode(Announcement, operation.body))
+                    self._on_announcement(origin.node, Announcement.decode(operation.body))
                 self._on_joined(origin)
             case OperationType.RENEW:
                 for process in decode(tuple[ClientProcess, ...], operation.body):
@@ -535,7 +536,7 @@ class State:
             return
         sequence = operation.sequence
         for series in decode_run(operation.body):
-            done = self._on_series(ident, connection, sequence, series) if series.strings else 0
+            done = self._on_series(ident, connection, sequence, series) if series.later else 0
             for number, body in enumerate(series.split(done), sequence + done):
                 self._on_request(ident, connection, number, body)
             sequence += series.messages
@@ -554,7 +555,7 @@ class State:
             return 0
         try:
             request = self._read(series.first)
-            responses = self._series_handlers[type(request)](ident, request, series.strings)
+            responses = self._series_handlers[type(request)](ident, request, series.later)
         except (RequestError, WireError):
             return 0
         except Exception:  # noqa: BLE001  # see `apply`; some may have been executed
@@ -607,6 +608,12 @@ class State:
                 CsError.TOO_BIG,
                 f"request too large: {len(data)} bytes (maximum {AIS_REQUEST_BYTES_MAX})",
             )
+        # A result is refused before it is decoded, because its nested lists can be costly.
+        kind = MESSAGES.get(int.from_bytes(data[:2], "little"))
+        if kind is not None and kind not in self._handlers:
+            raise RequestError(
+                CsError.INVALID_PARAM, f"message type {kind.__name__} is not a request"
+            )
         try:
             request = decode_message(data)
         except WireError as reason:
@@ -614,10 +621,6 @@ class State:
         check_entries(request)
         if policy := getattr(request, "policy", ()):
             check_effective(policy, self._rules)
-        if type(request) not in self._handlers:
-            raise RequestError(
-                CsError.INVALID_PARAM, f"message type {type(request).__name__} is not a request"
-            )
         return request
 
     def _collection_of(self, handle: int) -> Collection[Any]:
@@ -728,7 +731,6 @@ class State:
         """Yield one record per connection and object. The first byte gives the record type."""
         context = self.context
         shared = _SharedRecord(
-            self.level,
             context.now,
             context.last_id,
             context.settings,
@@ -741,19 +743,15 @@ class State:
             context.wall_offset,
             self._history.last_numbers,
         )
-        yield bytes([_COMMON]) + encode(_SharedRecord, shared)
+        yield bytes([_COMMON]) + self.level.to_bytes(_LEVEL_BYTES, "little") + encode(shared)
         for ident, connection in context.connections.items():
-            yield bytes([_CONNECTION]) + encode(
-                _ConnectionRecord, _ConnectionRecord(ident, connection)
-            )
+            yield bytes([_CONNECTION]) + encode(_ConnectionRecord(ident, connection))
         for ident, lost in context.lost_connections.items():
-            yield bytes([_LOST_CONNECTION]) + encode(
-                _LostConnectionRecord, _LostConnectionRecord(ident, lost)
-            )
+            yield bytes([_LOST_CONNECTION]) + encode(_LostConnectionRecord(ident, lost))
         for absence in context.absent_holders:
-            yield bytes([_ABSENCE]) + encode(Absence, absence)
+            yield bytes([_ABSENCE]) + encode(absence)
         for ident, lease in self.locks.leases.items():
-            yield bytes([_LEASE]) + encode(_LeaseRecord, _LeaseRecord(ident, lease))
+            yield bytes([_LEASE]) + encode(_LeaseRecord(ident, lease))
         for kind, collection in self.collections.items():
             for record in collection.snapshot():
                 yield bytes([kind]) + record
@@ -761,7 +759,7 @@ class State:
     def restore(self, snapshot: "Snapshot") -> None:
         """Replace the state with a complete snapshot."""
         if shared := snapshot.shared:
-            self.level, self.daemons, self._rules = shared.level, shared.daemons, shared.rules
+            self.level, self.daemons, self._rules = snapshot.level, shared.daemons, shared.rules
             self.origin, self._token_base = shared.origin, shared.token_base
             self._history = ConnectionHistory(shared.connection_history)
         self._install(snapshot.context)
@@ -803,6 +801,7 @@ class Snapshot:
 
     def __init__(self, node: int = 0, levels: Levels = LEVELS) -> None:
         self.context = _create_context(node)
+        self.level = NO_LEVEL
         self.shared: _SharedRecord | None = None
         self._levels = levels
 
@@ -821,8 +820,11 @@ class Snapshot:
     def _add(self, kind: int, record: bytes) -> None:
         context = self.context
         if kind == _COMMON:
-            check_level(decode(int, record[: NUMBER.size]), self._levels)
-            shared = self.shared = decode(_SharedRecord, record)
+            if len(record) < _LEVEL_BYTES:
+                raise WireError(f"truncated format level of {len(record)} bytes")
+            self.level = int.from_bytes(record[:_LEVEL_BYTES], "little")
+            check_level(self.level, self._levels)
+            shared = self.shared = decode(_SharedRecord, record[_LEVEL_BYTES:])
             context.now, context.wall_offset = shared.now, shared.wall_offset
             context.last_id, context.state_id = shared.last_id, shared.state_id
             context.settings, context.downtime = shared.settings, shared.downtime

@@ -8,6 +8,7 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 from unisono.ais.wire.objects import END, Entry
+from unisono.ais.wire.records import Int, Items
 
 WHOLE_CHECKPOINT: Final = -1
 """The `part` of a NOT_EXIST response that is not about a section, which may well exist."""
@@ -59,79 +60,79 @@ class CheckpointAttributes(NamedTuple):
         4096
     """
 
-    update: int
-    size: int
+    update: Int
+    size: Int
     """The maximum total size of all sections, in bytes."""
-    retention: int
+    retention: Int
     """How long the checkpoint is kept after its last handle is closed, in nanoseconds."""
-    sections_max: int
+    sections_max: Int
     """The maximum number of sections. If 1, the checkpoint has one permanent, unnamed section."""
-    section_bytes_max: int
-    section_name_bytes_max: int
+    section_bytes_max: Int
+    section_name_bytes_max: Int
 
 
 class OpenCheckpoint(NamedTuple):
     """A request to open or create a checkpoint. The result is `Opened`."""
 
     name: bytes
-    flags: int
+    flags: Int
     attributes: CheckpointAttributes | None = None
     """The creation attributes. Required with the CREATE flag and forbidden without it."""
-    policy: tuple[Entry, ...] = ()
-    expect: tuple[Entry, ...] = ()
-    timeout: int = END
+    policy: Items[Entry] = ()
+    expect: Items[Entry] = ()
+    timeout: Int = END
     incarnation: bytes = b""
 
 
 class SetRetention(NamedTuple):
     """A request to change a checkpoint's retention time."""
 
-    handle: int
-    duration: int
+    handle: Int
+    duration: Int
 
 
 class SetActiveReplica(NamedTuple):
     """A request to make the caller's node the active replica of a collocated checkpoint."""
 
-    handle: int
+    handle: Int
 
 
 class GetCheckpointStatus(NamedTuple):
     """A request for the status of a checkpoint. The result is `CheckpointStatus`."""
 
-    handle: int
+    handle: Int
 
 
 class CreateSection(NamedTuple):
     """A request to create a section. The result is `SectionName`."""
 
-    handle: int
+    handle: Int
     section: bytes
     """The section name. If empty, the service generates one."""
-    expires: int = END
+    expires: Int = END
     data: bytes = b""
 
 
 class DeleteSection(NamedTuple):
     """A request to delete a named section. The unnamed section cannot be deleted."""
 
-    handle: int
+    handle: Int
     section: bytes
 
 
 class SetExpiration(NamedTuple):
     """A request to set a section's absolute expiration time. `END` means that it never expires."""
 
-    handle: int
+    handle: Int
     section: bytes
-    expires: int
+    expires: Int
 
 
 class Part(NamedTuple):
     """One part of a checkpoint write: `data` to store in `section` at byte `offset`."""
 
     section: bytes
-    offset: int
+    offset: Int
     data: bytes
 
 
@@ -141,14 +142,14 @@ class Write(NamedTuple):
     If it fails, `Response.part` is the index of the offending part.
     """
 
-    handle: int
-    parts: tuple[Part, ...]
+    handle: Int
+    parts: Items[Part]
 
 
 class Overwrite(NamedTuple):
     """A request to replace the entire contents of a section."""
 
-    handle: int
+    handle: Int
     section: bytes
     data: bytes
 
@@ -160,16 +161,16 @@ class Range(NamedTuple):
     """
 
     section: bytes
-    offset: int = 0
-    size: int = END
+    offset: Int = 0
+    size: Int = END
     """The maximum number of bytes to read."""
 
 
 class Read(NamedTuple):
     """A request to read ranges from a checkpoint. The result is `ReadData`."""
 
-    handle: int
-    ranges: tuple[Range, ...]
+    handle: Int
+    ranges: Items[Range]
 
 
 class Iterate(NamedTuple):
@@ -178,9 +179,9 @@ class Iterate(NamedTuple):
     The client then fetches the status of each section with `NextSection`.
     """
 
-    handle: int
+    handle: Int
     selection: SectionFilter = SectionFilter.ANY
-    time: int = 0
+    time: Int = 0
 
 
 class NextSection(NamedTuple):
@@ -190,21 +191,21 @@ class NextSection(NamedTuple):
     a few of the remaining names at a time.
     """
 
-    handle: int
-    sections: tuple[bytes, ...]
+    handle: Int
+    sections: Items[bytes]
 
 
 class Synchronize(NamedTuple):
     """A request that completes once all replicas have received all earlier writes."""
 
-    handle: int
-    timeout: int = END
+    handle: Int
+    timeout: Int = END
 
 
 class TrackSections(NamedTuple):
     """A request to enable or disable `SectionsChanged` notifications for other handles' writes."""
 
-    handle: int
+    handle: Int
     wanted: bool
 
 
@@ -215,8 +216,8 @@ class CheckpointStatus(NamedTuple):
     """The attributes, section count and memory use of a checkpoint."""
 
     attributes: CheckpointAttributes
-    sections: int
-    memory_used: int
+    sections: Int
+    memory_used: Int
 
 
 class SectionName(NamedTuple):
@@ -228,25 +229,25 @@ class SectionName(NamedTuple):
 class ReadData(NamedTuple):
     """The data read from a checkpoint, with one item per requested range."""
 
-    data: tuple[bytes, ...]
+    data: Items[bytes]
 
 
 class SectionNames(NamedTuple):
     """The names of a checkpoint's sections, in creation order."""
 
-    sections: tuple[bytes, ...]
+    sections: Items[bytes]
 
 
 class SectionStatus(NamedTuple):
     """The expiration time, size and last update time of a section."""
 
     section: bytes
-    expires: int
-    size: int
-    updated: int
+    expires: Int
+    size: Int
+    updated: Int
     """The cluster time of the last write, in nanoseconds."""
     is_corrupted: bool = False
-    position: int = 0
+    position: Int = 0
     """The index of this section in `NextSection.sections`."""
 
 
@@ -256,8 +257,8 @@ class SectionsChanged(NamedTuple):
     If `sections` is empty, any section may have changed.
     """
 
-    handle: int
-    sections: tuple[bytes, ...]
+    handle: Int
+    sections: Items[bytes]
 
 
 MESSAGES: Final = (

@@ -6,6 +6,8 @@ Flag and change values match the AIS specification.
 from enum import IntEnum
 from typing import Final, NamedTuple
 
+from unisono.ais.wire.records import Int, Items
+
 LOCAL_NODE: Final = 0xFFFF_FFFF
 """The node ID that stands for the client's own node in a request."""
 UNKNOWN_TIME: Final = -(1 << 63)
@@ -41,10 +43,10 @@ class TrackCluster(NamedTuple):
     The result is a `ClusterView`, which lists no nodes unless CURRENT is set.
     """
 
-    flags: int
+    flags: Int
     has_callback: bool = True
     """Whether the client can receive change notifications."""
-    nodes_max: int = ANY_NUMBER
+    nodes_max: Int = ANY_NUMBER
     """The maximum number of nodes that the client accepts in the result."""
 
 
@@ -55,8 +57,8 @@ class StopTracking(NamedTuple):
 class GetNode(NamedTuple):
     """A request for the description of one node. The result is `ClusterNode`."""
 
-    node: int = LOCAL_NODE
-    timeout: int = 1
+    node: Int = LOCAL_NODE
+    timeout: Int = 1
 
 
 # -- Results and notifications ---------------------------------------------------------------------
@@ -65,14 +67,14 @@ class GetNode(NamedTuple):
 class ClusterNode(NamedTuple):
     """A cluster node, with its ID, name, addresses and membership status."""
 
-    node: int
+    node: Int
     name: bytes
-    addresses: tuple[bytes, ...]
+    addresses: Items[bytes]
     """The node's network addresses in text form."""
     is_member: bool
-    booted: int
+    booted: Int
     """The node's start time in nanoseconds since the epoch, or -2**63 until it reports one."""
-    initial_view: int
+    initial_view: Int
     """The number of the view in which the node joined."""
 
 
@@ -89,10 +91,10 @@ class ClusterView(NamedTuple):
     Each item of `nodes` has a `node` (a `ClusterNode`) and a `change` (a `Change`).
     """
 
-    number: int
+    number: Int
     """The view number, which increases with each membership change."""
-    nodes: tuple[ViewNode, ...]
-    members: int
+    nodes: Items[ViewNode]
+    members: Int
     """The number of current members, not counting nodes that have left."""
 
 

@@ -8,6 +8,7 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 from unisono.ais.wire.objects import END, Entry, Principal
+from unisono.ais.wire.records import Int, Items
 
 LOST: Final = 1
 """The ID of the special event that reports a delivery queue overflow."""
@@ -54,25 +55,25 @@ class OpenChannel(NamedTuple):
     """A request to open or create an event channel. The result is `Opened`."""
 
     name: bytes
-    flags: int
-    policy: tuple[Entry, ...] = ()
-    expect: tuple[Entry, ...] = ()
-    timeout: int = END
+    flags: Int
+    policy: Items[Entry] = ()
+    expect: Items[Entry] = ()
+    timeout: Int = END
     incarnation: bytes = b""
 
 
 class Publish(NamedTuple):
     """A request to publish an event. The result is `Published`."""
 
-    handle: int
-    patterns: tuple[bytes, ...]
+    handle: Int
+    patterns: Items[bytes]
     data: bytes = b""
-    priority: int = LOWEST_PRIORITY
-    retention: int = 0
+    priority: Int = LOWEST_PRIORITY
+    retention: Int = 0
     """How long the event is retained for later subscribers, in nanoseconds."""
     claim: bytes = b""
     """The name that the publisher claims. It is not verified."""
-    audience: tuple[Entry, ...] = ()
+    audience: Items[Entry] = ()
     """The principals that may receive the event. If empty, only the channel's policy applies."""
 
 
@@ -82,26 +83,26 @@ class Subscribe(NamedTuple):
     Matching retained events are delivered too, unless the handle has already received them.
     """
 
-    handle: int
-    subscription: int
+    handle: Int
+    subscription: Int
     """The subscription ID, chosen by the caller."""
-    filters: tuple[Filter, ...]
-    senders: tuple[Entry, ...] = SAME_SENDER
+    filters: Items[Filter]
+    senders: Items[Entry] = SAME_SENDER
     """The accepted publishers. `is_owner` and `is_same` refer to the subscriber."""
 
 
 class Unsubscribe(NamedTuple):
     """A request to end a subscription and discard its undelivered events."""
 
-    handle: int
-    subscription: int
+    handle: Int
+    subscription: Int
 
 
 class ClearRetention(NamedTuple):
     """A request to discard a retained event before its retention time ends."""
 
-    handle: int
-    event: int
+    handle: Int
+    event: Int
 
 
 # -- Results and notifications ---------------------------------------------------------------------
@@ -110,7 +111,7 @@ class ClearRetention(NamedTuple):
 class Published(NamedTuple):
     """The ID assigned to a published event."""
 
-    event: int
+    event: Int
 
 
 class Event(NamedTuple):
@@ -125,14 +126,14 @@ class Event(NamedTuple):
         data: The payload.
     """
 
-    ident: int
+    ident: Int
     sender: Principal
     """The publisher's credentials, as reported by the kernel on the publishing node."""
-    published: int
+    published: Int
     """The cluster time of publication, in nanoseconds."""
-    patterns: tuple[bytes, ...]
-    priority: int
-    retention: int
+    patterns: Items[bytes]
+    priority: Int
+    retention: Int
     claim: bytes
     data: bytes
 
@@ -145,8 +146,8 @@ class Event(NamedTuple):
 class EventDelivered(NamedTuple):
     """A notification that delivers an event once per handle, to the first matching subscription."""
 
-    handle: int
-    subscription: int
+    handle: Int
+    subscription: Int
     event: Event
 
 

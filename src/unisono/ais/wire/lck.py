@@ -8,6 +8,7 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 from unisono.ais.wire.objects import END, ConnectionId, Entry, Principal
+from unisono.ais.wire.records import Int, Items
 
 
 class LockMode(IntEnum):
@@ -48,34 +49,34 @@ class OpenResource(NamedTuple):
 
     name: bytes
     creates: bool = False
-    policy: tuple[Entry, ...] = ()
-    expect: tuple[Entry, ...] = ()
-    timeout: int = END
+    policy: Items[Entry] = ()
+    expect: Items[Entry] = ()
+    timeout: Int = END
     incarnation: bytes = b""
 
 
 class Lock(NamedTuple):
     """A request to acquire a lock. The result is `Locked`; `Cancel` aborts the wait."""
 
-    handle: int
+    handle: Int
     mode: LockMode
-    flags: int = 0
-    signal: int = 0
+    flags: Int = 0
+    signal: Int = 0
     """A value that is passed to the current holders in `LockWanted`."""
-    timeout: int = END
+    timeout: Int = END
 
 
 class Unlock(NamedTuple):
     """A request to release a lock held by the same connection."""
 
-    lock: int
-    timeout: int = END
+    lock: Int
+    timeout: Int = END
 
 
 class Purge(NamedTuple):
     """A request to remove a resource's orphan locks. The result is `Done`, with their count."""
 
-    handle: int
+    handle: Int
     as_admin: bool = False
 
 
@@ -91,7 +92,7 @@ class EndLease(NamedTuple):
 class Locked(NamedTuple):
     """The result of a lock request. The lock ID is 0 unless the lock was granted."""
 
-    lock: int
+    lock: Int
     status: LockStatus
 
 
@@ -106,19 +107,19 @@ class LockWanted(NamedTuple):
         waiter: The waiter's credentials.
     """
 
-    lock: int
+    lock: Int
     held: LockMode
     wanted: LockMode
-    signal: int
+    signal: Int
     waiter: Principal
 
 
 class Renewed(NamedTuple):
     """A notification that answers a RENEW frame."""
 
-    renewal: int
+    renewal: Int
     """The frame's sequence number."""
-    duration: int
+    duration: Int
     """How long the lease lasts from when the frame was sent, or 0 if it was not renewed."""
 
 

@@ -9,11 +9,11 @@ from enum import IntEnum
 from struct import Struct, error
 from typing import Any, Final, NamedTuple
 
-from unisono._base.errors import CsError, WireError
+from unisono._base.errors import CsError, UsageError, WireError
 from unisono._base.levels import Levels
 from unisono.ais.wire import ckpt, clm, evt, lck, msg, objects
-from unisono.ais.wire.objects import ConnectionId, NodeRule
-from unisono.ais.wire.records import decode, encode
+from unisono.ais.wire.objects import ConnectionId, NodeRule, Trust
+from unisono.ais.wire.records import Int, decode, encode
 
 MESSAGES: Final[dict[int, type[Any]]] = {
     **dict(enumerate(objects.MESSAGES, 1)),
@@ -28,10 +28,12 @@ NUMBERS: Final = {kind: _NUMBER.pack(number) for number, kind in MESSAGES.items(
 """The two-byte prefix of each message type."""
 VERSION: Final = 1
 """The version of the operation header. What operations mean depends on the format level."""
-_EVENT: Final = Struct("<q")
-"""The layout of a `Published` record."""
 _HEAD: Final = Struct("<BBIQQQQq")
 """The operation header: version, type, connection ID (three fields), sequence, confirmed, time."""
+_ANNOUNCEMENT: Final = Struct("<Iqqqq")
+"""The start of an announcement: length of the settings digest, two times, and the levels."""
+_COUNT: Final = Struct("<I")
+_RULE: Final = Struct("<qqqq")
 
 
 class OperationType(IntEnum):
@@ -70,7 +72,10 @@ DROPPED: Final = b"dropped"
 
 
 class Announcement(NamedTuple):
-    """What a daemon tells the others about itself. Its layout is the same at every format level."""
+    """What a daemon tells the others about itself.
+
+    It has a fixed binary layout, from which every release can learn the format level of a log.
+    """
 
     levels: Levels
     """The format levels that it accepts."""
@@ -83,21 +88,51 @@ class Announcement(NamedTuple):
     steady_time: int = 0
     """Its steady time, or 0 if it has not served since it started."""
 
+    def encode(self) -> bytes:
+        """Return the body of a JOINED operation."""
+        head = _ANNOUNCEMENT.pack(
+            len(self.settings), self.wall_time, self.steady_time, *self.levels
+        )
+        return head + encode_rules(self.rules) + self.settings
+
+    @classmethod
+    def decode(cls, body: bytes) -> "Announcement":
+        """Decode the body of a JOINED operation. Raises WireError if it is malformed."""
+        try:
+            size, wall_time, steady_time, *levels = _ANNOUNCEMENT.unpack_from(body)
+            (count,) = _COUNT.unpack_from(body, _ANNOUNCEMENT.size)
+            begin = _ANNOUNCEMENT.size + _COUNT.size
+            end = begin + count * _RULE.size
+            rules = tuple(
+                NodeRule(node, realm, bool(has_names), Trust(trust))
+                for node, realm, has_names, trust in _RULE.iter_unpack(body[begin:end])
+            )
+        except (error, ValueError) as reason:
+            raise WireError(f"invalid announcement: {reason}")
+        if len(body) != end + size:
+            raise WireError(f"invalid announcement of {len(body)} bytes: expected {end + size}")
+        return cls(Levels(*levels), rules, body[end:], wall_time, steady_time)
+
+
+def encode_rules(rules: tuple[NodeRule, ...]) -> bytes:
+    """Encode node rules identically at every format level, since the group keys depend on them."""
+    return _COUNT.pack(len(rules)) + b"".join(_RULE.pack(*rule) for rule in rules)
+
 
 class ClientProcess(NamedTuple):
     """A client's process, as in its `Principal`."""
 
-    node: int
-    pid: int
-    process: int
+    node: Int
+    pid: Int
+    process: Int
 
 
 class StatePart(NamedTuple):
     """The starting position of the objects that are hashed in one comparison."""
 
-    kind: int = 0
+    kind: Int = 0
     """The kind of the first object. 0 starts with the shared records, followed by all kinds."""
-    after: int = 0
+    after: Int = 0
     """The ID of the object that precedes the first one."""
 
 
@@ -105,7 +140,7 @@ class Digest(NamedTuple):
     """One node's hash of a part of the state."""
 
     origin: ConnectionId
-    number: int
+    number: Int
     """The sequence number that, with `origin`, identifies the COMPARE operation."""
     digest: bytes
 
@@ -126,9 +161,15 @@ class Operation(NamedTuple):
 
 
 def encode_message(value: Any) -> bytes:
-    """Encode a request, result or notification."""
-    kind = type(value)
-    return NUMBERS[kind] + encode(kind, value)
+    """Encode a request, result or notification.
+
+    Raises:
+        UsageError: If an integer does not fit in 64 bits, or a field has an unsupported type.
+    """
+    try:
+        return NUMBERS[type(value)] + encode(value)
+    except (OverflowError, TypeError) as reason:
+        raise UsageError(f"cannot encode {value!r}: {reason}")
 
 
 def decode_message(data: bytes) -> Any:
@@ -142,7 +183,7 @@ def decode_message(data: bytes) -> Any:
         raise WireError(
             f"unknown message type {data[:2].hex()!r} in a message of {len(data)} bytes"
         )
-    return decode(kind, data, _NUMBER.size)
+    return decode(kind, data[_NUMBER.size :])
 
 
 DONE: Final = objects.Done()
@@ -153,9 +194,7 @@ DONE_RESPONSE: Final = objects.Response(CsError.OK, body=encode_message(DONE))
 def encode_published(events: Iterable[int]) -> list[objects.Response]:
     """Return a `Published` response for each event ID."""
     number = NUMBERS[evt.Published]
-    return [
-        objects.Response(CsError.OK, b"", 0, number + event) for event in map(_EVENT.pack, events)
-    ]
+    return [objects.Response(CsError.OK, b"", 0, number + encode((each,))) for each in events]
 
 
 def encode_operation(operation: Operation) -> bytes:

@@ -8,6 +8,7 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 from unisono.ais.wire.objects import END, Entry, Principal
+from unisono.ais.wire.records import Int, Items
 
 PRIORITIES: Final = 4
 """The number of message priorities. Priority 0 is the highest."""
@@ -64,11 +65,11 @@ class QueueAttributes(NamedTuple):
         16384
     """
 
-    sizes: tuple[int, ...]
+    sizes: Items[Int]
     """The capacity of each of the four priority areas, in bytes."""
     is_persistent: bool = False
     """Whether the queue exists until it is unlinked."""
-    retention: int = 0
+    retention: Int = 0
     """How long a non-persistent queue is kept after it is closed, in nanoseconds."""
 
 
@@ -76,12 +77,12 @@ class OpenQueue(NamedTuple):
     """A request to open a queue for reading, which is exclusive. The result is `Opened`."""
 
     name: bytes
-    flags: int = 0
+    flags: Int = 0
     attributes: QueueAttributes | None = None
     """The creation attributes. Required with the CREATE flag and forbidden without it."""
-    policy: tuple[Entry, ...] = ()
-    expect: tuple[Entry, ...] = ()
-    timeout: int = END
+    policy: Items[Entry] = ()
+    expect: Items[Entry] = ()
+    timeout: Int = END
     incarnation: bytes = b""
 
 
@@ -90,15 +91,15 @@ class GetQueueStatus(NamedTuple):
 
     name: bytes
     as_admin: bool = False
-    expect: tuple[Entry, ...] = ()
+    expect: Items[Entry] = ()
     incarnation: bytes = b""
 
 
 class SetQueueRetention(NamedTuple):
     """A request to change the retention time of a non-persistent queue."""
 
-    handle: int
-    duration: int
+    handle: Int
+    duration: Int
 
 
 class SetThresholds(NamedTuple):
@@ -107,27 +108,27 @@ class SetThresholds(NamedTuple):
     The reader receives `QueueCapacity` when usage rises to `full` bytes or falls back to `free`.
     """
 
-    handle: int
-    full: tuple[int, ...]
-    free: tuple[int, ...]
+    handle: Int
+    full: Items[Int]
+    free: Items[Int]
 
 
 class Get(NamedTuple):
     """A request to take the next message, waiting if necessary. The result is `Received`."""
 
-    handle: int
-    bytes_max: int = END
+    handle: Int
+    bytes_max: Int = END
     """The largest acceptable message. A larger one stays queued and the request fails with
     NO_SPACE.
     """
-    timeout: int = END
+    timeout: Int = END
     """The maximum time to wait, in nanoseconds. 0 fails immediately if the queue is empty."""
 
 
 class CancelGets(NamedTuple):
     """A request to abort all pending `Get` requests on a queue with INTERRUPT."""
 
-    handle: int
+    handle: Int
 
 
 class Send(NamedTuple):
@@ -138,26 +139,26 @@ class Send(NamedTuple):
 
     destination: bytes
     data: bytes = b""
-    priority: int = PRIORITIES - 1
-    type: int = 0
-    version: int = 0
+    priority: Int = PRIORITIES - 1
+    type: Int = 0
+    version: Int = 0
     claim: bytes = b""
     """The name that the sender claims. It is not verified."""
-    reply_bytes_max: int = NO_REPLY
-    expect: tuple[Entry, ...] = ()
+    reply_bytes_max: Int = NO_REPLY
+    expect: Items[Entry] = ()
     """The accepted owners of the group and its queues. Unless empty, it covers readers too."""
-    timeout: int = END
+    timeout: Int = END
 
 
 class Reply(NamedTuple):
     """A request to reply to a message that the same connection has received."""
 
-    message: int
+    message: Int
     data: bytes = b""
-    type: int = 0
-    version: int = 0
+    type: Int = 0
+    version: Int = 0
     claim: bytes = b""
-    timeout: int = END
+    timeout: Int = END
 
 
 class CreateGroup(NamedTuple):
@@ -165,7 +166,7 @@ class CreateGroup(NamedTuple):
 
     name: bytes
     selection: GroupPolicy = GroupPolicy.ROUND_ROBIN
-    policy: tuple[Entry, ...] = ()
+    policy: Items[Entry] = ()
 
 
 class InsertQueue(NamedTuple):
@@ -173,7 +174,7 @@ class InsertQueue(NamedTuple):
 
     group: bytes
     queue: bytes
-    expect: tuple[Entry, ...] = ()
+    expect: Items[Entry] = ()
 
 
 class RemoveQueue(NamedTuple):
@@ -181,7 +182,7 @@ class RemoveQueue(NamedTuple):
 
     group: bytes
     queue: bytes
-    expect: tuple[Entry, ...] = ()
+    expect: Items[Entry] = ()
 
 
 class TrackGroup(NamedTuple):
@@ -192,8 +193,8 @@ class TrackGroup(NamedTuple):
     """
 
     name: bytes
-    flags: int
-    expect: tuple[Entry, ...] = ()
+    flags: Int
+    expect: Items[Entry] = ()
     incarnation: bytes = b""
 
 
@@ -203,12 +204,12 @@ class TrackGroup(NamedTuple):
 class AreaStatus(NamedTuple):
     """The capacity and usage of one priority area of a queue."""
 
-    size: int
-    used: int
-    messages: int
-    full: int = END
+    size: Int
+    used: Int
+    messages: Int
+    full: Int = END
     """The high watermark, the usage in bytes at which the area is reported as full."""
-    free: int = 0
+    free: Int = 0
     """The low watermark, the usage in bytes at which the area is reported as available again."""
 
 
@@ -216,23 +217,23 @@ class QueueStatus(NamedTuple):
     """The retention settings and per-priority usage of a queue."""
 
     is_persistent: bool
-    retention: int
-    closed: int
+    retention: Int
+    closed: Int
     """The cluster time at which the queue was last closed, or 0 while it is open."""
-    areas: tuple[AreaStatus, ...]
+    areas: Items[AreaStatus]
 
 
 class Received(NamedTuple):
     """A message that has been taken from a queue."""
 
-    ident: int
+    ident: Int
     sender: Principal
     """The sender's credentials, as reported by the kernel on the sending node."""
-    sent: int
+    sent: Int
     """The cluster time at which the message was sent, in nanoseconds."""
-    priority: int
-    type: int
-    version: int
+    priority: Int
+    type: Int
+    version: Int
     claim: bytes
     data: bytes
     expects_reply: bool
@@ -253,9 +254,9 @@ class Replied(NamedTuple):
     """
 
     sender: Principal
-    sent: int
-    type: int
-    version: int
+    sent: Int
+    type: Int
+    version: Int
     claim: bytes
     data: bytes
 
@@ -263,14 +264,14 @@ class Replied(NamedTuple):
 class MessageArrived(NamedTuple):
     """A notification that a message is available in the queue."""
 
-    handle: int
+    handle: Int
 
 
 class QueueCapacity(NamedTuple):
     """A notification that a priority area has crossed a watermark."""
 
-    handle: int
-    priority: int
+    handle: Int
+    priority: Int
     is_full: bool
 
 
@@ -288,9 +289,9 @@ class GroupMembers(NamedTuple):
     identifies the tracking request; it is 0 if no notifications will follow.
     """
 
-    handle: int
-    members: tuple[GroupMember, ...]
-    size: int
+    handle: Int
+    members: Items[GroupMember]
+    size: Int
     """The current number of queues in the group."""
     incarnation: bytes = b""
     """The group's incarnation, in a response that opens a handle. Otherwise it is empty."""

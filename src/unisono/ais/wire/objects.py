@@ -38,6 +38,7 @@ from unisono.ais.limits import (
     AIS_RETAINED_EVENTS_MAX,
     AIS_RETAINED_EVENTS_PER_USER_MAX,
 )
+from unisono.ais.wire.records import Int, Items
 
 ANY: Final = -1
 """The wildcard value in a policy entry. It is never a valid user ID."""
@@ -106,9 +107,9 @@ class Trust(IntEnum):
 class NodeRule(NamedTuple):
     """The rule by which the cluster interprets the credentials of one node's clients."""
 
-    node: int
+    node: Int
     """The node ID, or 0 for all nodes that have no rule of their own."""
-    realm: int = 0
+    realm: Int = 0
     has_names: bool = False
     """Whether users and groups are compared by name rather than by numeric ID."""
     trust: Trust = Trust.FULL
@@ -117,10 +118,10 @@ class NodeRule(NamedTuple):
 class ConnectionId(NamedTuple):
     """The cluster-wide ID of a client connection. IDs are never reused."""
 
-    node: int
-    incarnation: int
+    node: Int
+    incarnation: Int
     """The daemon's incarnation number, which increases with each restart."""
-    number: int
+    number: Int
 
 
 class Principal(NamedTuple):
@@ -132,29 +133,29 @@ class Principal(NamedTuple):
         True
     """
 
-    node: int
+    node: Int
     """The ID of the node on which the client runs."""
-    uid: int
+    uid: Int
     """The effective user ID at the time of connection."""
-    gid: int
+    gid: Int
     """The effective group ID at the time of connection."""
-    realm: int = 0
+    realm: Int = 0
     """The set of nodes on which the same ID denotes the same user."""
     user: bytes = b""
     """The user name, if the realm compares names rather than IDs."""
     group: bytes = b""
     """The name of the primary group, if the realm compares names rather than IDs."""
-    groups: tuple[int, ...] = ()
+    groups: Items[Int] = ()
     """The supplementary group IDs."""
-    pid: int = 0
+    pid: Int = 0
     """The process ID, for information only, or 0 if it is not visible."""
-    process: int = 0
+    process: Int = 0
     """A value that distinguishes the process from a later one with the same PID."""
-    flags: int = 0
+    flags: Int = 0
     """Flags that mark the credentials as incomplete or untrusted, or 0 if there are none."""
     label: bytes = b""
     """The label assigned by a Linux security module, if any."""
-    group_names: tuple[bytes, ...] = ()
+    group_names: Items[bytes] = ()
     """The names of the supplementary groups, if the realm compares names."""
 
     @property
@@ -193,13 +194,13 @@ class Entry(NamedTuple):
         100
     """
 
-    rights: int
-    uid: int = ANY
-    gid: int = ANY
+    rights: Int
+    uid: Int = ANY
+    gid: Int = ANY
     """The primary or supplementary group ID to match, or -1 for any."""
-    realm: int = ANY
+    realm: Int = ANY
     """The realm to match. With -1, users and groups are those of the owner's realm."""
-    node: int = ANY
+    node: Int = ANY
     user: bytes = b""
     group: bytes = b""
     label: bytes = b""
@@ -212,7 +213,7 @@ class Entry(NamedTuple):
     denies: bool = False
 
 
-Policy: TypeAlias = tuple[Entry, ...]
+Policy: TypeAlias = Items[Entry]
 EVERYBODY: Final[Policy] = (Entry(0, everybody=True),)
 """A value for `senders` or `expect` that matches any client."""
 SAME_CREDENTIALS: Final[Policy] = (Entry(ALL_RIGHTS, is_same=True),)
@@ -280,8 +281,8 @@ class Quota(IntEnum):
 class Limit(NamedTuple):
     """The per-user and cluster-wide maximum of one quota."""
 
-    per_user: int
-    total: int
+    per_user: Int
+    total: Int
 
 
 LIMITS: Final = (
@@ -301,9 +302,9 @@ class Namespace(NamedTuple):
     """The rules for object names with a given prefix. The longest matching prefix applies."""
 
     prefix: bytes
-    creators: tuple[Entry, ...]
+    creators: Items[Entry]
     """The principals that may create objects. Users and groups default to realm 0."""
-    policy: tuple[Entry, ...] = ()
+    policy: Items[Entry] = ()
     """The policy for objects created without one. If empty, the default policy applies."""
     is_hidden: bool = False
     """Whether clients without access are told that the object does not exist."""
@@ -312,14 +313,14 @@ class Namespace(NamedTuple):
 class Settings(NamedTuple):
     """Settings that must be identical on all nodes, and are therefore changed by an operation."""
 
-    namespaces: tuple[Namespace, ...] = ()
-    limits: tuple[Limit, ...] = LIMITS
+    namespaces: Items[Namespace] = ()
+    limits: Items[Limit] = LIMITS
     is_permissive: bool = False
     """Whether access that a policy denies is allowed and only recorded in the audit log."""
     finds_deadlocks: bool = True
-    version: int = 0
+    version: Int = 0
     """The configuration version. Settings with a lower version are ignored."""
-    grace_seconds: int = AIS_GRACE_SECONDS
+    grace_seconds: Int = AIS_GRACE_SECONDS
     """How long objects count as open after their holder has lost its daemon."""
 
 
@@ -329,13 +330,13 @@ class Settings(NamedTuple):
 class Close(NamedTuple):
     """A request to close a handle of any kind."""
 
-    handle: int
+    handle: Int
 
 
 class Cancel(NamedTuple):
     """A request to abort a pending request, which fails with INTERRUPT unless it has completed."""
 
-    sequence: int
+    sequence: Int
 
 
 class Unlink(NamedTuple):
@@ -346,7 +347,7 @@ class Unlink(NamedTuple):
     as_admin: bool = False
     """Whether root overrides the policy to inspect or remove other users' objects. This is audited.
     """
-    expect: tuple[Entry, ...] = ()
+    expect: Items[Entry] = ()
 
 
 class SetPolicy(NamedTuple):
@@ -354,9 +355,9 @@ class SetPolicy(NamedTuple):
 
     kind: Kind
     name: bytes
-    policy: tuple[Entry, ...]
+    policy: Items[Entry]
     as_admin: bool = False
-    expect: tuple[Entry, ...] = ()
+    expect: Items[Entry] = ()
 
 
 class CheckAccess(NamedTuple):
@@ -366,7 +367,7 @@ class CheckAccess(NamedTuple):
     name: bytes
     principal: Principal
     """The principal to check. If its realm is `ANY`, the rule of its node is applied first."""
-    rights: int
+    rights: Int
     as_admin: bool = False
 
 
@@ -381,7 +382,7 @@ class ListObjects(NamedTuple):
     """
 
     kind: Kind
-    after: int = 0
+    after: Int = 0
     """The pagination cursor from `Objects.last`, or 0 for the first page."""
     as_admin: bool = False
 
@@ -394,7 +395,7 @@ class GetOutcome(NamedTuple):
     """
 
     connection: ConnectionId
-    sequence: int
+    sequence: Int
 
 
 # -- Results and notifications ---------------------------------------------------------------------
@@ -403,14 +404,14 @@ class GetOutcome(NamedTuple):
 class Done(NamedTuple):
     """The result of a request that returns no data."""
 
-    parts: int = 0
+    parts: Int = 0
     """The number of items affected, such as the parts of a write."""
 
 
 class Opened(NamedTuple):
     """The result of an open request. The handle is valid only on the same connection."""
 
-    handle: int
+    handle: Int
     incarnation: bytes = b""
     """A value that identifies the object and is never reused, even if the whole state is lost."""
 
@@ -425,7 +426,7 @@ class AccessDecision(NamedTuple):
 class Limits(NamedTuple):
     """The quota limits, indexed by `Quota`."""
 
-    limits: tuple[Limit, ...]
+    limits: Items[Limit]
 
 
 class ObjectInfo(NamedTuple):
@@ -433,15 +434,15 @@ class ObjectInfo(NamedTuple):
 
     name: bytes
     owner: Principal
-    policy: tuple[Entry, ...]
-    handles: int
+    policy: Items[Entry]
+    handles: Int
 
 
 class Objects(NamedTuple):
     """One page of an object listing. More pages may follow even if this one is empty."""
 
-    objects: tuple[ObjectInfo, ...]
-    last: int = 0
+    objects: Items[ObjectInfo]
+    last: Int = 0
     """The cursor for the next page, or 0 on the last page.
 
     It may be the ID of an object that the caller cannot see, but reveals nothing else about it.
@@ -451,7 +452,7 @@ class Objects(NamedTuple):
 class Closed(NamedTuple):
     """A notification that the service has closed one of the client's handles."""
 
-    handle: int
+    handle: Int
     """The closed handle, or 0 if the connection itself was rejected."""
     reason: bytes
 
@@ -474,7 +475,7 @@ class AuditRecord(NamedTuple):
     """The kind of object, or None if the record concerns the connection."""
     operation: bytes
     name: bytes
-    ident: int
+    ident: Int
     """The object ID, or 0 if there is no object."""
     is_denied: bool
     reason: bytes
@@ -485,11 +486,11 @@ class AuditRecord(NamedTuple):
 class Response(NamedTuple):
     """The response to a request: an error code and, on success, the result."""
 
-    code: int
+    code: Int
     """A `CsError` value. The numbers match SaAisErrorT."""
     reason: bytes = b""
     """A human-readable explanation of the error."""
-    part: int = 0
+    part: Int = 0
     """The index of the offending part in a multi-part request."""
     body: bytes = b""
     """The result, encoded by `encode_message`. Empty unless the code is OK."""
@@ -516,7 +517,7 @@ class Reply(NamedTuple):
     """A response addressed to the connection that made the request."""
 
     connection: ConnectionId
-    sequence: int
+    sequence: Int
     response: Response
 
 
@@ -524,7 +525,7 @@ class Replies(NamedTuple):
     """The responses to consecutive requests that were executed together."""
 
     connection: ConnectionId
-    sequence: int
+    sequence: Int
     """The sequence number of the first request."""
     responses: list[Response]
 

@@ -5,13 +5,16 @@ type (one byte), three zero bytes and a sequence number (eight bytes). The clien
 the daemon replies with WELCOME. The client then numbers its requests from 1, and the daemon answers
 each with a RESULT that has the same sequence number.
 
+HELLO and GOODBYE have a fixed binary layout, so that any two releases can report a version
+mismatch. The other bodies are MessagePack (see `records`).
+
 The daemon reads consecutive small requests as one *run* (see `series`). Decoding raises only
 `WireError`, and an invalid header is rejected before its body arrives.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from enum import IntEnum
-from functools import lru_cache
+from functools import partial
 from struct import Struct
 from typing import Any, Final, NamedTuple
 
@@ -19,9 +22,8 @@ from unisono._base.errors import WireError
 from unisono._base.levels import Levels
 from unisono._base.limits import STREAM_FRAME_BYTES_MAX
 from unisono._base.version import VERSION
-from unisono.ais.limits import AIS_EVENT_BYTES_SMALL, AIS_EVENTS_ENCODED_MAX, AIS_RUN_BYTES_MAX
-from unisono.ais.wire.evt import Event, EventDelivered
-from unisono.ais.wire.messages import NUMBERS, decode_message, encode_message
+from unisono.ais.limits import AIS_RUN_BYTES_MAX
+from unisono.ais.wire.messages import decode_message, encode_message
 from unisono.ais.wire.objects import ConnectionId, Response
 from unisono.ais.wire.records import decode, encode
 from unisono.ais.wire.series import encode_run
@@ -29,6 +31,8 @@ from unisono.ais.wire.versions import CLIENT_LEVELS
 
 HEADER: Final = Struct("<IB3sQ")
 _ZEROS: Final = bytes(3)
+_HELLO: Final = Struct("<Iqq")
+_GOODBYE: Final = Struct("<qI")
 RUN: Final = 0
 """The type of the pseudo-frame into which `FrameReader` merges a run of requests."""
 
@@ -55,10 +59,20 @@ class FrameKind(IntEnum):
 
 
 class Hello(NamedTuple):
-    """The client's handshake message. Its layout is the same at every level."""
+    """The client's handshake message."""
 
     levels: Levels = CLIENT_LEVELS
     release: bytes = VERSION.encode()
+
+    def encode(self) -> bytes:
+        """Return the body of a HELLO frame."""
+        return _HELLO.pack(len(self.release), *self.levels) + self.release
+
+    @classmethod
+    def decode(cls, body: bytes) -> "Hello":
+        """Decode the body of a HELLO frame. Raises WireError if it is malformed."""
+        (_, *levels), release = _split_text(body, _HELLO, 0)
+        return cls(Levels(*levels), release)
 
 
 class Welcome(NamedTuple):
@@ -79,6 +93,24 @@ class Goodbye(NamedTuple):
     reason: bytes
     """A human-readable explanation."""
 
+    def encode(self) -> bytes:
+        """Return the body of a GOODBYE frame."""
+        return _GOODBYE.pack(self.code, len(self.reason)) + self.reason
+
+    @classmethod
+    def decode(cls, body: bytes) -> "Goodbye":
+        """Decode the body of a GOODBYE frame. Raises WireError if it is malformed."""
+        (code, _), reason = _split_text(body, _GOODBYE, 1)
+        return cls(code, reason)
+
+
+def _split_text(body: bytes, head: Struct, length_index: int) -> tuple[tuple[int, ...], bytes]:
+    """Return the numbers in `head`, and the text after it, whose length is one of those numbers."""
+    numbers, text = head.unpack_from(body) if len(body) >= head.size else (), body[head.size :]
+    if not numbers or numbers[length_index] != len(text):
+        raise WireError(f"invalid HELLO or GOODBYE: its lengths do not add up to {len(body)} bytes")
+    return numbers, text
+
 
 class Frame(NamedTuple):
     """A frame whose body has not yet been decoded by `decode_body`."""
@@ -90,59 +122,34 @@ class Frame(NamedTuple):
     """The number of requests in a run. `sequence` is then that of the first request."""
 
 
-_RECORDS: Final[dict[int, type[Any]]] = {
-    FrameKind.HELLO: Hello,
-    FrameKind.WELCOME: Welcome,
-    FrameKind.RESULT: Response,
-    FrameKind.GOODBYE: Goodbye,
+_DECODERS: Final[dict[int, Callable[[bytes], Any]]] = {
+    FrameKind.HELLO: Hello.decode,
+    FrameKind.WELCOME: partial(decode, Welcome),
+    FrameKind.RESULT: partial(decode, Response),
+    FrameKind.GOODBYE: Goodbye.decode,
 }
+"""The decoder of each frame type whose body is not a message."""
 _KINDS: Final = frozenset(FrameKind)
-_DELIVERED: Final = Struct(HEADER.format + "2sqq")
-"""The frame header, message number and fixed part of `EventDelivered`."""
-_RESULT: Final = Struct(HEADER.format + "qIqI")
-"""The frame header and fixed part of `Response`."""
 
 
 def encode_frame(kind: FrameKind, value: Any = None, sequence: int = 0) -> bytes:
     """Encode a frame. `value` is the body that its type requires, or None."""
     if value is None:
         body = b""
-    elif (record := _RECORDS.get(kind)) is not None:
-        body = encode(record, value)
-    else:
+    elif kind not in _DECODERS:
         body = encode_message(value)
+    else:
+        body = value.encode() if isinstance(value, Hello | Goodbye) else encode(value)
     return HEADER.pack(HEADER.size + len(body), kind, _ZEROS, sequence) + body
-
-
-def encode_delivery(delivered: EventDelivered) -> bytes:
-    """Encode an event notification, caching small events for delivery to further clients."""
-    handle, subscription, event = delivered
-    is_small = len(event.data) <= AIS_EVENT_BYTES_SMALL
-    body = _encode_event(event) if is_small else encode(Event, event)
-    size = _DELIVERED.size + len(body)
-    head = _DELIVERED.pack(
-        size, FrameKind.NOTICE, _ZEROS, 0, NUMBERS[EventDelivered], handle, subscription
-    )
-    return head + body
-
-
-@lru_cache(AIS_EVENTS_ENCODED_MAX)
-def _encode_event(event: Event) -> bytes:
-    return encode(Event, event)
 
 
 def encode_results(sequence: int, responses: Iterable[Response]) -> bytes:
     """Encode RESULT frames for consecutive requests, starting at `sequence`."""
-    size, kind, pack = _RESULT.size, int(FrameKind.RESULT), _RESULT.pack
+    size, kind, pack = HEADER.size, int(FrameKind.RESULT), HEADER.pack
+    bodies = enumerate(map(encode, responses), sequence)
     return b"".join(
-        [
-            pack(
-                size + len(reason) + len(body), kind, _ZEROS, number,
-                code, len(reason), part, len(body),
-            ) + reason + body
-            for number, (code, reason, part, body) in enumerate(responses, sequence)
-        ]
-    )  # fmt: skip
+        [pack(size + len(body), kind, _ZEROS, number) + body for number, body in bodies]
+    )
 
 
 def decode_frame(data: memoryview) -> Frame:
@@ -172,8 +179,7 @@ def decode_body(frame: Frame) -> Any:
             name = FrameKind(frame.kind).name
             raise WireError(f"{name} frame has a body of {len(frame.body)} bytes: expected none")
         return None
-    record = _RECORDS.get(frame.kind)
-    return decode_message(frame.body) if record is None else decode(record, frame.body)
+    return _DECODERS.get(frame.kind, decode_message)(frame.body)
 
 
 class FrameReader:

@@ -18,12 +18,12 @@ from unisono._base.errors import StorageError
 from unisono._base.levels import Levels, clean_release, common, describe_mismatch
 from unisono._base.version import VERSION
 
-CLIENT_LEVELS: Final = Levels(4, 4)
+CLIENT_LEVELS: Final = Levels(5, 5)
 """The levels of the client protocol."""
 GROUP_PROTOCOL: Final = 3
 NO_LEVEL: Final = 0
 """The format level of a state that is still empty. Every release supports it."""
-LEVELS: Final = Levels(4, 4)
+LEVELS: Final = Levels(5, 5)
 """The format levels that this release supports."""
 _VERSIONS: Final = Struct("<III")
 
