@@ -7,16 +7,18 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
-from typing import Final, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
 from unisono._base.errors import StorageError
-from unisono.engine.client.aio.node import Node
 from unisono.engine.values import BatchEvent, GroupMember
 from unisono.replication.protocol.client import CommitCallback
 from unisono.replication.protocol.configuration import ProcessId
 from unisono.replication.protocol.pair import Pair
 from unisono.replication.protocol.settings import Space
 from unisono.replication.protocol.storage import Contents, Transaction, Volume
+
+if TYPE_CHECKING:
+    from unisono.engine.client.aio.node import Node
 
 DIRECT_BYTES_MAX: Final = 60_000
 """The largest datagram of a `DirectChannel`. It leaves room for the headers of the layers below."""
