@@ -246,7 +246,7 @@ def _admit(user: str, instance: Path | None) -> int:
         parser().error(f"--admit: unknown user {user!r}")
     directory = find_instance(instance)
     try:
-        with CmapClient(None if directory is None else str(directory)) as cmap:
+        with CmapClient(directory) as cmap:
             for prefix in MEMBER_GRANT_PREFIX, "uidgid.uid.":
                 cmap.set(f"{prefix}{uid}", Value(TYPE_NAMES["u8"], b"\1"))
     except UnisonoError as error:
