@@ -26,8 +26,7 @@ from unisono._base.ids import MS, SECOND, NodeId
 from unisono.engine.config.settings import RingSettings
 from unisono.replication import replica as replica_module
 from unisono.replication.driver import ReplicaDriver
-from unisono.replication.host import create_host
-from unisono.replication.links import Links
+from unisono.replication.host import Host, create_host
 from unisono.replication.protocol.local_state import LocalState
 from unisono.replication.protocol.log import Position, ViewRecord
 from unisono.replication.protocol.replica import ReplicaCore
@@ -58,12 +57,10 @@ def run_on_full_stack(plan: Plan, directory: Path, log: Any = lambda text: None)
     def make_settings(name: str, size: int, **options: Any) -> ReplicaSettings:
         return ReplicaSettings(name, size, **options, tuning=plan.tuning)
 
-    open_links = Links.open
+    open_direct = Host.open_direct
 
-    def open_planned_links(links: Links, node: object, group: Any, name: str | bytes) -> Any:
-        if group.me[0] not in plan.direct_hosts:
-            node = group = None  # neither provides a direct channel
-        return open_links(links, node, group, name)
+    def open_planned_channel(host: Host, group: Any, receiver: Any) -> Any:
+        return open_direct(host, group, receiver) if group.me[0] in plan.direct_hosts else None
 
     async def main() -> None:
         for seconds in director.run(system):
@@ -73,7 +70,7 @@ def run_on_full_stack(plan: Plan, directory: Path, log: Any = lambda text: None)
     with (
         patch.object(member_module, "ReplicaSettings", make_settings),
         patch.object(replica_module, "ReplicaSettings", make_settings),
-        patch.object(Links, "open", open_planned_links),
+        patch.object(Host, "open_direct", open_planned_channel),
     ):
         cluster.run(main())
     return director.counters + Counter(responses=director.history.acknowledged)
