@@ -384,6 +384,27 @@ def test_connect_for_another_node_is_rejected(state: State) -> None:
     assert len(state.connections) == 2
 
 
+@pytest.mark.parametrize(
+    "hostile",
+    [
+        Operation(OperationType.CONNECT, ConnectionId(1, END + 1, 2), START_TIME, body=encode(ANN)),
+        Operation(OperationType.CONNECT, ConnectionId(1, 5, END + 1), START_TIME, body=encode(ANN)),
+        Operation(
+            OperationType.REQUESTS,
+            HERE,
+            START_TIME,
+            2**64 - 1,
+            body=encode_run([encode_message(GetLimits())] * 2),
+        ),
+    ],
+    ids=["incarnation", "number", "sequence"],
+)
+def test_huge_number_in_a_header_cannot_spoil_snapshots(state: State, hostile: Operation) -> None:
+    state.apply(encode_operation(hostile), 1)
+    assert [*restored(state).snapshot()] == [*state.snapshot()]
+    assert state.rejected == 1
+
+
 def test_internal_error_is_reported_and_contained(
     state: State, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -207,7 +207,7 @@ def decode_operation(data: bytes) -> Operation:
     """Decode a replicated operation.
 
     Raises:
-        WireError: If the header is truncated or has an unsupported version.
+        WireError: If the header is truncated, or has an unsupported version or too large a number.
     """
     try:
         version, kind, node, incarnation, number, sequence, confirmed, time = _HEAD.unpack_from(
@@ -217,5 +217,8 @@ def decode_operation(data: bytes) -> Operation:
         raise WireError(f"truncated operation of {len(data)} bytes: {reason}")
     if version != VERSION:
         raise WireError(f"unsupported operation version {version}: expected {VERSION}")
+    # The state would accept a larger number, but no replica could then restore its snapshots.
+    if (largest := max(incarnation, number, sequence)) > objects.END:
+        raise WireError(f"invalid number {largest} in an operation: expected at most {objects.END}")
     connection = ConnectionId(node, incarnation, number)
     return Operation(kind, connection, time, sequence, confirmed, data[_HEAD.size :])
