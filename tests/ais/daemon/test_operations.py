@@ -24,7 +24,7 @@ from unisono.ais.commands import command
 from unisono.ais.commands.command import list_objects, read_status
 from unisono.ais.daemon.facilities import find_insecurity
 from unisono.ais.wire.versions import LEVELS
-from unisono.cli.admin import command as store
+from unisono.cli.admin import command as admin_command
 from unisono.cli.demo.local_cluster import (
     await_members,
     await_service,
@@ -104,7 +104,7 @@ def site(public_directory: Path, request: pytest.FixtureRequest) -> Iterator[Sit
 
 
 def run_store(*arguments: object) -> None:
-    assert store.run([*map(str, arguments)]) == 0
+    assert admin_command.run([*map(str, arguments)]) == 0
 
 
 def test_full_stop_and_recovery(site: Site, capsys: pytest.CaptureFixture[str]) -> None:

@@ -21,7 +21,6 @@ from tests.support import forked
 from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.log_events import Log, LogEvent
 from unisono._os.linux.syscalls import pidfd_open
-from unisono.blackbox import control as save_driver
 from unisono.blackbox.control import BlackboxControl
 from unisono.blackbox.dump_directory import SUBDIRECTORY
 from unisono.blackbox.recorder import Blackbox
@@ -247,7 +246,7 @@ def test_doctor_shows_the_last_minute_of_a_crash(host):
 @pytest.mark.long
 async def test_hung_save_is_reported_and_completes_later(tmp_path, monkeypatch):
     """The losses are saved although the log level excludes them."""
-    monkeypatch.setattr(save_driver, "SAVE_SECONDS_MAX", 0)
+    monkeypatch.setattr("unisono.blackbox.control.SAVE_SECONDS_MAX", 0)
     logged, loop = [], asyncio.get_running_loop()
     control = BlackboxControl(
         LoggingSettings(), 1, tmp_path, on_log=logged.append, report=pytest.fail, loop=loop

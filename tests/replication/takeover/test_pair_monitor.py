@@ -19,14 +19,13 @@ from unisono.replication.protocol.log import Participant, ViewRecord
 from unisono.replication.protocol.messages import Takeover
 from unisono.replication.protocol.pair import Pair, Setup
 from unisono.replication.protocol.settings import ReplicaSettings
-from unisono.replication.takeover import command, sources
-from unisono.replication.takeover import evidence as fencing_evidence
-from unisono.replication.takeover import pair as pair_monitor
-from unisono.replication.takeover import pair as pair_setup
+from unisono.replication.takeover import command, evidence, sources
+from unisono.replication.takeover import pair as pair_module
 from unisono.replication.takeover.pair import (
     CONFIRMED,
     WATCHED,
     FencingReport,
+    PairMonitor,
     PairSettings,
     ReportFile,
 )
@@ -56,8 +55,8 @@ class FakeCmap(CmapClient):
 
 
 def read_settings(monkeypatch: pytest.MonkeyPatch, keys: Keys) -> PairSettings:
-    monkeypatch.setattr(pair_setup, "CmapClient", lambda _: nullcontext(FakeCmap(RING | keys)))
-    return pair_setup.read_pair_settings(None)
+    monkeypatch.setattr(pair_module, "CmapClient", lambda _: nullcontext(FakeCmap(RING | keys)))
+    return pair_module.read_pair_settings(None)
 
 
 @pytest.mark.parametrize(
@@ -88,8 +87,8 @@ def test_only_open_outgoing_connections_are_listed() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         address = server.getsockname()
         with socket.create_connection(address) as client:
-            assert pair_setup.list_connections(address[1]) == {os.fstat(client.fileno()).st_ino}
-        assert not pair_setup.list_connections(address[1])
+            assert pair_module.list_connections(address[1]) == {os.fstat(client.fileno()).st_ino}
+        assert not pair_module.list_connections(address[1])
 
 
 def test_only_a_protected_report_of_this_boot_counts(tmp_path: Path) -> None:
@@ -162,7 +161,7 @@ def test_another_users_connection_does_not_pass_for_the_devices() -> None:
         address = server.getsockname()
         with socket.create_connection(address) as ours, socket.create_connection(address) as other:
             os.fchown(other.fileno(), 1234, 1234)
-            assert pair_setup.list_connections(address[1]) == {os.fstat(ours.fileno()).st_ino}
+            assert pair_module.list_connections(address[1]) == {os.fstat(ours.fileno()).st_ino}
 
 
 def lose_peer(pair: Pair) -> None:
@@ -179,11 +178,11 @@ def test_current_replica_is_not_called_stale_when_its_peers_node_returns() -> No
 
 
 @pytest.fixture
-async def monitor(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> pair_monitor.PairMonitor:
-    monkeypatch.setattr(pair_monitor, "POLL_SECONDS", 0.001)
+async def monitor(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> PairMonitor:
+    monkeypatch.setattr(pair_module, "POLL_SECONDS", 0.001)
     driver = ReplicaDriver(ReplicaSettings("node1", 2), Ledger())
     monkeypatch.setattr(driver, "on_pair_changed", lambda: None)
-    made = pair_monitor.PairMonitor(tmp_path, driver)
+    made = PairMonitor(tmp_path, driver)
     made._settings = read_settings(monkeypatch, {"quorum.two_node": 1})
     return made
 
@@ -195,14 +194,14 @@ async def wait_until(is_met: Callable[[], object]) -> None:
 
 
 def report_fencing(earliest: Nanos, ring: int = 9, since: int = 0) -> FencingReport:
-    evidence = fencing_evidence.Evidence(earliest, Nanos(loop_time() + 1))
-    ledgers = {7: {"a": fencing_evidence.Ledger(evidence=evidence)}}
+    found = evidence.Evidence(earliest, Nanos(loop_time() + 1))
+    ledgers = {7: {"a": evidence.Ledger(evidence=found)}}
     return FencingReport(loop_time(), ledgers, {}, ring, Nanos(since))
 
 
 @pytest.mark.parametrize(("client", "counts"), [(b"1", True), (b"2", False)])
 async def test_fencing_from_before_a_rejoin_counts_only_for_the_same_incarnation(
-    monitor: pair_monitor.PairMonitor, client: bytes, counts: bool
+    monitor: PairMonitor, client: bytes, counts: bool
 ) -> None:
     """The peer has the same process ID in both views."""
     lose_peer(pair := monitor._pair)
@@ -220,7 +219,7 @@ async def test_fencing_from_before_a_rejoin_counts_only_for_the_same_incarnation
 
 @pytest.mark.parametrize(("ring", "counts"), [(0, True), (9, False)])
 async def test_reading_from_before_the_pair_formed_counts_in_the_same_ring(
-    monitor: pair_monitor.PairMonitor, ring: int, counts: bool
+    monitor: PairMonitor, ring: int, counts: bool
 ) -> None:
     lose_peer(pair := monitor._pair)
     monitor._is_probing = True
@@ -230,7 +229,7 @@ async def test_reading_from_before_the_pair_formed_counts_in_the_same_ring(
 
 
 async def test_status_warns_unless_a_source_of_fencing_answers(
-    monitor: pair_monitor.PairMonitor, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    monitor: PairMonitor, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     voters = Voter(b"1", "node1"), Voter(b"2", "node2")
     configuration = Configuration(b"c", voters, 2, 2, True, 0, authority=Authority.FENCING)
@@ -250,7 +249,7 @@ async def test_status_warns_unless_a_source_of_fencing_answers(
             running = tasks.create_task(watcher.run())
             await wait_until(is_met)
             running.cancel()
-        monkeypatch.setattr(pair_monitor, "REPORT_AGE_NS_MAX", 0)
+        monkeypatch.setattr(pair_module, "REPORT_AGE_NS_MAX", 0)
         await wait_until(lambda: "unisono-pair is not running" in warning())
         watching.cancel()
 

@@ -47,7 +47,7 @@ from unisono.engine.services.service import (
 from unisono.engine.wire import stream_protocol as stream
 from unisono.engine.wire.announcement import STORE_VOTE_LEVEL
 from unisono.engine.wire.ipc.cpg import Fragment
-from unisono.engine.wire.service import extension as ring
+from unisono.engine.wire.service import extension
 from unisono.engine.wire.service.cpg import McastHeaders, PartialMcast
 from unisono.engine.wire.service.header import GROUP_EXTENSION
 from unisono.engine.wire.service.reload import body_to_wire
@@ -206,8 +206,8 @@ class Stream(Service):
             stream.QueryType.RELOAD: (self._on_reload, Role.ADMIN),
         }
         self.messages = {
-            ring.BATCH: self.on_batch,
-            ring.KEYRING: self.on_keyring,
+            extension.BATCH: self.on_batch,
+            extension.KEYRING: self.on_keyring,
         }
         self.reports = {DirectRequest: self._on_direct}
 
@@ -266,7 +266,7 @@ class Stream(Service):
             or group.name in self._cpg.held.names
         ):
             return None
-        payload = ring.encode_batch(group.name, connection.pid, batch)
+        payload = extension.encode_batch(group.name, connection.pid, batch)
         effects = try_fast_send(GROUP_EXTENSION, payload, now)
         if effects is None:
             return None
@@ -294,7 +294,7 @@ class Stream(Service):
         elif count:
             client.batches.append(guarantee)
             self.in_flight += 1
-            payload = ring.encode_batch(client.name, client.pid, batch)
+            payload = extension.encode_batch(client.name, client.pid, batch)
             self.context.effects.append(
                 Multicast(GROUP_EXTENSION, payload, guarantee, client.client)
             )
@@ -322,12 +322,12 @@ class Stream(Service):
     def on_keyring(self, event: Delivered) -> None:
         """Forward a key management message to the keyring, if there is one."""
         if self.context.has_keyring:
-            body = bytes(ring.decode_body(event.payload))
+            body = bytes(extension.decode_body(event.payload))
             self.context.effects.append(KeyringDelivered(event.origin, body))
 
     def on_batch(self, event: Delivered) -> None:
         """Deliver a batch locally, provided that it was ordered on an all-Unisono ring."""
-        message = ring.decode_batch(event.payload)
+        message = extension.decode_batch(event.payload)
         is_valid = event.ring == self.context.all_unisono_ring
         if event.origin == self.context.node_id:
             self._retire(message, is_valid)
@@ -336,7 +336,7 @@ class Stream(Service):
         else:
             self.context.on_log(LogEvent.BATCH_STALE, event.origin, message.pid)
 
-    def _retire(self, message: ring.Batch, is_valid: bool) -> None:
+    def _retire(self, message: extension.Batch, is_valid: bool) -> None:
         """Retire one of this node's batches, resending it as CPG messages if it is not valid."""
         member = self._cpg.local(message.name, message.pid)
         if member is None or not member.batches:
@@ -353,7 +353,7 @@ class Stream(Service):
         finally:
             self._cpg.batch_ordered(member)
 
-    def _deliver(self, origin: NodeId, message: ring.Batch) -> None:
+    def _deliver(self, origin: NodeId, message: extension.Batch) -> None:
         self.delivered += 1
         group = self._cpg.groups.by_name.get(message.name)
         if group is None or origin not in group.nodes:

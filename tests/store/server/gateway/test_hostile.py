@@ -12,7 +12,7 @@ from tests.store.support.raw_client import HELLO, RawClient, until
 from tests.store.support.simulated_members import Members
 from unisono import Counter, CsError, Dict, Put, UsageError
 from unisono._base.errors import WireError
-from unisono.store import limits as _limits
+from unisono.store import limits
 from unisono.store.limits import COMMANDS_PER_BATCH_MAX
 from unisono.store.server import queries
 from unisono.store.server.gateway import budget, writes
@@ -250,8 +250,8 @@ async def test_one_identity_cannot_take_all_connections(scene: Scene) -> None:
 
 @beside_a_good_client
 async def test_one_identity_cannot_fill_the_session_table(scene: Scene) -> None:
-    scene.patch.setattr(_limits, "REMOTE_SESSIONS_MAX", 12)
-    scene.patch.setattr(_limits, "SESSIONS_GUARANTEED", 3)
+    scene.patch.setattr(limits, "REMOTE_SESSIONS_MAX", 12)
+    scene.patch.setattr(limits, "SESSIONS_GUARANTEED", 3)
     for _ in range(20):
         (await Rogue.connect()).link.close()
     assert len(scene.gateway.member.catalog.leases.sessions) == 6
