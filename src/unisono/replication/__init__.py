@@ -3,7 +3,8 @@
 An operation commits once a majority of the replicas has stored it, and all replicas execute the
 committed operations in the same order. The protocol is Viewstamped Replication, with the ring as
 its failure detector. `replicate` is the public interface; most programs use the objects of
-`unisono.Cluster` instead.
+`unisono.Cluster` instead. `replicate` and the products attach their replicas to the local daemon
+through `host.py`, which supplies the node list, the quorum and the keys.
 
 Read these first:
 
