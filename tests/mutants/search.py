@@ -16,7 +16,7 @@ from tests.mutants.mutant import Mutant, SnippetMismatch
 from tests.simulation.conversation import run_conversation
 from tests.simulation.run import Request, run_seed
 from tests.testing.simulator.quorum_runs import run_votes, voting_plan
-from unisono.engine.services.votequorum import Votequorum
+from unisono.engine.services import votequorum, votes
 from unisono.testing.simulator.checkers import Violation
 from unisono.testing.simulator.cluster import Cluster
 from unisono.testing.simulator.trace import Record
@@ -77,7 +77,7 @@ def _run(mutant: Mutant, seed: int) -> RunOutcome:
     """Run a seed with the stack and profile that suit the mutant, without applying the mutant."""
     if mutant.stack == "fencing":
         return judge_run(seed)
-    if mutant.module.startswith(Votequorum.__module__.rpartition(".")[0]):
+    if mutant.module in (votequorum.__name__, votes.__name__):
         return run_votes(voting_plan(seed), _Bounded())
     return run_seed(Request(seed, stack=mutant.stack, profile=mutant.profile), _Bounded())
 
