@@ -4,8 +4,7 @@ Sequence numbers wrap around at 32 bits. All comparisons must use the functions 
 which follow `sq_lt_compare` in Corosync's include/corosync/sq.h.
 """
 
-from datetime import timedelta
-from typing import Final, NamedTuple, NewType, TypeAlias, TypeVar
+from typing import Final, NamedTuple, NewType, TypeAlias
 
 NodeId = NewType("NodeId", int)
 """A 32-bit node ID. Zero is reserved: in a header, it marks a leave message."""
@@ -19,7 +18,6 @@ Nanos = NewType("Nanos", int)
 ClientId = NewType("ClientId", int)
 """The ID of a local IPC connection, unique for the lifetime of the daemon."""
 Buffer: TypeAlias = bytes | bytearray | memoryview
-T = TypeVar("T")
 NO_NODE: Final = NodeId(0)
 SEQ_MASK: Final = 0xFFFF_FFFF
 SEQ_BEFORE_FIRST: Final = Seq(0xFFFF_FFFF)
@@ -94,11 +92,3 @@ def seq_min(a: int, b: int) -> int:
 def seq_distance(start: int, end: int) -> int:
     """Return the number of increments from `start` to `end`, modulo 2**32."""
     return (end - start) & SEQ_MASK
-
-
-def to_seconds(duration: T | timedelta) -> T | float:
-    """Convert a duration of the public API, which is in seconds or a `timedelta`, to seconds.
-
-    Anything but a `timedelta` is returned unchanged, for the caller to validate.
-    """
-    return duration.total_seconds() if isinstance(duration, timedelta) else duration

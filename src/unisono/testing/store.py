@@ -11,9 +11,9 @@ from typing import Any, Final, Self
 
 import unisono
 from unisono import blocking
+from unisono._base.durations import to_seconds
 from unisono._base.errors import UsageError
 from unisono._base.holds import CLOCK_RATE_RATIO_MAX
-from unisono._base.ids import to_seconds
 from unisono.replication.store import UnsyncedStore, store_factory
 from unisono.store.client.url import format_url
 from unisono.store.server.member import Member

@@ -25,8 +25,8 @@ from typing import Any, Final, TypeVar
 
 from msgspec import Struct
 
+from unisono._base.durations import to_seconds
 from unisono._base.errors import UsageError
-from unisono._base.ids import to_seconds
 from unisono._os.lease_host import lease_host
 
 TOKEN_MAX: Final = 2**63 - 1

@@ -6,8 +6,8 @@ import os
 from collections.abc import Iterable
 from datetime import timedelta
 
+from unisono._base.durations import to_seconds
 from unisono._base.errors import UsageError
-from unisono._base.ids import to_seconds
 from unisono.store.client.aio.cluster import Cluster
 from unisono.store.client.member_options import DEFAULT_NAMESPACE
 from unisono.store.client.url import TIMEOUT_SECONDS, Destination

@@ -12,6 +12,7 @@ from types import TracebackType
 from typing import Final, Protocol, Self
 from weakref import WeakSet
 
+from unisono._base.durations import to_seconds
 from unisono._base.errors import (
     REASON_RING_CHANGED,
     ClusterError,
@@ -21,7 +22,7 @@ from unisono._base.errors import (
     CsError,
     UsageError,
 )
-from unisono._base.ids import Buffer, RingId, to_seconds
+from unisono._base.ids import Buffer, RingId
 from unisono._os import forks
 from unisono.engine.client.aio.backend import Connection, Lock, now
 from unisono.engine.client.aio.relay import RelayChannel  # only with an event loop

@@ -13,6 +13,7 @@ from types import TracebackType
 from typing import Final, Protocol, Self
 from weakref import WeakSet
 
+from unisono._base.durations import to_seconds
 from unisono._base.errors import (
     REASON_RING_CHANGED,
     ClusterError,
@@ -22,7 +23,7 @@ from unisono._base.errors import (
     CsError,
     UsageError,
 )
-from unisono._base.ids import Buffer, RingId, to_seconds
+from unisono._base.ids import Buffer, RingId
 from unisono._os import forks
 from unisono.engine.client.core import AddResult, Commit, State
 from unisono.engine.client.sync.backend import Connection, Lock, now

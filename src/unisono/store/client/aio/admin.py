@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from msgspec import msgpack
 
+from unisono._base.durations import to_seconds
 from unisono._base.errors import (
     ClusterError,
     ClusterTimeout,
@@ -19,7 +20,6 @@ from unisono._base.errors import (
     UnisonoError,
     UsageError,
 )
-from unisono._base.ids import to_seconds
 from unisono.store.client.aio.locks import break_lock, list_locks
 from unisono.store.client.fences import seconds_left
 from unisono.store.server.clients import ServeOptions

@@ -6,7 +6,7 @@ import os
 from datetime import timedelta
 from typing import TYPE_CHECKING, Unpack
 
-from unisono._base.ids import to_seconds
+from unisono._base.durations import to_seconds
 from unisono.store.client.aio.cluster import Cluster
 from unisono.store.client.aio.route import Route
 from unisono.store.client.url import (

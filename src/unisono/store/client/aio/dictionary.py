@@ -19,8 +19,8 @@ from datetime import timedelta
 from math import ceil, inf
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, overload
 
+from unisono._base.durations import to_seconds
 from unisono._base.errors import CommitUnknown, Compacted, Unavailable, UnisonoError, UsageError
-from unisono._base.ids import to_seconds
 from unisono._os import forks
 from unisono.store.client import fences
 from unisono.store.client.aio.primitives import IS_BLOCKING, Call, defer, sleep, spawn

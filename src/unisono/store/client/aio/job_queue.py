@@ -17,6 +17,7 @@ from math import ceil, inf
 from types import CoroutineType
 from typing import Any, Final, Generic, Protocol
 
+from unisono._base.durations import to_seconds
 from unisono._base.errors import (
     CommitUnknown,
     LeaseLost,
@@ -26,7 +27,6 @@ from unisono._base.errors import (
     UsageError,
 )
 from unisono._base.holds import Hold
-from unisono._base.ids import to_seconds
 from unisono.store.client.aio.primitives import IS_BLOCKING, Call, LossGuard, defer
 from unisono.store.client.aio.session import Session
 from unisono.store.client.entries import Job

@@ -20,9 +20,9 @@ from weakref import WeakKeyDictionary
 
 from msgspec import Struct
 
+from unisono._base.durations import to_seconds
 from unisono._base.errors import CommitUnknown, LeaseLost, Unavailable, UnisonoError, UsageError
 from unisono._base.holds import CLOCK_RATE_RATIO_MAX, GRACE_SHARE_MAX, LEASE_EXPIRED, Hold
-from unisono._base.ids import to_seconds
 from unisono._os import forks
 from unisono.store import limits
 from unisono.store.client import fences

@@ -7,8 +7,8 @@ from contextlib import AbstractContextManager
 from datetime import timedelta
 from typing import TYPE_CHECKING, Self, TypeVar
 
+from unisono._base.durations import to_seconds
 from unisono._base.errors import UsageError
-from unisono._base.ids import to_seconds
 from unisono.store.client import fences
 from unisono.store.client.sync.admin import Admin
 from unisono.store.client.sync.handles import create_handle

@@ -7,7 +7,7 @@ import os
 from datetime import timedelta
 from typing import TYPE_CHECKING, Unpack
 
-from unisono._base.ids import to_seconds
+from unisono._base.durations import to_seconds
 from unisono.store.client.sync.cluster import Cluster
 from unisono.store.client.sync.route import Route
 from unisono.store.client.url import (

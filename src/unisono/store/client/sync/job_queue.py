@@ -18,6 +18,7 @@ from math import ceil, inf
 from types import CoroutineType
 from typing import Any, Final, Generic, Protocol
 
+from unisono._base.durations import to_seconds
 from unisono._base.errors import (
     CommitUnknown,
     LeaseLost,
@@ -27,7 +28,6 @@ from unisono._base.errors import (
     UsageError,
 )
 from unisono._base.holds import Hold
-from unisono._base.ids import to_seconds
 from unisono.store.client.entries import Job
 from unisono.store.client.fences import seconds_left
 from unisono.store.client.remote.requests import WriteDestination, encode_name
