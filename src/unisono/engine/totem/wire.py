@@ -576,8 +576,7 @@ def encode_commit(commit: CommitToken) -> bytes:
 
 
 # -- Totempg packets -------------------------------------------------------------------------------
-# The totempg packet in an mcast body, and the group prefix of each message.
-#
+# The body of an mcast is a totempg packet, and each message in it has a group prefix.
 # The header is struct totempg_mcast from Corosync's exec/totempg.c: version, type, fragmented,
 # continuation, msg_count and msg_len[]. A packet is rejected unless its parts add up exactly to its
 # length.

@@ -27,7 +27,7 @@ from unisono.engine.wire.announcement import (
 )
 
 # -- The header ------------------------------------------------------------------------------------
-# The 24-byte packet header, which is sent in the clear but authenticated with the body.
+# Its 24 bytes are sent in the clear, but authenticated with the body.
 
 MAGIC: Final = 0x55
 VERSION: Final = 2
@@ -143,8 +143,7 @@ def decode_header(packet: Buffer) -> Header:
 
 
 # -- Handshake packets -----------------------------------------------------------------------------
-# The HELLO, ANSWER and COOKIE packets, modelled on WireGuard's messages 1 to 3.
-#
+# HELLO, ANSWER and COOKIE are modelled on WireGuard's messages 1 to 3.
 # All have fixed sizes, so a malformed packet is rejected before any cryptography.
 
 MAC_BYTES: Final = 16
@@ -287,8 +286,7 @@ def _split_macs(data: bytes, start: int) -> tuple[bytes, bytes, bytes]:
 
 
 # -- Records ---------------------------------------------------------------------------------------
-# The records that peers exchange inside a session, several per packet.
-#
+# Inside a session, peers exchange several records per packet.
 # A record is a u8 type, a zero byte, a u16 length and a body. Known types must have their exact
 # size. Unknown types are skipped, for compatibility with newer peers.
 
@@ -554,8 +552,7 @@ def rotate_records(kid: bytes, authkey: bytes, *, is_active: bool) -> list[Rotat
 
 
 # -- Fragments -------------------------------------------------------------------------------------
-# Fragmentation of frames that do not fit in one datagram.
-#
+# A frame that does not fit in one datagram is fragmented.
 # Each fragment has a 16-byte header: u64 frame ID, u16 index, u16 count and u32 frame size. All but
 # the last have the same size, so the index determines the offset. Only authentication of the whole
 # frame proves that fragments belong together.
