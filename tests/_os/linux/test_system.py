@@ -21,7 +21,8 @@ def run(code: str) -> subprocess.CompletedProcess[str]:
 
 
 def hold(path) -> subprocess.Popen[str]:
-    code = f"from unisono._os.linux.process import PidFile; PidFile({str(path)!r}); print(1, flush=True)"
+    code = "from unisono._os.linux.process import PidFile"
+    code += f"; PidFile({str(path)!r}); print(1, flush=True)"
     process = subprocess.Popen(
         [sys.executable, "-c", code + "; input()"],
         stdin=subprocess.PIPE,
