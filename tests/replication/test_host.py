@@ -20,7 +20,7 @@ from unisono.replication.host import Host, create_host
 from unisono.replication.keys import GroupKeys
 from unisono.replication.protocol.configuration import Authority
 from unisono.replication.protocol.pair import Pair, Setup
-from unisono.replication.sealed.group import SealedGroup
+from unisono.replication.sealed.group import MembersGroup, SealedGroup
 
 __all__ = ["instance", "pair"]
 SECONDS_MAX = 20
@@ -94,13 +94,14 @@ async def test_embedded_member_asks_no_daemon() -> None:
 
 
 @pytest.mark.long
-async def test_group_is_sealed_and_follows_the_keys_if_the_host_has_any(instance: Path) -> None:
+async def test_host_with_keys_allows_only_sealed_groups_that_follow_them(instance: Path) -> None:
     read = Mock(return_value=[b"new"])
     keys = GroupKeys([b"old"], read)
     async with connect(instance) as node, asyncio.timeout(SECONDS_MAX):
         assert not isinstance(Host(node).group("log"), SealedGroup)
-        group = Host(node, keys).group("log")
-        assert isinstance(group, SealedGroup)
+        with pytest.raises(AssertionError, match="without the key"):
+            Host(node, keys).group("log")
+        group = MembersGroup(Host(node, keys), "log")
         async with group:
             async for event in group.batches():
                 if isinstance(event, unisono.View) and event.members:

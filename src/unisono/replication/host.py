@@ -73,11 +73,8 @@ class Host:
     # -- The replicas' group -----------------------------------------------------------------------
 
     def group(self, name: str | bytes) -> OrderedGroup:
-        """Return a group for replicas, without joining it. It is sealed if the host has keys."""
-        if self.keys is not None:
-            from unisono.replication.sealed.group import MembersGroup  # it loads cryptography
-
-            return MembersGroup(self, name)
+        """Return a group for replicas, without joining it. A host with keys needs a sealed one."""
+        assert self.keys is None, "this group would admit processes without the key"
         group = self.node.group(name, rings=True)
         group._is_replica = True  # the other replicas do not wait for this one if it hangs
         return group

@@ -31,7 +31,7 @@ from unisono.replication.admin import serve_admin
 from unisono.replication.driver import LOG, ReplicaDriver
 from unisono.replication.events import Synced
 from unisono.replication.host import Host
-from unisono.replication.interfaces import Store
+from unisono.replication.interfaces import OrderedGroup, Store
 from unisono.replication.latency import LatencyMeter
 from unisono.replication.levels import LEVELS
 from unisono.replication.protocol.client import CommitCallback
@@ -212,10 +212,16 @@ class Member:
         self._searches_until = min(self._searches_until, self._loop.time() + self.lease_seconds)
         self._schedule_warning()
 
+    def _create_group(self) -> OrderedGroup:
+        if self.host.keys is None:
+            return self.host.group(self.log_name)
+        from unisono.replication.sealed.group import MembersGroup  # it loads cryptography
+
+        return MembersGroup(self.host, self.log_name)
+
     async def _run(self, started: asyncio.Future[None]) -> None:
         try:
-            group = self.host.group(self.log_name)
-            async with self.driver.run(self.host, group), AsyncExitStack() as stack:
+            async with self.driver.run(self.host, self._create_group()), AsyncExitStack() as stack:
                 stack.enter_context(self.capacity.running())
                 # Only the holder of the directory's lock may replace the socket in it.
                 if not run_inline.get():  # simulations have no real sockets
