@@ -20,7 +20,7 @@ MEMBER_MODULES: Final = (
 GATEWAY_MODULES: Final = ("unisono.store.server.gateway.listeners",)
 METRICS_MODULES: Final = (
     "unisono._daemon.exposition",
-    "unisono.engine.metrics",
+    "unisono.store.metrics",
 )
 
 
