@@ -23,7 +23,7 @@ def test_ring_daemon_without_a_common_level_is_refused(
     deploy: Callable[..., SecureRing], release: Callable[[str], Release], kind: type[SecureRing]
 ) -> None:
     """The node's Python client also refuses the daemon, instead of reconnecting forever."""
-    head, distant = release("head"), releases.distant_release("_base")
+    head, distant = release("head"), releases.distant_release("engine")
     ring = deploy(kind, head, head)
     ring.boot()
     hosts, client = ring.hosts, ring.clients[3, head]
@@ -37,7 +37,7 @@ def test_ring_daemon_without_a_common_level_is_refused(
 
 
 @pytest.mark.parametrize(
-    ("kind", "package"), [(Ais, "ais"), (Fencing, "fencing"), (StandaloneMembers, "store")]
+    ("kind", "package"), [(Ais, "ais"), (Fencing, "fencing"), (StandaloneMembers, "replication")]
 )
 def test_release_without_a_common_level_is_refused(
     deploy: Deploy, release: Callable[[str], Release], kind: type[Deployment], package: str
