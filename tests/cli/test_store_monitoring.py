@@ -190,6 +190,6 @@ def test_tools_name_the_missing_voters(tmp_path: Path) -> None:
             doctor = await_output(state, "doctor", *store.options)
             assert (doctor.returncode, absent in doctor.stdout) == (1, True)
             assert "unisonod" not in doctor.stdout and "systemctl" not in doctor.stdout
-            assert await_output("absent", "admin", "status", tmp_path / "data0").returncode == 3
+            assert await_output("absent", "admin", "status", tmp_path / "0").returncode == 3
         await_output('unisono_store_waiting{kind="majority"} 1', "metrics", *store.options)
         assert "unisono_store_ready 0" in store.scrape()
