@@ -444,6 +444,7 @@ def test_upgrade_and_downgrade_restart_nothing(next_debs: Path, node: Container)
     apt(node, "install /debs/next/*.deb")
     assert states(node, STACK) == {"inactive"}
     node.check("systemctl start corosync")
+    node.wait_until("unisono status")  # it fails until the member has started too
     assert json.loads(node.check("unisono status --json"))["daemon"]["version"].endswith("+next")
 
 
