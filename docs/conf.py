@@ -6,6 +6,8 @@ from importlib.metadata import version as installed
 from pathlib import Path
 from typing import Any
 
+from unisono.ais.wire import records
+
 project = "Unisono"
 author = "The Unisono authors"
 copyright = "2026, The Unisono authors"
@@ -46,6 +48,9 @@ autodoc_member_order = "bysource"
 autodoc_typehints_format = "short"
 python_use_unqualified_type_names = True
 python_maximum_signature_line_length = 88
+
+# Show the fields of AIS records as plain types, without the bounds for their decoder.
+records.Int, records.Items = int, tuple[records.T, ...]
 
 # Examples in docstrings need a cluster; tests/system/test_api_examples.py runs them.
 doctest_test_doctest_blocks = ""
