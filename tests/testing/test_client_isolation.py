@@ -98,7 +98,7 @@ def test_hung_replica_holds_its_group_for_less_than_a_second(cluster: MakeCluste
 
     async def main() -> None:
         async with c.connect(1) as a, c.connect(2) as b, a.group("x") as one:
-            async with Host(b).group("x"), asyncio.timeout(1):
+            async with Host(b._node).group("x"), asyncio.timeout(1):
                 await asyncio.gather(send_all(one), read_all(one))
 
     c.run(main())
