@@ -176,7 +176,8 @@ def test_server_is_trusted_only_where_no_other_user_could_have_made_its_director
 def test_server_cannot_borrow_a_trusted_path(file: Path, tmp_path: Path) -> None:
     tmp_path.chmod(0o1777)
     assert not is_trusted_server(STRANGER, file)
-    assert not is_trusted_server(STRANGER, file.with_name("removed"))
+    with pytest.raises(FileNotFoundError):
+        is_trusted_server(STRANGER, file.with_name("removed"))
     os.chown(file, STRANGER, STRANGER)
     (link := tmp_path / "link").symlink_to(file)
     assert is_trusted_server(STRANGER, link)

@@ -123,6 +123,10 @@ def is_trusted_server(uid: int, path: str | os.PathLike[str] | None = None) -> b
         uid: The server's user.
         path: Its socket, if it may have an account of its own. For a directory, the caller must
             decide whether the users that can write to it are acceptable.
+
+    Raises:
+        FileNotFoundError: If the answer depends on `path`, and that is gone. A server removes its
+            socket when it stops, and its clients must try again instead of reporting an impostor.
     """
     if uid in {0, os.geteuid()}:
         return True
@@ -131,6 +135,8 @@ def is_trusted_server(uid: int, path: str | os.PathLike[str] | None = None) -> b
     try:
         # An impostor could swap its socket for a link to root's file once the client has connected.
         return _ServerWalk(uid).resolve(Path("/"), Path(path).absolute()).stat().st_uid == uid
+    except FileNotFoundError:
+        raise
     except OSError:
         return False
 

@@ -28,6 +28,7 @@ from unisono import Counter, Dict, PermissionDenied, UsageError, blocking
 from unisono._base.control import Credentials
 from unisono._base.errors import ConfigError
 from unisono._base.ids import Pid
+from unisono._os.trusted_path import is_trusted_server
 from unisono.store.client.keeper import Keeper
 from unisono.store.client.remote import dial
 from unisono.store.commands import credentials as command
@@ -378,6 +379,31 @@ async def test_client_checks_the_member(site: Site, monkeypatch: pytest.MonkeyPa
         monkeypatch.setattr(dial, "_find_owner", lambda *_: 4242)
         site.pem.parent.chmod(0o777)
         await assert_refused(unisono.connect(site.local), "member_uid=4242")
+
+
+async def test_member_that_removes_its_socket_is_not_taken_for_an_impostor(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    moved: list[Path] = []
+
+    def find_owner(_: socket.socket, path: Path) -> int:
+        if moved:
+            return os.geteuid()
+        moved.append(path.rename(path.with_name("moved")))  # after the client has connected
+        return 4242
+
+    def check(uid: int, path: str) -> bool:
+        try:
+            return is_trusted_server(uid, path)
+        finally:
+            with suppress(FileNotFoundError):
+                moved[0].rename(path)
+
+    monkeypatch.setattr(dial, "_find_owner", find_owner)
+    monkeypatch.setattr(dial, "is_trusted_server", check)
+    async with site.serve(), unisono.connect(site.local) as cluster:
+        assert await (await cluster.open("visits", Counter)).add() == 1
+    assert moved
 
 
 async def test_mistakes_are_explained(tmp_path: Path, site: Site) -> None:
