@@ -277,6 +277,34 @@ def test_pooled_producer_follows_the_fixture(
 # -- results ---------------------------------------------------------------------------------------
 
 
+def test_mget_returns_a_list_in_the_order_of_the_keys(app: Celery) -> None:
+    backend = app.backend
+    backend.mark_as_done("a", 1)
+    backend.set("large", LARGE)
+    key = backend.get_key_for_task("a")
+    assert key == b"celery-task-meta-a"
+    large, missing, first, second = backend.mget([b"large", "missing", key, key.decode()])
+    assert (large, missing, first) == (LARGE.encode(), None, second)
+    assert backend.decode_result(first)["result"] == 1
+    assert backend.mget([]) == []
+
+
+def test_counters_and_expiry_work_as_in_redis(store: Store, app: Celery) -> None:
+    backend = app.backend
+    backend.set("brief", 41, expires=600)
+    backend.set("lasting", "x", expires=0)
+    assert [backend.incr(key) for key in ("brief", b"new", "new", "gone")] == [42, 1, 2, 1]
+    assert backend.expire("gone", 0) is True
+    assert backend.expire("gone", 60) is False
+    assert backend.expire(b"new", timedelta(hours=1)) is True
+    keys = "brief", "new", "lasting"
+    assert backend.mget(keys) == [b"42", b"2", b"x"]
+    store.advance(600)
+    assert backend.mget(keys) == [None, b"2", b"x"]
+    store.advance(2 * 24 * 3600)
+    assert backend.mget(keys) == [None, None, b"x"]
+
+
 def test_waiter_sees_every_state(app: Celery) -> None:
     """Both changes happen between two reads, so polling would miss the first."""
     seen = []

@@ -37,7 +37,6 @@ _FINISHED_SECONDS: Final = 600
 class Backend(KeyValueStoreBackend):
     """Celery's result backend. Select it with a `result_backend` that starts with `unisono://`."""
 
-    key_t = staticmethod(bytes_to_str)
     supports_autoexpire = True
     supports_failure_expires = True
     supports_native_join = True
@@ -69,21 +68,49 @@ class Backend(KeyValueStoreBackend):
     def _results(self) -> LargeValues:
         return self.store.open_values("results")
 
-    def get(self, key: str) -> Any:
-        """Return the value of a key, or None."""
-        return self.mget([key]).get(key)
+    # Applications such as Airflow call these directly, and expect the answers of Redis's backend.
 
-    def mget(self, keys: list[str]) -> dict[str, Any]:
-        """Return those of `keys` that exist, with their values."""
-        return persist_in_worker(partial(self._results.get_many, keys))
+    def get(self, key: str | bytes) -> Any:
+        """Return the value of a key as bytes, or None."""
+        return self.mget([key])[0]
 
-    def set(self, key: str, value: str | bytes) -> None:
-        """Store a value until `result_expires`."""
-        persist_in_worker(partial(self._results.set, key, str_to_bytes(value), self.expires or inf))
+    def mget(self, keys: Iterable[str | bytes]) -> list[Any]:
+        """Return the values of `keys` in their order, with None for each that is missing."""
+        names = [*map(bytes_to_str, keys)]
+        return [*map(persist_in_worker(partial(self._results.get_many, names)).get, names)]
 
-    def delete(self, key: str) -> None:
+    def set(
+        self, key: str | bytes, value: str | bytes | float, expires: Any = None, **_: Any
+    ) -> None:
+        """Store a value for `expires` seconds, or until `result_expires`. 0 means forever."""
+        if isinstance(value, bool) or not isinstance(value, str | bytes | int | float):
+            raise TypeError(f"expected bytes, a string or a number, got {type(value).__name__}")
+        data = value if isinstance(value, bytes) else str(value).encode()
+        ttl = (self.expires if expires is None else expires) or inf
+        persist_in_worker(partial(self._results.set, bytes_to_str(key), data, ttl))
+
+    def delete(self, key: str | bytes) -> None:
         """Delete a key."""
-        persist_in_worker(partial(self._results.delete, key))
+        persist_in_worker(partial(self._results.delete, bytes_to_str(key)))
+
+    def incr(self, key: str | bytes) -> int:
+        """Add one to the decimal number in a key, which keeps its expiry, and return the sum.
+
+        This is not safe to repeat, so a worker does not wait for the end of an outage.
+        """
+        entries, name = self._results.entries, bytes_to_str(key)
+        while True:
+            entry = entries.entry(name)
+            total = int(entry.value) + 1 if entry else 1
+            if entries.set(name, b"%d" % total, if_revision=entry.revision if entry else 0):
+                return total
+
+    def expire(self, key: str | bytes, value: Any) -> bool:
+        """Make a key expire in `value` seconds, and return whether it existed."""
+        name, seconds = bytes_to_str(key), self.prepare_expires(value)
+        if seconds <= 0:
+            return persist_in_worker(partial(self._results.delete, name))
+        return persist_in_worker(partial(self._results.expire, name, seconds))
 
     def _store_result(
         self,
@@ -96,7 +123,7 @@ class Backend(KeyValueStoreBackend):
     ) -> Any:
         meta = self._get_result_meta(result, state, traceback, request)
         data = str_to_bytes(self.encode(meta | {"task_id": bytes_to_str(task_id)}))
-        key = self.get_key_for_task(task_id)
+        key = self.get_key_for_task(task_id).decode()
         persist_in_worker(partial(self._replace_state, key, data, state), request)
         return result
 
@@ -138,10 +165,11 @@ class Backend(KeyValueStoreBackend):
         **options: Any,
     ) -> Iterator[tuple[str, Any]]:
         """Yield the ID and the state of each task as it finishes, also across an outage."""
-        pending = {self.get_key_for_task(each): each for each in task_ids}
+        pending = {self.get_key_for_task(each).decode(): each for each in task_ids}
         final = options.get("READY_STATES", states.READY_STATES)
         if options.get("max_iterations"):
-            changes: Iterable[tuple[str, Any]] = self.mget([*pending]).items()
+            found = persist_in_worker(partial(self._results.get_many, [*pending]))
+            changes: Iterable[tuple[str, Any]] = found.items()
         else:
             end = inf if timeout is None else time.monotonic() + timeout
             changes = self._follow(pending, end, interval or _INTERVAL_SECONDS, on_interval)
@@ -180,7 +208,7 @@ class Backend(KeyValueStoreBackend):
         """Return the values of some keys, and a watch that misses none of their later changes."""
         results = self._results
         if len(keys) > 1:
-            watch = results.entries.watch(self.task_keyprefix)
+            watch = results.entries.watch(self.task_keyprefix.decode())
             return results.get_many(keys), watch
         scan = results.entries.items(keys[0])  # it also returns the revision, which saves a read
         key, stored = next(scan, ("", None))
