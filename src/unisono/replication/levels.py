@@ -16,7 +16,7 @@ from typing import Final
 
 from unisono._base.levels import Levels
 
-LEVELS: Final = Levels(3, 3)
+LEVELS: Final = Levels(4, 4)
 """The format levels that this release can share with members and clients."""
 NO_LEVEL: Final = 0
 """The level of a replica that has not joined a cluster yet. Every release supports it."""

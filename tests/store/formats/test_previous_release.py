@@ -1,7 +1,7 @@
-"""The files of release 0.3.0 are refused by version, and not one byte of them changes.
+"""The files of earlier releases are refused by version, and not one byte of them changes.
 
-`golden/files-0.3.0.xz` has a backup and the data directory of a running member, as that release
-wrote them. tests/upgrade also runs its members, daemons and clients.
+Each `golden/files-*.xz` has a backup and the data directory of a member, as that release wrote
+them. tests/upgrade also runs the members, daemons and clients of the pinned release.
 """
 
 import lzma
@@ -17,11 +17,22 @@ from unisono import StorageError, admin
 from unisono.cli.admin import command
 from unisono.testing import Cluster
 
+REFUSALS = {
+    "0.3.0": ("storage format level 3", "storage format level 2"),
+    "0.4.0": ("uses format level 3", "uses format level 3"),
+}
+"""What the errors say about the directory and the backup of each release."""
+
+
+@pytest.fixture(params=REFUSALS)
+def release(request: pytest.FixtureRequest) -> str:
+    return str(request.param)
+
 
 @pytest.fixture
-def root(tmp_path: Path) -> Iterator[Path]:
+def root(release: str, tmp_path: Path) -> Iterator[Path]:
     """Provide a directory with `data` and `backup`, which the test must leave as it is."""
-    files = msgpack.decode(lzma.decompress((GOLDEN / "files-0.3.0.xz").read_bytes()))
+    files = msgpack.decode(lzma.decompress((GOLDEN / f"files-{release}.xz").read_bytes()))
     (tmp_path / "backup").write_bytes(files.pop("backup"))
     (tmp_path / "data").mkdir(mode=0o700)
     for name, data in files.items():
@@ -31,19 +42,19 @@ def root(tmp_path: Path) -> Iterator[Path]:
     assert read_tree(tmp_path) == before
 
 
-def test_member_refuses_the_directory(root: Path) -> None:
+def test_member_refuses_the_directory(release: str, root: Path) -> None:
     cluster = Cluster(1)
 
     async def main() -> None:
-        with pytest.raises(StorageError, match=r"^version mismatch: .* storage format level 3,"):
+        with pytest.raises(StorageError, match=f"^version mismatch: .* {REFUSALS[release][0]},"):
             async with cluster.member(1, data_dir=root / "data") as member:
                 await member.ready()
 
     cluster.run(main())
 
 
-def test_library_refuses_the_backup(root: Path) -> None:
-    with pytest.raises(StorageError, match=r"^version mismatch: .* storage format level 2,"):
+def test_library_refuses_the_backup(release: str, root: Path) -> None:
+    with pytest.raises(StorageError, match=f"^version mismatch: .* {REFUSALS[release][1]},"):
         admin.restore_backup(root / "backup", root / "restored")
 
 

@@ -16,7 +16,7 @@ from unisono._base.levels import Levels
 from unisono.replication.admin import propose
 from unisono.replication.protocol.configuration import Reconfiguration
 from unisono.replication.protocol.settings import ReplicaSettings
-from unisono.replication.storage import maintenance, records
+from unisono.replication.storage import records
 from unisono.store.client.remote import channel
 from unisono.store.server import member
 from unisono.store.server.admin import offline
@@ -34,7 +34,7 @@ def install(monkeypatch: pytest.MonkeyPatch) -> Install:
     """Return a function that sets the release of the members and clients that start next."""
 
     def set_release(release: str) -> None:
-        for module in (maintenance, offline, records, member, channel):
+        for module in (offline, records, member, channel):
             monkeypatch.setattr(module, "LEVELS", LEVELS[release])
         monkeypatch.setattr(channel, "VERSION", release)
         monkeypatch.setattr(member, "ReplicaSettings", partial(ReplicaSettings, release=release))

@@ -279,7 +279,7 @@ def check_level(level: int, supported: Levels, source: object, release: str = ""
     if level != NO_LEVEL and not supported.supports(level):
         remedy = "Run a release that supports that level, or restore a backup from before the raise"
         if level < supported.low:
-            remedy = "Run the previous release, and then `unisono admin raise-level`"
+            remedy = "Run the previous release, and raise the level or export the data"
         theirs = Levels(level, level)
         text = describe_mismatch(
             "format",

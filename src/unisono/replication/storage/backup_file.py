@@ -24,7 +24,7 @@ from unisono.replication.storage.records import (
     cut_into_batches,
     decode_entries,
     known_encoding,
-    refuse_later_level,
+    refuse_other_level,
 )
 
 MAGIC: Final = b"Unisono backup\n\0"
@@ -101,7 +101,7 @@ def read_backup_file(path: Path, progress: Progress) -> NamedLog:
         for kind, payload in _read_frames(file, path, progress):
             if kind == _Kind.LOG and log is None:
                 name, metadata, snapshot = _decode_log(payload)
-                refuse_later_level(metadata, path)
+                refuse_other_level(metadata, path)
                 log = NamedLog(name, Contents(metadata, snapshot, chunks, entries))
             elif kind == _Kind.CHUNK:
                 chunks.append(payload)

@@ -25,12 +25,11 @@ from unisono._base.version import VERSION
 from unisono._os.entropy import random_bytes
 from unisono._os.linux.files import create_directory, sync_directory, write_atomically
 from unisono._os.trusted_path import Role, check_path
-from unisono.replication.levels import DEFAULT_LEVEL, LEVELS, NO_LEVEL
+from unisono.replication.levels import NO_LEVEL
 from unisono.replication.protocol.configuration import Configuration
 from unisono.replication.protocol.executor import Executor, StateMachine
 from unisono.replication.protocol.log import ORIGIN, ViewRecord, decode_view_record
 from unisono.replication.protocol.messages import MEMBER_ID_BYTES
-from unisono.replication.protocol.planning import check_level
 from unisono.replication.protocol.settings import Tuning
 from unisono.replication.protocol.storage import (
     AppendEntries,
@@ -147,12 +146,6 @@ def _is_mergeable(contents: Contents) -> bool:
     return configuration is not None and configuration.cluster == MERGEABLE_CLUSTER
 
 
-def _check_level(contents: Contents, source: Path) -> None:
-    """Raise StorageError unless this release supports the log's format level, if it has one."""
-    if (metadata := contents.metadata) and metadata.level != DEFAULT_LEVEL:
-        check_level(metadata.level, LEVELS, source, metadata.release)
-
-
 # -- Backups ---------------------------------------------------------------------------------------
 
 
@@ -205,7 +198,6 @@ def restore(
     progress = progress or _ignore_progress
     with storage_errors("read", file):
         name, contents = read_backup_file(file, progress)
-    _check_level(contents, file)
     if not _has_view(contents):
         raise StorageError(f"{file} has no usable data: use another backup")
     is_mergeable = _is_mergeable(contents)  # it has no cluster from which to detach
@@ -241,7 +233,6 @@ def force_new_cluster(
     with storage_errors("force a new cluster from", data_dir), lock_for_maintenance(data_dir):
         stored = read_directory(data_dir, progress)
         contents = stored.to_contents()
-        _check_level(contents, data_dir)
         if not salvage and (problem := find_problem(NamedLog(_name(stored), contents))):
             raise StorageError(
                 f"{data_dir}: {problem}. Use another member or a backup if you can; otherwise "

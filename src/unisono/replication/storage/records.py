@@ -21,7 +21,7 @@ from unisono._base.errors import StorageError
 from unisono._base.levels import Levels, describe_mismatch
 from unisono._base.limits import KIB, MIB
 from unisono._os.linux.files import unknown_format, write_atomically
-from unisono.replication.levels import LEVELS
+from unisono.replication.levels import DEFAULT_LEVEL, LEVELS
 from unisono.replication.protocol.log import ENTRY_OVERHEAD_BYTES, LogEntry
 from unisono.replication.protocol.planning import check_level
 from unisono.replication.protocol.storage import Metadata, SnapshotHeader
@@ -124,7 +124,7 @@ def find_latest(copies: Iterable[object], path: Path) -> Manifest | None:
                     manifests.append(msgpack.decode(data[start : start + length], type=Manifest))
     latest = max(manifests, key=lambda manifest: manifest.sequence, default=None)
     if latest is not None and latest.metadata is not None:
-        refuse_later_level(latest.metadata, path)
+        refuse_other_level(latest.metadata, path)
     return latest
 
 
@@ -137,9 +137,9 @@ def known_encoding(path: Path) -> Iterator[None]:
         raise unknown_format(path) from error
 
 
-def refuse_later_level(metadata: Metadata, path: Path) -> None:
-    """Raise StorageError if a log has a format level that only later releases support."""
-    if metadata.level > LEVELS.high:
+def refuse_other_level(metadata: Metadata, path: Path) -> None:
+    """Raise StorageError if a log has a format level that this release does not support."""
+    if metadata.level != DEFAULT_LEVEL:
         check_level(metadata.level, LEVELS, path, metadata.release)
 
 
