@@ -28,6 +28,8 @@ from uuid import uuid4
 from unisono import blocking
 from unisono.contrib._chunks import CHUNK_BYTES, LargeValues, list_parts, measure, split_batch
 
+OUTAGES: Final = blocking.Unavailable, blocking.CommitUnknown, blocking.QuotaExceeded
+"""The errors that the state of the cluster causes. The others are mistakes, or a lost lock."""
 _logger: Final = logging.getLogger("unisono.contrib.django")
 _NATIVE_INTEGERS: Final = range(-(2**63), 2**63)
 _REPORT_SECONDS: Final = 0.1

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
-from functools import lru_cache
+import logging
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from functools import cached_property, lru_cache, wraps
+from importlib import import_module
 from math import inf
-from typing import Any, Final
+from typing import Any, Final, ParamSpec, TypeVar, cast
 
 from asgiref.sync import sync_to_async
+from django.conf import settings
 from django.contrib.sessions.backends import cache as cache_sessions
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from django.core.exceptions import ImproperlyConfigured
@@ -15,6 +19,7 @@ from django.core.exceptions import ImproperlyConfigured
 from unisono import blocking
 from unisono.contrib._common import close_connections, find_connection, to_url
 from unisono.contrib._django import (
+    OUTAGES,
     CacheLock,
     Limits,
     LockError,
@@ -34,6 +39,9 @@ __all__ = [
     "close_connections",
 ]
 
+P = ParamSpec("P")
+T = TypeVar("T")
+
 _find_store: Final = lru_cache(Store)
 """Django creates a cache object for each thread or task. They share one store."""
 _TTL_SECONDS_MAX: Final = 100 * 365 * 24 * 3600
@@ -43,6 +51,7 @@ _SESSION_KEY_LENGTH_MAX: Final = 40
 _DEFAULT_OPTIONS: Final[Mapping[str, Any]] = {
     "CREDENTIALS": None,
     "CULL_FREQUENCY": None,  # read by BaseCache
+    "IGNORE_EXCEPTIONS": False,
     "MAX_BYTES": 64 * 1024 * 1024,
     "MAX_ENTRIES": None,
     "NAME": "django-cache",
@@ -50,13 +59,32 @@ _DEFAULT_OPTIONS: Final[Mapping[str, Any]] = {
 }
 
 
+def _ignorable(method: Callable[P, T]) -> Callable[P, T | None]:
+    """Make a method of the cache return None in an outage, if `IGNORE_EXCEPTIONS` is set."""
+
+    @wraps(method)
+    def call(*arguments: P.args, **options: P.kwargs) -> T | None:
+        try:
+            return method(*arguments, **options)
+        except OUTAGES:
+            if not cast("UnisonoCache", arguments[0])._options["IGNORE_EXCEPTIONS"]:
+                raise
+            if _read_setting("DJANGO_REDIS_LOG_IGNORED_EXCEPTIONS"):
+                logger = logging.getLogger(_read_setting("DJANGO_REDIS_LOGGER") or __name__)
+                logger.exception("Ignoring an error of the cache")
+            return None
+
+    return call
+
+
 class UnisonoCache(BaseCache):
     """A Django cache that is stored in a replicated `Dict`.
 
     The methods are those of Django's cache API, and `lock` and `delete_pattern` of django-redis. If
     the cluster does not answer a request within `OPTIONS["REQUEST_TIMEOUT"]` seconds, they raise
-    `Unavailable`, or `CommitUnknown` for a write that may have taken effect. In the `with` block of
-    a `unisono.Lock` on the same cluster, writes are fenced like any other.
+    `Unavailable`, or `CommitUnknown` for a write that may have taken effect. With
+    `OPTIONS["IGNORE_EXCEPTIONS"]`, reads miss instead, and the other methods return None. In the
+    `with` block of a `unisono.Lock` on the same cluster, writes are fenced like any other.
     All threads of a process share one client, and a forked child opens its own.
 
     Values are pickled, so every client that can write to the cluster can run code in the
@@ -68,7 +96,8 @@ class UnisonoCache(BaseCache):
         params: The other settings of the cache.
 
     Raises:
-        ImproperlyConfigured: If an option is unknown or invalid.
+        ImproperlyConfigured: If an option is unknown or invalid, or if one of Django's session
+            engines would ignore errors through this cache.
 
     Example::
 
@@ -80,21 +109,24 @@ class UnisonoCache(BaseCache):
     def __init__(self, location: str | Sequence[str], params: Mapping[str, Any]) -> None:
         super().__init__(params)
         self._options = options = _read_options(params.get("OPTIONS", {}))
-        self._url = to_url(location)
+        self._url, self._arguments = to_url(location), (location, params)
+        if options["IGNORE_EXCEPTIONS"]:
+            _check_session_engine(location, params)
         self._limits = Limits(options["MAX_ENTRIES"], options["MAX_BYTES"], self._cull_frequency)
 
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
         """Return the value of `key`, or `default` if it is absent."""
         name = self.make_and_validate_key(key, version)
-        stored = self._store.get(name)
+        stored = (self._read([name]) or {}).get(name)
         return default if stored is None else decode_value(stored)
 
     def get_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
         """Return the keys that are present and their values. Up to 256 KiB are read atomically."""
         names = {self.make_and_validate_key(key, version): key for key in keys}
-        found = self._store.get_many(names)
+        found = self._read(names) or {}
         return {names[name]: decode_value(stored) for name, stored in found.items()}
 
+    @_ignorable
     def has_key(self, key: str, version: int | None = None) -> bool:
         """Return whether `key` is present."""
         name = self.make_and_validate_key(key, version)
@@ -106,6 +138,7 @@ class UnisonoCache(BaseCache):
         """Store `value` for `timeout` seconds, or without expiry if that is None."""
         self.set_many({key: value}, timeout, version)
 
+    @_ignorable
     def set_many(
         self, data: Mapping[str, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> list[str]:
@@ -114,6 +147,7 @@ class UnisonoCache(BaseCache):
         values = {name: encode_value(data[key]) for name, key in names.items()}
         return [names[name] for name in self._store.write(values, self._ttl(timeout))]
 
+    @_ignorable
     def add(
         self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> bool:
@@ -121,11 +155,13 @@ class UnisonoCache(BaseCache):
         name, stored = self.make_and_validate_key(key, version), encode_value(value)
         return self._store.add(name, stored, self._ttl(timeout))
 
+    @_ignorable
     def touch(self, key: str, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         """Make `key` expire in `timeout` seconds, and return whether it was present."""
         name = self.make_and_validate_key(key, version)
         return self._store.touch(name, self._ttl(timeout))
 
+    @_ignorable
     def incr(self, key: str, delta: Any = 1, version: int | None = None) -> Any:
         """Atomically add `delta` to the value of `key` and return the sum. The expiry is kept.
 
@@ -139,15 +175,23 @@ class UnisonoCache(BaseCache):
         except KeyError:
             raise ValueError(f"cannot increment cache key {key!r}: it is absent") from None
 
+    @_ignorable
+    def incr_version(self, key: str, delta: int = 1, version: int | None = None) -> Any:
+        """Move `key` to another version and return that. Raises `ValueError` if it is absent."""
+        return BaseCache.incr_version(self._strict, key, delta, version)
+
+    @_ignorable
     def delete(self, key: str, version: int | None = None) -> bool:
         """Delete the entry or else the lock `key`, and return whether there was one."""
         name = self.make_and_validate_key(key, version)
         return self._store.delete(name) or self._store.locks.delete(name)
 
+    @_ignorable
     def delete_many(self, keys: Iterable[str], version: int | None = None) -> None:
         """Delete the entries of all keys."""
         self._store.delete_many(self.make_and_validate_key(key, version) for key in keys)
 
+    @_ignorable
     def delete_pattern(
         self,
         pattern: str,
@@ -167,6 +211,7 @@ class UnisonoCache(BaseCache):
         number = escape_pattern(str(self.version if version is None else version))
         return self._store.delete_pattern(self.key_func(pattern, prefix, number))
 
+    @_ignorable
     def clear(self) -> None:
         """Delete all entries and locks, also of other aliases with the same `OPTIONS["NAME"]`."""
         self._store.entries.clear()
@@ -199,6 +244,23 @@ class UnisonoCache(BaseCache):
         """Run `delete_many` in a thread."""
         await sync_to_async(self.delete_many)(keys, version)
 
+    async def aincr_version(self, key: str, delta: int = 1, version: int | None = None) -> Any:
+        """Run `incr_version` in a thread."""
+        return await sync_to_async(self.incr_version)(key, delta, version)
+
+    @_ignorable
+    def _read(self, names: Iterable[str]) -> dict[str, Any]:
+        return self._store.get_many(names)
+
+    @cached_property
+    def _strict(self) -> UnisonoCache:
+        """The same cache, for callers that must not take an outage for a missing key."""
+        if not self._options["IGNORE_EXCEPTIONS"]:
+            return self
+        location, params = self._arguments
+        options = {**params.get("OPTIONS", {}), "IGNORE_EXCEPTIONS": False}
+        return type(self)(location, {**params, "OPTIONS": options})
+
     @property
     def _store(self) -> Store:
         options = self._options
@@ -216,8 +278,12 @@ class SessionStore(cache_sessions.SessionStore):
     """Sessions in the cache. Select them with `SESSION_ENGINE = "unisono.contrib.django"`.
 
     Django's `cache` engine takes an outage for a missing session, and deletes the user's cookie.
-    This one fails the request instead. Both store the same data.
+    This one fails the request instead, even with `IGNORE_EXCEPTIONS`. Both store the same data.
     """
+
+    def __init__(self, session_key: str | None = None) -> None:
+        super().__init__(session_key)
+        self._cache: Any = getattr(self._cache, "_strict", self._cache)
 
     def load(self) -> Any:
         """Return the data of the session, which is empty if it is missing or unreadable."""
@@ -239,12 +305,35 @@ class SessionStore(cache_sessions.SessionStore):
         return bool(super()._validate_session_key(key)) and len(key) <= _SESSION_KEY_LENGTH_MAX
 
 
+def _read_setting(name: str) -> Any:
+    """Return a Django setting or None. A script may use the cache without any settings."""
+    with suppress(ImproperlyConfigured):
+        return getattr(settings, name, None)
+    return None
+
+
+def _check_session_engine(location: object, params: Mapping[str, Any]) -> None:
+    """Refuse to ignore errors for Django's engines, since a session would survive its logout."""
+    alias, engine = _read_setting("SESSION_CACHE_ALIAS"), _read_setting("SESSION_ENGINE")
+    # Django does not tell a cache its alias, so the cache recognizes its settings.
+    theirs = {"LOCATION": "", **(_read_setting("CACHES") or {}).get(alias, {}), "BACKEND": None}
+    if engine and theirs == {**params, "LOCATION": location, "BACKEND": None}:
+        store = import_module(engine).SessionStore
+        if hasattr(store, "cache_key_prefix") and not issubclass(store, SessionStore):
+            raise ImproperlyConfigured(
+                f"cache {alias!r} has IGNORE_EXCEPTIONS, so a logout through {engine} could fail "
+                f"unnoticed: set SESSION_ENGINE to {__name__!r}, or SESSION_CACHE_ALIAS to a cache "
+                "with IGNORE_EXCEPTIONS set to False"
+            )
+
+
 def _read_options(given: Mapping[str, Any]) -> dict[str, Any]:
     if unknown := sorted(given.keys() - _DEFAULT_OPTIONS.keys()):
         raise ImproperlyConfigured(
             f"unknown cache options {unknown}: expected any of {', '.join(_DEFAULT_OPTIONS)}"
         )
-    options = {**_DEFAULT_OPTIONS, **given}
+    ignores = _read_setting("DJANGO_REDIS_IGNORE_EXCEPTIONS")
+    options = {**_DEFAULT_OPTIONS, "IGNORE_EXCEPTIONS": ignores, **given}
     seconds = options["REQUEST_TIMEOUT"]
     if not (isinstance(seconds, int | float) and 0 < seconds < inf):
         raise ImproperlyConfigured(

@@ -12,8 +12,10 @@ from unittest.mock import patch
 import pytest
 from django.conf import settings
 from django.contrib.sessions.middleware import SessionMiddleware
+from django.core.cache import CacheKeyWarning, caches
 from django.core.exceptions import ImproperlyConfigured
 from django.http import HttpRequest, HttpResponse
+from django.test import override_settings
 
 from tests.rigs.processes.members import MemberCluster, members
 from tests.rigs.processes.programs import wait_until
@@ -21,6 +23,9 @@ from unisono import blocking
 from unisono.contrib.django import SessionStore, UnisonoCache, close_connections
 
 FORK = multiprocessing.get_context("fork")
+BACKEND = "unisono.contrib.django.UnisonoCache"
+NOWHERE = ["unix:/nonexistent/member.sock"]
+settings.configure()
 
 
 @pytest.fixture(scope="module")
@@ -199,10 +204,54 @@ def test_cache_outlives_a_cluster_that_lost_its_data() -> None:
         assert cache.get("new") == 2
 
 
-def test_outage_fails_the_request_and_keeps_the_login() -> None:
-    with members(1) as cluster:
-        cache = {"BACKEND": "unisono.contrib.django.UnisonoCache", "LOCATION": cluster.sockets}
-        settings.configure(SESSION_ENGINE="unisono.contrib.django", CACHES={"default": cache})
+def test_ignored_outage_grants_no_lock() -> None:
+    cache = cache_on(NOWHERE, IGNORE_EXCEPTIONS=True, REQUEST_TIMEOUT=0.01)
+    assert cache.add("job", 1) is None and asyncio.run(cache.aincr_version("job")) is None
+    assert cache.touch("job") is None  # django-redis raises, although it means to ignore that too
+    with pytest.raises(blocking.Unavailable), cache.lock("job"):
+        pass
+
+
+def test_full_quota_is_ignored_but_mistakes_are_not() -> None:
+    with members(1) as cluster, blocking.connect(*cluster.sockets) as client:
+        cache = cache_on(cluster.sockets, IGNORE_EXCEPTIONS=True)
+        with pytest.raises(ValueError, match="absent"):
+            cache.incr("absent")
+        with pytest.warns(CacheKeyWarning), pytest.raises(blocking.UsageError, match="too long"):
+            cache.set("k" * 5_000, 1)
+        with suppress(blocking.LeaseLost), client.lock("job"):
+            client.admin.break_lock("job", force=True)
+            with pytest.raises(blocking.LeaseLost):
+                cache.set("step", 1)
+        with pytest.raises(blocking.UnisonoError, match="nonexistent"):
+            cache_on(cluster.tls, IGNORE_EXCEPTIONS=True, CREDENTIALS="/nonexistent").get("a")
+        cache.set("page", bytes(2_000_000))
+        client.admin.set_quota(2**20)
+        assert cache.add("other", 1) is None
+
+
+@pytest.mark.parametrize("engine", ["cache", "cached_db"])
+def test_djangos_session_engines_cannot_ignore_errors(engine: str) -> None:
+    strict = {"BACKEND": BACKEND, "OPTIONS": {"IGNORE_EXCEPTIONS": False}}
+    with override_settings(
+        SESSION_ENGINE=f"django.contrib.sessions.backends.{engine}",
+        DJANGO_REDIS_IGNORE_EXCEPTIONS=True,
+        CACHES={"default": {"BACKEND": BACKEND}, "strict": strict},
+    ):
+        with pytest.raises(ImproperlyConfigured, match="SESSION_CACHE_ALIAS"):
+            caches["default"]
+        with override_settings(SESSION_CACHE_ALIAS="strict"):
+            assert caches["default"] and caches["strict"]
+
+
+@pytest.mark.parametrize("ignores", [False, True])
+@override_settings(SESSION_ENGINE="unisono.contrib.django")
+def test_outage_fails_the_request_and_keeps_the_login(ignores: bool) -> None:
+    cache = {"BACKEND": BACKEND, "OPTIONS": {"IGNORE_EXCEPTIONS": ignores}}
+    with (
+        members(1) as cluster,
+        override_settings(CACHES={"default": {**cache, "LOCATION": cluster.sockets}}),
+    ):
         session, request = SessionStore(), HttpRequest()
         session["user"] = "ann"
         session.save()
@@ -215,6 +264,8 @@ def test_outage_fails_the_request_and_keeps_the_login() -> None:
         assert not site.process_response(request, HttpResponse(status=500)).cookies
         with pytest.raises(blocking.Unavailable):
             asyncio.run(SessionStore(key).aget("user"))
+        with pytest.raises(blocking.Unavailable):
+            SessionStore(key).flush()
 
         cluster.start(0)
         close_connections()

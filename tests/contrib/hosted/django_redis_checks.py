@@ -11,12 +11,14 @@ from typing import Any
 
 import pytest
 from django.conf import settings
+from django.test import override_settings
 from django_redis.cache import RedisCache
 from redis import exceptions
 
 from tests.contrib import redis_behaviour
 from tests.rigs.processes.members import members
 from tests.rigs.processes.programs import running, wait_until
+from unisono import Unavailable
 from unisono.contrib.django import UnisonoCache, close_connections
 
 settings.configure()
@@ -89,6 +91,32 @@ def test_delete_pattern(cache: Any) -> None:
         assert not cache.get_many(matches)
     assert cache.delete_pattern("*", prefix="other") == 0
     assert cache.delete_pattern("*", version=2, itersize=10) == 1
+
+
+@pytest.mark.parametrize("logs", [False, True])
+@pytest.mark.parametrize("is_global", [False, True])
+def test_ignored_outage(
+    cache: Any, caplog: pytest.LogCaptureFixture, is_global: bool, logs: bool
+) -> None:
+    options = {} if is_global else {"IGNORE_EXCEPTIONS": True}
+    location, timeout = "unix:///nonexistent", {}
+    if isinstance(cache, UnisonoCache):
+        location, timeout = "unix:/nonexistent", {"REQUEST_TIMEOUT": 0.01}
+    with override_settings(
+        DJANGO_REDIS_IGNORE_EXCEPTIONS=is_global,
+        DJANGO_REDIS_LOG_IGNORED_EXCEPTIONS=logs,
+        DJANGO_REDIS_LOGGER="shop",
+    ):
+        down = type(cache)(location, {"OPTIONS": options | timeout})
+        assert (down.get("a", 7), down.get_many(["a"])) == (7, {})
+        results = [down.set("a", 1), down.add("a", 1), down.set_many({"a": 1}), down.clear()]
+        names = "has_key incr decr incr_version delete delete_many delete_pattern"
+        results += [getattr(down, name)("a") for name in names.split()]
+        assert results == [None] * 11
+        assert [each.name for each in caplog.records if each.exc_info] == ["shop"] * 13 * logs
+        assert down.get_or_set("a", 7) == 7 and "a" not in down
+        with pytest.raises((exceptions.ConnectionError, Unavailable)):
+            down.lock("job").acquire()
 
 
 def test_large_value_and_batch(cache: Any) -> None:
