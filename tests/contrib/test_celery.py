@@ -1,5 +1,6 @@
 """The transport, the result backend and the scheduler, without worker processes."""
 
+import json
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
@@ -169,6 +170,23 @@ def test_crowded_worker_leaves_countdowns_in_the_store(
     store.advance(900)
     drain(channel)
     assert [each.headers["task"] for each in received] == ["held", "due", "returned"]
+
+
+def test_waiting_messages_can_be_listed(channel: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A Nautobot worker that starts reads its queue, so that it skips the cancelled jobs."""
+    monkeypatch.setattr("unisono.store.limits.JOB_PAGE_ROWS", 2)
+    for body, priority in ("held", 0), ("low", 9), (LARGE, 0), ("middle", 5), ("new", 0):
+        channel.Producer().publish(body, routing_key="celery", priority=priority)
+    channel.basic_get("celery")
+
+    def read(start: int, end: int) -> list[object]:
+        rows = channel.client.lrange("celery", start, end)
+        return [channel.Message(json.loads(row), channel).payload for row in rows]
+
+    assert read(0, -1) == read(-9, 9) == ["new", "middle", LARGE, "low"]
+    assert read(1, 1) == read(-3, -3) == ["middle"]
+    assert read(2, 1) == channel.client.lrange("missing", 0, -1) == []
+    assert channel.client.llen("celery") == 4
 
 
 def test_large_messages_leave_no_chunks(channel: Any) -> None:

@@ -18,6 +18,7 @@ import socket
 import threading
 import time
 from abc import ABC, abstractmethod
+from base64 import b64encode
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -83,8 +84,8 @@ class KombuChannel(virtual.Channel):
 
     @property
     def client(self) -> SimpleNamespace:
-        """A stand-in for the Redis client, through which applications read a queue's length."""
-        return SimpleNamespace(llen=self._size)
+        """A stand-in for the Redis client, through which applications inspect a queue."""
+        return SimpleNamespace(llen=self._size, lrange=self._list_messages)
 
     # -- queues and bindings -----------------------------------------------------------------------
 
@@ -94,6 +95,20 @@ class KombuChannel(virtual.Channel):
 
     def _size(self, queue: str) -> int:
         return persist_in_worker(partial(self._store.open_queue(queue).count, reserved=False))
+
+    def _list_messages(self, queue: str, start: int, end: int) -> list[bytes]:
+        """Return the waiting messages as LRANGE does: in JSON, newest first, including `end`."""
+        jobs = persist_in_worker(lambda: [*self._store.open_queue(queue).waiting()])
+        messages = []
+        for job in jobs[::-1][start : end + 1 or None]:
+            if is_reference(data := job.value):
+                data = persist_in_worker(partial(self._store.open_values("messages").load, data))
+            if data is not None:  # or it has been acknowledged meanwhile
+                head, _, body = data.partition(b"\n")
+                raw = json.loads(head) | {"body": b64encode(body).decode()}
+                raw["properties"] |= {"body_encoding": "base64", "delivery_tag": str(job.id)}
+                messages.append(json.dumps(raw).encode())
+        return messages
 
     def queue_bind(self, queue: str, exchange: str = "", routing_key: str = "", **_: Any) -> None:
         """Store a binding, or subscribe if the queue is temporary."""

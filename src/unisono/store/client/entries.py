@@ -117,7 +117,7 @@ class Job(Generic[V]):
         """The value that was put.
 
         Raises:
-            UsageError: If a job from `failed` or `reserved` does not fit the queue's declared type.
+            UsageError: If a listed job, as from `failed`, does not fit the queue's declared type.
                 Open the queue without a type to read it.
         """
         if self._data is not None:

@@ -14,7 +14,7 @@ The indexes are not rolled back, so each command validates its arguments before 
 from collections.abc import Callable, Iterator
 from functools import partial
 from hashlib import sha256
-from heapq import nsmallest
+from heapq import merge, nsmallest
 from itertools import chain, groupby, islice, takewhile
 from operator import itemgetter
 from struct import Struct
@@ -121,9 +121,9 @@ class JobIndexes:
         lanes = self._lanes[state]
         return (lanes[priority].starting_at(start) for priority in sorted(lanes, reverse=True))
 
-    def list_jobs(self, state: int, start: int = 0) -> Iterator[int]:
+    def list_jobs(self, state: int) -> Iterator[int]:
         """Return the jobs of a state. Ready ones are in the order in which they are handed out."""
-        return chain.from_iterable(self.list_lanes(state, start))
+        return chain.from_iterable(self.list_lanes(state))
 
     def add(self, job: int, row: Row) -> None:
         """Index a row."""
@@ -311,18 +311,24 @@ class QueueState(ObjectState):
         return None if job is None else self._items[job]
 
     @query()
+    def waiting(self, start: int) -> list[Any]:
+        """Return some ready or delayed jobs, and the `start` of the next page or None."""
+        return self._read_page(start, READY, DELAYED)
+
+    @query()
     def reserved(self, start: int) -> list[Any]:
         """Return some reserved jobs, and the `start` of the next page or None."""
-        return self._read_page(RESERVED, start)
+        return self._read_page(start, RESERVED)
 
     @query()
     def failed(self, start: int) -> list[Any]:
         """Return some failed jobs, and the `start` of the next page or None."""
-        return self._read_page(FAILED, start)
+        return self._read_page(start, FAILED)
 
-    def _read_page(self, state: int, start: int) -> list[Any]:
+    def _read_page(self, start: int, *states: int) -> list[Any]:
         validate_number("start", start, 0)
-        jobs, rows, size = self.indexes.list_jobs(state, start), [], 0
+        lanes = [lane for state in states for lane in self.indexes.list_lanes(state, start)]
+        jobs, rows, size = merge(*lanes), [], 0
         for row in map(self.describe, islice(jobs, limits.JOB_PAGE_ROWS)):
             rows.append(row)
             if (size := size + len(row[1])) >= limits.JOB_PAGE_BYTES:

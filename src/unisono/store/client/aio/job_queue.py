@@ -325,6 +325,10 @@ class Queue(Generic[V]):
         """Return the number of jobs that are ready, delayed or, unless excluded, `reserved`."""
         return self._session.read(KIND, self._name, "count", (bool(reserved),), int)
 
+    def waiting(self) -> AsyncIterator[Job[V]]:
+        """Iterate over the jobs that are ready or delayed, oldest first, a page at a time."""
+        return self._list("waiting")
+
     def reserved(self) -> AsyncIterator[Job[V]]:
         """Iterate over the jobs that are being processed, oldest first, a page at a time."""
         return self._list("reserved")
