@@ -4,10 +4,11 @@ The store holds only the time of each entry's last run. It never holds the sched
 older settings cannot delete or change the entries of one with newer settings.
 """
 
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
 from celery import beat
+from celery.schedules import crontab
 
 from unisono import blocking
 from unisono.contrib._celery.store import CeleryStore
@@ -33,10 +34,10 @@ class Scheduler(beat.Scheduler):
         pauses: list[float] = [self.max_interval]
         for entry in [*self.schedule.values()]:
             try:
-                if entry.name not in self._loaded or entry.is_due()[0]:
+                if entry.name not in self._loaded or _check_due(entry)[0]:
                     self._send_if_due(entry)
                     self._loaded.add(entry.name)
-                is_due, pause = entry.is_due()
+                is_due, pause = _check_due(entry)
                 pauses.append(0 if is_due else pause or self.max_interval)
             except Exception:
                 self.logger.exception("Failed to schedule %s", entry.name)
@@ -51,10 +52,27 @@ class Scheduler(beat.Scheduler):
             last, now = runs.get(entry.name), entry.default_now()
             if last is not None and last <= now.timestamp() + _SKEW_SECONDS_MAX:
                 entry.last_run_at = datetime.fromtimestamp(last, now.tzinfo)
-            if entry.is_due()[0]:
+            if _check_due(entry)[0]:
                 now = entry.default_now()  # an earlier time could leave a crontab due
                 self.logger.info("Scheduler: Sending due task %s (%s)", entry.name, entry.task)
                 self.apply_async(entry, advance=False)
                 entry.last_run_at = now
             if entry.last_run_at.timestamp() != last:
                 runs.set(entry.name, entry.last_run_at.timestamp())
+
+
+def _check_due(entry: Any) -> Any:
+    """Return whether an entry is due, and the seconds until it should be checked again.
+
+    After a run in the hour that repeats when the clocks go back, a crontab looks for its next time
+    in the first pass of that hour, and would be due at every tick. Such a run therefore also stands
+    for the rest of the hour, which a crontab skips anyway.
+    """
+    schedule, last = entry.schedule, entry.last_run_at
+    while isinstance(schedule, crontab):
+        last = schedule.maybe_make_aware(last)
+        left = schedule.remaining_estimate(last).total_seconds()
+        if schedule.maybe_make_aware(schedule.now()).timestamp() + left > last.timestamp():
+            break
+        last = (last.astimezone(UTC) + timedelta(minutes=1)).astimezone(last.tzinfo)
+    return schedule.is_due(last)
