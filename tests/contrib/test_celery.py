@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 from celery import Celery, exceptions
 from celery.app.task import Context
+from celery.schedules import crontab
 from kombu import Exchange, Queue
 from kombu.exceptions import OperationalError
 
@@ -136,6 +137,98 @@ def test_prefetch_limit_holds_and_closing_releases(app: Celery, channel: Any) ->
     assert pop_all(channel) == [1, 2, 3, 4]
 
 
+def fill(channel: Any, count: int, *queues: str) -> None:
+    for name in queues * count:
+        channel.Producer().publish(name, routing_key=name)
+
+
+@pytest.mark.parametrize("prefetch", [0, 1, 4])
+def test_busy_queues_take_turns_among_idle_ones(channel: Any, prefetch: int) -> None:
+    fill(channel, 6, "d", "e")
+    received = consume(channel, *map(Queue, "abcde"), prefetch_count=prefetch)
+    for _ in range(12):
+        drain(channel)
+        received[-1].ack()
+    assert "".join(each.payload for each in received) == "de" * 6
+
+
+def test_adding_and_cancelling_consumers_keeps_the_turns(channel: Any) -> None:
+    fill(channel, 2, "a", "b", "c")
+    received = consume(channel, *map(Queue, "abc"), prefetch_count=1)
+    for _ in range(6):
+        drain(channel)
+        channel.basic_consume("extra", False, received.append, "tag")
+        channel.basic_cancel("tag")
+        received[-1].ack()
+    assert "".join(each.payload for each in received) == "abcabc"
+
+
+def test_only_busy_queue_is_fetched_in_batches(channel: Any) -> None:
+    fill(channel, 10, "b")
+    consume(channel, *map(Queue, "abc"))
+    drain(channel, 3)
+    assert channel.client.llen("b") == 0
+
+
+def test_queue_above_the_limit_is_refused(channel: Any, caplog: pytest.LogCaptureFixture) -> None:
+    fill(channel, 1, "100", "99")
+    received = consume(channel, *(Queue(str(number)) for number in range(101)))
+    drain(channel)
+    assert "Refusing queue '100': a worker can consume at most 100 queues" in caplog.text
+    channel.basic_cancel(next(iter(channel._tag_to_queue)))
+    consume(channel, Queue("100"))
+    drain(channel)
+    assert [each.payload for each in received] == ["99"]
+    assert channel.client.llen("100") == 0
+
+
+@pytest.mark.parametrize("name", ["x" * 2_000, "\ud800", "dict"], ids=["long", "invalid", "type"])
+def test_bad_queue_stops_a_producer_but_not_a_busy_consumer(
+    app: Celery, channel: Any, caplog: pytest.LogCaptureFixture, name: str
+) -> None:
+    find_connection().open("celery/queue/dict", blocking.Dict).set("key", 1)
+    with pytest.raises(blocking.UsageError):
+        app.send_task("any", queue=name)
+    received = consume(channel, Queue("good"))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(transport, "current_app", app)
+        consume(channel, app.amqp.queues.select_add(name, exchange="tasks"))
+    fill(channel, 1, "good")
+    drain(channel)
+    assert [each.payload for each in received] == ["good"]
+    assert "Refusing queue" in caplog.text
+    assert name not in app.amqp.queues.consume_from
+    assert channel.list_bindings() == []
+
+
+def test_queues_that_become_unusable_are_not_a_lost_connection(
+    channel: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    received = consume(channel, *map(Queue, "ab"), prefetch_count=1)
+    find_connection().open("celery/queue/a", blocking.Dict).set("key", 1)
+    fill(channel, 1, "b")
+    drain(channel)
+    assert "Refusing queue 'a'" in caplog.text
+    find_connection().delete("celery/queue/b")
+    find_connection().open("celery/queue/b", blocking.Dict).set("key", 1)
+    received[0].ack()
+    with pytest.raises(blocking.UsageError, match="Dict"):
+        drain(channel)
+
+
+def test_closed_connection_is_lost(channel: Any) -> None:
+    consume(channel, *map(Queue, "ab"))
+    close_connections()
+    with pytest.raises(ConnectionError, match="closed"):
+        drain(channel)
+
+
+def test_unknown_order_of_queues_is_refused(app: Celery) -> None:
+    connection = app.connection(transport_options={"queue_order_strategy": "random"})
+    with pytest.raises(blocking.UsageError, match="expected one of round_robin"):
+        connection.ensure_connection(max_retries=0)
+
+
 def test_acknowledgements_are_sent_without_a_later_call(store: Store, channel: Any) -> None:
     for number in range(20):
         channel.Producer().publish(number, routing_key="celery")
@@ -209,6 +302,31 @@ def test_temporary_queues_get_broadcasts_and_leave_nothing(store: Store, channel
     assert [each.payload for each in some] == ["third"]
     store.advance(60)
     assert (count_keys("exchange/events"), count_keys("bindings")) == (0, 1)
+
+
+@pytest.mark.parametrize("kind", ["direct", "topic"])
+@pytest.mark.parametrize("option", ["auto_delete", "exclusive"])
+def test_temporary_task_queue_gets_tasks(app: Celery, channel: Any, kind: str, option: str) -> None:
+    queue = Queue("previews", Exchange(kind, kind), "key", durable=False, **{option: True})
+    app.send_task("early", queue=queue)
+    received = consume(channel, queue)
+    app.send_task("named", queue="previews")
+    app.send_task("routed", exchange=kind, routing_key="key")
+    drain(channel, 3)
+    assert [each.headers["task"] for each in received] == ["early", "named", "routed"]
+
+
+def test_remote_control_and_events_leave_nothing(store: Store, app: Celery, channel: Any) -> None:
+    mailbox = app.control.mailbox(channel.connection.client)
+    queues = mailbox.get_queue("worker"), mailbox.reply_queue, app.events.Receiver(channel).queue
+    consume(channel, *queues, no_ack=True)
+    for queue in queues * 2:
+        channel.Producer(queue.exchange).publish(1, routing_key=queue.routing_key)
+    drain(channel, 3)
+    store.advance(60)
+    assert channel.list_bindings() == []
+    for queue in queues:
+        assert channel.client.llen(queue.name) == count_keys(f"exchange/{queue.exchange.name}") == 0
 
 
 def test_subscription_starts_once_a_full_store_has_room(channel: Any) -> None:
@@ -434,6 +552,34 @@ def test_beats_send_each_run_once_across_a_deployment(app: Celery, channel: Any)
 def test_beat_ignores_a_run_in_the_future(app: Celery, channel: Any) -> None:
     start_beat(app, 10**8, report=60)
     assert tick(channel, 60, start_beat(app, 0, report=60)) == ["report"]
+
+
+@pytest.mark.parametrize(
+    ("fields", "next_run"),
+    [
+        ({}, "2027-10-31T02:00Z"),
+        ({"minute": "*/15"}, "2027-10-31T02:00Z"),
+        ({"hour": 2, "minute": 50}, "2027-11-01T01:50Z"),
+    ],
+)
+def test_run_in_the_repeated_hour_is_made_up_once(
+    app: Celery, channel: Any, fields: dict[str, Any], next_run: str
+) -> None:
+    """Berlin's clocks go back at 01:00 UTC. Each step starts another beat beside the others."""
+    app.conf.timezone = "Europe/Berlin"
+    app.conf.beat_schedule = {"sync": {"task": "sync", "schedule": crontab(**fields, app=app)}}
+    schedulers = []
+
+    def count_runs(moment: str, seconds: float = 0) -> int:
+        now = datetime.fromisoformat(moment) + timedelta(seconds=seconds)
+        app.now = lambda: now.astimezone(app.timezone)
+        schedulers.append(Scheduler(app))
+        assert all(each.tick() > 0 for each in schedulers)
+        return len(pop_all(channel))
+
+    assert count_runs("2027-10-31T00:40Z") == 0
+    assert [count_runs("2027-10-31T01:05Z", seconds) for seconds in (0, 1, 3000)] == [1, 0, 0]
+    assert [count_runs(next_run, seconds) for seconds in (-1, 0, 1)] == [0, 1, 0]
 
 
 def test_beat_repeats_a_refused_task(app: Celery, channel: Any) -> None:

@@ -4,10 +4,10 @@
 channels to Celery's event loops. So that those loops never wait for a message, each `MessageSource`
 does that in a thread.
 
-A lasting queue has its `Bindings` in the store, and gets its own copy of each message. A temporary
-queue, such as those for remote control and events, has nothing in the store that its process could
-leave behind. It is a *subscription*: a watch on a `Dict` to which each message of the exchange is
-written once, however many subscribers there are.
+A lasting queue has its `Bindings` in the store, and gets its own copy of each message. The queues
+for remote control and events have nothing in the store that their process could leave behind. Each
+is a *subscription*: a watch on a `Dict` to which each message of the exchange is written once,
+however many subscribers there are.
 """
 
 from __future__ import annotations
@@ -21,8 +21,9 @@ from abc import ABC, abstractmethod
 from base64 import b64encode
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from datetime import datetime
+from fnmatch import fnmatchcase
 from functools import partial
 from itertools import takewhile
 from math import inf
@@ -30,6 +31,7 @@ from types import SimpleNamespace
 from typing import Any, Final, NamedTuple
 from uuid import uuid4
 
+from celery import current_app
 from kombu.exceptions import OperationalError
 from kombu.transport import virtual
 from kombu.utils import json as kombu_json
@@ -40,7 +42,7 @@ from unisono._base.version import VERSION
 from unisono.contrib._celery.store import CeleryStore, is_in_worker, persist, persist_in_worker
 from unisono.contrib._chunks import CHUNK_BYTES, is_reference
 from unisono.store.client.sync.primitives import Event
-from unisono.store.limits import RESERVATIONS_PER_LEASE_MAX
+from unisono.store.limits import QUEUES_PER_WAIT_MAX, RESERVATIONS_PER_LEASE_MAX
 
 LOG: Final = logging.getLogger("unisono")
 FETCH_MAX: Final = 256
@@ -59,6 +61,9 @@ BROADCAST_SECONDS: Final = 60.0
 """How long a broadcast occupies the quota. Only a large one has to be read within this time."""
 SUBSCRIBERS: Final = ""
 """The queue of the one binding that stands for all subscriptions to an exchange."""
+_MISTAKES: Final = blocking.UsageError, blocking.PermissionDenied
+"""The errors that a new connection would only repeat."""
+_STRATEGIES: Final = "round_robin", "priority", "sorted"
 
 
 class KombuChannel(virtual.Channel):
@@ -71,13 +76,18 @@ class KombuChannel(virtual.Channel):
 
     def __init__(self, connection: Any, **options: Any) -> None:
         super().__init__(connection, **options)
+        if (strategy := self.queue_order_strategy) not in _STRATEGIES:
+            problem = f"invalid queue_order_strategy {strategy!r}"
+            raise blocking.UsageError(f"{problem}: expected one of {', '.join(_STRATEGIES)}")
         self._store: CeleryStore = connection.store
         self._declared_in = self._store.cluster
         self._notify = connection.notify
         self._subscriptions = connection.subscriptions
-        self._auto_deleted: dict[str, bool] = {}
-        """Whether each queue that ends with its consumer was declared as durable."""
+        self._auto_deleted: set[str] = set()
+        self._refused: set[str] = set()
         self._callbacks: dict[str, tuple[Callable[[Any], object], bool]] = {}
+        self._turns: deque[str] = deque()
+        """The lasting queues that are consumed, in the order in which they are tried."""
         self._source: QueueSource | None = None
         self._held: dict[str, Fetched] = {}
         self._lease = 0
@@ -89,9 +99,26 @@ class KombuChannel(virtual.Channel):
 
     # -- queues and bindings -----------------------------------------------------------------------
 
+    def queue_declare(self, queue: str = "", passive: bool = False, **options: Any) -> Any:
+        """Return the name and the length of a queue. Its first message creates it."""
+        self._refused.discard(queue)
+        reply = queue, 0, 0
+        with nullcontext() if passive else self._refusing(queue):
+            reply = super().queue_declare(queue, passive, **options)
+        return reply  # noqa: RET504  # a refusal skips the assignment
+
     def _new_queue(self, queue: str, **options: Any) -> None:
         if options.get("auto_delete") or options.get("exclusive"):
-            self._auto_deleted[queue] = bool(options.get("durable"))
+            self._auto_deleted.add(queue)
+
+    def _is_subscription(self, queue: str, exchange: str) -> bool:
+        """Return True if a temporary queue gets broadcasts, or the replies of remote control.
+
+        Any other is a lasting queue, as with Redis. A producer may address it by name alone, and
+        would then store tasks where no subscriber looks for them.
+        """
+        is_reply = fnmatchcase(exchange, "reply.*.pidbox")
+        return queue in self._auto_deleted and (is_reply or self.typeof(exchange).type == "fanout")
 
     def _size(self, queue: str) -> int:
         return persist_in_worker(partial(self._store.open_queue(queue).count, reserved=False))
@@ -111,16 +138,34 @@ class KombuChannel(virtual.Channel):
         return messages
 
     def queue_bind(self, queue: str, exchange: str = "", routing_key: str = "", **_: Any) -> None:
-        """Store a binding, or subscribe if the queue is temporary."""
+        """Store a binding, or subscribe."""
         store, kind = self._store, self.typeof(exchange).type
-        if queue in self._auto_deleted and (kind == "fanout" or not self._auto_deleted[queue]):
-            bound = self._subscriptions.setdefault(queue, {})
-            if (key := (exchange, routing_key)) not in bound:
+        if queue in self._refused:
+            return
+        with self._refusing(queue):
+            if not self._is_subscription(queue, exchange):
+                pattern = "" if kind == "fanout" else routing_key
+                persist_in_worker(partial(Bindings(store).add, exchange, queue, pattern, kind))
+            elif (key := (exchange, routing_key)) not in self._subscriptions.get(queue, {}):
                 broadcasts = Broadcasts(store, exchange, routing_key, kind)
-                bound[key] = BroadcastSource(store, self._notify, queue, broadcasts)
-        else:
-            pattern = "" if kind == "fanout" else routing_key
-            persist_in_worker(partial(Bindings(store).add, exchange, queue, pattern, kind))
+                source = BroadcastSource(store, self._notify, queue, broadcasts)
+                self._subscriptions.setdefault(queue, {})[key] = source
+
+    @contextmanager
+    def _refusing(self, queue: str) -> Iterator[None]:
+        """Keep a bad queue from `add_consumer` from ending a worker that serves other queues."""
+        try:
+            yield
+        except (*_MISTAKES, blocking.QuotaExceeded) as error:
+            if not self._callbacks:
+                raise
+            self._refuse(queue, error)
+
+    def _refuse(self, queue: str, reason: object) -> None:
+        LOG.error("Refusing queue %.200r: %s. Cancel its consumer before a retry.", queue, reason)
+        self._refused.add(queue)
+        self._callbacks.pop(queue, None)
+        current_app.amqp.queues.deselect([queue])  # or the worker would fail when it reconnects
 
     def queue_unbind(self, queue: str, exchange: str = "", routing_key: str = "", **_: Any) -> None:
         """Undo `queue_bind`."""
@@ -136,7 +181,7 @@ class KombuChannel(virtual.Channel):
 
     def queue_delete(self, queue: str, if_empty: bool = False, **_: Any) -> None:
         """Delete a queue with its bindings and messages."""
-        self._auto_deleted.pop(queue, None)
+        self._auto_deleted.discard(queue)
         if queue in self._subscriptions:
             for source in self._subscriptions.pop(queue).values():
                 source.stop()
@@ -196,24 +241,32 @@ class KombuChannel(virtual.Channel):
     def basic_consume(
         self, queue: str, no_ack: bool, callback: Any, consumer_tag: str, **_: Any
     ) -> None:
-        """Start passing the messages of a queue to `callback`."""
+        """Start passing the messages of a queue to `callback`, unless the queue is refused."""
         self._tag_to_queue[consumer_tag] = queue
-        self._callbacks[queue] = callback, no_ack
-        self._replace_source()
+        is_new = queue not in self._turns and queue not in self._subscriptions
+        if is_new and len(self._turns) == QUEUES_PER_WAIT_MAX:
+            self._refuse(queue, f"a worker can consume at most {QUEUES_PER_WAIT_MAX} queues")
+        elif queue not in self._refused:
+            self._callbacks[queue] = callback, no_ack
+            self._replace_source()
 
     def basic_cancel(self, consumer_tag: str) -> None:
         """Undo `basic_consume`. Messages that have been delivered stay reserved."""
-        self._callbacks.pop(self._tag_to_queue.pop(consumer_tag, None), None)
+        queue = self._tag_to_queue.pop(consumer_tag, None)
+        self._refused.discard(queue)
+        self._callbacks.pop(queue, None)
         self._replace_source()
 
     def _replace_source(self) -> None:
         if self._source is not None:
             self._source.stop()
             self._source = None
-        if names := [queue for queue in self._callbacks if queue not in self._subscriptions]:
+        order = dict.fromkeys([*self._turns, *self._callbacks])  # a change must cost no turn
+        names = [x for x in order if x in self._callbacks and x not in self._subscriptions]
+        self._turns = deque(sorted(names) if self.queue_order_strategy == "sorted" else names)
+        if names:
             rotates = self.queue_order_strategy == "round_robin"
-            names = sorted(names) if self.queue_order_strategy == "sorted" else names
-            self._source = QueueSource(self._store, self._notify, names, rotates=rotates)
+            self._source = QueueSource(self._store, self._notify, self._turns, rotates=rotates)
         self._notify()
 
     def poll(self) -> MessageSource | None:
@@ -221,6 +274,7 @@ class KombuChannel(virtual.Channel):
 
         Raises:
             ConnectionError: If Celery has to forget its prefetched tasks and start again.
+            UsageError, PermissionDenied: If none of the queues can be used.
         """
         if self._held and self._lease != self._store.cluster.lease.id:
             raise ConnectionError("the lease has ended, so other workers get the reserved tasks")
@@ -234,9 +288,21 @@ class KombuChannel(virtual.Channel):
         active += filter(None, [self._source])
         for source in active:
             if source.error is not None:
-                raise ConnectionError(f"cannot receive messages: {source.error}") from source.error
+                self._recover(source, source.error)
+                return None
             source.request(count)
         return next((source for source in active if source.ready), None)
+
+    def _recover(self, source: MessageSource, error: Exception) -> None:
+        """Continue without the queues that have caused an error, or raise it."""
+        if isinstance(error, UnusableQueues):
+            for queue, reason in error.reasons.items():
+                self._refuse(queue, reason)
+            self._replace_source()
+        elif isinstance(error, _MISTAKES) and source.cluster is self._store.cluster:  # not closed
+            raise error
+        else:
+            raise ConnectionError(f"cannot receive messages: {error}") from error
 
     def deliver(self, fetched: Fetched) -> None:
         """Pass a message to its consumer, unless it is lost or has to wait in the store."""
@@ -347,7 +413,7 @@ class Transport(virtual.Transport):
         super().__init__(client, **options)
         self.store = CeleryStore(client.hostname, client.transport_options)
         self.subscriptions: dict[str, dict[tuple[str, str], BroadcastSource]] = {}
-        """The sources of each temporary queue, by exchange and pattern."""
+        """The sources of each subscription, by exchange and pattern."""
         self._changed = Event()
         self._wakeup: tuple[socket.socket, socket.socket] | None = None
         self._hub: Any = None
@@ -387,7 +453,7 @@ class Transport(virtual.Transport):
             if source := channel.poll():
                 self.channels.remove(channel)  # or a backlog would starve remote control
                 self.channels.append(channel)
-                channel.deliver(source.ready.popleft())
+                channel.deliver(source.pop())
                 return True
         return False
 
@@ -450,6 +516,7 @@ class MessageSource(ABC):
     def __init__(self, store: CeleryStore, notify: Callable[[], None]) -> None:
         self.ready: deque[Fetched] = deque()
         self.error: Exception | None = None
+        self.cluster = store.cluster
         self._store, self._notify = store, notify
         self._requested, self._stopped = Event(), Event()
         self._count = 0
@@ -461,6 +528,10 @@ class MessageSource(ABC):
                 threading.Thread(target=self._run, name="unisono-celery", daemon=True).start()
             self._count = count
             self._requested.set()
+
+    def pop(self) -> Fetched:
+        """Remove and return the oldest message that is ready."""
+        return self.ready.popleft()
 
     def stop(self) -> None:
         """End the thread, and release the messages that have not been delivered."""
@@ -489,25 +560,61 @@ class MessageSource(ABC):
         """Wait for up to `count` messages. This may return none."""
 
 
+class UnusableQueues(Exception):
+    """Some queues of a source cannot be consumed, but the others can."""
+
+    def __init__(self, reasons: dict[str, Exception]) -> None:
+        self.reasons = reasons
+
+
 class QueueSource(MessageSource):
-    """The lasting queues of one channel."""
+    """The lasting queues of one channel.
+
+    If they rotate, a turn is one message, as with Redis. Batches vary in size with the room that
+    the consumer has, and would make the turns unequal. Only a queue without rivals gets batches.
+    """
 
     def __init__(
-        self, store: CeleryStore, notify: Callable[[], None], names: list[str], *, rotates: bool
+        self, store: CeleryStore, notify: Callable[[], None], turns: deque[str], *, rotates: bool
     ) -> None:
         super().__init__(store, notify)
-        self._queues = deque(map(store.open_queue, names))
-        self._rotates = rotates
+        self._queues = {name: store.open_queue(name) for name in turns}
+        self._turns, self._rotates = turns, rotates
+        self._has_rivals = rotates and len(turns) > 1
+
+    def pop(self) -> Fetched:
+        """Return the next message, and pass the turn to the queue after that message's."""
+        fetched = super().pop()
+        if self._rotates:
+            self._turns.rotate(-1 - self._turns.index(fetched.queue))
+        return fetched
 
     def _fetch(self, count: int) -> list[Fetched]:
-        first, *others = self._queues
-        if self._rotates:
-            self._queues.rotate(-1)
-        return load_jobs(self._store, first.take(count, also=others, stop=self._stopped))
+        first, *others = (self._queues[name] for name in self._turns)
+        try:
+            jobs = first.take(1 if self._has_rivals else count, also=others, stop=self._stopped)
+        except _MISTAKES as error:
+            reasons = {name: x for name, each in self._queues.items() if (x := _probe(each))}
+            if len(reasons) == len(self._queues):
+                raise
+            raise UnusableQueues(reasons) from error
+        if (messages := load_jobs(self._store, jobs)) and self._rotates:
+            self._has_rivals = messages[0].queue != self._turns[-1]  # or all others were empty
+        return messages
+
+
+def _probe(jobs: blocking.Queue[Any]) -> Exception | None:
+    """Return the mistake that keeps this process from taking a queue's jobs, if there is one."""
+    try:
+        for job in jobs.take(timeout=0):
+            jobs.release(job)
+    except _MISTAKES as error:
+        return error
+    return None
 
 
 class BroadcastSource(MessageSource):
-    """One binding of a temporary queue."""
+    """One binding of a subscription."""
 
     def __init__(
         self, store: CeleryStore, notify: Callable[[], None], queue: str, broadcasts: Broadcasts
