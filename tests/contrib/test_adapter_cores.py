@@ -8,6 +8,7 @@ import pytest
 from unisono import blocking, testing
 from unisono.contrib._common import read_snapshot, to_url
 from unisono.contrib._tooz import GroupWatch, key_of, last_id
+from unisono.store.client.url import resolve_url
 
 
 @pytest.fixture
@@ -25,8 +26,8 @@ def overflow_history(entries: Any) -> None:
 
 
 def test_location_is_a_url_or_addresses() -> None:
-    assert to_url("") is to_url([]) is None
-    assert to_url("a:1, b:1") == to_url(["a:1", "b:1"]) == "tls://a:1,b:1"
+    assert to_url("") == to_url([]) == to_url(None) == "unisono://"
+    assert resolve_url(to_url(["a:1", "b:1"]), {}).addresses == ("a:1", "b:1")
     for url in ("tls://a:1,b:1/shop", "unix:", "unix:/a,unix:/b", "daemon:"):
         assert to_url(url) == url
 

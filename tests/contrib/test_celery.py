@@ -78,9 +78,9 @@ def count_keys(name: str) -> int:
 
 def test_url_names_members_and_options(store: Store) -> None:
     parsed = CeleryStore(f"unisono://{store.url}?lease=30", {"global_keyprefix": "shop/"})
-    assert parsed.cluster is find_connection(store.url, lease=30)
+    assert parsed.cluster is find_connection(parsed.url, lease=30)
     assert repr(parsed.open_queue("mail")) == "Queue('shop/celery/queue/mail')"
-    with pytest.raises(blocking.UsageError, match=r"got 'redis'$"):
+    with pytest.raises(blocking.UsageError, match="invalid URL 'redis://': "):
         CeleryStore("redis://:secret@host", {})
 
 

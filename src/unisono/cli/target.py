@@ -23,6 +23,7 @@ from unisono._os.command import between
 from unisono._os.linux.endpoint import Endpoint
 from unisono.engine.client.discovery import connect_stream, libqb_endpoint, stream_endpoint
 from unisono.engine.client.instance import find_instance
+from unisono.store.client.url import DefaultTimeout
 from unisono.store.commands.client_command import add_location, connect, find_url
 from unisono.store.server.admin.overview import Overview, decode_overview
 from unisono.store.wire.addresses import UNIX, is_tcp
@@ -53,7 +54,7 @@ def add_target(parser: argparse.ArgumentParser) -> None:
     group.add_argument(
         "--timeout",
         type=between(0.1, 86_400.0, float),
-        default=TIMEOUT_SECONDS,
+        default=DefaultTimeout(TIMEOUT_SECONDS),
         metavar="SECONDS",
         help=f"how long to wait for a member (default: {TIMEOUT_SECONDS:g})",
     )
@@ -68,7 +69,7 @@ class Target:
         self.instance = self.url.instance if self.url.has_daemon else find_instance(None)
         self.is_named = not self.url.has_daemon
         """Whether the user has named a member, which makes this host's daemons irrelevant."""
-        self.timeout: float = options.timeout
+        self.timeout: float = self.url.choose_timeout(options.timeout)
         self._options = options
         self._client: Cluster | None = None
         self._has_seen_daemon = False

@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from unisono import blocking
-from unisono.store.client.url import CREDENTIALS_VARIABLE, TEST_URL_VARIABLE, URL_VARIABLE
+from unisono.store.client.url import CREDENTIALS_VARIABLE, SCHEME, TEST_URL_VARIABLE, URL_VARIABLE
 
 _connections: Final[dict[tuple[object, ...], blocking.Cluster]] = {}
 find_test_url: Callable[[], str] | None = None
@@ -14,7 +14,7 @@ find_test_url: Callable[[], str] | None = None
 
 
 def find_connection(
-    url: str | None = None, *, credentials: Any = None, **options: Any
+    url: str = SCHEME, *, credentials: Any = None, **options: Any
 ) -> blocking.Cluster:
     """Return this process's connection for the arguments of `blocking.connect`, without I/O.
 
@@ -24,8 +24,8 @@ def find_connection(
     """
     if test_url := os.environ.get(TEST_URL_VARIABLE) or (find_test_url and find_test_url()):
         url, credentials = test_url, None
-    url = url or os.environ.get(URL_VARIABLE) or None
-    key = url, credentials or os.environ.get(CREDENTIALS_VARIABLE), *sorted(options.items())
+    defaults = os.environ.get(URL_VARIABLE), os.environ.get(CREDENTIALS_VARIABLE)
+    key = url, credentials, defaults, *sorted(options.items())
     # A thread that loses the race has not connected yet, and so has nothing to close.
     return _connections.get(key) or _connections.setdefault(
         key, blocking.connect(url, credentials=credentials, **options)
@@ -42,12 +42,9 @@ def close_connections() -> None:
             connection.close()
 
 
-def to_url(members: str | Iterable[str]) -> str | None:
-    """Return the URL for a setting that holds a URL or addresses, or None if it is empty."""
-    listed = members.split(",") if isinstance(members, str) else members
-    if not (url := ",".join(filter(None, map(str.strip, listed)))):
-        return None
-    return url if "://" in url or url.startswith(("unix:", "daemon:")) else f"tls://{url}"
+def to_url(setting: str | Iterable[str] | None) -> str:
+    """Return the URL for a setting that may also be empty, or a list of addresses."""
+    return (setting if isinstance(setting, str) else ",".join(setting or ())) or SCHEME
 
 
 def read_snapshot(

@@ -1,12 +1,14 @@
 """A broker, a result backend and a scheduler for Celery. Install the extra `celery`."""
 
-from kombu.transport import TRANSPORT_ALIASES
+from typing import TYPE_CHECKING
 
+from unisono._base.lazy import lazy_exports
 from unisono.contrib._celery.backend import Backend
-from unisono.contrib._celery.beat import Scheduler
 from unisono.contrib._celery.transport import Transport
 
-__all__ = ["Backend", "Scheduler", "Transport"]
+if TYPE_CHECKING:
+    from unisono.contrib._celery.beat import Scheduler
+else:  # a producer has no use for the scheduler, which imports much of Celery
+    __getattr__, __dir__ = lazy_exports(globals(), {"unisono.contrib._celery.beat": ("Scheduler",)})
 
-# kombu has no entry points, and some of Celery's commands ignore `broker_transport`.
-TRANSPORT_ALIASES["unisono"] = f"{__name__}:Transport"
+__all__ = ["Backend", "Scheduler", "Transport"]

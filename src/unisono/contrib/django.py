@@ -29,6 +29,7 @@ from unisono.contrib._django import (
     encode_value,
     escape_pattern,
 )
+from unisono.store.client.url import DefaultTimeout, resolve_url
 
 __all__ = [
     "CacheLock",
@@ -55,7 +56,7 @@ _DEFAULT_OPTIONS: Final[Mapping[str, Any]] = {
     "MAX_BYTES": 64 * 1024 * 1024,
     "MAX_ENTRIES": None,
     "NAME": "django-cache",
-    "REQUEST_TIMEOUT": 5.0,
+    "REQUEST_TIMEOUT": DefaultTimeout(5.0),
 }
 
 
@@ -96,7 +97,7 @@ class UnisonoCache(BaseCache):
         params: The other settings of the cache.
 
     Raises:
-        ImproperlyConfigured: If an option is unknown or invalid, or if one of Django's session
+        ImproperlyConfigured: If the URL or an option is invalid, or if one of Django's session
             engines would ignore errors through this cache.
 
     Example::
@@ -112,6 +113,10 @@ class UnisonoCache(BaseCache):
         self._url, self._arguments = to_url(location), (location, params)
         if options["IGNORE_EXCEPTIONS"]:
             _check_session_engine(location, params)
+        try:
+            self._seconds = resolve_url(self._url, {}).choose_timeout(options["REQUEST_TIMEOUT"])
+        except blocking.UsageError as error:
+            raise ImproperlyConfigured(f"LOCATION: {error}") from error
         self._limits = Limits(options["MAX_ENTRIES"], options["MAX_BYTES"], self._cull_frequency)
 
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
@@ -265,7 +270,7 @@ class UnisonoCache(BaseCache):
     def _store(self) -> Store:
         options = self._options
         cluster = find_connection(
-            self._url, credentials=options["CREDENTIALS"], timeout=options["REQUEST_TIMEOUT"]
+            self._url, credentials=options["CREDENTIALS"], timeout=self._seconds
         )
         return _find_store(cluster, options["NAME"], self._limits)
 

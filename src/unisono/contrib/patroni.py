@@ -64,8 +64,7 @@ class Unisono(dcs.AbstractDCS):  # type: ignore[misc]  # Patroni is not installe
 
     def __init__(self, config: dict[str, Any], mpp: Any) -> None:
         super().__init__(config, mpp)
-        members = config.get("members") or ()
-        url = to_url(members.replace(",", " ").split() if isinstance(members, str) else members)
+        url = to_url(config.get("members"))
         self._ttl = int(config.get("ttl") or DEFAULT_TTL_SECONDS)
         self._retry_seconds = config.get("retry_timeout") or DEFAULT_RETRY_SECONDS
         try:

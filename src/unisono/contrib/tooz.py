@@ -16,15 +16,16 @@ from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime
 from math import inf
 from typing import Any, Final, NamedTuple, TypeVar
-from urllib.parse import SplitResult, unquote
+from urllib.parse import SplitResult, parse_qs
 
 from tooz import coordination, hashring, locking, partitioner, utils
 from tooz.coordination import Characteristics, CoordAsyncResult
 
 from unisono import Unavailable, blocking
 from unisono._os import forks
-from unisono.contrib._common import read_snapshot, to_url
+from unisono.contrib._common import read_snapshot
 from unisono.contrib._tooz import Change, GroupWatch, key_of, last_id, to_bytes
+from unisono.store.client.url import SCHEME, resolve_url
 
 __all__ = ["UnisonoDriver"]
 
@@ -32,6 +33,7 @@ T = TypeVar("T")
 _log: Final = logging.getLogger("unisono.contrib.tooz")
 MEMBERSHIP_SECONDS: Final = 30.0
 REQUEST_SECONDS: Final = 15.0
+_OWN_OPTIONS: Final = ("object=", "membership_timeout=", "request_timeout=", "lock_timeout=")
 
 
 class _Running(NamedTuple):
@@ -50,11 +52,11 @@ class UnisonoDriver(coordination.CoordinationDriver):
 
     Args:
         member_id: The ID under which the coordinator joins groups.
-        parsed_url: The URL, `unisono://HOST:PORT,HOST:PORT/NAME`.
+        parsed_url: The URL, `unisono://HOST:PORT,HOST:PORT?object=NAME`.
         options: The parameters of the URL and the keyword arguments of `get_coordinator`.
 
     Raises:
-        ToozError: If an option is invalid.
+        ToozError: If the URL or an option is invalid.
 
     Example::
 
@@ -341,7 +343,7 @@ def _translated() -> Iterator[None]:
 class Settings(NamedTuple):
     """The settings of a coordinator, as described in docs/how-to/tooz.md."""
 
-    url: str | None
+    url: str
     credentials: str | None
     name: str
     membership_seconds: float
@@ -349,15 +351,21 @@ class Settings(NamedTuple):
 
 
 def _read_settings(url: SplitResult, options: Mapping[str, Any]) -> Settings:
-    """Return the settings. Unknown options are ignored, as applications pass them to any driver."""
+    """Return the settings. Unknown keywords are ignored: applications pass them to any driver."""
     last = utils.collapse(dict(options))
     timeout = _read_seconds(last, "timeout", MEMBERSHIP_SECONDS)
+    query = "&".join(each for each in url.query.split("&") if not each.startswith(_OWN_OPTIONS))
+    text = SCHEME + url._replace(scheme="", query=query).geturl().removeprefix("//")
+    with _translated():
+        parsed = resolve_url(text, {})
+    # tooz mixes the keywords with the query, in which it has turned `+` into a space.
+    is_keyword = options.get("credentials") != parse_qs(query).get("credentials")
     return Settings(
-        url=to_url([*url.netloc.split(","), *options.get("member", ())]),
-        credentials=last.get("credentials"),
-        name=unquote(url.path.strip("/")) or "tooz",
+        url=text,
+        credentials=last.get("credentials") if is_keyword else None,
+        name=last.get("object") or "tooz",
         membership_seconds=_read_seconds(last, "membership_timeout", timeout),
-        request_seconds=_read_seconds(last, "request_timeout", REQUEST_SECONDS),
+        request_seconds=_read_seconds(last, "request_timeout", parsed.timeout or REQUEST_SECONDS),
     )
 
 

@@ -17,6 +17,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.http import HttpRequest, HttpResponse
 from django.test import override_settings
 
+from tests.contrib.url_table import check_urls
 from tests.rigs.processes.members import MemberCluster, members
 from tests.rigs.processes.programs import wait_until
 from unisono import blocking
@@ -273,3 +274,7 @@ def test_outage_fails_the_request_and_keeps_the_login(ignores: bool) -> None:
         for unknown in "a" * 32, "a" * 100_000:
             request.COOKIES["sessionid"] = unknown
             assert site(request).cookies["sessionid"]["max-age"] == 0
+
+
+def test_urls() -> None:
+    check_urls(lambda url: UnisonoCache(url, {}).get("key"))

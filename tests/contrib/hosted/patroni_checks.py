@@ -6,6 +6,7 @@ import pytest
 from patroni.dcs import get_dcs
 from patroni.exceptions import DCSError
 
+from tests.contrib.url_table import check_urls
 from tests.rigs.processes.members import members
 from tests.rigs.processes.programs import wait_until
 from unisono.testing import Store
@@ -83,3 +84,7 @@ def test_outage_is_an_error_and_leaves_no_bid_behind(cluster):
     wait_until(lambda: dcs.touch_member({"state": "running"}))
     dcs.set_retry_timeout(60)
     assert dcs.get_cluster().leader is None
+
+
+def test_urls() -> None:
+    check_urls(lambda url: get_dcs({"unisono": {"members": url}, "scope": "s", "name": "a"}))

@@ -12,6 +12,7 @@ import pytest
 from tooz import coordination, partitioner
 from tooz.coordination import CoordinationDriver
 
+from tests.contrib.url_table import check_urls
 from tests.rigs.processes.members import MemberCluster, members
 from tests.rigs.processes.programs import wait_until
 from unisono import blocking
@@ -21,7 +22,7 @@ GROUP = b"workers"
 
 
 def url_of(cluster: MemberCluster, name: str = "") -> str:
-    return f"unisono:///{name}?" + "&".join(f"member={each}" for each in cluster.sockets)
+    return f"unisono://{','.join(cluster.sockets)}?object={name}"
 
 
 @pytest.fixture(scope="module")
@@ -303,6 +304,10 @@ def test_heartbeat_restores_groups_after_the_cluster_lost_its_data(start: Start)
         assert [event for event in events if event.endswith(b"b")][-1] == b"-b"
         a.stop()
         b.stop()
+
+
+def test_urls() -> None:
+    check_urls(lambda url: coordination.get_coordinator(url, b"a").start(), needs_scheme=True)
 
 
 def test_invalid_option_is_refused() -> None:

@@ -47,7 +47,7 @@ def test_keywords_override_the_url_in_the_environment(monkeypatch: pytest.Monkey
 @pytest.mark.parametrize(
     ("url", "options", "message"),
     [
-        ("a:1", {}, "expected tls://"),
+        ("a", {}, "expected unisono://"),
         ("", {}, "invalid URL"),
         (["unix:a"], {}, "invalid URL"),
         ("tls://a", {}, "invalid address"),

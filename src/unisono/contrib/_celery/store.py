@@ -4,7 +4,6 @@ import logging
 import time
 from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeVar
-from urllib.parse import parse_qsl, quote, urlencode
 
 from celery import current_task
 
@@ -12,35 +11,28 @@ from unisono import blocking
 from unisono.contrib._chunks import LargeValues
 from unisono.contrib._common import find_connection, to_url
 from unisono.store.client.fences import seconds_left
+from unisono.store.client.url import resolve_url
 
 T = TypeVar("T")
 
 LOG: Final = logging.getLogger("unisono")
 FULL_RETRY_SECONDS: Final = 5.0
-SCHEME: Final = "unisono://"
-_OPTIONS: Final = {"credentials": str, "lease": float, "timeout": float}
 
 
 class CeleryStore:
     """The objects that a URL and a set of transport options name."""
 
     def __init__(self, url: str | None, options: Mapping[str, Any]) -> None:
-        self.url = url or SCHEME
-        if not self.url.startswith(SCHEME):
-            scheme = self.url.partition(":")[0]  # the rest may contain a password
-            raise blocking.UsageError(f"expected a URL that starts with {SCHEME}, got {scheme!r}")
-        members, _, text = self.url.removeprefix(SCHEME).partition("?")
-        query = dict(parse_qsl(text))
-        self._options = {x: parse(query.pop(x)) for x, parse in _OPTIONS.items() if x in query}
-        self._members = to_url(members)
-        if query:
-            self._members = f"{self._members or ''}?{urlencode(query, quote_via=quote)}"
+        self.url = to_url(url)
+        parsed = resolve_url(self.url, {})
+        # These also apply to the store with which a test replaces the URL.
+        self._options = {x: value for x in ("lease", "timeout") if (value := getattr(parsed, x))}
         self.prefix = f"{options.get('global_keyprefix') or ''}celery/"
 
     @property
     def cluster(self) -> blocking.Cluster:
         """This process's connection, which the pytest fixture replaces for each test."""
-        return find_connection(self._members, **self._options)
+        return find_connection(self.url, **self._options)
 
     def open_queue(self, name: str) -> blocking.Queue[Any]:
         """Return the `Queue` behind one of Celery's queues."""

@@ -411,7 +411,9 @@ class Transport(virtual.Transport):
 
     def __init__(self, client: Any, **options: Any) -> None:
         super().__init__(client, **options)
-        self.store = CeleryStore(client.hostname, client.transport_options)
+        # kombu splits a URL at `;`, and would garble the parts when it fails over.
+        url = ";".join(client.alt) or client.hostname
+        self.store = CeleryStore(url, client.transport_options)
         self.subscriptions: dict[str, dict[tuple[str, str], BroadcastSource]] = {}
         """The sources of each subscription, by exchange and pattern."""
         self._changed = Event()

@@ -10,8 +10,9 @@ from __future__ import annotations
 import os
 import shlex
 from collections.abc import Callable, Mapping, Sequence
+from math import inf
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypedDict
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypedDict, TypeVar
 from urllib.parse import quote, unquote
 
 from unisono._base.errors import UsageError
@@ -23,10 +24,13 @@ from unisono.store.wire.addresses import UNIX, parse_address
 if TYPE_CHECKING:
     from ssl import SSLContext
 
+T = TypeVar("T")
+
 URL_VARIABLE: Final = "UNISONO_URL"
 TEST_URL_VARIABLE: Final = "UNISONO_TEST_URL"
 """Set by the pytest plugin. It overrides the settings of Django and Celery, in subprocesses too."""
 CREDENTIALS_VARIABLE: Final = "UNISONO_CREDENTIALS"
+SCHEME: Final = "unisono://"
 DAEMON: Final = "daemon:"
 TLS: Final = "tls://"
 MEMBER_RUN_DIR: Final = Path("/run/unisono-member")
@@ -35,15 +39,32 @@ SYSTEM_MEMBER_SOCKET: Final = MEMBER_RUN_DIR / "member.sock"
 """The default store, whether or not its member runs on top of the daemon."""
 TIMEOUT_SECONDS: Final = 10.0
 _BOOLEANS: Final = {"true": True, "1": True, "false": False, "0": False}
-_COMMON_OPTIONS: Final[Mapping[str, Callable[[str], object]]] = {
-    "namespace": str,
-    "member_uid": int,
+
+
+class DefaultTimeout(float):
+    """A timeout that the user has not chosen, and that the one in the URL therefore overrides."""
+
+
+DEFAULT_TIMEOUT: Final = DefaultTimeout(TIMEOUT_SECONDS)
+
+
+def _parse_seconds(text: str) -> float:
+    if not 0 < (seconds := float(text)) < inf:
+        raise ValueError(text)
+    return seconds
+
+
+_OPTIONS: Final[Mapping[str, tuple[Callable[[str], object], str]]] = {
+    "credentials": (str, "a path"),
+    "lease": (_parse_seconds, "a positive number of seconds"),
+    "timeout": (_parse_seconds, "a positive number of seconds"),
+    "namespace": (str, "a name"),
+    "member_uid": (int, "an integer"),
+    "protocol": (str, "a name"),
+    "reconnect": (_BOOLEANS.__getitem__, "true or false"),
 }
-_DAEMON_OPTIONS: Final[Mapping[str, Callable[[str], object]]] = {
-    **_COMMON_OPTIONS,
-    "protocol": str,
-    "reconnect": _BOOLEANS.__getitem__,
-}
+"""The parser of each option of the query, and what it expects."""
+_DAEMON_OPTIONS: Final = ("protocol", "reconnect")
 
 
 class Options(TypedDict, total=False):
@@ -56,7 +77,7 @@ class Options(TypedDict, total=False):
 
 
 class Url(NamedTuple):
-    """Where a client finds the store and the daemon, and the `Options`."""
+    """Where a client finds the store and the daemon, and the options of the query."""
 
     text: str
     """The URL as the user wrote it, or empty for the default."""
@@ -68,6 +89,13 @@ class Url(NamedTuple):
     member_uid: int | None = None
     protocol: str = "auto"
     reconnect: bool = False
+    credentials: str | None = None
+    lease: float | None = None
+    timeout: float | None = None
+
+    def choose_timeout(self, given: T) -> T | float:
+        """Return the timeout that the user has given, or else the URL's, or else the default."""
+        return (self.timeout or float(given)) if isinstance(given, DefaultTimeout) else given
 
     @property
     def may_lack_daemon(self) -> bool:
@@ -92,7 +120,7 @@ class Url(NamedTuple):
             words += ["--daemon", *(["--instance", str(self.instance)] if self.instance else [])]
         elif not address.startswith(UNIX):
             words += ["--serve", address, "--key-file", "FILE"]
-        elif self.text.partition("?")[0] != UNIX:
+        elif self.text.removeprefix(SCHEME).partition("?")[0] != UNIX:
             words += ["--serve", address]
         return shlex.join([*words, *(["--namespace", self.namespace] if self.namespace else [])])
 
@@ -151,19 +179,10 @@ def resolve_url(url: str | os.PathLike[str] | None, options: Mapping[str, Any]) 
     Raises:
         UsageError: If the URL or an option is invalid.
     """
-    if url is None:
-        url = os.environ.get(URL_VARIABLE) or find_instance(None)
-    if url is None:
-        parsed, query = Url("", (), has_daemon=True), ""
-    elif not isinstance(url, str | os.PathLike):
-        raise _invalid(url)
-    elif not isinstance(url, str) or url.startswith("/"):
-        text = DAEMON + quote(os.fspath(url), errors="surrogateescape")
-        parsed, query = Url(text, (), has_daemon=True, instance=Path(url)), ""
-    else:
-        location, _, query = url.partition("?")
-        parsed = _parse_location(url, location)
-    parsed = parsed._replace(**_parse_options(query, options, is_daemon=parsed.has_daemon))
+    default = os.environ.get(URL_VARIABLE) or SCHEME
+    parsed = _parse(SCHEME if url is None else url, lambda: _parse(default, _find_daemon))
+    given = {k: v for k, v in options.items() if v is not None or k not in _OPTIONS}
+    parsed = _apply_options(parsed, given)
     namespace = DEFAULT_NAMESPACE if parsed.namespace is None else parsed.namespace
     parse_member_options(None, namespace, None)
     if not parsed.has_daemon:
@@ -172,15 +191,46 @@ def resolve_url(url: str | os.PathLike[str] | None, options: Mapping[str, Any]) 
     return parsed._replace(addresses=(f"{UNIX}{path}",))
 
 
+def _parse(url: object, find_default: Callable[[], Url]) -> Url:
+    if isinstance(url, os.PathLike) or (isinstance(url, str) and url.startswith("/")):
+        return _describe_instance(Path(url))
+    if not isinstance(url, str):
+        raise _invalid(f"of type {type(url).__name__}")
+    if ";" in url:  # kombu would split the URL there
+        raise UsageError("invalid URL: separate addresses with commas, and write `;` as %3B")
+    location, _, query = url.removeprefix(SCHEME).partition("?")
+    if url.startswith(SCHEME) and not location.partition("/")[0]:
+        parsed = find_default()
+        parsed = parsed._replace(namespace=unquote(location[1:]) or parsed.namespace)
+    else:
+        parsed = _parse_location(url, location)
+    pairs = [each.partition("=") for each in query.split("&") if each]
+    return _apply_options(parsed, {name: _parse_option(name, text) for name, _, text in pairs})
+
+
+def _find_daemon() -> Url:
+    instance = find_instance(None)
+    return _describe_instance(instance) if instance else Url("", (), has_daemon=True)
+
+
+def _describe_instance(instance: Path) -> Url:
+    text = DAEMON + quote(os.fspath(instance), errors="surrogateescape")
+    return Url(text, (), has_daemon=True, instance=instance)
+
+
 def _parse_location(url: str, location: str) -> Url:
     if location.startswith(DAEMON):
         instance = find_instance(unquote(location.removeprefix(DAEMON)))
         return Url(url, (), has_daemon=True, instance=instance)
     if location == UNIX and hasattr(os, "geteuid"):  # anyone could create this socket in /tmp
         return Url(url, (f"{UNIX}{private_socket()}",), member_uid=os.geteuid())
-    if not location.startswith((TLS, UNIX)):
-        raise _invalid(location)
     parts, namespace = [each.strip().removeprefix(TLS) for each in location.split(",")], ""
+    for part in (each for each in parts if not each.startswith(UNIX)):
+        # These messages end up in logs, so they must not repeat a password.
+        if "://" in part or ":" not in url:
+            raise _invalid(repr("".join(part.partition("://")[:2])))
+        if "@" in part.partition("/")[0]:
+            raise UsageError("invalid URL: replace the user and password with ?credentials=FILE")
     if not parts[-1].startswith(UNIX):
         parts[-1], _, namespace = parts[-1].partition("/")
     addresses = tuple(dict.fromkeys(map(unquote, parts)))
@@ -189,27 +239,26 @@ def _parse_location(url: str, location: str) -> Url:
     return Url(url, addresses, namespace=unquote(namespace) or None)
 
 
-def _parse_options(query: str, given: Mapping[str, Any], *, is_daemon: bool) -> dict[str, Any]:
-    parsers = _DAEMON_OPTIONS if is_daemon else _COMMON_OPTIONS
-    texts = {name: text for name, _, text in (x.partition("=") for x in query.split("&") if x)}
-    options = {k: v for k, v in given.items() if v is not None or k not in _DAEMON_OPTIONS}
-    for name in (*texts, *options):
-        if name not in _DAEMON_OPTIONS:
-            raise UsageError(f"unknown option {name!r}: expected one of {', '.join(parsers)}")
-        if name not in parsers:
+def _parse_option(name: str, text: str) -> object:
+    parse, expected = _OPTIONS.get(name, (str, ""))
+    try:
+        return parse(unquote(text))
+    except (KeyError, ValueError):
+        raise UsageError(f"invalid option {name}={text}: expected {expected}") from None
+
+
+def _apply_options(url: Url, options: Mapping[str, Any]) -> Url:
+    for name in options:
+        if name not in _OPTIONS:
+            raise UsageError(f"unknown option {name!r}: expected one of {', '.join(_OPTIONS)}")
+        if name in _DAEMON_OPTIONS and not url.has_daemon:
             raise UsageError(f"the option {name!r} applies only to a `{DAEMON}` URL")
-    for name, text in texts.items():
-        try:
-            options.setdefault(name, parsers[name](unquote(text)))
-        except (KeyError, ValueError):
-            expected = "an integer" if parsers[name] is int else "true or false"
-            raise UsageError(f"invalid option {name}={text}: expected {expected}") from None
-    return options
+    return url._replace(**options)
 
 
-def _invalid(url: object) -> UsageError:
-    expected = "tls://HOST:PORT,...[/NAMESPACE], unix:PATH or daemon:[INSTANCE]"
-    return UsageError(f"invalid URL {url!r}: expected {expected}")
+def _invalid(description: str) -> UsageError:
+    expected = f"{SCHEME}[HOST:PORT,...][/NAMESPACE], unix:[PATH] or daemon:[INSTANCE]"
+    return UsageError(f"invalid URL {description}: expected {expected}")
 
 
 def format_url(addresses: Sequence[str]) -> str:

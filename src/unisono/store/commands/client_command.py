@@ -17,7 +17,13 @@ from unisono._base.errors import (
 )
 from unisono._os.command import EXIT_USAGE, add_instance, between, printable, report_error
 from unisono.engine.client.instance import INSTANCE_VARIABLE
-from unisono.store.client.url import SYSTEM_MEMBER_SOCKET, URL_VARIABLE, Url, resolve_url
+from unisono.store.client.url import (
+    DEFAULT_TIMEOUT,
+    SYSTEM_MEMBER_SOCKET,
+    URL_VARIABLE,
+    Url,
+    resolve_url,
+)
 from unisono.store.commands.lock.statuses import UNAVAILABLE
 
 if TYPE_CHECKING:  # a command loads only the client that it uses
@@ -56,7 +62,7 @@ def add_location(group: argparse._ArgumentGroup) -> None:
     )
 
 
-def add_connection(parser: argparse.ArgumentParser, timeout: float = 10.0) -> None:
+def add_connection(parser: argparse.ArgumentParser, timeout: float = DEFAULT_TIMEOUT) -> None:
     """Add the options that select the members, as well as `--timeout` and `--json`."""
     group = parser.add_argument_group("connection")
     add_location(group)
@@ -105,6 +111,7 @@ def connect_blocking(options: argparse.Namespace) -> "Iterator[BlockingCluster]"
     from unisono.store.client.sync.connect import connect
 
     arguments = _describe_client(options)
+    options.timeout = find_url(options).choose_timeout(options.timeout)
     client = connect(**arguments, timeout=min(options.timeout, CONNECT_SECONDS))
     with _silence_library(), closing(client):
         client._session.start()
@@ -138,6 +145,7 @@ def run_client(
     """Connect, run `work` within the timeout, and return its exit status or that of an error."""
     try:
         with _silence_library():
+            options.timeout = find_url(options).choose_timeout(options.timeout)
             client = connect(options, timeout=options.timeout)
             return asyncio.run(_run(client, options.timeout, work))
     except UnisonoError as error:

@@ -12,6 +12,7 @@ from unisono.store.client.sync.cluster import Cluster
 from unisono.store.client.sync.route import Route
 from unisono.store.client.url import (
     CREDENTIALS_VARIABLE,
+    DEFAULT_TIMEOUT,
     TIMEOUT_SECONDS,
     Destination,
     Options,
@@ -26,24 +27,15 @@ def connect(
     url: str | os.PathLike[str] | None = None,
     *,
     credentials: str | os.PathLike[str] | SSLContext | None = None,
-    timeout: float | timedelta | None = TIMEOUT_SECONDS,
+    timeout: float | timedelta | None = DEFAULT_TIMEOUT,
     lease: float | timedelta | None = None,
     **options: Unpack[Options],
 ) -> Cluster:
     """Create a client of a cluster. It holds no data and has no vote.
 
-    The URL has one of three forms:
-
-    * `tls://HOST:PORT,HOST:PORT[/NAMESPACE]` names some or all of the members.
-    * `unix:PATH[,unix:PATH]` names members on this host. Without a path, it is the socket of the
-      current user's `unisono member`.
-    * `daemon:[INSTANCE]` names a local daemon for process groups, and the member beside it for
-      objects and locks. The instance defaults to `UNISONO_INSTANCE`. Without one, this is the
-      system-wide daemon and the member at `/run/unisono-member/member.sock`, and the host needs
-      only the one that the program uses.
-
-    The `unisono` commands follow the same rules. A client never starts a member, and never looks
-    for another one if the URL's member is absent.
+    The URL is the same as for the commands and the adapters, for example `unisono://HOST:PORT,...`
+    or `unix:PATH`; "URLs" in the manual lists all forms. The other arguments override its query. A
+    client never starts a member, and never looks for another one if the URL's member is absent.
 
     Args:
         url: The cluster's URL, or the path of a daemon's instance directory. The default is the
@@ -55,10 +47,8 @@ def connect(
             on objects wait indefinitely.
         lease: The time within which the locks, ephemeral keys and jobs of this client move on if it
             fails, in seconds. The default is 10, or more on a ring that fails over slowly.
-        **options: Settings that may also be given as the URL's query. `namespace` is the one that
-            the members must serve, and `member_uid` the user that must own a Unix socket. The rest
-            apply to a daemon. `protocol` is "stream", "qb" or "auto". With `reconnect=True`, groups
-            rejoin after the daemon restarts and deliver a `Gap`.
+        **options: The other options of the URL's query: `namespace` and `member_uid`, and for a
+            daemon `protocol` and `reconnect`.
 
     Returns:
         The connection. This function performs no I/O.
@@ -71,10 +61,11 @@ def connect(
         ...     print(local.admin.node_id, local.admin.protocol)
         1 stream
     """
-    timeout, lease = to_seconds(timeout), to_seconds(lease)
     target = resolve_url(url, options)
+    timeout = target.choose_timeout(to_seconds(timeout))
+    lease = target.lease if lease is None else to_seconds(lease)
+    credentials = credentials or target.credentials or os.environ.get(CREDENTIALS_VARIABLE) or None
     if not target.has_daemon:
-        credentials = credentials or os.environ.get(CREDENTIALS_VARIABLE) or None
         return Cluster(Route(Destination(timeout, lease, target, credentials)))
     from unisono.engine.client.sync.node import Node
 
