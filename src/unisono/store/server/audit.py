@@ -84,17 +84,19 @@ class Audit:
             self.refuse(session.identity, session.host, denial.problem)
 
     def on_abandoned(self, loss: SessionAbandoned) -> None:
-        """Log the loss of a holder on every member, since its own may have gone with it."""
+        """Log the loss of a holder on every member, since its own may have gone with it.
+
+        A client that held nothing is no loss. Pools end their processes with `os._exit`.
+        """
         is_own = loss.session.gateway == self._driver.core.client.id
-        if is_own or (loss.holdings and self._driver.is_synced):
+        if loss.holdings and (is_own or self._driver.is_synced):
             fate = "has crashed or exited" if loss.has_exited else "has crashed or is unreachable"
             self.report_loss(loss.session, f"{fate}: ending its session", loss.holdings)
 
     def report_loss(self, session: LeaseRecord, event: str, holdings: str) -> None:
         """Log what has happened to a client that has not closed its session."""
         text = f"Client {session.identity} on {session.host} (pid {session.process[1]}) {event}"
-        text += f"; {holdings}" if holdings else ""
-        self.report("lost sessions", session.identity, text)
+        self.report("lost sessions", session.identity, f"{text}; {holdings}")
 
 
 def _clean(text: str) -> str:

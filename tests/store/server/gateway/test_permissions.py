@@ -256,9 +256,12 @@ async def test_revocation_ends_every_wait(site: Site) -> None:
 
 
 @simulated
-async def test_crash_is_logged_but_not_a_clean_exit(site: Site) -> None:
+async def test_crash_is_logged_only_if_the_client_held_something(site: Site) -> None:
     async with site.client as client, client.lock("own/a"):
         pass
+    idle = await RawClient.connect(seconds=1)
+    await execute(idle, "Counter", b"own/c", "add", 1)
+    idle.link.close()
     raw = await RawClient.connect(seconds=1)
     await execute(raw, "locks", b"own/b", "enter", 1, 1, False, b"", True)
     raw.link.close()
