@@ -249,6 +249,30 @@ def test_lost_lease_is_a_connection_error(channel: Any) -> None:
     assert channel.basic_get("celery").delivery_info["redelivered"]
 
 
+@pytest.mark.parametrize("body", ["small", LARGE], ids=len)
+def test_task_that_outlives_its_lease_and_channel_is_finished(
+    store: Store, app: Celery, channel: Any, body: str
+) -> None:
+    channel.Producer().publish(body, routing_key="celery")
+    with app.connection() as connection:
+        message = connection.default_channel.basic_get("celery")
+        find_connection().lease.revoke()
+    jobs = store.connect_blocking().open("celery/queue/celery", blocking.Queue)
+    assert jobs.take(timeout=60)
+    message.ack()
+    wait_until(lambda: not jobs.count())
+    assert count_keys("messages") == 0
+
+
+def test_requeued_message_goes_to_the_back(channel: Any) -> None:
+    for number in range(3):
+        channel.Producer().publish(number, routing_key="celery")
+    channel.basic_get("celery").requeue()
+    assert channel.basic_get("celery").payload == 1
+    channel.basic_recover(requeue=True)
+    assert pop_all(channel) == [1, 2, 0]
+
+
 def test_crowded_worker_leaves_countdowns_in_the_store(
     store: Store, app: Celery, channel: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from unisono import Job, LeaseLost, Unavailable, blocking
+from unisono import Job, Unavailable, blocking
 
 
 @pytest.fixture
@@ -36,10 +36,11 @@ def test_threads_share_a_queue(jobs: blocking.Queue[int]) -> None:
         pass
 
 
-def test_block_raises_after_its_deadline(jobs: blocking.Queue[int]) -> None:
+def test_block_that_overruns_its_deadline_finishes_the_job(jobs: blocking.Queue[int]) -> None:
     jobs.put(1, backoff=0)
-    with pytest.raises(LeaseLost, match="deadline"), jobs.reserve(deadline=0.01):
-        assert take(jobs) == (1, 2)
+    with jobs.reserve(deadline=0.01):
+        (again,) = jobs.take(timeout=30)
+    assert (again.attempt, jobs.count()) == (2, 0)
 
 
 def test_consumer_survives_errors_but_not_interrupts(jobs: blocking.Queue[int]) -> None:
@@ -95,3 +96,35 @@ def test_first_sigterm_waits_for_the_job(signals: int, jobs_left: int, tmp_path:
             jobs.put(value)
         worker = subprocess.run([sys.executable, program, url], timeout=60)
         assert (worker.returncode, jobs.count()) == (-signal.SIGTERM, jobs_left)
+
+
+FORKING_WORKER = """
+import os, sys
+from unisono import blocking
+
+jobs = blocking.connect(sys.argv[1]).open("jobs", blocking.Queue[int])
+(job,) = jobs.take()
+if not (child := os.fork()):
+    try:
+        jobs.acknowledge(job, wait=False)
+    except blocking.UsageError:
+        jobs.acknowledge(job)
+    os._exit(0)
+os.waitpid(child, 0)
+assert jobs.count() == 1
+with jobs.reserve():
+    if child := os.fork():
+        os.waitpid(child, 0)
+        os._exit(0)
+"""
+
+
+@pytest.mark.long
+def test_forked_child_finishes_a_job(tmp_path: Path) -> None:
+    url = f"unix:{tmp_path}/s"
+    with blocking.embedded("queue", data_dir=tmp_path / "data", serve=[url]) as cluster:
+        jobs = cluster.open("jobs", blocking.Queue[int])
+        for value in range(2):
+            jobs.put(value)
+        subprocess.run([sys.executable, "-c", FORKING_WORKER, url], timeout=60, check=True)
+        assert jobs.count() == 0

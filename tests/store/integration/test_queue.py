@@ -164,16 +164,128 @@ def test_large_job_that_is_lost_before_it_is_read_is_skipped() -> None:
 
 
 @simulated
-async def test_acknowledgement_after_a_takeover_raises(lab: QueueCluster, jobs: Queue[Any]) -> None:
-    async def ignore_deadline() -> None:
-        async with jobs.reserve(deadline=1):
-            with suppress(asyncio.CancelledError):
-                await asyncio.sleep(2)
-            assert await take(jobs) == ("slow", 2)
-
+async def test_block_that_completes_after_a_takeover_finishes_the_job(
+    lab: QueueCluster, jobs: Queue[Any]
+) -> None:
     await jobs.put("slow")
-    with pytest.raises(LeaseLost, match="may run again"):
-        await ignore_deadline()
+    async with jobs.reserve(deadline=1):
+        with suppress(asyncio.CancelledError):
+            await asyncio.sleep(2)
+        (again,) = await jobs.take()
+    assert (again.attempt, await jobs.count()) == (2, 0)
+
+
+@pytest.mark.parametrize("wait", [True, False])
+@pytest.mark.parametrize("end", [Queue.acknowledge, Queue.release])
+def test_success_counts_whoever_holds_the_job(end: Any, wait: bool) -> None:
+    async def scenario(lab: QueueCluster, jobs: Queue[Any]) -> None:
+        await jobs.put("slow")
+        (first,) = await jobs.take()
+        await lab.cluster._session.command("leases", "", "close")
+        async with unisono.connect(lab.sim.url) as other:
+            (second,) = await (own := await other.open("jobs", Queue)).take()
+            await jobs.acknowledge(first, wait=wait)
+            assert await jobs.count() == 0
+            await jobs.put("next")
+            await end(own, second)
+            assert [job.value for job in await own.take(2)] == ["next"]
+
+    QueueCluster().run(scenario)
+
+
+@simulated
+async def test_late_acknowledgement_spares_a_new_queue_of_that_name(
+    lab: QueueCluster, jobs: Queue[Any]
+) -> None:
+    await jobs.put("old")
+    (old,) = await jobs.take()
+    await lab.cluster._session.command("leases", "", "close")
+    await lab.cluster._session.command("objects", "jobs", "delete")
+    await jobs.put("new")
+    await jobs.acknowledge(old)
+    assert await jobs.count() == 1
+
+
+@simulated
+async def test_closing_sends_acknowledgements_and_later_ones_raise(
+    lab: QueueCluster, jobs: Queue[Any]
+) -> None:
+    """The session has ended before, so that closing has no other reason to wait."""
+    await asyncio.gather(*map(jobs.put, range(4)))
+    async with unisono.connect(lab.sim.url) as other:
+        *early, late = await (own := await other.open("jobs", Queue)).take(4)
+        await other.lease.revoke()
+        await asyncio.sleep(3)
+        for job in early:
+            await own.acknowledge(job, wait=False)
+    for wait in False, True, False, True:
+        with pytest.raises(LeaseLost, match="may run again"):
+            await own.acknowledge(late, wait=wait)
+    assert await jobs.count() == 1
+
+
+def test_acknowledgement_in_doubt_is_repeated_in_the_next_session() -> None:
+    async def work(jobs: Queue[Any]) -> None:
+        (job,) = await jobs.take()
+        lab.sim.partition([1, 2], [3])
+        await jobs.acknowledge(job, wait=False)
+        await asyncio.sleep(100)
+
+    async def scenario(lab: QueueCluster, jobs: Queue[Any]) -> None:
+        await jobs.put("resize")
+        consumer = lab.spawn(3, work)
+        await asyncio.sleep(30)
+        assert await jobs.count(reserved=False) == 1
+        lab.sim.break_client_connections()
+        lab.sim.heal()
+        await asyncio.sleep(15)
+        assert await jobs.count() == 0
+        consumer.kill()
+
+    (lab := QueueCluster(3)).run(scenario)
+
+
+def test_acknowledgement_that_closing_cannot_send_is_logged(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async def scenario(lab: QueueCluster, jobs: Queue[Any]) -> None:
+        await jobs.put("resize")
+        (job,) = await jobs.take()
+        lab.members[1].kill()
+        await jobs.acknowledge(job, wait=False)
+
+    QueueCluster().run(scenario)
+    assert "of queue 'jobs' may run again" in caplog.text
+
+
+@simulated
+async def test_job_has_no_deadline_by_default(lab: QueueCluster, jobs: Queue[Any]) -> None:
+    async def handle(job: Job[Any]) -> None:
+        await asyncio.sleep(1)
+
+    await asyncio.gather(*map(jobs.put, range(3)))
+    with patch.object(Consumer, "request", autospec=True, side_effect=Consumer.request) as request:
+        await run_for(0.5, take(jobs, 1), jobs.take(), jobs.consume(handle))
+    assert [call.args[2] for call in request.call_args_list] == [None] * 3
+
+
+@simulated
+async def test_job_that_keeps_returning_blocks_no_other(
+    lab: QueueCluster, jobs: Queue[Any]
+) -> None:
+    await jobs.put("bad", attempts=1000, backoff=0)
+    for way in "release", "fail":
+        await jobs.put(way)
+        if way == "release":
+            await jobs.release(*await jobs.take())
+        else:
+            with suppress(KeyError):
+                async with jobs.reserve():
+                    raise KeyError
+        assert await take(jobs) == (way, 1)
+    await jobs.put("later")
+    await jobs.release(*await jobs.take(), keep_place=True)
+    assert await take(jobs) == ("bad", 2)
 
 
 @simulated
@@ -475,10 +587,14 @@ async def test_taken_jobs_are_acknowledged_or_released(lab: QueueCluster, jobs: 
     assert (high.value, low.value, last.queue) == (large, "low", "other")
     await asyncio.sleep(15)
     await jobs.release(low, delay=1, wait=False)
-    for job in high, high, low, last:
+    for job in high, high, last:
         await jobs.acknowledge(job, wait=job is high)
     assert await jobs.take(also=[other], timeout=0) == []
-    assert (await take(jobs), await jobs.count(), await other.count()) == (("low", 1), 0, 0)
+    (again,) = await jobs.take()
+    assert (again.value, again.attempt) == ("low", 1)
+    await jobs.release(again, delay=60)
+    await jobs.acknowledge(low)
+    assert (await jobs.count(), await other.count()) == (0, 0)
     assert not any(lease.holds for lease in lab.cluster._session.core.keeper.leases)
 
 

@@ -11,6 +11,7 @@ class ModelJob:
     state: str
     priority: int
     attempts: int
+    place: int
     attempt: int = 0
     failures: int = 0
     interruptions: int = 0
@@ -20,18 +21,6 @@ class ModelJob:
 
     def become(self, state: str) -> None:
         self.state, self.holder, self.has_deadline = state, None, False
-
-    def fail(self) -> None:
-        self.failures += 1
-        self.become("dead" if self.failures == self.attempts else "delayed")
-
-    def interrupt(self) -> None:
-        self.interruptions += 1
-        is_culprit = self.is_running and self.interruptions >= limits.JOB_INTERRUPTIONS_MAX
-        is_prompt = self.interruptions <= limits.JOB_PROMPT_RETURNS_MAX
-        self.become(
-            "dead" if self.attempts == 1 or is_culprit else "ready" if is_prompt else "delayed"
-        )
 
 
 class QueueModel:
@@ -44,16 +33,35 @@ class QueueModel:
     def _find(self, ticket: int) -> list[ModelJob]:
         return [job for job in self.jobs.values() if job.holder == (self.lease, ticket)]
 
+    def _send_back(self, job: ModelJob, state: str) -> None:
+        job.place = self.last_id = self.last_id + 1
+        job.become(state)
+
+    def _fail(self, job: ModelJob) -> None:
+        job.failures += 1
+        self._send_back(job, "dead" if job.failures == job.attempts else "delayed")
+
+    def _interrupt(self, job: ModelJob) -> None:
+        job.interruptions += 1
+        is_culprit = job.is_running and job.interruptions >= limits.JOB_INTERRUPTIONS_MAX
+        if job.attempts == 1 or is_culprit:
+            self._send_back(job, "dead")
+        elif job.interruptions > limits.JOB_PROMPT_RETURNS_MAX:
+            self._send_back(job, "delayed")
+        else:
+            job.become("ready")
+
     def put(self, _value: bytes, delay: int, attempts: int, _backoff: int, priority: int) -> int:
         self.last_id += 1
-        self.jobs[self.last_id] = ModelJob("delayed" if delay else "ready", priority, attempts)
+        state = "delayed" if delay else "ready"
+        self.jobs[self.last_id] = ModelJob(state, priority, attempts, self.last_id)
         return self.last_id
 
     follow_up = put
 
     def take(self, tickets: list[int], deadline: int | None, is_running: bool = False) -> list[int]:
         ready = [number for number, job in self.jobs.items() if job.state == "ready"]
-        ready.sort(key=lambda number: -self.jobs[number].priority)
+        ready.sort(key=lambda number: (-self.jobs[number].priority, self.jobs[number].place))
         for number, ticket in zip(ready, tickets, strict=False):
             job = self.jobs[number]
             job.state, job.holder, job.attempt = "reserved", (self.lease, ticket), job.attempt + 1
@@ -63,28 +71,26 @@ class QueueModel:
     def reserve(self, ticket: int, deadline: int | None) -> int | None:
         return next(iter(self.take([ticket], deadline, is_running=True)), None)
 
-    def finish(self, ticket: int, lease: int, number: int) -> bool:
-        job = self.jobs.get(number)
-        return job is not None and job.holder in (None, (lease, ticket)) and self.discard(number)
-
-    def release(self, ticket: int, delay: int) -> None:
+    def release(self, ticket: int, delay: int, _error: bytes, keeps_place: object) -> None:
         for job in self._find(ticket):
             job.attempt -= 1
             job.become("delayed" if delay else "ready")
+            if not keeps_place:
+                self._send_back(job, job.state)
 
     def fail(self, ticket: int, _error: bytes, is_interrupted: bool) -> None:
         for job in self._find(ticket):
-            (job.interrupt if is_interrupted else job.fail)()
+            (self._interrupt if is_interrupted else self._fail)(job)
 
     def postpone(self, ticket: int, _error: bytes) -> None:
         for job in self._find(ticket):
             job.attempts += job.attempts > 1
-            job.fail()
+            self._fail(job)
 
     def retry(self, number: int) -> bool:
         if (job := self.jobs.get(number)) is None or job.state != "dead":
             return False
-        self.jobs[number] = ModelJob("ready", job.priority, job.attempts)
+        self.jobs[number] = ModelJob("ready", job.priority, job.attempts, job.place)
         return True
 
     def discard(self, number: int) -> bool:
@@ -92,8 +98,10 @@ class QueueModel:
 
     def purge(self, has_failed: bool, last: int | None) -> list[Any]:
         states = ("dead",) if has_failed else ("ready", "delayed")
-        found = [number for number, job in self.jobs.items() if job.state in states]
-        return [sum(self.discard(each) for each in found if last is None or each <= last), None]
+        found = {
+            x: x if has_failed else job.place for x, job in self.jobs.items() if job.state in states
+        }
+        return [sum(self.discard(x) for x in found if last is None or found[x] <= last), None]
 
     def set_limits(self, *_limits: int | None) -> None:
         """Do nothing, because the model does not see the commands that are refused."""
@@ -101,11 +109,11 @@ class QueueModel:
     def end_lease(self, count: int) -> None:
         held = [job for job in self.jobs.values() if job.holder and job.holder[0] == self.lease]
         for job in held[:count]:
-            job.interrupt()
+            self._interrupt(job)
 
     def run_out_timers(self) -> None:
         for job in self.jobs.values():
             if job.has_deadline:
-                job.fail()
+                self._fail(job)
             elif job.state == "delayed":
                 job.become("ready")

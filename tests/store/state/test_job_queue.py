@@ -1,5 +1,6 @@
 """The state machine of a queue, under random commands, batches and snapshots."""
 
+from itertools import takewhile
 from random import Random
 from typing import Any
 
@@ -58,7 +59,7 @@ class Replica:
 def sample_call(random: Random, name: str, model: QueueModel) -> tuple[Any, ...]:
     pick = random.choice
     ticket, job = random.randrange(5), pick([*model.jobs, 1000])
-    held = [(x.holder[1], x.holder[0], number) for number, x in model.jobs.items() if x.holder]
+    held = [number for number, x in model.jobs.items() if x.holder]
     arguments: dict[str, list[Any]] = {
         "put": [b"job", pick((0, 0, 0, 50)), pick((1, 2, 2, 2)), 20, pick((0, 0, 1, 255))],
         "reserve": [ticket, pick((None, 100))],
@@ -66,8 +67,8 @@ def sample_call(random: Random, name: str, model: QueueModel) -> tuple[Any, ...]
         "fail": [ticket, b"e" * random.randrange(600), random.random() < 0.5],
         "postpone": [ticket, b"full"],
         "set_limits": [pick((None, 20)), pick((None, 3000))],
-        "finish": [*pick([*held, *[(ticket, model.lease, job)] * 3])],
-        "release": [ticket, pick((0, 50))],
+        "discard": [pick([*held, job])],
+        "release": [ticket, pick((0, 50)), b"", random.random() < 0.3],
         "purge": [random.random() < 0.7, pick((None, job, job))],
     }
     call = arguments.get("put" if name == "follow_up" else name, [job])
@@ -91,7 +92,7 @@ def check_seed(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "JOB_PROMPT_RETURNS_MAX", 1)
     monkeypatch.setattr(limits, "JOB_INTERRUPTIONS_MAX", 3)
     random, one, two, model = Random(seed), Replica(), Replica(), QueueModel()
-    names = [*QueueState.list_commands(LEVELS.high), "put", "put", "reserve", "fail"]
+    names = [*QueueState.list_commands(LEVELS.high), "put", "put", "reserve", "fail", "release"]
     for step in range(400):
         model.lease, name = random.randint(1, 2), random.choice(names)
         calls = [sample_call(random, name, model) for _ in range(random.randint(1, 3))]
@@ -106,6 +107,10 @@ def check_seed(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
         one.queue.check_invariants()
         found = {x["id"]: (x["state"], x["attempt"]) for x in one.queue.export()}
         assert found == {number: (job.state, job.attempt) for number, job in model.jobs.items()}
+        assert one.queue.summarize() == two.queue.summarize()
+        waiting = [x for x, job in model.jobs.items() if job.state in ("ready", "delayed")]
+        listed = [row[0] for row in one.queue.waiting(0)[0]]
+        assert listed == sorted(waiting, key=lambda x: model.jobs[x].place)
         two = two if step % 20 else two.copy()
         assert [*one.queue.snapshot()] == [*two.queue.snapshot()]
     for job in model.jobs:
@@ -124,7 +129,15 @@ BUGS = {
     "release counts": (QueueState, "release", "row.attempt - 1", "row.attempt"),
     "interruptions count": (QueueState, "_end_attempt", " - old.interruptions", ""),
     "prefetched job is buried": (QueueState, "take", "is_running=False", "is_running=True"),
-    "late finish ignores takeover": (QueueState, "finish", "row.state == RESERVED", "False"),
+    "transfer loses places": (QueueState, "index_loaded", " or any(place)", ""),
+    "released job stays ahead": (QueueState, "release", "if keeps_place", "if True"),
+    "failed job stays ahead": (QueueState, "_end_attempt", "_send_back", "_requeue"),
+    "taken over job survives": (
+        QueueState,
+        "discard",
+        "job not in self._rows",
+        "job not in self._rows or self._row(job).lease not in (0, self._context.lease)",
+    ),
     "purge takes reserved jobs": (QueueState, "purge", "DELAYED)", "DELAYED, RESERVED)"),
     "purge takes later jobs": (QueueState, "purge", "last.__ge__", "bool"),
 }
@@ -133,14 +146,14 @@ BUGS = {
 @pytest.mark.mutant
 @pytest.mark.parametrize("bug", BUGS)
 def test_model_finds_bug(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(job_queue, "_finish_all", None, raising=False)  # a decorator names it
+    monkeypatch.setattr(job_queue, "_discard_all", None, raising=False)  # a decorator names it
     with Mutant(bug, bug, *BUGS[bug]).applied(), pytest.raises(AssertionError):
         list(map(check_seed, range(3), [monkeypatch] * 3))
 
 
 def test_dying_consumers_bury_only_a_job_that_they_were_running() -> None:
     replica, pauses = Replica(), []
-    replica.run(1, "put", (b"killer", 0, 2, 0), (b"prefetched", 0, 2, 0))
+    replica.run(1, "put", (b"killer", 0, 2, 0, 1), (b"prefetched", 0, 2, 0, 0))
     for _ in range(limits.JOB_INTERRUPTIONS_MAX):
         replica.run(1, "reserve", (1, None))
         replica.run(1, "take", ([2], None))
@@ -150,7 +163,32 @@ def test_dying_consumers_bury_only_a_job_that_they_were_running() -> None:
     assert [job["state"] for job in replica.queue.export()] == ["dead", "ready"]
     assert pauses[:3] == [[], [], []]
     assert all(one != other for one, other in pauses[3:-1]), "they would always die together"
-    assert min(pauses[-2]) >= 1_800_000
+    assert pauses[-2][0] >= 1_800_000
+    assert all(500 <= each[-1] < 1_000 for each in pauses[3:]), "a held job must not wait for long"
+
+
+def test_prefetched_jobs_get_past_those_that_kill_their_consumer() -> None:
+    """The consumer takes longer to restart than any pause, so each time it gets all the jobs."""
+    replica = Replica()
+    replica.run(1, "put", *[(value, 0, 2, 0) for value in [b"killer", b"good", b"good"] * 2])
+    for _ in range(20):
+        (rows,) = replica.run(1, "take", ([*range(6)], None))
+        for job, *_ in takewhile(lambda row: row[1] == b"good", rows):
+            replica.run(1, "discard", (job,))
+        replica.end_lease(1)
+        replica.run_out_timers()
+    assert [job["id"] for job in replica.queue.export()] == [1, 4]
+
+
+def test_handed_back_job_keeps_its_new_place_until_it_moves_again() -> None:
+    replica = Replica()
+    replica.run(1, "put", *[(b"job", 0, 2, 0)] * 2)
+    replica.run(1, "reserve", (0, None))
+    replica.run(1, "release", (0, 0, b"", False))
+    (later,) = replica.run(1, "put", (b"job", 0, 2, 0))
+    replica.run(1, "take", ([0, 1, 2], None))
+    replica.end_lease(1)
+    assert [*replica.copy().queue.indexes.list_jobs(job_queue.READY)] == [2, 1, later]
 
 
 def test_batch_of_purges_takes_one_step() -> None:

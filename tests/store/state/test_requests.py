@@ -174,9 +174,9 @@ def test_session_holds_nothing_once_it_has_let_go() -> None:
     client = Client(Log())
     client.reserve(2)
     last = client.log.catalogs[0].last_job
-    client.write("Queue", ("finish", 1, client.row.id, last - 1))
+    client.write("Queue", ("discard", last - 1))
     assert client.row.holdings
-    client.write("Queue", ("finish", 2, client.row.id, last))
+    client.write("Queue", ("discard", last))
     assert not client.row.holdings
 
 

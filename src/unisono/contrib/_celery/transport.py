@@ -360,26 +360,32 @@ class KombuChannel(virtual.Channel):
         """Delete a message, without waiting for the commit."""
         self.basic_reject(delivery_tag)
 
-    def basic_reject(self, delivery_tag: str, requeue: bool = False) -> None:
-        """Delete a message, or return it to its queue."""
+    def basic_reject(
+        self, delivery_tag: str, requeue: bool = False, in_place: bool = False
+    ) -> None:
+        """Delete a message, or return it to the back of its queue, as Redis does."""
         if fetched := self._held.pop(delivery_tag, None):
             if requeue:
-                release(self._store, fetched, error="its consumer has requeued it")
+                release(
+                    self._store, fetched, error="its consumer has requeued it", in_place=in_place
+                )
             else:
                 acknowledge(self._store, fetched)
         self.qos.ack(delivery_tag)
         self._notify()
 
     def basic_recover(self, requeue: bool = False) -> None:
-        """Return all unacknowledged messages to their queues."""
+        """Return all unacknowledged messages to their places."""
         for tag in [*self._held]:
-            self.basic_reject(tag, requeue=True)
+            self.basic_reject(tag, requeue=True, in_place=True)
 
     def close(self) -> None:
         """Stop consuming, and release all messages."""
         self._callbacks.clear()
         self._replace_source()
+        held = self._held.copy()
         self.basic_recover()
+        self._held = held  # tasks outlive their channel, and one that succeeds must not run again
         super().close()
 
 
@@ -653,10 +659,18 @@ def acknowledge(store: CeleryStore, message: Fetched) -> None:
         store.open_queue(message.queue).acknowledge(job, wait=False)
 
 
-def release(store: CeleryStore, message: Fetched, delay: float = 0, error: str = "") -> None:
-    """Return a message to its place in its own queue."""
+def release(
+    store: CeleryStore,
+    message: Fetched,
+    delay: float = 0,
+    error: str = "",
+    *,
+    in_place: bool = True,
+) -> None:
+    """Return a message to its own queue."""
     if message.job is not None:
-        store.open_queue(message.queue).release(message.job, delay=delay, error=error, wait=False)
+        jobs = store.open_queue(message.queue)
+        jobs.release(message.job, delay=delay, error=error, keep_place=in_place, wait=False)
 
 
 # -- Exchanges and bindings ------------------------------------------------------------------------

@@ -1,9 +1,12 @@
 """The state machine of a `Queue`.
 
 A job is ready, delayed, reserved or failed. Ready jobs are handed out by priority, and then in the
-order of their IDs. A delayed job's timer makes it ready, and a reserved job's timer is its
-deadline. A reservation is named by the consumer's lease and a ticket of the consumer's choice, so
-that it can be released even if the reply has never arrived.
+order of their *places*. A job's place is its ID until it is handed back. It then moves to the back,
+or else one that always returns would starve those behind it.
+
+A delayed job's timer makes it ready, and a reserved job's timer is its deadline. A reservation is
+named by the consumer's lease and a ticket of the consumer's choice, so that it can be released even
+if the reply has never arrived. An acknowledgement names only the job, and is a `discard`.
 
 An attempt is *interrupted* if its consumer dies or is cancelled. That is rarely the job's fault, so
 interruptions are counted apart from failures, and have their own back-off.
@@ -17,7 +20,7 @@ from hashlib import sha256
 from heapq import merge, nsmallest
 from itertools import chain, groupby, islice, takewhile
 from operator import itemgetter
-from struct import Struct
+from struct import Struct, calcsize
 from typing import Any, Final, NamedTuple, Self
 
 from unisono._base.errors import QuotaExceeded, UsageError
@@ -33,10 +36,14 @@ READY, DELAYED, RESERVED, FAILED = range(4)
 _STATE_NAMES: Final = "ready", "delayed", "reserved", "dead"
 JOB_OVERHEAD_BYTES: Final = 40
 """The approximate memory that a job occupies in the indexes."""
+_MOVED_JOB_BYTES: Final = 100
 _ERROR_BYTES_AT_QUOTA: Final = 40
 _PAUSE_MS_MIN: Final = 1_000
-_LAYOUT: Final = Struct("<BBIQQII?QQ")
-_get_state_and_priority: Final = itemgetter(NUMBER_BYTES, NUMBER_BYTES + 1)
+_LAYOUT: Final = Struct("<BBIQQQII?QQ")
+_PLACE_AT: Final = NUMBER_BYTES + calcsize("<BBIQQ")
+_get_lane_and_place: Final = itemgetter(
+    NUMBER_BYTES, NUMBER_BYTES + 1, slice(_PLACE_AT, _PLACE_AT + NUMBER_BYTES)
+)
 
 
 class Row(NamedTuple):
@@ -48,6 +55,8 @@ class Row(NamedTuple):
     backoff_ms: int
     due_at: int
     """When its first attempt was due, in seconds since the epoch. It is for monitoring only."""
+    place: int = 0
+    """Its place if it has moved to the back. That is an ID that no job of the queue gets."""
     attempt: int = 0
     """The number of attempts that have begun."""
     interruptions: int = 0
@@ -81,16 +90,20 @@ def _back_off(first_ms: int, number: int) -> int:
     return max(first_ms, min(doubled, limits.JOB_BACKOFF_SECONDS_MAX * 1000))
 
 
-def _find_interruption_pause_ms(job: int, interruptions: int) -> int:
+def _hash(salt: int, job: int) -> int:
+    return int.from_bytes(sha256(b"%d %d" % (job, salt)).digest())
+
+
+def _find_interruption_pause_ms(job: int, row: Row) -> int:
     """Return the back-off that keeps a job from killing one process after another.
 
-    The jobs beside it are interrupted too. Without jitter, they would return and die with it each
-    time. This is "equal jitter" (Brooker, Exponential Backoff and Jitter, 2015).
+    It grows only for a job that was running: one that is held for later, perhaps for days, sees
+    many unrelated deaths. It has "equal jitter" (Brooker, Exponential Backoff and Jitter, 2015), or
+    the jobs beside the culprit would return and die with it each time.
     """
-    if interruptions <= limits.JOB_PROMPT_RETURNS_MAX:
-        return 0
-    half = _back_off(_PAUSE_MS_MIN, interruptions - limits.JOB_PROMPT_RETURNS_MAX) // 2
-    return half + int.from_bytes(sha256(b"%d %d" % (job, interruptions)).digest()) % half
+    number = row.interruptions - limits.JOB_PROMPT_RETURNS_MAX if row.is_running else 1
+    half = _back_off(_PAUSE_MS_MIN, number) // 2
+    return half + _hash(row.interruptions, job) % half
 
 
 class JobCounts(NamedTuple):
@@ -107,26 +120,34 @@ class JobCounts(NamedTuple):
 class JobIndexes:
     """What each replica derives from the rows."""
 
-    __slots__ = ("_lanes", "counts", "tickets")
+    __slots__ = ("_lanes", "counts", "moved", "tickets")
 
     def __init__(self) -> None:
         self._lanes: list[dict[int, SortedList]] = [{} for _ in _STATE_NAMES]
-        """The jobs by state and priority. Those that are not ready are all under priority 0."""
+        """The places of waiting jobs and the IDs of the others. Only ready ones have priorities."""
+        self.moved: dict[int, int] = {}
+        """The waiting jobs whose place is not their ID, by place."""
         self.counts = [0] * len(_STATE_NAMES)
         self.tickets: dict[int, dict[int, int]] = {}
         """The reserved jobs, by lease and ticket."""
 
     def list_lanes(self, state: int, start: int = 0) -> Iterator[Iterator[int]]:
-        """Return the ascending jobs from `start` on for each priority, the highest first."""
+        """Return the ascending entries from `start` on for each priority, the highest first."""
         lanes = self._lanes[state]
         return (lanes[priority].starting_at(start) for priority in sorted(lanes, reverse=True))
 
     def list_jobs(self, state: int) -> Iterator[int]:
         """Return the jobs of a state. Ready ones are in the order in which they are handed out."""
-        return chain.from_iterable(self.list_lanes(state))
+        return map(self.find_job, chain.from_iterable(self.list_lanes(state)))
+
+    def find_job(self, entry: int) -> int:
+        """Return the job for an entry of a lane."""
+        return self.moved.get(entry, entry)
 
     def add(self, job: int, row: Row) -> None:
         """Index a row."""
+        if row.place and row.state in (READY, DELAYED):
+            self.moved[row.place], job = job, row.place
         self.add_many(row.state, row.priority, [job])
         if row.state == RESERVED:
             self.tickets.setdefault(row.lease, {})[row.ticket] = job
@@ -136,7 +157,8 @@ class JobIndexes:
         if row.state == RESERVED:
             self.remove_tickets(row.lease, [row.ticket])
         else:
-            self._remove_many(row.state, row.priority, [job])
+            entry = row.place if self.moved.pop(row.place, None) else job
+            self._remove_many(row.state, row.priority, [entry])
 
     def add_many(self, state: int, priority: int, jobs: list[int]) -> None:
         """Index ascending jobs of one state and priority."""
@@ -160,7 +182,9 @@ class JobIndexes:
             priority = max(lanes)
             jobs = [*islice(lanes[priority].starting_at(0), len(tickets) - len(reserved))]
             self._remove_many(READY, priority, jobs)
-            self.add_many(RESERVED, priority, jobs)
+            if self.moved:
+                jobs = [*map(self.moved.pop, jobs, jobs)]
+            self.add_many(RESERVED, priority, sorted(jobs))
             reserved += jobs
         self.tickets.setdefault(lease, {}).update(zip(tickets, reserved, strict=True))
         return reserved
@@ -173,11 +197,11 @@ class JobIndexes:
             del self.tickets[lease]
 
 
-def _validate_tickets(tickets: list[int]) -> None:
-    if {*map(type, tickets)} != {int} or len({*tickets}) < len(tickets):
-        raise UsageError("the tickets must be distinct numbers")
-    validate_number("ticket", min(tickets), 0)
-    validate_number("ticket", max(tickets), 0)
+def _validate_numbers(name: str, numbers: list[int]) -> None:
+    if {*map(type, numbers)} != {int} or len({*numbers}) < len(numbers):
+        raise UsageError(f"the {name}s must be distinct numbers")
+    validate_number(name, min(numbers), 0)
+    validate_number(name, max(numbers), 0)
 
 
 def _begin_attempt(
@@ -188,7 +212,7 @@ def _begin_attempt(
     Return the encoder of the row up to its ticket, the rest of the row, the attempt and the error.
     """
     old = Row.decode(data)
-    options = old.priority, old.attempts, old.backoff_ms, old.due_at
+    options = old.priority, old.attempts, old.backoff_ms, old.due_at, old.place
     head = RESERVED, *options, old.attempt + 1, old.interruptions, is_running, lease
     text = old.error.decode(errors="ignore")
     return partial(_LAYOUT.pack, *head), old.error, old.attempt + 1, text
@@ -215,6 +239,7 @@ class QueueState(ObjectState):
     def measure(self) -> int:
         """Return the approximate memory of the jobs and their timers."""
         size = self._items.measure() + self._rows.measure()
+        size += _MOVED_JOB_BYTES * len(self.indexes.moved)
         return size + JOB_OVERHEAD_BYTES * len(self._items) + self.timers.measure()
 
     def check_invariants(self) -> None:
@@ -242,11 +267,11 @@ class QueueState(ObjectState):
 
     def index_loaded(self, attribute: str, entries: list[bytes]) -> None:
         """Index rows that have been loaded from an image."""
-        for (state, priority), run in groupby(
-            entries if attribute == "_rows" else (), _get_state_and_priority
+        for (state, priority, place), run in groupby(
+            entries if attribute == "_rows" else (), _get_lane_and_place
         ):
             jobs = [*map(NumberTable.unpack, run)]
-            if state == RESERVED:
+            if state == RESERVED or any(place):
                 for job in jobs:
                     self.indexes.add(job, self._row(job))
             else:
@@ -260,7 +285,8 @@ class QueueState(ObjectState):
     def summarize(self) -> JobCounts:
         """Count the jobs, without visiting them."""
         ready, delayed, reserved, dead = self.indexes.counts
-        times = [self._row(next(lane)).due_at for lane in self.indexes.list_lanes(READY)]
+        heads = map(self.indexes.find_job, map(next, self.indexes.list_lanes(READY)))
+        times = [self._row(job).due_at for job in heads]
         return JobCounts(ready, delayed, reserved, dead, min(times, default=None))
 
     def export(self) -> Iterator[Any]:
@@ -293,6 +319,11 @@ class QueueState(ObjectState):
         """End a reservation. The job is ready after the pause, or has failed if that is None."""
         state = FAILED if pause_ms is None else DELAYED if pause_ms else READY
         self._move(job, old, new.ready()._replace(state=state), pause_ms or None)
+
+    def _send_back(self, job: int, old: Row, new: Row, pause_ms: int | None) -> None:
+        """Call `_requeue`, and place the job behind all that have been put so far."""
+        self.last_id += 1
+        self._requeue(job, old, new._replace(place=self.last_id), pause_ms)
 
     # -- queries -----------------------------------------------------------------------------------
 
@@ -328,12 +359,13 @@ class QueueState(ObjectState):
     def _read_page(self, start: int, *states: int) -> list[Any]:
         validate_number("start", start, 0)
         lanes = [lane for state in states for lane in self.indexes.list_lanes(state, start)]
-        jobs, rows, size = merge(*lanes), [], 0
+        entries, rows, size = merge(*lanes), [], 0
+        jobs = map(self.indexes.find_job, entries)
         for row in map(self.describe, islice(jobs, limits.JOB_PAGE_ROWS)):
             rows.append(row)
             if (size := size + len(row[1])) >= limits.JOB_PAGE_BYTES:
                 break
-        return [rows, next(jobs, None)]
+        return [rows, next(entries, None)]
 
     # -- producers ---------------------------------------------------------------------------------
 
@@ -423,9 +455,25 @@ class QueueState(ObjectState):
         self._move(job, row, new)
         return True
 
-    @command(level=3)
+    def _discard_all(self, jobs: list[int]) -> list[bool]:
+        held = self.indexes.tickets.get(lease := self._context.lease, {})
+        _validate_numbers("job", jobs)
+        tickets = [_LAYOUT.unpack_from(data)[-1] for data in self._rows.read_many(jobs)]
+        if jobs != [*map(held.get, tickets)]:
+            raise UsageError("the caller does not hold all of the jobs")
+        self.indexes.remove_tickets(lease, tickets)
+        self.timers.on_deleted(self._rows.delete_many(jobs))
+        self._items.delete_many(jobs)
+        self.leases.detach(lease)
+        return [True] * len(jobs)
+
+    @command(level=3, bulk=_discard_all)
     def discard(self, job: int) -> bool:
-        """Delete a job in any state. Return False if there is none."""
+        """Delete a job in any state. Return False if there is none.
+
+        If an acknowledgement needed the reservation, a job that outlasts its lease or deadline
+        would pass from one consumer to the next, and succeed again and again.
+        """
         validate_number("the job's ID", job, 0)
         if job not in self._rows:
             return False
@@ -443,7 +491,8 @@ class QueueState(ObjectState):
         validate_number("the job's ID", last, 0)
         states = (FAILED,) if has_failed else (READY, DELAYED)
         lanes = chain.from_iterable(map(self.indexes.list_lanes, states))
-        found = chain.from_iterable(takewhile(last.__ge__, lane) for lane in lanes)
+        entries = chain.from_iterable(takewhile(last.__ge__, lane) for lane in lanes)
+        found = map(self.indexes.find_job, entries)
         jobs = [*islice(found, limits.JOBS_PER_STEP_MAX - self._context.keys_swept)]
         has_more = any(found)
         self._context.keys_swept += len(jobs)
@@ -459,7 +508,7 @@ class QueueState(ObjectState):
 
     def _reserve(self, tickets: list[int], deadline_ms: int | None, is_running: bool) -> list[Any]:
         """Reserve a job for as many of the tickets as possible."""
-        _validate_tickets(tickets)
+        _validate_numbers("ticket", tickets)
         if deadline_ms is not None:
             validate_ttl(deadline_ms, 1)
         held = self.indexes.tickets.get(self._context.lease, {}).keys()
@@ -506,44 +555,17 @@ class QueueState(ObjectState):
             raise UsageError(f"expected a list of up to {limits.JOBS_PER_STEP_MAX} tickets")
         return self._reserve(tickets, deadline_ms, is_running=False)
 
-    def _finish_all(self, tickets: list[int], leases: list[int], jobs: list[int]) -> list[bool]:
-        _validate_tickets(tickets)
-        held = self.indexes.tickets.get(lease := self._context.lease, {})
-        are_own = {*map(type, leases + jobs)} == {int} and {*leases} == {lease}
-        if not are_own or jobs != [*map(held.get, tickets)]:
-            raise UsageError("some of the reservations have ended")
-        self.indexes.remove_tickets(lease, tickets)
-        self.timers.on_deleted(self._rows.delete_many(jobs))
-        self._items.delete_many(jobs)
-        self.leases.detach(lease)
-        return [True] * len(jobs)
-
-    @command(level=3, bulk=_finish_all)
-    def finish(self, ticket: int, lease: int, job: int) -> bool:
-        """Delete a job that is done. Return False if it is gone, or has another reservation.
-
-        The reservation and its lease may have ended. Otherwise, a job that always takes a little
-        too long would succeed again and again, and then become a dead letter.
-        """
-        for name, number in ("ticket", ticket), ("lease", lease), ("the job's ID", job):
-            validate_number(name, number, 0)
-        if job not in self._rows:
-            return False
-        row = self._row(job)
-        if row.state == RESERVED and (row.lease, row.ticket) != (lease, ticket):
-            return False
-        self._move(job, row, None)
-        return True
-
     @command(level=3)
-    def release(self, ticket: int, delay_ms: int = 0, error: bytes = b"") -> None:
-        """Undo a reservation, as if its attempt had never begun."""
+    def release(
+        self, ticket: int, delay_ms: int = 0, error: bytes = b"", keeps_place: bool = True
+    ) -> None:
+        """End a reservation without counting its attempt."""
         error = self._trim_error(error)
         validate_ttl(delay_ms, 0)
         if job := self._find_reserved(ticket):
             row = self._row(job)
             new = row._replace(attempt=row.attempt - 1, error=error or row.error)
-            self._requeue(job, row, new, delay_ms)
+            (self._requeue if keeps_place else self._send_back)(job, row, new, delay_ms)
 
     @command(level=3)
     def fail(self, ticket: int, error: bytes, is_interrupted: bool) -> None:
@@ -564,7 +586,7 @@ class QueueState(ObjectState):
         old = self._row(job)
         if 1 < old.attempts < limits.JOB_ATTEMPTS_MAX:  # with one attempt, a job runs at most once
             new = old._replace(attempts=old.attempts + 1, error=error)
-            self._requeue(job, old, new, max(old.pause_ms, _PAUSE_MS_MIN))
+            self._send_back(job, old, new, max(old.pause_ms, _PAUSE_MS_MIN))
         else:
             self._end_attempt(job, error)
 
@@ -577,16 +599,18 @@ class QueueState(ObjectState):
     def _end_attempt(self, job: int, error: bytes) -> None:
         old = self._row(job)
         is_last = old.attempt - old.interruptions >= old.attempts
-        self._requeue(job, old, old._replace(error=error), None if is_last else old.pause_ms)
+        self._send_back(job, old, old._replace(error=error), None if is_last else old.pause_ms)
 
     def _interrupt(self, job: int, error: bytes) -> None:
         old = self._row(job)
         new = old._replace(error=error, interruptions=old.interruptions + 1)
         is_culprit = old.is_running and new.interruptions >= limits.JOB_INTERRUPTIONS_MAX
         if is_culprit or old.attempts == 1:  # with one attempt, a job runs at most once
-            self._requeue(job, old, new, None)
+            self._send_back(job, old, new, None)
+        elif new.interruptions > limits.JOB_PROMPT_RETURNS_MAX:
+            self._send_back(job, old, new, _find_interruption_pause_ms(job, new))
         else:
-            self._requeue(job, old, new, _find_interruption_pause_ms(job, new.interruptions))
+            self._requeue(job, old, new, 0)
 
     # -- timers and leases -------------------------------------------------------------------------
 
@@ -608,6 +632,7 @@ class QueueState(ObjectState):
 
     def _remove_holdings(self, lease: int, count_max: int) -> int:
         jobs = nsmallest(count_max, self.indexes.tickets.get(lease, {}).values())
-        for job in jobs:
+        # In an unchanging order, the jobs behind one that kills its consumers would never begin.
+        for job in sorted(jobs, key=partial(_hash, self.last_id)):
             self._interrupt(job, b"the consumer's lease has ended")
         return len(jobs)

@@ -31,7 +31,7 @@ from unisono.store.client.aio.primitives import IS_BLOCKING, Call, LossGuard, de
 from unisono.store.client.aio.session import Session
 from unisono.store.client.entries import Job
 from unisono.store.client.fences import seconds_left
-from unisono.store.client.remote.requests import WriteDestination, encode_name
+from unisono.store.client.remote.requests import CLOSED, WriteDestination, encode_name
 from unisono.store.client.termination import TERMINATION
 from unisono.store.limits import (
     JOB_ATTEMPTS_MAX,
@@ -62,9 +62,9 @@ class StopFlag(Protocol):
 class Queue(Generic[V]):
     """A queue of jobs, each of which is processed at least once. Open it with `Cluster.open`.
 
-    Consumers get the oldest ready job of the highest priority. A job whose attempt fails is tried
-    again after a pause, while those behind it carry on. After its last attempt, it is kept in
-    `failed`. Values are plain values, or of the declared type, as in `Queue[Order]`.
+    Consumers get the first ready job of the highest priority. A job whose attempt fails goes to the
+    back, and is tried again after a pause. After its last attempt, it is kept in `failed`.
+    Values are plain values, or of the declared type, as in `Queue[Order]`.
 
     Any method can raise `Unavailable`, and one that writes can also raise `CommitUnknown`, or
     `LeaseLost` inside a lock that has moved.
@@ -130,15 +130,15 @@ class Queue(Generic[V]):
         return self._session.write(self._to, "follow_up" if follow_up else "put", arguments)
 
     def reserve(
-        self, *, deadline: float | timedelta | None = 1800, timeout: float | timedelta | None = None
+        self, *, deadline: float | timedelta | None = None, timeout: float | timedelta | None = None
     ) -> AbstractAsyncContextManager[Job[V]]:
         """Wait for a job, and reserve it for the duration of an `async with` block.
 
-        The job is deleted if the block completes. The attempt fails if the block raises or the
-        deadline passes. It also fails if the value does not fit the queue's type, in which case
-        this call logs a warning and waits for another job. It does not count against `attempts` if
-        the consumer dies or is interrupted, or if the block raises `QuotaExceeded`, `Unavailable`
-        or `CommitUnknown`.
+        The job is deleted if the block completes, however late. The attempt fails if the block
+        raises or the deadline passes. It also fails if the value does not fit the queue's type, in
+        which case this call logs a warning and waits for another job. It does not count against
+        `attempts` if the consumer dies or is interrupted, or if the block raises `QuotaExceeded`,
+        `Unavailable` or `CommitUnknown`.
 
         Cancelling the call before the block begins leaves the job as it was. A block that loses its
         reservation is cancelled, and raises `LeaseLost`.
@@ -165,7 +165,7 @@ class Queue(Generic[V]):
         self,
         handler: Callable[[Job[V]], Awaitable[object]],
         *,
-        deadline: float | timedelta | None = 1800,
+        deadline: float | timedelta | None = None,
         stop: StopFlag | None = None,
     ) -> None:
         """Process jobs one at a time, until the caller is stopped or interrupted.
@@ -255,40 +255,49 @@ class Queue(Generic[V]):
         return isinstance(other, Queue) and other._session.core is self._session.core
 
     def acknowledge(self, job: Job[V], *, wait: bool = True) -> Call[None]:
-        """Delete a job that is done. This has no effect after an `acknowledge` or `release`.
+        """Delete a job that is done, even if it has been released or another consumer has it.
 
-        It succeeds even after the reservation has ended, unless another consumer has the job.
+        This is idempotent, and also works in a forked child.
 
         Args:
             job: A job that `take` has returned, from any of its queues.
-            wait: Whether to wait for the commit. Otherwise, the outcome is not reported, and
+            wait: Whether to wait for the commit. Otherwise, a failure is only logged, and
                 acknowledgements in quick succession wait up to 50 ms to share a commit.
 
         Raises:
-            LeaseLost: If the job has been taken over or deleted, or the connection is closed.
+            LeaseLost: If the connection is closed, so that the job may run again.
             CommitUnknown: If the cluster has not answered in time. The client keeps trying.
-            UsageError: If the job is not from `take`.
+            UsageError: If the job is not from `take`, or a forked child does not wait.
         """
         return _find_reservation(job).acknowledge(wait=wait)
 
     def release(
-        self, job: Job[V], *, delay: float | timedelta = 0, error: str = "", wait: bool = True
+        self,
+        job: Job[V],
+        *,
+        delay: float | timedelta = 0,
+        error: str = "",
+        keep_place: bool = False,
+        wait: bool = True,
     ) -> Call[None]:
-        """Return a job to its place in its queue, without counting the attempt.
+        """Return a job to the back of its queue and priority, without counting the attempt.
 
-        This has no effect once the reservation has ended.
+        This has no effect once the reservation has ended, or in a forked child.
 
         Args:
             job: A job that `take` has returned, from any of its queues.
             delay: The time before the job is ready again, in seconds.
             error: If given, the next consumer sees it as `Job.error`.
+            keep_place: Whether it stays ahead of later jobs, as suits one that was not begun.
             wait: Whether to wait for the commit.
 
         Raises:
             CommitUnknown: If the cluster has not answered in time. The client keeps trying.
             UsageError: If the job is not from `take`, or `delay` is out of range.
         """
-        return _find_reservation(job).release(_to_ms("delay", delay), str(error), wait=wait)
+        reason = str(error).encode(errors="replace")[:JOB_ERROR_BYTES_MAX]
+        arguments = _to_ms("delay", delay), reason, bool(keep_place)
+        return _find_reservation(job).release(arguments, wait=wait)
 
     async def purge(self, *, failed: bool = False) -> int:
         """Delete the jobs that are ready or delayed, and return their number.
@@ -313,7 +322,7 @@ class Queue(Generic[V]):
 
         Args:
             jobs_max: The maximum number of jobs, or None for no limit.
-            bytes_max: The maximum total size of their encoded values and last errors, plus 47 bytes
+            bytes_max: The maximum total size of their encoded values and last errors, plus 55 bytes
                 for each, or None for no limit.
 
         Raises:
@@ -326,7 +335,7 @@ class Queue(Generic[V]):
         return self._session.read(KIND, self._name, "count", (bool(reserved),), int)
 
     def waiting(self) -> AsyncIterator[Job[V]]:
-        """Iterate over the jobs that are ready or delayed, oldest first, a page at a time."""
+        """Iterate over the jobs that are ready or delayed, front to back, a page at a time."""
         return self._list("waiting")
 
     def reserved(self) -> AsyncIterator[Job[V]]:
@@ -351,7 +360,7 @@ class Queue(Generic[V]):
     def discard(self, job_id: int) -> Call[bool]:
         """Delete the job `job_id`, and return True if it existed.
 
-        If the job is reserved, its block raises `LeaseLost` when it ends.
+        A consumer that is working on the job is not interrupted.
         """
         return self._session.command(KIND, self._name, "discard", (job_id,), bool)
 
@@ -572,13 +581,16 @@ class SharedHold:
 
 
 class Reservation:
-    """A request for one job, and then the claim to it. Only the first way of ending it counts."""
+    """A request for one job, and then the claim to it.
 
-    __slots__ = ("_consumer", "_has_ended", "_job", "shared", "ticket")
+    Only the first way of ending it counts, except that an acknowledgement always does.
+    """
+
+    __slots__ = ("_consumer", "_has_ended", "_is_acknowledged", "_job", "shared", "ticket")
 
     def __init__(self, consumer: Consumer[Any], shared: SharedHold, ticket: int) -> None:
         self._consumer, self.shared, self.ticket = consumer, shared, ticket
-        self._job, self._has_ended = 0, False
+        self._job, self._has_ended, self._is_acknowledged = 0, False, False
 
     def __str__(self) -> str:
         return f"job {self._job} of queue {self._consumer.name!r}"
@@ -608,13 +620,46 @@ class Reservation:
         return job
 
     def acknowledge(self, *, wait: bool = True) -> Call[None]:
-        """Delete the job. Raises LeaseLost or CommitUnknown."""
-        return self._send("finish", (self.shared.hold.lease, self._job), wait)
+        """Delete the job. Raises LeaseLost, CommitUnknown or UsageError."""
+        if wait:
+            return self._commit_acknowledgement()
+        if self.shared.hold.is_inherited:  # a child usually ends with os._exit, and would drop it
+            raise UsageError(f"a forked child must wait for the acknowledgement of {self}")
+        if self._consumer.session.is_closed:
+            raise LeaseLost(f"lost {self}, which may run again: {CLOSED}")
+        self._end_with_success()
+        return defer(_do_nothing)
 
-    def release(self, delay_ms: int, error: str, *, wait: bool) -> Call[None]:
+    async def _commit_acknowledgement(self) -> None:
+        try:
+            await self._commit("discard", (self._job,))
+            self._is_acknowledged = True
+        except UsageError as error:  # such as a closed connection, which has returned its jobs
+            raise LeaseLost(f"lost {self}, which may run again: {error}") from None
+        finally:
+            self._end_with_success()
+
+    def _end_with_success(self) -> None:
+        """Delete the job in the background, unless that is done or under way."""
+        if not self._is_acknowledged:
+            self._consumer.session.acknowledge(self._consumer.name, self._job)
+        self._is_acknowledged = self._has_ended = True
+        self.shared.leave(self.ticket)
+
+    def release(self, arguments: tuple[object, ...], *, wait: bool) -> Call[None]:
         """Return the job to its queue. Raises CommitUnknown."""
-        reason = error.encode(errors="replace")[:JOB_ERROR_BYTES_MAX]
-        return self._send("release", (delay_ms, reason), wait)
+        if wait and self._is_open:
+            return self._commit_release(arguments)
+        self.end("release", *arguments)
+        return defer(_do_nothing)
+
+    async def _commit_release(self, arguments: tuple[object, ...]) -> None:
+        try:
+            with suppress(UsageError):  # such as a closed connection, which has returned its jobs
+                await self._commit("release", (self.ticket, *arguments))
+                self._has_ended = True
+        finally:
+            self.end("release", *arguments)
 
     def fail(self, error: BaseException, *, is_interrupted: bool) -> None:
         """End the attempt in the background."""
@@ -624,37 +669,23 @@ class Reservation:
         else:
             self.end("fail", reason, is_interrupted)
 
-    def _send(self, command: str, arguments: tuple[object, ...], wait: bool) -> Call[None]:
-        if wait and self._is_open:
-            return self._commit(command, arguments)
-        self.end(command, *arguments)
-        return defer(_do_nothing)
-
     async def _commit(self, command: str, arguments: tuple[object, ...]) -> None:
-        """End the reservation with an idempotent command. If it fails, retry in the background."""
+        """Run an idempotent command, which the caller repeats in the background if this fails."""
         session, to = self._consumer.session, self._consumer.destination
-        reason = "it was discarded, or taken over after its deadline or lease had ended"
         try:
-            is_done = await session.write(to, command, (self.ticket, *arguments), is_fenced=False)
-            self._has_ended = True
-        except UsageError as error:  # such as a closed connection, which has returned its jobs
-            is_done, reason = False, str(error)
+            await session.write(to, command, arguments, is_fenced=False)
+        except UsageError:
+            raise
         except UnisonoError as error:
-            problem = f"the cluster has not confirmed the request to {command} {self}"
+            problem = f"the cluster has not confirmed the end of {self}"
             raise CommitUnknown(f"{problem}: it may run again") from error
-        finally:
-            self.end(command, *arguments)
-        if command == "finish" and not is_done:
-            raise LeaseLost(f"lost {self}, which may run again: {reason}")
 
     def end(self, command: str, *arguments: object) -> None:
-        """End the reservation in the background. Only an acknowledgement outlives the lease."""
+        """End the reservation in the background, unless its lease ends first."""
         if self._is_open:
-            consumer, lease = self._consumer, 0 if command == "finish" else self.shared.hold.lease
+            consumer, lease = self._consumer, self.shared.hold.lease
             arguments = self.ticket, *arguments
-            consumer.session.clean_up(
-                KIND, consumer.name, command, arguments, lease=lease, is_urgent=command != "finish"
-            )
+            consumer.session.clean_up(KIND, consumer.name, command, arguments, lease=lease)
         self._has_ended = True
         self.shared.leave(self.ticket)
 

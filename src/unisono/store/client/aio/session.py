@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from math import inf
@@ -63,6 +64,19 @@ class Completion(Event):
     def exception(self) -> Exception | None:
         """Return the failure, if any."""
         return self.error
+
+
+class Acknowledgement(Completion):
+    """The outcome of `Session.acknowledge`, which has no caller to raise an error in."""
+
+    def __init__(self, warnings: deque[str], queue: str, job: int) -> None:
+        super().__init__()
+        self._warnings, self._queue, self._job = warnings, queue, job
+
+    def set_exception(self, error: Exception) -> None:
+        """Record a failure, and have it logged."""
+        self._warnings.append(f"Job {self._job} of queue {self._queue!r} may run again: {error}")
+        super().set_exception(error)
 
 
 class Session(Driver):
@@ -246,19 +260,22 @@ class Session(Driver):
         arguments: tuple[Any, ...] = (),
         *,
         lease: int,
-        is_urgent: bool = True,
     ) -> Completion:
         """Drive an unfenced command in the background until it commits or the session ends."""
-        done, to = (
-            Completion(),
-            WriteDestination(kind, encode_name(name), lease, (), CLEAN_UPS_PER_BATCH_MAX),
+        done = Completion()
+        to = WriteDestination(kind, encode_name(name), lease, (), CLEAN_UPS_PER_BATCH_MAX)
+        self._submit(
+            Command(done, inf, inf, None, to, command, *capture(arguments), is_clean_up=True)
         )
-        request = Command(done, inf, inf, None, to, command, *capture(arguments), is_clean_up=True)
-        if is_urgent:
-            self._submit(request)
-        else:
-            self.step(self.core.defer, request)
         return done
+
+    def acknowledge(self, queue: str, job: int) -> None:
+        """Delete a job in the background, in as many sessions as that takes."""
+        done = Acknowledgement(self.core.warnings, queue, job)
+        to = WriteDestination("Queue", encode_name(queue), 0, (), CLEAN_UPS_PER_BATCH_MAX)
+        request = Command(done, inf, inf, None, to, "discard", *capture((job,)))
+        request.is_clean_up = request.outlives_session = True
+        self.step(self.core.defer, request)
 
     async def settle(self, done: Event, timeout: float | None = None) -> None:
         """Wait for a clean-up command, but not beyond the deadline or without a majority."""
@@ -393,6 +410,7 @@ class Session(Driver):
             except Unavailable:
                 if self.now() < began_at + grace:  # the holders still have time: let the lease run
                     raise
+        self.step(self.core.submit_deferred)
         if writer.has_callers:
             await self.until(lambda: not writer.has_callers or self.lacks_majority)
         if (state := writer.session) is not None:

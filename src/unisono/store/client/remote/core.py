@@ -128,7 +128,7 @@ class ClientCore:
     def submit(self, request: Command | ClientQuery | Condition) -> None:
         """Accept a call."""
         if self._deferred and not (isinstance(request, ClientQuery) and request.waits):
-            self._submit_deferred()
+            self.submit_deferred()
         if self.is_closed:
             request.fail(UsageError(CLOSED))
             return
@@ -161,7 +161,8 @@ class ClientCore:
             self._defers_until = now + DEFERRAL_SECONDS
             self.submit(command)
 
-    def _submit_deferred(self) -> None:
+    def submit_deferred(self) -> None:
+        """Stop holding back the commands of `defer`."""
         commands, self._deferred = self._deferred, []
         self._defers_until = self.now() + DEFERRAL_SECONDS
         for command in commands:
@@ -296,7 +297,7 @@ class ClientCore:
     def _sweep(self, now: float) -> None:
         """Fail the calls that have run out of time, drop the finished ones, and fire timers."""
         if self._deferred:
-            self._submit_deferred()
+            self.submit_deferred()
         self._check_conditions()
         problem, deadlines = "", []
         has_given_up = self._has_given_up(now)

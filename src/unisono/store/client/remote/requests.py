@@ -91,6 +91,8 @@ class Command(PendingCall, eq=False):
     order: int = 0
     """Its position among the client's commands and queries."""
     is_clean_up: bool = False
+    outlives_session: bool = False
+    """Whether it is idempotent, and still matters once its session has ended."""
 
 
 @final

@@ -105,7 +105,8 @@ class CommandWriter:
     @property
     def has_callers(self) -> bool:
         """Whether an application's command has yet to be answered."""
-        return any(not (each.is_clean_up or each.waiter.done()) for each in self.list_commands())
+        pending = (each for each in self.list_commands() if not each.waiter.done())
+        return any(each.outlives_session or not each.is_clean_up for each in pending)
 
     def list_commands(self) -> Iterator[Command]:
         """Return the commands that are in flight or queued."""
@@ -266,13 +267,13 @@ class CommandWriter:
         self.is_attached = True
 
     def _leave_session(self) -> None:
-        """Settle the writes of a session that has ended. Only undelivered ones may be repeated."""
+        """Settle the writes of a session that has ended. Repeat those for which that is safe."""
         for request, batch in reversed([*self.sent.items()]):
-            if batch.is_in_doubt:
-                for command in batch.commands:
+            for command in reversed(batch.commands):
+                if batch.is_in_doubt and not command.outlives_session:
                     command.fail(describe_doubt("the session ended before it was answered"))
-            else:
-                self.queue.extendleft(reversed(batch.commands))
+                else:
+                    self.queue.appendleft(command)
             del self.sent[request]
         self.is_attached, self.handshake, self.session = False, None, None
 
