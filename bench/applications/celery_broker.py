@@ -26,6 +26,7 @@ CONCURRENCY: Final = 4
 CALLERS: Final = 4
 LOADS: Final = {"groups of 100": 100, "one at a time": 1}
 IDLE_SECONDS: Final = 20
+FIRST_SEND_ROUNDS: Final = 15
 SETTLE_SECONDS: Final = 15
 """Enough for the sessions of processes that have stopped writing to expire."""
 
@@ -140,8 +141,48 @@ def report_idle(options: argparse.Namespace) -> None:
             print(f"{count} log entries in {IDLE_SECONDS} s with {WORKERS} idle workers", *flags)
 
 
+def report_first_send(options: argparse.Namespace) -> None:
+    with ExitStack() as stack:
+        launcher = Launcher(stack, Path(stack.enter_context(TemporaryDirectory(dir=options.data))))
+        redis = launcher.redis_servers(options.programs.resolve())
+        urls = {"redis": f"redis://127.0.0.1:{redis.addresses[0]}"}
+        for name, tls in ("socket", False), ("TLS", True):
+            addresses = ",".join(launcher.members(tls=tls).addresses)
+            query = f"credentials={launcher.issue_credentials(name)}&timeout={SECONDS_MAX}"
+            urls[name] = f"unisono://{addresses}?{query}"
+        compare_first_sends(urls, redis.library)
+
+
+def compare_first_sends(urls: dict[str, str], library: Path) -> None:
+    """Print the CPU time of a new process's first send, with and without importing the client."""
+    variables = os.environ | {"PYTHONPATH": f"{library}:{ROOT}", "PYTHONDONTWRITEBYTECODE": ""}
+
+    def send(name: str, state: str) -> float:
+        client = "redis.client" if name == "redis" else "unisono.contrib.celery"
+        command = [sys.executable, "-m", "bench.applications.celery_first_send", urls[name]]
+        command += [client] * (state == "imported")
+        return float(subprocess.check_output(command, env=variables))
+
+    cases = [(name, state) for state in ("new", "imported") for name in urls]
+    # The first round compiles the modules and declares the queue.
+    _, *turns = [{case: send(*case) for case in cases} for _ in range(1 + FIRST_SEND_ROUNDS)]
+    for case in cases:
+        milliseconds = 1e3 * statistics.median(turn[case] for turn in turns)
+        print(f"first send, {case[0]}, client {case[1]}: {milliseconds:.0f} ms", end="")
+        for state in ("new", "imported") if case[0] != "redis" else ():
+            ratios = sorted(turn[case] / turn["redis", state] for turn in turns)
+            spread = f"{statistics.median(ratios):.2f}x ({ratios[0]:.2f} to {ratios[-1]:.2f})"
+            print(f"; {spread} of Redis's with its client {state}", end="")
+        print()
+
+
 def main() -> None:
-    reports = {"rates": report_rates, "takeover": report_takeover, "idle": report_idle}
+    reports = {
+        "rates": report_rates,
+        "takeover": report_takeover,
+        "idle": report_idle,
+        "first-send": report_first_send,
+    }
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--only", choices=reports, nargs="+", default=[*reports])
     parser.add_argument("--seconds", type=float, default=4, help="length of one run")

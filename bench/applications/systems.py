@@ -172,16 +172,21 @@ class Launcher:
             members.append(self._start(command, self._source, errors=log.fileno()))
         return Servers(members, served, self._source, network)
 
+    def issue_credentials(self, name: str) -> Path:
+        """Create a file with which a client can reach the members over TLS."""
+        file = self._directory / f"{name}.pem"
+        command = [*UNISONO, "auth", "credentials", "bench"]
+        command += ["--key-file", self._key, "--output", file]
+        subprocess.run([*map(str, command)], check=True, stdout=subprocess.DEVNULL)
+        return file
+
     def client(self, *, tls: bool, tied: bool = False) -> System:
         """Start three members and a client that knows them all, or one that is `tied` to each."""
         members = self.members(tls=tls)
         served = members.addresses
         options: dict[str, Any] = {"timeout": SECONDS_MAX}
         if tls:
-            options["credentials"] = file = self._directory / f"{served[0]}.pem"
-            command = [*UNISONO, "auth", "credentials", "bench"]
-            command += ["--key-file", self._key, "--output", file]
-            subprocess.run([*map(str, command)], check=True, stdout=subprocess.DEVNULL)
+            options["credentials"] = self.issue_credentials(served[0])
         workers = []
         for addresses in served if tied else [",".join(served)]:
             url = "tls://" * tls + addresses

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any, Final
 
+import unisono.store.client.sync.connect  # noqa: F401  # so that a first call imports nothing
 from unisono import blocking
 from unisono.store.client.url import CREDENTIALS_VARIABLE, SCHEME, TEST_URL_VARIABLE, URL_VARIABLE
 

@@ -23,7 +23,6 @@ from unisono._base.errors import (
 )
 from unisono.store.client.fences import seconds_left
 from unisono.store.client.sync.locks import break_lock, list_locks
-from unisono.store.server.clients import ServeOptions
 from unisono.store.wire.addresses import UNIX
 
 if TYPE_CHECKING:
@@ -231,6 +230,8 @@ class Admin:
                 or the member is not embedded, is not running or already serves clients.
             ConfigError: On entering the block, if an address or a file cannot be used.
         """
+        from unisono.store.server.clients import ServeOptions
+
         return self._route.serve(
             ServeOptions(addresses, users, groups, key_file, revoked_file, tls)
         )
