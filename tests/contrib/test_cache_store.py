@@ -1,6 +1,7 @@
 """The parts of the Django backend that do not need Django, on a client of a real member."""
 
 from collections.abc import Iterator
+from contextlib import ExitStack
 from decimal import Decimal
 from functools import partial
 from math import inf
@@ -14,6 +15,7 @@ from tests.rigs.processes.programs import wait_until
 from unisono import blocking, testing
 from unisono.contrib import _chunks, _django
 from unisono.contrib._django import Limits, Store, decode_value, encode_value
+from unisono.store.state import dictionary
 
 SMALL = Limits(bytes_max=20_000)
 PAGE = bytes(1_000)
@@ -89,6 +91,37 @@ def test_reader_reports_an_aging_entry_once(client: blocking.Cluster) -> None:
     store._report_hits()
     assert store.entries.revision() == before + 1
     assert store.entries.watch(after=before).poll() == []
+
+
+@pytest.mark.parametrize("limits", [SMALL, Limits(entries_max=11)])
+def test_only_stored_values_evict(
+    client: blocking.Cluster, limits: Limits, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_chunks, "CHUNK_BYTES", 2_000)
+    store, large = Store(client, "cache", limits), bytes(6_000)
+    kept = {f"page/{number}": PAGE for number in range(10)} | {"large": large}
+    store.write(kept, inf)
+    with ExitStack() as uploads:
+        for _ in range(4):
+            uploads.enter_context(store._upload(large))
+        store.write({"large": large}, inf)
+        assert not store.add("large", large, inf)
+        with patch.object(store, "_replace", side_effect=OSError), pytest.raises(OSError):
+            store.write({"other": large}, inf)
+    assert store.get_many(kept) == kept
+    assert store.add("other", large, inf) and store.get("other") == large
+    assert len(store.get_many(kept)) < len(kept)
+
+
+def test_large_value_finishes_its_eviction(
+    client: blocking.Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store, large = Store(client, "cache", Limits(bytes_max=1_400_000)), bytes(1_000_000)
+    for start in range(0, 12_000, 6_000):
+        store.entries.update(dict.fromkeys(map(str, range(start, start + 6_000)), 0))
+    monkeypatch.setattr(dictionary, "KEYS_PER_COMMAND_MAX", 100)
+    store.write({"large": large}, inf)
+    assert store.entries.count() < 4_000 and store.get("large") == large
 
 
 def test_value_or_batch_may_exceed_the_cache(client: blocking.Cluster) -> None:

@@ -4,6 +4,7 @@ A large value is stored as immutable chunks under a random name, and its key hol
 to them, as in shadow paging (Lorie, "Physical Integrity in a Large Segmented Database", 1977):
 
 * Chunks are uploaded under a lease, so those of a writer that dies or gives up are removed.
+  Until the next step, they count against the quota, but neither cause nor suffer evictions.
 * One transaction stores the reference, gives the chunks the key's TTL and deletes those of the
   previous value. A reader therefore never mixes two values, and no chunk outlives its key.
 * The *marker* `(key,)` repeats the reference. A writer first assumes that there is none, and lets
@@ -66,7 +67,7 @@ class LargeValues:
     def set(
         self, key: str, value: Value, ttl: float = inf, *, if_revision: int | None = None
     ) -> bool:
-        """Store a value. Return False if `if_revision` does not match, or a chunk was evicted."""
+        """Store a value. Return False if `if_revision` does not match, or `clear` intervened."""
         required = {} if if_revision is None else {key: if_revision}
         if isinstance(value, int) or len(value) <= CHUNK_BYTES:
             return self._replace([key], {key: blocking.Put(value, ttl)}, required, {})
@@ -80,8 +81,7 @@ class LargeValues:
         for key in values:
             if sizes[key] > CHUNK_BYTES:
                 del sizes[key]
-                if not self.set(key, values[key], ttl):
-                    self.delete(key)  # it has been evicted, and the old value must not remain
+                self.set(key, values[key], ttl)
         for keys in split_batch(sizes, self._batch_bytes):
             self._replace(keys, {key: blocking.Put(values[key], ttl) for key in keys}, {}, {})
 

@@ -28,8 +28,6 @@ from uuid import uuid4
 from unisono import blocking
 from unisono.contrib._chunks import CHUNK_BYTES, LargeValues, list_parts, measure, split_batch
 
-OUTAGES: Final = blocking.Unavailable, blocking.CommitUnknown, blocking.QuotaExceeded
-"""The errors that the state of the cluster causes. The others are mistakes, or a lost lock."""
 _logger: Final = logging.getLogger("unisono.contrib.django")
 _NATIVE_INTEGERS: Final = range(-(2**63), 2**63)
 _REPORT_SECONDS: Final = 0.1
@@ -78,8 +76,9 @@ class Store(LargeValues):
             self.delete_many(values)
             return []
         if fitting := {key: value for key, value in values.items() if self._fits(value)}:
-            self._make_room(fitting)
+            self._prepare_write()
             self.set_many(fitting, ttl)
+            self._finish_write(fitting)
         self.delete_many(skipped := [key for key in values if key not in fitting])
         return skipped
 
@@ -89,8 +88,10 @@ class Store(LargeValues):
             return not self.entries.contains(key)
         if not self._fits(value):
             return False
-        self._make_room([key])
-        return self.set(key, value, ttl, if_revision=0)
+        self._prepare_write()
+        if is_added := self.set(key, value, ttl, if_revision=0):
+            self._finish_write({key: value})
+        return is_added
 
     def touch(self, key: str, ttl: float) -> bool:
         """Change the expiry of `key`, and return whether it existed."""
@@ -154,28 +155,32 @@ class Store(LargeValues):
             _logger.warning("Not caching %d bytes (maximum %d): raise MAX_BYTES", size, limit)
         return size <= limit
 
-    def _make_room(self, keys: Collection[str]) -> None:
+    def _prepare_write(self) -> None:
         self._report_hits()
-        entries_max, bytes_max, _ = self._limits
         if (now := time.monotonic()) - self._limited_at >= _LIMITS_SECONDS:
-            self.entries.set_limits(bytes_max=bytes_max, evict=True)
+            self.entries.set_limits(bytes_max=self._limits.bytes_max, evict=True)
             self._limited_at = now
-        if entries_max is not None and self.entries.count() + len(keys) > entries_max:
-            self._cull({*keys}, entries_max)
 
-    def _cull(self, kept: set[str], entries_max: int) -> None:
-        """Delete the least recently used entries if adding `kept` would exceed the limit.
+    def _finish_write(self, values: Mapping[str, int | bytes]) -> None:
+        """Evict what stored values displace, as far as the members have not done that."""
+        entries_max, bytes_max, _ = self._limits
+        with suppress(blocking.UnisonoError):  # the write has succeeded, and a later one catches up
+            if max(map(measure, values.values())) > CHUNK_BYTES:  # one command evicts only so many
+                self.entries.set_limits(bytes_max=bytes_max, evict=True)
+            if entries_max is not None and self.entries.count() > entries_max:
+                self._cull(values, entries_max)
+
+    def _cull(self, kept: Collection[str], entries_max: int) -> None:
+        """Delete the least recently used entries, except `kept`, if there are too many.
 
         Concurrent writers choose the same entries, so they do not multiply the loss.
         """
-        if not (added := len(kept) - len(self.entries.get_many(kept))):
-            return
-        if len(self.entries._list_strings("")) + added <= entries_max:  # chunks do not count
+        if len(self.entries._list_strings("")) <= entries_max:  # chunks do not count
             return
         oldest = sorted((x.created, x.key) for x in self.entries.entries() if type(x.key) is str)
-        if (excess := len(oldest) + added - entries_max) <= 0:
+        if (excess := len(oldest) - entries_max) <= 0:
             return
-        count = max(len(oldest) // (self._limits.cull_frequency or 1), excess)
+        count = max((len(oldest) - len(kept)) // (self._limits.cull_frequency or 1), excess)
         self.delete_many([key for _, key in oldest if key not in kept][:count])
 
 

@@ -19,7 +19,6 @@ from django.core.exceptions import ImproperlyConfigured
 from unisono import blocking
 from unisono.contrib._common import close_connections, find_connection, to_url
 from unisono.contrib._django import (
-    OUTAGES,
     CacheLock,
     Limits,
     LockError,
@@ -45,6 +44,8 @@ T = TypeVar("T")
 
 _find_store: Final = lru_cache(Store)
 """Django creates a cache object for each thread or task. They share one store."""
+_OUTAGES: Final = blocking.Unavailable, blocking.CommitUnknown, blocking.QuotaExceeded
+"""The errors that the state of the cluster causes. The others are mistakes, or a lost lock."""
 _TTL_SECONDS_MAX: Final = 100 * 365 * 24 * 3600
 """The longest TTL that a `Dict` accepts. A longer timeout means no expiry."""
 _SESSION_KEY_LENGTH_MAX: Final = 40
@@ -67,7 +68,7 @@ def _ignorable(method: Callable[P, T]) -> Callable[P, T | None]:
     def call(*arguments: P.args, **options: P.kwargs) -> T | None:
         try:
             return method(*arguments, **options)
-        except OUTAGES:
+        except _OUTAGES:
             if not cast("UnisonoCache", arguments[0])._options["IGNORE_EXCEPTIONS"]:
                 raise
             if _read_setting("DJANGO_REDIS_LOG_IGNORED_EXCEPTIONS"):

@@ -11,7 +11,7 @@ from tests.store.support.lab import NAME, Requests, list_events, restore
 from unisono.store.state import dictionary, tables, timers
 from unisono.store.state.catalog import Catalog
 from unisono.store.state.dictionary import DictState
-from unisono.store.state.operations import Tick
+from unisono.store.state.operations import SetQuota, Tick
 from unisono.store.state.timers import Timers
 from unisono.store.wire.keys import HEADER, encode_key
 from unisono.store.wire.plain_values import decode, encode
@@ -44,29 +44,39 @@ class Model:
             self.timers[key] = None
 
     def promote(self, key: Any) -> None:
-        if self.evicts and key in self.items:
+        if self.evicts and key in self.items and not self.items[key][3]:
             self.items[key][2] = self.revision
 
     def write(self, puts: dict[Any, Any], expiries: dict[Any, Any], deletes: list[Any]) -> Any:
         if any(lease and lease not in self.leases for _, lease in expiries.values()):
             return "LeaseLost"
         deletes = [key for key in deletes if key in self.items]
-        count = len({*self.items, *puts}) - len(deletes)
-        if self.keys_max is not None and puts:
-            excess = count - max(self.keys_max, len(self.items))
-            if (len(puts) > self.keys_max) if self.evicts else excess > 0:
+        remaining = {*self.items, *puts} - {*deletes}
+        expiries = {key: each for key, each in expiries.items() if key in remaining}
+        changed = [*puts, *(key for key in expiries if key not in puts)]
+        if self.keys_max is not None and changed:
+            leases = {key: item[3] for key, item in self.items.items()}
+            before = self.list_limited(leases)
+            leases = dict.fromkeys(puts) | leases | {key: x[1] for key, x in expiries.items()}
+            after = self.list_limited(leases) - {*deletes}
+            added = after & {*puts} | after - before
+            excess = len(after) - max(self.keys_max, len(before))
+            if (len(added) > self.keys_max) if self.evicts else excess > 0:
                 return "QuotaExceeded"
-            others = [key for key in self.items if key not in puts and key not in deletes]
-            others.sort(key=lambda key: (self.items[key][2], KEYS.index(key)))
+            others = sorted(after - added, key=lambda key: (self.items[key][2], KEYS.index(key)))
             deletes += others[: max(excess, 0)]
         self.remove(deletes, "delete", is_change=bool(puts))
         for key, value in puts.items():
             self.items.setdefault(key, [0, 0, self.revision, None])[:2] = value, self.revision
             self.events.append(("put", key, value, self.revision))
-            self.promote(key)
+        for key in filter(self.items.__contains__, changed):
             if key in expiries:
                 self.set_expiry(key, *expiries[key])
+            self.promote(key)
         return self.revision
+
+    def list_limited(self, leases: dict[Any, int | None]) -> set[Any]:
+        return {key for key, lease in leases.items() if not (self.evicts and lease)}
 
     def remove(self, keys: list[Any], kind: str, *, is_change: bool = False) -> None:
         self.revision += bool(keys) or is_change
@@ -112,6 +122,7 @@ class Comparison:
         options = [[TTL_MS, None], [-1, None], [None, random.choice(self.leases[-2:])]]
         expiries = {key: random.choice(options) for key in puts if random.random() < 0.6}
         deletes = [key for key in self.sample(1) if key not in puts]
+        expiries |= {key: options[0] for key in self.sample(2) if key not in puts}
         encoded = {key: encode(value) for key, value in puts.items()}
         result = self.call(("transaction", required, encoded, expiries, dict.fromkeys(deletes)))
         is_met = all(model.revision_of(key) == each for key, each in required.items())
@@ -123,9 +134,7 @@ class Comparison:
             assert self.call(("expire", key, ttl_ms)) == (key in self.model.items)
         else:
             self.call(("transaction", {}, {}, {key: [ttl_ms, None]}, {}))
-        self.model.promote(key)
-        if key in self.model.items:
-            self.model.set_expiry(key, ttl_ms, None)
+        self.model.write({}, {key: [ttl_ms, None]}, [])
 
     def use(self) -> None:
         self.call(("use", keys := dict.fromkeys(self.sample(3))))
@@ -215,6 +224,58 @@ def test_dict_matches_the_model_for_a_few_seeds() -> None:
         compare(seed)
 
 
+def start_upload(bytes_max: int) -> tuple[Requests, int]:
+    """Return two replicas of a full cache of ten keys with a chunk on a lease, and the lease."""
+    log = Requests(2)
+    (lease,) = log.call(("grant", 1), kind="leases")
+    log.call(("set_limits", None, bytes_max, True))
+    log.call(("update", dict.fromkeys("0123456789", bytes(bytes_max // 10 - 120))))
+    log.call(("put", "chunk", bytes(bytes_max // 2), None, lease))
+    return log, lease
+
+
+@pytest.mark.parametrize(
+    "publish",
+    [
+        ("expire", "chunk", TTL_MS),
+        ("transaction", {}, {}, {"chunk": [-1, None]}, {}),
+        ("put", "chunk", bytes(5_000), TTL_MS),
+    ],
+    ids=lambda each: each[0],
+)
+def test_leased_bytes_count_only_once_they_are_published(publish: tuple[Any, ...]) -> None:
+    log, lease = start_upload(10_000)
+    log.call(("put", "rival", bytes(30_000), None, lease))
+    log.call(("put", "rival", bytes(1)), ("put", "rival", bytes(20_000)))
+    log.call(("put", "rival", bytes(1)), ("put", "rival", "not encoded"))  # rolled back
+    assert log.call(("put", "rival", bytes(20_000)), ("expire", "rival", -1))[1] == "QuotaExceeded"
+    assert len(log.items._items) == 12 and log.catalogs[0].used_bytes > 35_000
+    restore(log.catalogs[1], log.catalogs[0])
+    log.call(publish)
+    for catalog in log.catalogs:
+        items = catalog.read_builtin("Dict", NAME)
+        assert [*items._items] == [*"6789", "chunk", "rival"]
+        items.check_invariants()
+
+
+def test_upload_gets_no_room_in_a_full_quota_by_evicting() -> None:
+    log, lease = start_upload(10_000_000)
+    log.append(SetQuota(log.catalogs[0].used_bytes))
+    assert log.call(("put", "second", bytes(100), None, lease)) == ["QuotaExceeded"]
+    assert len(log.items._items) == 11
+    assert log.call(("transaction", {}, {"key": b"0"}, {"chunk": [-1, None]}, {}))[0] > 0
+
+
+def test_publication_leaves_a_long_eviction_to_later_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    log, lease = start_upload(10_000)
+    log.call(("put", "second", bytes(2_000), None, lease))
+    monkeypatch.setattr(dictionary, "KEYS_PER_COMMAND_MAX", 2)
+    log.call(("expire", "chunk", -1), ("expire", "second", -1))
+    assert len(log.items._items) == 10
+    assert log.call(("evict",)) == [True]
+    assert [*log.items._items] == [*"89", "chunk", "second"]
+
+
 def _wrap(cls: type, name: str, change: Callable[..., Any]) -> tuple[type, str, Any]:
     original = getattr(cls, name)
     return cls, name, lambda self, *rest, **named: change(partial(original, **named), self, *rest)
@@ -232,6 +293,12 @@ BUGS = {
     "key stays on its old lease": (DictState, "_leave_lease", lambda *_: None),
     "evicts the newest key": _wrap(
         tables.Table, "list_ranked", lambda f, *rest: reversed([*f(*rest)])
+    ),
+    "evicts leased keys": (DictState, "_toggle_pin", lambda *_: None),
+    "leased keys cause evictions": (
+        DictState,
+        "_measure_unleased",
+        lambda self, puts, _: (len(puts), 0, None),
     ),
     "timers are lost in a transfer": (tables.NumberTable, "load", lambda *_: None),
     "expiry is not reported": _wrap(

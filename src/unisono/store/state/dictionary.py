@@ -11,13 +11,17 @@ validated completely, including against hostile arguments, before any of it is a
 Eviction approximates LRU. A read changes nothing, so a reader that wants to keep a key sends `use`.
 As in the multi-generational LRU of Linux, most hits need no promotion: a *generation* ends when a
 quarter of the byte limit has been used, and keys of the current one are far from being evicted.
+
+In a `Dict` that evicts, keys on a lease are exempt from the limits: they cause no eviction and
+suffer none. Only the quota bounds them. Unfinished uploads would otherwise displace the stored
+values and each other. A key starts to count in the command that takes it off its lease.
 """
 
 from array import array
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import accumulate, groupby, islice, takewhile
+from itertools import accumulate, filterfalse, groupby, islice, takewhile
 from struct import Struct
 from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
@@ -61,6 +65,8 @@ LEASE_BYTES: Final = 400
 """The approximate memory that a lease occupies in each `Dict` in which it has keys."""
 _CREATED: Final = TIMER_COLUMNS
 """The column with the revision that created a key or, if the `Dict` evicts, that last used it."""
+_PINNED: Final = 1 << 63
+"""Is added to that column while a key has a lease, so that a search for victims never meets it."""
 _GENERATIONS: Final = 4
 _LEASE: Final = TIMER_COLUMNS - 1
 """The column with the lease of a key that has no timer. No key has both."""
@@ -107,6 +113,8 @@ class DictState(ObjectState):
         """The result of `_index_key` for each key that has a lease."""
         self._lease_counts = NumberTable(self._journal)
         """The number of keys of each lease that has any."""
+        self._leased_bytes = 0
+        """What the keys that have a lease take in `_items`."""
 
     # -- queries -----------------------------------------------------------------------------------
 
@@ -174,7 +182,8 @@ class DictState(ObjectState):
     def _read_row(self, key: Any, clock_ms: float) -> list[Any]:
         """Return a key with its record, and with the seconds that remain of its TTL or None."""
         stored, cells = self._items[key], self._items.read_cells(key)
-        header = HEADER.pack(*_REVISION.unpack_from(stored), cells[_CREATED], _find_lease(cells))
+        created = cells[_CREATED] & ~_PINNED
+        header = HEADER.pack(*_REVISION.unpack_from(stored), created, _find_lease(cells))
         timer = Timer.from_cells(cells)
         return [key, header + stored[_VALUE_START:], timer and timer.remaining_ms(clock_ms) / 1000]
 
@@ -185,13 +194,15 @@ class DictState(ObjectState):
         if self._bytes_max is not None:  # a later write must not make room for an earlier one
             self._check_limits(0, items.measure() + self._measure_puts(keys, values))
         first = self.history.next_revision(token_base)
-        revisions = range(first, first + len(keys))
+        revisions, leased = range(first, first + len(keys)), self._measure_leased(keys)
         for key, value, revision in zip(keys, values, revisions, strict=True):
             if not items.overwrite(key, _REVISION.pack(revision) + value):
                 validate_key(key)
                 self._create(key, value, revision)
             if self._evicts:
                 self._promote([key], revision)
+        if leased:
+            self._leased_bytes += self._measure_leased(keys) - leased
         if self._context.is_full or max(self._find_excess(0, 0)) > 0:
             raise UsageError("each command has to be checked against the limits")
         self.history.record(("delete", [], keys, values), token_base, span=len(keys))
@@ -247,12 +258,12 @@ class DictState(ObjectState):
             return None
         for key in puts:
             validate_key(key)
-        if renewed and self._context.is_full:
-            self._require_room(self._measure_expiries(renewed))
-        revision = self._commit(puts, expiries, [key for key in deletes if key in self._items])
-        for key in filter(self._items.__contains__, renewed):
-            self._renew(key, renewed[key][0])
-        return revision
+        remaining = {
+            key: each
+            for key, each in expiries.items()
+            if key in puts or (key in self._items and key not in deletes)
+        }
+        return self._commit(puts, remaining, [key for key in deletes if key in self._items])
 
     @command(level=3)
     def increment(self, key: Any, amount: int, ttl_ms: int | None, creates: bool) -> int | None:
@@ -361,18 +372,11 @@ class DictState(ObjectState):
         validate_ttl(ttl_ms)
         if key not in self._items:
             return False
-        if self._context.is_full:
-            self._require_room(self._measure_expiries({key: (ttl_ms, None)}))
-        self._renew(key, ttl_ms)
+        self._commit({}, {key: (ttl_ms, None)})
         return True
 
-    def _renew(self, key: Any, ttl_ms: int | None) -> None:
-        self._change_expiry(key, ttl_ms, None)
-        if self._evicts:
-            self._promote([key], self.history.revision)
-
     def _promote(self, keys: Iterable[Any], revision: int) -> None:
-        for key in keys:
+        for key in filterfalse(self._lease_of, keys) if self._leased.size_bytes else keys:
             self._items.write_cells(key, array("Q", (revision,)), _CREATED)
             self._generation_bytes += self._items.measure_stored(key)
         if _GENERATIONS * self._generation_bytes >= (self._bytes_max or 0):
@@ -412,10 +416,12 @@ class DictState(ObjectState):
     ) -> int:
         """Write and delete keys in one revision, and return the revision of the object.
 
-        The keys of `puts` must be valid. `deletes` must be distinct other keys that exist.
+        The keys of `puts` must be valid. `deletes` must be distinct other keys that exist. The keys
+        of `expiries` must exist or be put. Changing only expiries takes no revision.
         """
-        context = self._context
-        if puts:
+        context, history = self._context, self.history
+        changed = [*puts, *(key for key in expiries if key not in puts)] if expiries else [*puts]
+        if changed:
             for value in puts.values():
                 if type(value) is not bytes:
                     raise UsageError(f"expected an encoded value, got {type(value).__name__}")
@@ -423,19 +429,23 @@ class DictState(ObjectState):
                 self._validate_expiries(expiries)
             if context.is_full or self._keys_max is not None or self._bytes_max is not None:
                 deletes = [*deletes, *self._make_room(puts, expiries, deletes)]
-        elif not deletes:
-            return self.history.revision
-        revision = self.history.next_revision(context.token_base)
+        has_events = puts or deletes
+        revision = history.next_revision(context.token_base) if has_events else history.revision
+        leased = self._measure_leased(changed, deletes) if self._leased_bytes else 0
         if deletes:
             self._discard(deletes)
-        for key, value in puts.items():
-            if not self._items.overwrite(key, _REVISION.pack(revision) + value):
-                self._create(key, value, revision)
+            changed = [key for key in changed if key in puts or key in self._items]
+        for key in changed:
+            if key in puts and not self._items.overwrite(key, _REVISION.pack(revision) + puts[key]):
+                self._create(key, puts[key], revision)
             if key in expiries:
                 self._change_expiry(key, *expiries[key])
-        if self._evicts:
-            self._promote(puts, revision)
-        self.history.record((removal, deletes, [*puts], [*puts.values()]), context.token_base)
+        if leased or self._leased.size_bytes:
+            self._leased_bytes += self._measure_leased(changed) - leased
+        if self._evicts and changed:
+            self._promote(changed, revision)
+        if has_events:
+            history.record((removal, deletes, [*puts], [*puts.values()]), context.token_base)
         return revision
 
     def _validate_expiries(self, expiries: Mapping[Any, Expiry]) -> None:
@@ -489,6 +499,7 @@ class DictState(ObjectState):
             if lease and self._claim_lease(lease) == old:
                 return
             self._items.write_cells(key, array("Q", (UNSET, UNSET, UNSET)))
+            self._toggle_pin(key)
             self._leave_lease(old, [key])
         self.timers.set(key, None if ttl_ms == NO_EXPIRY else ttl_ms, self._context.token_base)
         if lease:
@@ -508,8 +519,13 @@ class DictState(ObjectState):
 
     def _join_lease(self, lease: int, key: Any) -> None:
         self._items.write_cells(key, array("Q", (UNSET, UNSET, lease)))
+        self._toggle_pin(key)
         self._leased[_index_key(lease, key)] = b""
         self._lease_counts[lease] = encode(self._count_keys(lease) + 1)
+
+    def _toggle_pin(self, key: Any) -> None:
+        created = self._items.read_cells(key)[_CREATED]
+        self._items.write_cells(key, array("Q", (created ^ _PINNED,)), _CREATED)
 
     def _leave_lease(self, lease: int, keys: list[Any]) -> None:
         self._leased.delete_many([_index_key(lease, key) for key in keys])
@@ -549,24 +565,47 @@ class DictState(ObjectState):
         self, puts: Mapping[Any, bytes], expiries: Mapping[Any, Expiry], deletes: Sequence[Any]
     ) -> list[Any]:
         """Return the keys that have to be evicted for a change. Raises QuotaExceeded."""
-        items = self._items
+        items, context, count_max = self._items, self._context, None
         replaced = [*deletes, *(key for key in puts if key in items)]
-        keys = len(puts) - len(replaced)
-        size = self._measure_puts(puts, puts.values())
+        keys, size = len(puts), self._measure_puts(puts, puts.values())
+        growth = size - sum(map(items.measure_stored, replaced))
         if self._evicts:
-            self._check_limits(len(puts), size)
-        size -= sum(map(items.measure_stored, replaced))
+            if self._leased.size_bytes or any(lease for _, lease in expiries.values()):
+                replaced = [*filterfalse(self._lease_of, replaced)]
+                keys, size, count_max = self._measure_unleased(puts, expiries)
+            self._check_limits(keys, size)
+        keys, size = keys - len(replaced), size - sum(map(items.measure_stored, replaced))
         # A Dict that is above a limit that has just been lowered only has to stop growing.
         excess_keys, excess_bytes = self._find_excess(keys, size)
         excess = min(excess_keys, keys), min(excess_bytes, size)
         if max(excess) > 0 and not self._evicts:
             self._check_limits(len(items) + keys, self._items.measure() + size)
-        victims = self._choose_victims(*excess, spared={*replaced})
-        if self._context.is_full:
-            size -= sum(map(items.measure_stored, victims))
-            self._require_room(size + self._measure_expiries(expiries))
-        self._context.keys_evicted += len(victims)
+        victims = self._choose_victims(*excess, {*replaced}, count_max)
+        if context.is_full:
+            growth -= sum(map(items.measure_stored, victims))
+            self._require_room(growth + self._measure_expiries(expiries))
+        context.keys_evicted += len(victims)
         return victims
+
+    def _measure_unleased(
+        self, puts: Mapping[Any, bytes], expiries: Mapping[Any, Expiry]
+    ) -> tuple[int, int, int | None]:
+        """Return the keys and bytes that a change subjects to the limits, and the most victims.
+
+        A short command can take many megabytes off a lease. Evicting all that they displace would
+        stall the members, so the rest is left to `evict`.
+        """
+        leases = {key: expiries[key][1] if key in expiries else self._lease_of(key) for key in puts}
+        written = [key for key in puts if not leases[key]]
+        released = [key for key in expiries if key not in puts and self._lease_of(key)]
+        size = self._measure_puts(written, map(puts.__getitem__, written))
+        count_max = max(KEYS_PER_COMMAND_MAX - self._context.keys_evicted, 0) if released else None
+        return len(written) + len(released), size + self._measure_leased(released), count_max
+
+    def _measure_leased(self, *groups: Iterable[Any]) -> int:
+        """Return the share of some keys in `_leased_bytes`."""
+        keys = {key for group in groups for key in group} if self._leased.size_bytes else ()
+        return sum(map(self._items.measure_stored, filter(self._lease_of, keys)))
 
     def _measure_puts(self, keys: Iterable[Any], values: Iterable[bytes]) -> int:
         return sum(map(self._items.measure_entry, keys, [_VALUE_START + len(x) for x in values]))
@@ -580,6 +619,8 @@ class DictState(ObjectState):
 
     def _find_excess(self, keys: int, size: int) -> tuple[int, int]:
         """Return by how many keys and bytes the limits would be exceeded after some growth."""
+        if self._evicts:
+            keys, size = keys - len(self._leased), size - self._leased_bytes
         return (
             0 if self._keys_max is None else len(self._items) + keys - self._keys_max,
             0 if self._bytes_max is None else self._items.measure() + size - self._bytes_max,
@@ -630,6 +671,9 @@ class DictState(ObjectState):
         assert {*owners} == {*self._leased}, "a key would outlive its lease, or end with another"
         counts = {lease: self._count_keys(lease) for lease in self._lease_counts}
         assert counts == Counter(owners.values()), "the sweep of a lease would miss this object"
+        pinned = [key for key in self._items if self._items.read_cells(key)[_CREATED] & _PINNED]
+        assert pinned == [*filter(self._lease_of, self._items)], "the wrong keys would be evicted"
+        assert self._leased_bytes == self._measure_leased(pinned), "the byte limit would drift"
 
     def find_last_number(self) -> int:
         """Return the highest revision or serial number of a timer."""

@@ -379,8 +379,8 @@ class Dict(Generic[K, V]):
             bytes_max: The maximum total size of the keys and their encoded values, plus 104 bytes
                 for each, or None for no limit.
             evict: Whether to make room by deleting keys, starting now with those that were least
-                recently written or given a TTL. Otherwise, a write that would exceed a limit raises
-                `QuotaExceeded`.
+                recently written or given a TTL. Keys on a lease then neither count nor are evicted.
+                Otherwise, a write that would exceed a limit raises `QuotaExceeded`.
         """
         first: Call[bool] = self._write("set_limits", keys_max, bytes_max, evict)
         return defer(self._finish_eviction, first)
