@@ -58,7 +58,7 @@ def test_dict_starts_again_with_new_revisions() -> None:
     run_alone(work)
 
 
-def test_reservation_is_lost_and_consumer_keeps_waiting() -> None:
+def test_block_completes_and_consumer_keeps_waiting() -> None:
     async def work(_items: Dict, cluster: unisono.Cluster) -> None:
         jobs = await cluster.open("jobs", Queue)
 
@@ -73,8 +73,7 @@ def test_reservation_is_lost_and_consumer_keeps_waiting() -> None:
         await asyncio.sleep(0.1)
         await cluster.delete("jobs")
         await jobs.put("new")
-        with pytest.raises(LeaseLost):
-            await reservation.__aexit__(None, None, None)
+        await reservation.__aexit__(None, None, None)
         assert await waiting > old.id
 
     run_alone(work)
