@@ -17,10 +17,11 @@ from functools import wraps
 from pathlib import Path
 from typing import Any, Final, ParamSpec, TypeVar
 
+from click import ClickException
 from patroni import dcs
 from patroni.exceptions import DCSError, PatroniFatalException
 
-from unisono import Entry, UnisonoError, blocking
+from unisono import CommitUnknown, Entry, Unavailable, UnisonoError, blocking
 from unisono.contrib._common import read_snapshot, to_url
 
 LOG: Final = logging.getLogger(__name__)
@@ -36,19 +37,17 @@ R = TypeVar("R")
 
 
 class UnisonoDcsError(DCSError):  # type: ignore[misc]  # Patroni is not installed for mypy
-    """The cluster did not answer within Patroni's `retry_timeout`."""
+    """A request to the store has failed, or got no answer within Patroni's `retry_timeout`."""
 
 
 def _false_on_error(method: Callable[P, R]) -> Callable[P, R | bool]:
-    """Report an outage as a failed write. Patroni expects an exception only for the leader key."""
+    """Report an error as a failed write. Patroni expects an exception only for the leader key."""
 
     @wraps(method)
     def call(*arguments: P.args, **keywords: P.kwargs) -> R | bool:
-        try:
+        with suppress(UnisonoDcsError):
             return method(*arguments, **keywords)
-        except UnisonoDcsError as error:
-            LOG.error("%s", error)
-            return False
+        return False
 
     return call
 
@@ -94,12 +93,21 @@ class Unisono(dcs.AbstractDCS):  # type: ignore[misc]  # Patroni is not installe
 
     @contextmanager
     def _store(self) -> Iterator[blocking.Dict[str, str]]:
-        """Yield the keys, and limit the block to the retry timeout."""
+        """Yield the keys, and limit the block to the retry timeout.
+
+        Every failure becomes a `DCSError`. After any other exception, Patroni would leave the
+        primary running while its key expires, and a replica would be promoted beside it.
+        """
         try:
             with blocking.timeout(self._retry_seconds):
                 yield self._keys
-        except UnisonoError as error:
-            raise UnisonoDcsError(f"Unisono is unavailable: {error}") from error
+        except Exception as error:
+            is_outage = isinstance(error, Unavailable | CommitUnknown)
+            reason = "Unisono is unavailable" if is_outage else type(error).__name__
+            if self._ctl:  # patronictl prints a traceback for any other exception
+                raise ClickException(f"{reason}: {error}") from error
+            LOG.error("%s: %s", reason, error)  # Patroni does not log the cause
+            raise UnisonoDcsError(f"{reason}: {error}") from error
 
     def _follow(self) -> None:
         while True:
@@ -130,11 +138,11 @@ class Unisono(dcs.AbstractDCS):  # type: ignore[misc]  # Patroni is not installe
     # -- reading -----------------------------------------------------------------------------------
 
     def _load_cluster(self, path: str, loader: Callable[[str], R]) -> R:
-        return loader(path)
+        with self._store():
+            return loader(path)
 
     def _read(self, path: str) -> dict[str, Entry[str, str]]:
-        with self._store() as keys:
-            _, entries = read_snapshot(keys, path)
+        _, entries = read_snapshot(self._keys, path)
         return {key.removeprefix(path): entry for key, entry in entries.items()}
 
     def _postgresql_cluster_loader(self, path: str) -> Any:
@@ -157,24 +165,32 @@ class Unisono(dcs.AbstractDCS):  # type: ignore[misc]  # Patroni is not installe
             return not keys.contains(self.leader_path) and self._write_leader(keys, 0)
 
     def _update_leader(self, leader: Any) -> bool:
-        with self._store() as keys:
-            entry = keys.entry(self.leader_path)
-            if entry is not None and entry.value != self._name:
-                return False
-            return self._write_leader(keys, entry.revision if entry else 0)
-
-    def _write_leader(self, keys: blocking.Dict[str, str], revision: int) -> bool:
-        path, name = self.leader_path, self._name
-        return keys.set(path, name, if_revision=revision, ttl=self._ttl * TTL_FACTOR) is not None
+        # Patroni answers False by stopping PostgreSQL at once, even in `failsafe_mode`.
+        return self._hold_leader(may_depose=False)
 
     @_false_on_error
     def take_leader(self) -> bool:
         """Set the leader key unconditionally, as Patroni does after bootstrapping."""
+        return self._hold_leader(may_depose=True)
+
+    def _hold_leader(self, *, may_depose: bool) -> bool:
+        """Renew or create the leader key. Return False only if another name may keep it.
+
+        Each write names the revision that was read, so one that arrives late cannot depose a later
+        leader. A refused write says nothing about a rival, since the key may just have vanished.
+        """
         with self._store() as keys:
-            while True:  # an unconditional write that arrived late would depose a later leader
+            while True:  # until the retry timeout, after which the read raises
                 entry = keys.entry(self.leader_path)
-                if self._write_leader(keys, entry.revision if entry else 0):
-                    return True
+                if entry and entry.value != self._name and not may_depose:
+                    return False
+                with suppress(CommitUnknown):
+                    if self._write_leader(keys, entry.revision if entry else 0):
+                        return True
+
+    def _write_leader(self, keys: blocking.Dict[str, str], revision: int) -> bool:
+        path, name = self.leader_path, self._name
+        return keys.set(path, name, if_revision=revision, ttl=self._ttl * TTL_FACTOR) is not None
 
     @_false_on_error
     def _delete_leader(self, leader: Any) -> bool:
