@@ -1,8 +1,8 @@
-"""Run Patroni's behave features against the adapter, with Debian's PostgreSQL.
+"""Run Patroni from PyPI on the adapter, with Debian's PostgreSQL.
 
-The features are not in Patroni's sdist, so they come from Debian's source package. Each runs in a
-network namespace of its own, as an unprivileged user. The watchdog feature uses a FIFO rather than
-a device. The Citus feature is left out, because Debian has no Citus.
+Patroni's behave features are not in its sdist, so they come from the source package in Debian 13,
+which is older. Each runs in a network namespace of its own, as an unprivileged user. The watchdog
+feature uses a FIFO rather than a device. The Citus feature is left out, since Debian lacks Citus.
 """
 
 import hashlib
@@ -20,7 +20,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.rigs.guests.marks import ROTATION
+from tests.contrib.patroni_trial import MEMBERS, USER, EtcdStore, Trial, UnisonoStore
 
 pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(1800)]
 
@@ -29,7 +29,7 @@ HOSTED = Path(__file__).with_name("hosted")
 SOURCE = "http://deb.debian.org/debian/pool/main/p/patroni/patroni_4.0.7.orig.tar.gz"
 SOURCE_SHA256 = "2d53ecc208c99afff180954adb6f0f891e56da0fcd4e1ab84912daab5cf39a7e"
 PACKAGES = [
-    *("patroni==4.0.7", "behave==1.2.6", "coverage==7.18.0", "psycopg2-binary==2.9.13"),
+    *("patroni[etcd3]==4.1.6", "behave==1.2.6", "coverage==7.18.0", "psycopg2-binary==2.9.13"),
     "pytest==9.2.0",
 ]
 SCENARIOS = {
@@ -48,22 +48,17 @@ SCENARIOS = {
     "standby_cluster": 6,
     "watchdog": 6,
 }
-USER = "daemon"
+REQUESTS_PER_CYCLE_MAX = 12
+"""More than a primary sends to the store between two renewals of its key."""
 REGISTER = ("-m", "unisono.contrib.patroni")
 
 
 @pytest.fixture(scope="module")
 def directory() -> Iterator[Path]:
-    """Yield a directory with Patroni's source tree and an environment, which `USER` can read."""
-    subprocess.run(["bash", ROOT / "tools" / "setup.sh", "postgresql"], check=True)
+    """Yield a directory that `USER` can read, with Patroni's environment in `venv`."""
     with TemporaryDirectory() as name:
         path = Path(name)
         path.chmod(0o755)
-        with urlopen(SOURCE) as response:
-            data = response.read()
-        assert hashlib.sha256(data).hexdigest() == SOURCE_SHA256
-        with tarfile.open(fileobj=io.BytesIO(data)) as archive:
-            archive.extractall(path)
         python = path / "venv" / "bin" / "python"
         subprocess.run([sys.executable, "-m", "venv", path / "venv"], check=True)
         environment = {"PYTHONPYCACHEPREFIX": ""}
@@ -73,16 +68,39 @@ def directory() -> Iterator[Path]:
         yield path
 
 
+@pytest.fixture(scope="module")
+def postgresql() -> Path:
+    """Return the directory of PostgreSQL's programs."""
+    subprocess.run(["bash", ROOT / "tools" / "setup.sh", "postgresql"], check=True)
+    return max(Path("/usr/lib/postgresql").glob("*/bin"))
+
+
+@pytest.fixture(scope="module")
+def source(directory: Path) -> Path:
+    """Return Patroni's source tree, with its package replaced by the installed one."""
+    with urlopen(SOURCE) as response:
+        data = response.read()
+    assert hashlib.sha256(data).hexdigest() == SOURCE_SHA256
+    with tarfile.open(fileobj=io.BytesIO(data)) as archive:
+        archive.extractall(directory)
+    (tree,) = directory.glob("patroni-*")
+    (installed,) = directory.glob("venv/lib/*/site-packages/patroni")
+    shutil.rmtree(tree / "patroni")
+    shutil.copytree(installed, tree / "patroni")
+    return tree
+
+
 def marked(feature: str):
     if feature == "patroni_api":  # patronictl must start within the ten seconds before a switchover
-        return pytest.param(feature, marks=[pytest.mark.alone, ROTATION])
-    return pytest.param(feature, marks=pytest.mark.rotate(3))
+        return pytest.param(feature, marks=pytest.mark.alone)
+    return feature
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("feature", [marked(feature) for feature in SCENARIOS])
-def test_behave_feature(directory: Path, feature: str) -> None:
+def test_behave_feature(directory: Path, source: Path, postgresql: Path, feature: str) -> None:
     tree = directory / feature
-    shutil.copytree(directory / "patroni-4.0.7", tree)
+    shutil.copytree(source, tree)
     features, python = tree / "features", directory / "venv" / "bin" / "python"
     (features / "environment.py").rename(features / "patroni_hooks.py")
     shutil.copy(HOSTED / "patroni_environment.py", features / "environment.py")
@@ -90,17 +108,18 @@ def test_behave_feature(directory: Path, feature: str) -> None:
     (tree / "tmp").mkdir()
     subprocess.run(["chown", "-R", USER, tree], check=True)
     environment = {
-        "PATH": f"{max(Path('/usr/lib/postgresql').glob('*/bin'))}:{os.environ['PATH']}",
+        "PATH": f"{postgresql}:{os.environ['PATH']}",
         "HOME": str(tree),
         "TMPDIR": str(tree / "tmp"),
         "LANG": "C.UTF-8",
+        "PYTHONUNBUFFERED": "1",
         "DCS": "unisono",
         "BUILD_NUMBER": "1",  # makes Patroni use the time limits of its own CI
     }
+    # The shell stays as process 1, because Patroni waits until a stopped postmaster is reaped.
     script = (
-        f"ip link set lo up && exec setpriv --reuid={USER} --regid={USER} --clear-groups sh -ec '"
-        f"{python} {' '.join(REGISTER)}; "
-        f"{python} -m behave -f json -o report.json -f plain features/{feature}.feature'"
+        f"ip link set lo up && setpriv --reuid={USER} --regid={USER} --clear-groups "
+        f"{python} -m behave -f json -o report.json -f plain features/{feature}.feature; exit $?"
     )
     isolated = ["unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
     result = subprocess.run([*isolated, "sh", "-c", script], cwd=tree, env=environment)
@@ -110,6 +129,32 @@ def test_behave_feature(directory: Path, feature: str) -> None:
     (report,) = json.loads((tree / "report.json").read_text())
     assert [each["status"] for each in report["elements"]] == ["passed"] * SCENARIOS[feature]
     assert not result.returncode
+
+
+@pytest.mark.parametrize(
+    "kind",
+    [
+        pytest.param(UnisonoStore, id="unisono", marks=pytest.mark.soak),
+        pytest.param(EtcdStore, id="etcd", marks=pytest.mark.control),
+    ],
+)
+def test_primary_survives_the_loss_of_its_key(
+    directory: Path, postgresql: Path, tmp_path: Path, kind: type[UnisonoStore | EtcdStore]
+) -> None:
+    """With each member dead in turn, the key is deleted at every point of a cycle, and expires."""
+    tmp_path.chmod(0o755)
+    with kind(tmp_path) as store, Trial(store, tmp_path, postgresql) as trial:
+        store.start(*MEMBERS)
+        trial.start(directory / "venv" / "bin" / "patroni")
+        for member in MEMBERS:
+            store.kill(member)
+            for requests in range(REQUESTS_PER_CYCLE_MAX):
+                trial.delete_key(requests)
+            trial.let_key_expire()
+            store.start(member)
+            trial.check()
+        trial.stop_store()
+        trial.check()
 
 
 def test_own_checks(directory: Path) -> None:
