@@ -156,16 +156,12 @@ def report_first_send(options: argparse.Namespace) -> None:
 def compare_first_sends(urls: dict[str, str], library: Path) -> None:
     """Print the CPU time of a new process's first send, with and without importing the client."""
     variables = os.environ | {"PYTHONPATH": f"{library}:{ROOT}", "PYTHONDONTWRITEBYTECODE": ""}
-
-    def send(name: str, state: str) -> float:
-        client = "redis.client" if name == "redis" else "unisono.contrib.celery"
-        command = [sys.executable, "-m", "bench.applications.celery_first_send", urls[name]]
-        command += [client] * (state == "imported")
-        return float(subprocess.check_output(command, env=variables))
-
-    cases = [(name, state) for state in ("new", "imported") for name in urls]
+    command = [sys.executable, "-m", "bench.applications.celery_first_send"]
+    command += [str(1 + FIRST_SEND_ROUNDS), *urls.values()]
     # The first round compiles the modules and declares the queue.
-    _, *turns = [{case: send(*case) for case in cases} for _ in range(1 + FIRST_SEND_ROUNDS)]
+    _, *lines = subprocess.check_output(command, env=variables).splitlines()
+    cases = [(name, state) for state in ("new", "imported") for name in urls]
+    turns = [dict(zip(cases, map(float, line.split()), strict=True)) for line in lines]
     for case in cases:
         milliseconds = 1e3 * statistics.median(turn[case] for turn in turns)
         print(f"first send, {case[0]}, client {case[1]}: {milliseconds:.0f} ms", end="")
