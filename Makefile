@@ -6,7 +6,7 @@
 #   make test-all    run the remaining tests: root, interoperability, browser and long (15 minutes)
 #   make acceptance  run the slow tests and the fault campaigns (root, up to 90 minutes); AREA=store selects one area
 #   make soak        run every slow test and guest, then fault campaigns until one fails; also takes AREA
-#   make controls    run the tests whose subject is stock Corosync, etcd or the Spin model; also takes AREA
+#   make controls    run the tests whose subject is stock Corosync, etcd, Redis or the Spin model; also takes AREA
 #   make sim         simulate the ring with SEEDS seeds, starting at FIRST (SIM_ARGS=--help for more)
 #   make mutants     inject each known bug and find a seed for which a checker detects it
 #   make model       check the models of replication and fencing with spin (15 minutes; MODEL_ARGS=--quick)

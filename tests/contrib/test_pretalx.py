@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.contrib.pretalx_trial.deployment import ROOT
+from tests.contrib.trial_rig.environments import ROOT
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
 

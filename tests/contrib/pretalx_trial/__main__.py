@@ -2,6 +2,11 @@
 
 OUTPUT gets the logs, report.json, and samples.jsonl with the resources of each process. To see the
 checks fail, pass `--early-acks --faults kill_worker forget_sessions`.
+
+With `--leaks --seconds 3600 --pause 60`, the trial also fails unless memory, disk use, descriptors
+and threads level off. Restarts would hide a leak, so one member, one web worker and one Celery
+worker are then restarted only at the end. Sessions and task results expire after ten minutes, so
+the stored data must level off too.
 """
 
 import json
@@ -20,8 +25,10 @@ from threading import Event
 from typing import Any
 
 from tests.contrib.pretalx_trial import leaks
-from tests.contrib.pretalx_trial.deployment import FAULTS, ROOT, STORES, Deployment, install
+from tests.contrib.pretalx_trial.deployment import FAULTS, PACKAGES, Deployment
 from tests.contrib.pretalx_trial.visitors import Visitors
+from tests.contrib.trial_rig.environments import ROOT, install
+from tests.contrib.trial_rig.stores import STORES
 from tests.rigs.processes.programs import wait_until
 
 _SAMPLE_SECONDS = 5
@@ -148,7 +155,7 @@ def main() -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # stop the programs too
     options.output.mkdir(mode=0o700, parents=True)
     if not (options.environment / "bin/gunicorn").exists():
-        install(options.environment, options.python)
+        install(options.environment, PACKAGES, options.python)
     report = run(options)
     (options.output / "report.json").write_text(json.dumps(report, indent=2))
     for name, value in report.items():

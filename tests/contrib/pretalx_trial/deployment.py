@@ -1,48 +1,38 @@
-"""Installs and starts pretalx, and injects the faults."""
+"""Starts pretalx, and injects the faults."""
 
 import os
 import shutil
 import signal
 import subprocess
-import time
 from argparse import Namespace
 from collections.abc import Callable
 from contextlib import ExitStack
 from itertools import cycle
-from pathlib import Path
 
 from tests.contrib.pretalx_trial.mail import Sink
-from tests.contrib.pretalx_trial.processes import HOST, Program
-from tests.contrib.pretalx_trial.stores import Redis, Unisono
 from tests.contrib.pretalx_trial.visitors import ADDRESS, PASSWORD
+from tests.contrib.trial_rig.environments import PYTHONPATH
+from tests.contrib.trial_rig.faults import Faults, start_worker, wait_for_worker
+from tests.contrib.trial_rig.processes import HOST, Program
+from tests.contrib.trial_rig.stores import STORES
 from tests.rigs.processes.programs import free_ports, wait_until
 
-ROOT = Path(__file__).resolve().parents[3]
 PACKAGES = ["pretalx==2026.2.1", "gunicorn==27.0.1", "django-redis==7.0.0"]
-STORES = {"unisono": Unisono, "redis": Redis}
 FAULTS = ["kill_primary", "kill_worker", "kill_backup", "kill_pool_process", "kill_web_worker"]
 FAULTS += ["kill_primary_and_worker", "freeze_primary", "restart_servers", "restart_application"]
-_DOWN_SECONDS = 5
 
 
-def install(environment: Path, python: str) -> None:
-    subprocess.run([python, "-m", "venv", environment], check=True)
-    pip = [environment / "bin/pip", "install", "-q"]
-    subprocess.run([*pip, f"{ROOT}[django,celery]", *PACKAGES], check=True)
-
-
-class Deployment:
+class Deployment(Faults):
     """A store, gunicorn with two processes, and two Celery workers with a mail server each."""
 
     def __init__(self, stack: ExitStack, options: Namespace, steps: int) -> None:
         directory, python = options.output, options.environment / "bin/python"
-        self.store = STORES[options.store](stack, directory)
-        self._wait_for_primary()
+        super().__init__(STORES[options.store](stack, directory))
         if options.leaks:
             self.store.fill_histories()
         self.address = f"{HOST}:{free_ports(1, HOST)[0]}"
         variables = self.store.variables | {
-            "PYTHONPATH": f"{ROOT}/src:{ROOT}",
+            "PYTHONPATH": PYTHONPATH,
             "DJANGO_SETTINGS_MODULE": f"{__package__}.settings",
             "PRETALX_CONFIG_FILE": os.devnull,
             "PRETALX_DATA_DIR": str(directory / "pretalx"),
@@ -63,11 +53,9 @@ class Deployment:
             command += ["--concurrency=1", "--loglevel=info"]
             self._workers.append((Program(stack, directory / name, command, **variables), sink))
         for worker, _ in self._workers:
-            _wait_for_start(worker, 0)
-        self.programs = [*self.store.servers, self._web, *(each for each, _ in self._workers)]
-        self.spared: list[Program] = []
-        """The programs that no fault restarts. Of gunicorn's workers, that is the older one."""
-        if options.leaks:
+            wait_for_worker(worker)
+        self.programs += [self._web, *(each for each, _ in self._workers)]
+        if options.leaks:  # of gunicorn's workers, the older one is spared
             self.spared = [self.store.servers[0], self._web, self._workers[0][0]]
         self._victims = cycle((1, 2))
 
@@ -77,44 +65,8 @@ class Deployment:
             self._wait_for_primary()
             self.store.move_primary(next(self._victims) if "primary" in fault else 0)
 
-    def list_exited(self) -> list[str]:
-        return [each.directory.name for each in self.programs if each.process.poll() is not None]
-
-    def kill_primary(self) -> None:
-        self._crash(self._wait_for_primary())
-
-    def kill_backup(self) -> None:
-        primary = self._wait_for_primary()
-        self._crash(next(each for each in reversed(self.store.servers) if each is not primary))
-
-    def kill_worker(self) -> None:
-        _start_worker(self._interrupt_task(Program.kill), Program.start)
-
-    def kill_pool_process(self) -> None:
-        self._interrupt_task(Program.kill_child)
-
     def kill_web_worker(self) -> None:
         self._web.kill_child()
-
-    def kill_primary_and_worker(self) -> None:
-        primary, worker = self._wait_for_primary(), self._interrupt_task(Program.kill)
-        self._crash(primary)
-        _start_worker(worker, Program.start)
-
-    def freeze_primary(self) -> None:
-        """Imitate the loss of a host, which closes no connection, and then its reboot."""
-        primary = self._wait_for_primary()
-        primary.process.send_signal(signal.SIGSTOP)
-        time.sleep(2 * _DOWN_SECONDS)
-        self._crash(primary)
-
-    def restart_servers(self) -> None:
-        for server in self.store.servers:
-            if server in self.spared:
-                self._crash(server)
-            else:
-                server.restart()
-            self._wait_for_primary()
 
     def restart_application(self) -> None:
         if self._web in self.spared:
@@ -123,21 +75,10 @@ class Deployment:
             self._web.process.send_signal(signal.SIGHUP)
         for worker, _ in self._workers:
             if worker not in self.spared:
-                _start_worker(worker, Program.restart)
+                start_worker(worker, Program.restart)
 
     def forget_sessions(self) -> None:
         self.store.forget_sessions()
-
-    def _crash(self, server: Program) -> None:
-        if server in self.spared:  # its clients have to reconnect all the same
-            server.process.send_signal(signal.SIGSTOP)
-            time.sleep(_DOWN_SECONDS)
-            server.process.send_signal(signal.SIGCONT)
-        else:
-            server.kill()
-            time.sleep(_DOWN_SECONDS)
-            server.start()
-        self._wait_for_primary()
 
     def _interrupt_task(self, kill: Callable[[Program], None]) -> Program:
         """Kill a worker that is about to send a mail, so that only a redelivery can save that."""
@@ -146,13 +87,6 @@ class Deployment:
         sink.trap = lambda: kill(worker)
         wait_until(lambda: sink.trap is None)
         return worker
-
-    def _wait_for_primary(self) -> Program:
-        for _ in range(120):
-            if primary := self.store.find_primary():
-                return primary
-            time.sleep(0.5)
-        raise TimeoutError("the store has not recovered")
 
 
 def _create_database(options: Namespace, steps: int, variables: dict[str, str]) -> None:
@@ -167,13 +101,3 @@ def _create_database(options: Namespace, steps: int, variables: dict[str, str]) 
         run("pretalx", "migrate")
         shutil.copytree(data, migrated)
     run(f"{__package__}.populate", str(steps), ADDRESS, PASSWORD)
-
-
-def _start_worker(worker: Program, start: Callable[[Program], None]) -> None:
-    offset = worker.log.stat().st_size
-    start(worker)
-    _wait_for_start(worker, offset)
-
-
-def _wait_for_start(worker: Program, offset: int) -> None:
-    wait_until(lambda: b" ready." in worker.log.read_bytes()[offset:])

@@ -6,7 +6,7 @@ from contextlib import ExitStack
 from socketserver import StreamRequestHandler, TCPServer
 from threading import Thread
 
-from tests.contrib.pretalx_trial.processes import HOST
+from tests.contrib.trial_rig.processes import HOST
 
 
 class Sink(TCPServer):

@@ -3,7 +3,7 @@
 from pretalx.settings import *
 
 CACHES = {
-    "default": {"BACKEND": "unisono.contrib.django.UnisonoCache"},
+    "default": {"BACKEND": "unisono.contrib.django.UnisonoCache", "LOCATION": "unisono://"},
     "sessions": {
         "BACKEND": "unisono.contrib.django.UnisonoCache",
         "OPTIONS": {"NAME": "sessions", "MAX_BYTES": None},

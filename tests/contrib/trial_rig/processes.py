@@ -16,7 +16,7 @@ HOST = f"{LOOP}.79.1"
 
 
 class Program:
-    """A process group that runs in `directory`, with its log next to that."""
+    """A session that runs in `directory`, with its log next to that."""
 
     def __init__(
         self, stack: ExitStack, directory: Path, command: list[object], **variables: str
@@ -32,7 +32,12 @@ class Program:
         self.process = spawn(*self._command, start_new_session=True, **options)
 
     def kill(self) -> None:
+        """Kill the whole session, since Airflow gives each task a process group of its own."""
         kill_group(self.process)
+        for entry in Path("/proc").glob("[0-9]*"):
+            with suppress(ProcessLookupError):
+                if os.getsid(int(entry.name)) == self.process.pid:
+                    os.kill(int(entry.name), signal.SIGKILL)
 
     def kill_child(self, number: int = signal.SIGKILL) -> None:
         """Send a signal to the youngest child."""

@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager, ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
-from tests.contrib.pretalx_trial.processes import HOST, Program
+from tests.contrib.trial_rig.processes import HOST, Program
 from tests.rigs.processes.programs import free_ports, wait_until
 from unisono import blocking
 from unisono.store.limits import WATCH_HISTORY_BYTES_MAX
@@ -27,9 +27,9 @@ class Unisono:
             command += ["--serve", self._served[number], "--data-dir", home / "data"]
             self.servers.append(Program(stack, home, command))
             wait_until(key.exists)
-        self._admin, client = directory / "admin.pem", directory / "pretalx.pem"
+        self._admin, client = directory / "admin.pem", directory / "application.pem"
         issue = [*unisono, "auth", "credentials", "--key-file", key, "--output"]
-        for arguments in [self._admin, "admin", "--admin"], [client, "pretalx"]:
+        for arguments in [self._admin, "admin", "--admin"], [client, "application"]:
             subprocess.run([*issue, *arguments], check=True, stdout=subprocess.DEVNULL)
         url = f"tls://{','.join(self._served)}"
         self.variables = {"UNISONO_URL": url, "UNISONO_CREDENTIALS": str(client)}
@@ -128,6 +128,9 @@ class Redis:
 
     def measure(self) -> Iterator[dict[str, Any]]:
         yield from ()
+
+
+STORES = {"unisono": Unisono, "redis": Redis}
 
 
 def _ask(port: int, *words: str) -> str:

@@ -1,0 +1,1 @@
+"""Runs Airflow with CeleryExecutor while its store and its workers are killed."""

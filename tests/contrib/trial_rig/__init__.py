@@ -1,0 +1,1 @@
+"""What the trials of real applications share: their servers, processes and faults."""
