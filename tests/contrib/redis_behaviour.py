@@ -58,6 +58,9 @@ def check_expiry(create: Any, _: Any, errors: Any) -> None:
             with pytest.raises(errors.LockNotOwnedError):
                 call()
         assert successor.owned()
+        with pytest.raises(errors.LockError) as caught:
+            abandoned.release()
+        assert not isinstance(caught.value, errors.LockNotOwnedError)
 
 
 def check_handover(create: Any, *_: Any) -> None:

@@ -321,7 +321,14 @@ class CacheLock:
     def release(self) -> None:
         """Release the lock. Raises `LockError`, or `LockNotOwnedError` if it has been lost."""
         token = self._token
-        self._change(lambda entry: {"delete": [entry.key]})
+        try:
+            self._change(lambda entry: {"delete": [entry.key]})
+        except LockNotOwnedError:  # after any other error, the caller may try again
+            self._forget(token)
+            raise
+        self._forget(token)
+
+    def _forget(self, token: bytes | None) -> None:
         if self._token == token:  # another thread may already have acquired it through this object
             self.local.token = None
 
