@@ -134,6 +134,7 @@ class KombuChannel(virtual.Channel):
                 head, _, body = data.partition(b"\n")
                 raw = json.loads(head) | {"body": b64encode(body).decode()}
                 raw["properties"] |= {"body_encoding": "base64", "delivery_tag": str(job.id)}
+                _mark_redelivery(raw, job)
                 messages.append(json.dumps(raw).encode())
         return messages
 
@@ -340,8 +341,7 @@ class KombuChannel(virtual.Channel):
         raw = kombu_json.loads(head) | {"body": body}
         # A tag from the publisher would be shared by the copies in different queues.
         raw["properties"]["delivery_tag"] = str(next(self._delivery_tags))
-        if fetched.job is not None and fetched.job.error:
-            raw["properties"]["delivery_info"]["redelivered"] = True
+        _mark_redelivery(raw, fetched.job)
         return self.Message(raw, channel=self)
 
     def _hand_out(self, message: Any, fetched: Fetched, *, no_ack: bool) -> Any:
@@ -387,6 +387,11 @@ class KombuChannel(virtual.Channel):
         self.basic_recover()
         self._held = held  # tasks outlive their channel, and one that succeeds must not run again
         super().close()
+
+
+def _mark_redelivery(raw: dict[str, Any], job: blocking.Job[Any] | None) -> None:
+    if job is not None and job.error:
+        raw["headers"]["redelivered"] = raw["properties"]["delivery_info"]["redelivered"] = True
 
 
 def _find_delay(message: Any) -> float:
