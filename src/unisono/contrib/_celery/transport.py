@@ -111,6 +111,10 @@ class KombuChannel(virtual.Channel):
         if options.get("auto_delete") or options.get("exclusive"):
             self._auto_deleted.add(queue)
 
+    def _has_queue(self, queue: str, **_: Any) -> bool:
+        """Fail a passive declaration of an empty queue, which does not exist in Redis either."""
+        return self._size(queue) > 0
+
     def _is_subscription(self, queue: str, exchange: str) -> bool:
         """Return True if a temporary queue gets broadcasts, or the replies of remote control.
 
