@@ -600,10 +600,11 @@ class QueueSource(MessageSource):
         self._has_rivals = rotates and len(turns) > 1
 
     def pop(self) -> Fetched:
-        """Return the next message, and pass the turn to the queue after that message's."""
+        """Return the next message, and move its queue behind the others."""
         fetched = super().pop()
         if self._rotates:
-            self._turns.rotate(-1 - self._turns.index(fetched.queue))
+            self._turns.remove(fetched.queue)
+            self._turns.append(fetched.queue)
         return fetched
 
     def _fetch(self, count: int) -> list[Fetched]:
