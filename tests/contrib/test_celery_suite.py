@@ -11,14 +11,13 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
-from xml.etree import ElementTree
 
 import pytest
 
-from tests.contrib.test_host_projects import ROOT, Environment
+from tests.contrib.test_host_projects import ROOT, Environment, read_passed
 from tests.rigs.processes.downloads import find_redis
 from tests.rigs.processes.members import members
-from tests.rigs.processes.programs import free_ports, running
+from tests.rigs.processes.redis_server import redis_server
 
 pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.timeout(2400)]
 
@@ -56,12 +55,10 @@ def prepare(environment: Environment) -> Path:
 def run_part(environment: Environment, source: Path, product: str, part: int) -> set[str]:
     """Return the tests that have passed."""
     report = environment.directory / f"{product}-{part}.xml"
-    port = str(*free_ports(1))
     with ExitStack() as stack:
         log = stack.enter_context(report.with_suffix(".log").open("w"))
-        server = [*find_redis(), "--bind", "127.0.0.1", "--port", port, "--save", ""]
-        stack.enter_context(running(*server, stdout=log))
-        url = f"redis://127.0.0.1:{port}"
+        url = stack.enter_context(redis_server())
+        port = url.rpartition(":")[2]
         if product == "unisono":
             cluster = stack.enter_context(members(3))
             url = f"unisono://{','.join(cluster.tls)}?credentials={cluster.credentials}"
@@ -71,13 +68,7 @@ def run_part(environment: Environment, source: Path, product: str, part: int) ->
         command += ["-pcelery.contrib.pytest", "-punisono.contrib.celery", "--tb=short"]
         command += ["--timeout=300", "--force-reruns=1", f"--junitxml={report}"]
         subprocess.run(command, cwd=source, env=os.environ | variables, stdout=log, stderr=log)
-    cases = [
-        (f"{x.attrib['classname']}.{x.attrib['name']}", {child.tag for child in x})
-        for x in ElementTree.parse(report).iter("testcase")
-    ]
-    return {
-        name for name, tags in dict(cases).items() if not tags & {"failure", "error", "skipped"}
-    }
+    return read_passed(report)
 
 
 def test_manual_explains_each_test_that_passes_only_on_redis(tmp_path: Path) -> None:

@@ -58,6 +58,17 @@ class Environment:
         return Outcome(len(cases) - len(skipped), skipped)
 
 
+def read_passed(report: Path) -> set[str]:
+    """Return the tests of a JUnit report whose last run has passed."""
+    cases = [
+        (f"{x.attrib['classname']}.{x.attrib['name']}", {child.tag for child in x})
+        for x in ElementTree.parse(report).iter("testcase")
+    ]
+    return {
+        name for name, tags in dict(cases).items() if not tags & {"failure", "error", "skipped"}
+    }
+
+
 @pytest.fixture(scope="module")
 def environment(tmp_path_factory: pytest.TempPathFactory) -> Environment:
     environment = Environment(tmp_path_factory.mktemp("hosts"))
