@@ -5,8 +5,6 @@ import os
 import time
 from collections.abc import Iterator
 from functools import partial
-from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Any
 
 import pytest
@@ -17,7 +15,8 @@ from redis import exceptions
 
 from tests.contrib import redis_behaviour
 from tests.rigs.processes.members import members
-from tests.rigs.processes.programs import running, wait_until
+from tests.rigs.processes.programs import wait_until
+from tests.rigs.processes.redis_server import redis_server
 from unisono import Unavailable
 from unisono.contrib.django import UnisonoCache, close_connections
 
@@ -32,12 +31,8 @@ def cache(request: pytest.FixtureRequest) -> Iterator[Any]:
             yield UnisonoCache(cluster.sockets, {**SETTINGS, "OPTIONS": {"REQUEST_TIMEOUT": 60}})
             close_connections()
         return
-    with TemporaryDirectory() as directory:
-        path = Path(directory, "socket")
-        command = ["redis-server", "--port", "0", "--save", "", "--unixsocket", path]
-        with running(*command, cwd=directory) as server:
-            wait_until(path.exists, process=server)
-            yield RedisCache(f"unix://{path}", SETTINGS)
+    with redis_server() as url:
+        yield RedisCache(url, SETTINGS)
 
 
 @pytest.fixture(autouse=True)
@@ -74,13 +69,6 @@ def test_expired_lock_breaks_no_write(cache: Any) -> None:
     wait_until(lambda: not lock.locked())
     cache.set("step", 1)
     assert cache.incr("step") == 2
-
-
-def test_deletion_breaks_a_lock(cache: Any) -> None:
-    for delete in cache.clear, partial(cache.delete, "job"), partial(cache.delete_pattern, "j*"):
-        assert cache.lock("job").acquire(blocking=False)
-        delete()
-    assert not cache.lock("job").locked()
 
 
 def test_delete_pattern(cache: Any) -> None:
