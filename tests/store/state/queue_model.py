@@ -15,6 +15,7 @@ class ModelJob:
     attempt: int = 0
     failures: int = 0
     interruptions: int = 0
+    crashes: int = 0
     holder: tuple[int, int] | None = None
     is_running: bool = False
     has_deadline: bool = False
@@ -43,8 +44,8 @@ class QueueModel:
 
     def _interrupt(self, job: ModelJob) -> None:
         job.interruptions += 1
-        is_culprit = job.is_running and job.interruptions >= limits.JOB_INTERRUPTIONS_MAX
-        if job.attempts == 1 or is_culprit:
+        job.crashes += job.is_running
+        if job.attempts == 1 or job.crashes >= limits.JOB_INTERRUPTIONS_MAX:
             self._send_back(job, "dead")
         elif job.interruptions > limits.JOB_PROMPT_RETURNS_MAX:
             self._send_back(job, "delayed")

@@ -167,6 +167,19 @@ def test_dying_consumers_bury_only_a_job_that_they_were_running() -> None:
     assert all(500 <= each[-1] < 1_000 for each in pauses[3:]), "a held job must not wait for long"
 
 
+def test_deaths_while_a_job_was_held_do_not_count_once_it_runs() -> None:
+    replica = Replica()
+    replica.run(1, "put", (b"job", 0, 2, 0))
+    for _ in range(limits.JOB_INTERRUPTIONS_MAX):
+        replica.run(1, "take", ([1], None))
+        replica.end_lease(1)
+        replica.run_out_timers()
+    replica.run(1, "reserve", (1, None))
+    replica.end_lease(1)
+    assert [job["state"] for job in replica.queue.export()] == ["delayed"]
+    assert (timer := replica.queue.timers.find(1)) and timer.ttl_ms < 1_000
+
+
 def test_prefetched_jobs_get_past_those_that_kill_their_consumer() -> None:
     """The consumer takes longer to restart than any pause, so each time it gets all the jobs."""
     replica = Replica()

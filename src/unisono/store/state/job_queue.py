@@ -39,7 +39,7 @@ JOB_OVERHEAD_BYTES: Final = 40
 _MOVED_JOB_BYTES: Final = 100
 _ERROR_BYTES_AT_QUOTA: Final = 40
 _PAUSE_MS_MIN: Final = 1_000
-_LAYOUT: Final = Struct("<BBIQQQII?QQ")
+_LAYOUT: Final = Struct("<BBIQQQIIB?QQ")
 _PLACE_AT: Final = NUMBER_BYTES + calcsize("<BBIQQ")
 _get_lane_and_place: Final = itemgetter(
     NUMBER_BYTES, NUMBER_BYTES + 1, slice(_PLACE_AT, _PLACE_AT + NUMBER_BYTES)
@@ -60,6 +60,8 @@ class Row(NamedTuple):
     attempt: int = 0
     """The number of attempts that have begun."""
     interruptions: int = 0
+    crashes: int = 0
+    """The interruptions while it was running, which are the only ones that it may have caused."""
     is_running: bool = False
     """Whether its consumer is known to work on it, as opposed to holding it for later."""
     lease: int = 0
@@ -101,8 +103,8 @@ def _find_interruption_pause_ms(job: int, row: Row) -> int:
     many unrelated deaths. It has "equal jitter" (Brooker, Exponential Backoff and Jitter, 2015), or
     the jobs beside the culprit would return and die with it each time.
     """
-    number = row.interruptions - limits.JOB_PROMPT_RETURNS_MAX if row.is_running else 1
-    half = _back_off(_PAUSE_MS_MIN, number) // 2
+    number = row.crashes - limits.JOB_PROMPT_RETURNS_MAX if row.is_running else 1
+    half = _back_off(_PAUSE_MS_MIN, max(number, 1)) // 2
     return half + _hash(row.interruptions, job) % half
 
 
@@ -213,7 +215,7 @@ def _begin_attempt(
     """
     old = Row.decode(data)
     options = old.priority, old.attempts, old.backoff_ms, old.due_at, old.place
-    head = RESERVED, *options, old.attempt + 1, old.interruptions, is_running, lease
+    head = RESERVED, *options, old.attempt + 1, old.interruptions, old.crashes, is_running, lease
     text = old.error.decode(errors="ignore")
     return partial(_LAYOUT.pack, *head), old.error, old.attempt + 1, text
 
@@ -451,8 +453,8 @@ class QueueState(ObjectState):
         validate_number("the job's ID", job, 0)
         if job not in self._rows or (row := self._row(job)).state != FAILED:
             return False
-        new = row._replace(state=READY, due_at=self._context.time, attempt=0, interruptions=0)
-        self._move(job, row, new)
+        new = row._replace(attempt=0, interruptions=0, crashes=0)
+        self._move(job, row, new._replace(state=READY, due_at=self._context.time))
         return True
 
     def _discard_all(self, jobs: list[int]) -> list[bool]:
@@ -603,9 +605,10 @@ class QueueState(ObjectState):
 
     def _interrupt(self, job: int, error: bytes) -> None:
         old = self._row(job)
-        new = old._replace(error=error, interruptions=old.interruptions + 1)
-        is_culprit = old.is_running and new.interruptions >= limits.JOB_INTERRUPTIONS_MAX
-        if is_culprit or old.attempts == 1:  # with one attempt, a job runs at most once
+        crashes = old.crashes + old.is_running
+        new = old._replace(error=error, interruptions=old.interruptions + 1, crashes=crashes)
+        # With one attempt, a job runs at most once.
+        if crashes >= limits.JOB_INTERRUPTIONS_MAX or old.attempts == 1:
             self._send_back(job, old, new, None)
         elif new.interruptions > limits.JOB_PROMPT_RETURNS_MAX:
             self._send_back(job, old, new, _find_interruption_pause_ms(job, new))
