@@ -224,6 +224,19 @@ async def test_closing_sends_acknowledgements_and_later_ones_raise(
     assert await jobs.count() == 1
 
 
+@pytest.mark.parametrize("end", [Queue.acknowledge, Queue.release])
+def test_mistake_in_ending_a_job_is_neither_a_loss_nor_ignored(end: Any) -> None:
+    async def scenario(lab: QueueCluster, jobs: Queue[Any]) -> None:
+        await jobs.put("resize")
+        (job,) = await jobs.take()
+        await lab.cluster.delete("jobs")
+        await (await lab.cluster.open("jobs", unisono.Counter)).add(1)
+        with pytest.raises(UsageError, match="Counter"):
+            await end(jobs, job)
+
+    QueueCluster().run(scenario)
+
+
 def test_acknowledgement_in_doubt_is_repeated_in_the_next_session() -> None:
     async def work(jobs: Queue[Any]) -> None:
         (job,) = await jobs.take()

@@ -322,7 +322,7 @@ class Queue(Generic[V]):
 
         Args:
             jobs_max: The maximum number of jobs, or None for no limit.
-            bytes_max: The maximum total size of their encoded values and last errors, plus 55 bytes
+            bytes_max: The maximum total size of their encoded values and last errors, plus 56 bytes
                 for each, or None for no limit.
 
         Raises:
@@ -626,7 +626,7 @@ class Reservation:
         if self.shared.hold.is_inherited:  # a child usually ends with os._exit, and would drop it
             raise UsageError(f"a forked child must wait for the acknowledgement of {self}")
         if self._consumer.session.is_closed:
-            raise LeaseLost(f"lost {self}, which may run again: {CLOSED}")
+            raise self._describe_closure()
         self._end_with_success()
         return defer(_do_nothing)
 
@@ -634,8 +634,6 @@ class Reservation:
         try:
             await self._commit("discard", (self._job,))
             self._is_acknowledged = True
-        except UsageError as error:  # such as a closed connection, which has returned its jobs
-            raise LeaseLost(f"lost {self}, which may run again: {error}") from None
         finally:
             self._end_with_success()
 
@@ -655,7 +653,7 @@ class Reservation:
 
     async def _commit_release(self, arguments: tuple[object, ...]) -> None:
         try:
-            with suppress(UsageError):  # such as a closed connection, which has returned its jobs
+            with suppress(LeaseLost):  # closing has returned the job
                 await self._commit("release", (self.ticket, *arguments))
                 self._has_ended = True
         finally:
@@ -675,10 +673,15 @@ class Reservation:
         try:
             await session.write(to, command, arguments, is_fenced=False)
         except UsageError:
+            if session.is_closed:
+                raise self._describe_closure() from None
             raise
         except UnisonoError as error:
             problem = f"the cluster has not confirmed the end of {self}"
             raise CommitUnknown(f"{problem}: it may run again") from error
+
+    def _describe_closure(self) -> LeaseLost:
+        return LeaseLost(f"lost {self}, which may run again: {CLOSED}")
 
     def end(self, command: str, *arguments: object) -> None:
         """End the reservation in the background, unless its lease ends first."""
