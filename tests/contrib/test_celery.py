@@ -216,6 +216,15 @@ def test_queues_that_become_unusable_are_not_a_lost_connection(
         drain(channel)
 
 
+def test_unusable_queue_does_not_reorder_another(channel: Any) -> None:
+    for number in range(2):
+        channel.Producer().publish(number, routing_key="b")
+    received = consume(channel, *map(Queue, "ab"))
+    find_connection().open("celery/queue/a", blocking.Dict).set("key", 1)
+    drain(channel, 2)
+    assert [each.payload for each in received] == [0, 1]
+
+
 def test_closed_connection_is_lost(channel: Any) -> None:
     consume(channel, *map(Queue, "ab"))
     close_connections()

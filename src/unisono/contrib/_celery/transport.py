@@ -625,7 +625,7 @@ def _probe(jobs: blocking.Queue[Any]) -> Exception | None:
     """Return the mistake that keeps this process from taking a queue's jobs, if there is one."""
     try:
         for job in jobs.take(timeout=0):
-            jobs.release(job)
+            jobs.release(job, keep_place=True)
     except _MISTAKES as error:
         return error
     return None
