@@ -106,7 +106,7 @@ def test_only_stored_values_evict(
             uploads.enter_context(store._upload(large))
         store.write({"large": large}, inf)
         assert not store.add("large", large, inf)
-        with patch.object(store, "_replace", side_effect=OSError), pytest.raises(OSError):
+        with patch.object(store, "set", side_effect=OSError), pytest.raises(OSError):
             store.write({"other": large}, inf)
     assert store.get_many(kept) == kept
     assert store.add("other", large, inf) and store.get("other") == large

@@ -97,7 +97,7 @@ def test_empty_object_is_charged_about_its_memory(kind: str) -> None:
         "Dict": [("put", "a", b"1"), ("clear",)],
         "Set": [("add", "a"), ("clear",)],
         "Counter": [("add", 1), ("add", -1)],
-        "Queue": [("put", b"1", 0, 1, 0), ("discard", 1)],
+        "Queue": [("put", b"1", 0, 1, 0), ("purge", False, None)],
     }[kind]
     log, copy, count = Requests(), Catalog(), 50
     for number in range(count):
