@@ -170,11 +170,12 @@ def test_only_busy_queue_is_fetched_in_batches(channel: Any) -> None:
     assert channel.client.llen("b") == 0
 
 
-def test_queue_above_the_limit_is_refused(channel: Any, caplog: pytest.LogCaptureFixture) -> None:
+def test_queue_above_the_limit_is_refused(channel: Any) -> None:
     fill(channel, 1, "100", "99")
-    received = consume(channel, *(Queue(str(number)) for number in range(101)))
+    received = consume(channel, *(Queue(str(number)) for number in range(100)))
+    with pytest.raises(blocking.UsageError, match="queue '100': at most 100 per worker"):
+        consume(channel, Queue("100"))
     drain(channel)
-    assert "Refusing queue '100': a worker can consume at most 100 queues" in caplog.text
     channel.basic_cancel(next(iter(channel._tag_to_queue)))
     consume(channel, Queue("100"))
     drain(channel)
@@ -183,35 +184,24 @@ def test_queue_above_the_limit_is_refused(channel: Any, caplog: pytest.LogCaptur
 
 
 @pytest.mark.parametrize("name", ["x" * 2_000, "\ud800", "dict"], ids=["long", "invalid", "type"])
-def test_bad_queue_stops_a_producer_but_not_a_busy_consumer(
-    app: Celery, channel: Any, caplog: pytest.LogCaptureFixture, name: str
-) -> None:
+def test_bad_queue_is_refused_and_the_others_continue(app: Celery, channel: Any, name: str) -> None:
     find_connection().open("celery/queue/dict", blocking.Dict).set("key", 1)
     with pytest.raises(blocking.UsageError):
         app.send_task("any", queue=name)
     received = consume(channel, Queue("good"))
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(transport, "current_app", app)
-        consume(channel, app.amqp.queues.select_add(name, exchange="tasks"))
+    with pytest.raises(blocking.UsageError):
+        consume(channel, Queue(name, Exchange("tasks")))
+    with pytest.raises(blocking.UsageError):
+        consume(channel, Queue(name), auto_declare=False)
     fill(channel, 1, "good")
     drain(channel)
     assert [each.payload for each in received] == ["good"]
-    assert "Refusing queue" in caplog.text
-    assert name not in app.amqp.queues.consume_from
     assert channel.list_bindings() == []
 
 
-def test_queues_that_become_unusable_are_not_a_lost_connection(
-    channel: Any, caplog: pytest.LogCaptureFixture
-) -> None:
-    received = consume(channel, *map(Queue, "ab"), prefetch_count=1)
+def test_queue_that_becomes_unusable_is_not_a_lost_connection(channel: Any) -> None:
+    consume(channel, *map(Queue, "ab"))
     find_connection().open("celery/queue/a", blocking.Dict).set("key", 1)
-    fill(channel, 1, "b")
-    drain(channel)
-    assert "Refusing queue 'a'" in caplog.text
-    find_connection().delete("celery/queue/b")
-    find_connection().open("celery/queue/b", blocking.Dict).set("key", 1)
-    received[0].ack()
     with pytest.raises(blocking.UsageError, match="Dict"):
         drain(channel)
 

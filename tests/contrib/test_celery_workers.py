@@ -37,8 +37,8 @@ class Site:
     def start_store(self) -> None:
         self._use(self._stack.enter_context(Store()).url)
 
-    def start_members(self) -> MemberCluster:
-        cluster = self._stack.enter_context(members(3))
+    def start_members(self, size: int = 3) -> MemberCluster:
+        cluster = self._stack.enter_context(members(size))
         self._patch.setenv("UNISONO_CREDENTIALS", str(cluster.credentials))
         self._use(cluster.url)
         return cluster
@@ -154,6 +154,34 @@ def test_task_moves_only_from_a_frozen_worker(site: Site) -> None:
     second.wait()
     assert echo.delay(1).get(timeout=60) == 1
     assert site.runs("prefetched") == [second.pid]
+
+
+@pytest.mark.parametrize("pool", POOLS)
+def test_add_consumer_reports_a_refusal(
+    site: Site, pool: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = site.start_members(1)
+    names = "bindings", "exchange/", "messages", "results", "queue/ours"
+    credentials = cluster.issue("worker", "--read=celery/", *(f"--write=celery/{x}" for x in names))
+    with monkeypatch.context() as patch:
+        patch.setenv("UNISONO_CREDENTIALS", str(credentials))
+        site.start_worker("a", pool, "-Q", ",".join(f"ours{number}" for number in range(99)))
+    ask("a", "ping")
+
+    def add(queue: str) -> Any:
+        return app.control.add_consumer(queue, reply=True, limit=1, timeout=60)[0]["a@test"]
+
+    assert "PermissionDenied" in add("theirs")["error"]
+    assert all("UsageError" in add("ours" * 500)["error"] for _ in range(2))
+    assert add("ours99") == {"ok": "add consumer ours99"}
+    assert "at most 100" in add("ours100")["error"]
+    app.control.cancel_consumer("ours0")
+    assert add("ours100") == {"ok": "add consumer ours100"}
+    assert "at most 100" in add("ours0")["error"]
+    expected = [f"ours{number}" for number in range(1, 101)]
+    assert [each["name"] for each in ask("a", "active_queues")] == expected
+    assert echo.apply_async([1], queue="ours100").get(timeout=60) == 1
+    assert "Connection to broker lost" not in site.read("a")
 
 
 @pytest.mark.slow

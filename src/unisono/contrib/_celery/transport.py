@@ -21,7 +21,7 @@ from abc import ABC, abstractmethod
 from base64 import b64encode
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import contextmanager, suppress
 from datetime import datetime
 from fnmatch import fnmatchcase
 from functools import partial
@@ -31,7 +31,7 @@ from types import SimpleNamespace
 from typing import Any, Final, NamedTuple
 from uuid import uuid4
 
-from celery import current_app
+from celery.signals import worker_ready
 from kombu.exceptions import OperationalError
 from kombu.transport import virtual
 from kombu.utils import json as kombu_json
@@ -84,7 +84,6 @@ class KombuChannel(virtual.Channel):
         self._notify = connection.notify
         self._subscriptions = connection.subscriptions
         self._auto_deleted: set[str] = set()
-        self._refused: set[str] = set()
         self._callbacks: dict[str, tuple[Callable[[Any], object], bool]] = {}
         self._turns: deque[str] = deque()
         """The lasting queues that are consumed, in the order in which they are tried."""
@@ -98,14 +97,6 @@ class KombuChannel(virtual.Channel):
         return SimpleNamespace(llen=self._size, lrange=self._list_messages)
 
     # -- queues and bindings -----------------------------------------------------------------------
-
-    def queue_declare(self, queue: str = "", passive: bool = False, **options: Any) -> Any:
-        """Return the name and the length of a queue. Its first message creates it."""
-        self._refused.discard(queue)
-        reply = queue, 0, 0
-        with nullcontext() if passive else self._refusing(queue):
-            reply = super().queue_declare(queue, passive, **options)
-        return reply  # noqa: RET504  # a refusal skips the assignment
 
     def _new_queue(self, queue: str, **options: Any) -> None:
         if options.get("auto_delete") or options.get("exclusive"):
@@ -145,32 +136,13 @@ class KombuChannel(virtual.Channel):
     def queue_bind(self, queue: str, exchange: str = "", routing_key: str = "", **_: Any) -> None:
         """Store a binding, or subscribe."""
         store, kind = self._store, self.typeof(exchange).type
-        if queue in self._refused:
-            return
-        with self._refusing(queue):
-            if not self._is_subscription(queue, exchange):
-                pattern = "" if kind == "fanout" else routing_key
-                persist_in_worker(partial(Bindings(store).add, exchange, queue, pattern, kind))
-            elif (key := (exchange, routing_key)) not in self._subscriptions.get(queue, {}):
-                broadcasts = Broadcasts(store, exchange, routing_key, kind)
-                source = BroadcastSource(store, self._notify, queue, broadcasts)
-                self._subscriptions.setdefault(queue, {})[key] = source
-
-    @contextmanager
-    def _refusing(self, queue: str) -> Iterator[None]:
-        """Keep a bad queue from `add_consumer` from ending a worker that serves other queues."""
-        try:
-            yield
-        except (*_MISTAKES, blocking.QuotaExceeded) as error:
-            if not self._callbacks:
-                raise
-            self._refuse(queue, error)
-
-    def _refuse(self, queue: str, reason: object) -> None:
-        LOG.error("Refusing queue %.200r: %s. Cancel its consumer before a retry.", queue, reason)
-        self._refused.add(queue)
-        self._callbacks.pop(queue, None)
-        current_app.amqp.queues.deselect([queue])  # or the worker would fail when it reconnects
+        if not self._is_subscription(queue, exchange):
+            pattern = "" if kind == "fanout" else routing_key
+            persist_in_worker(partial(Bindings(store).add, exchange, queue, pattern, kind))
+        elif (key := (exchange, routing_key)) not in self._subscriptions.get(queue, {}):
+            broadcasts = Broadcasts(store, exchange, routing_key, kind)
+            source = BroadcastSource(store, self._notify, queue, broadcasts)
+            self._subscriptions.setdefault(queue, {})[key] = source
 
     def queue_unbind(self, queue: str, exchange: str = "", routing_key: str = "", **_: Any) -> None:
         """Undo `queue_bind`."""
@@ -246,26 +218,28 @@ class KombuChannel(virtual.Channel):
     def basic_consume(
         self, queue: str, no_ack: bool, callback: Any, consumer_tag: str, **_: Any
     ) -> None:
-        """Start passing the messages of a queue to `callback`, unless the queue is refused."""
+        """Start passing the messages of a queue to `callback`, or raise why that cannot work."""
+        if queue not in self._turns and queue not in self._subscriptions:
+            if len(self._turns) >= QUEUES_PER_WAIT_MAX:
+                problem = f"cannot consume queue {queue!r}"
+                raise blocking.UsageError(f"{problem}: at most {QUEUES_PER_WAIT_MAX} per worker")
+            # No job has this ID. Without a write, missing permissions would show only at the first
+            # message, and then stop the other queues too.
+            persist_in_worker(partial(self._store.open_queue(queue).discard, 0))
         self._tag_to_queue[consumer_tag] = queue
-        is_new = queue not in self._turns and queue not in self._subscriptions
-        if is_new and len(self._turns) == QUEUES_PER_WAIT_MAX:
-            self._refuse(queue, f"a worker can consume at most {QUEUES_PER_WAIT_MAX} queues")
-        elif queue not in self._refused:
-            self._callbacks[queue] = callback, no_ack
-            self._replace_source()
+        self._callbacks[queue] = callback, no_ack
+        self._replace_source()
 
     def basic_cancel(self, consumer_tag: str) -> None:
         """Undo `basic_consume`. Messages that have been delivered stay reserved."""
         queue = self._tag_to_queue.pop(consumer_tag, None)
-        self._refused.discard(queue)
         self._callbacks.pop(queue, None)
         self._replace_source()
 
     def _replace_source(self) -> None:
-        if self._source is not None:
-            self._source.stop()
-            self._source = None
+        old, self._source = self._source, None  # another greenlet may poll while it stops
+        if old is not None:
+            old.stop()
         order = dict.fromkeys([*self._turns, *self._callbacks])  # a change must cost no turn
         names = [x for x in order if x in self._callbacks and x not in self._subscriptions]
         self._turns = deque(sorted(names) if self.queue_order_strategy == "sorted" else names)
@@ -279,7 +253,7 @@ class KombuChannel(virtual.Channel):
 
         Raises:
             ConnectionError: If Celery has to forget its prefetched tasks and start again.
-            UsageError, PermissionDenied: If none of the queues can be used.
+            UsageError, PermissionDenied: If a queue can no longer be used.
         """
         if self._held and self._lease != self._store.cluster.lease.id:
             raise ConnectionError("the lease has ended, so other workers get the reserved tasks")
@@ -292,22 +266,12 @@ class KombuChannel(virtual.Channel):
         active = [x for name in self._callbacks for x in self._subscriptions.get(name, {}).values()]
         active += filter(None, [self._source])
         for source in active:
-            if source.error is not None:
-                self._recover(source, source.error)
-                return None
+            if (error := source.error) is not None:
+                if isinstance(error, _MISTAKES) and source.cluster is self._store.cluster:
+                    raise error  # the connection has not been closed
+                raise ConnectionError(f"cannot receive messages: {error}") from error
             source.request(count)
         return next((source for source in active if source.ready), None)
-
-    def _recover(self, source: MessageSource, error: Exception) -> None:
-        """Continue without the queues that have caused an error, or raise it."""
-        if isinstance(error, UnusableQueues):
-            for queue, reason in error.reasons.items():
-                self._refuse(queue, reason)
-            self._replace_source()
-        elif isinstance(error, _MISTAKES) and source.cluster is self._store.cluster:  # not closed
-            raise error
-        else:
-            raise ConnectionError(f"cannot receive messages: {error}") from error
 
     def deliver(self, fetched: Fetched) -> None:
         """Pass a message to its consumer, unless it is lost or has to wait in the store."""
@@ -511,6 +475,30 @@ class Transport(virtual.Transport):
         self._deliver_next()
 
 
+def _add_consumer(state: Any, queue: str, *arguments: Any, **options: Any) -> Any:
+    """Run the remote control command before its reply, so that an error becomes the reply.
+
+    Celery's own version answers "ok" first, and a queue that is then refused ends the worker.
+    """
+    consumer = state.consumer
+    consumer.perform_pending_operations()  # or this could overtake a `cancel_consumer`
+    try:
+        consumer.add_task_queue(queue, *arguments, **options)
+    except Exception:
+        consumer.cancel_task_queue(queue)  # or the worker would try it again when it reconnects
+        raise
+    return {"ok": f"add consumer {queue}"}
+
+
+@worker_ready.connect  # type: ignore[untyped-decorator]  # Celery has no annotations
+def _replace_add_consumer(sender: Any, **_: Any) -> None:
+    from celery.worker.control import Panel, add_consumer  # a producer has no use for the worker
+
+    is_default = Panel.data["add_consumer"] is add_consumer
+    if is_default and isinstance(sender.connection.transport, Transport):
+        Panel.data["add_consumer"] = _add_consumer
+
+
 # -- Receiving messages ----------------------------------------------------------------------------
 
 
@@ -577,13 +565,6 @@ class MessageSource(ABC):
         """Wait for up to `count` messages. This may return none."""
 
 
-class UnusableQueues(Exception):
-    """Some queues of a source cannot be consumed, but the others can."""
-
-    def __init__(self, reasons: dict[str, Exception]) -> None:
-        self.reasons = reasons
-
-
 class QueueSource(MessageSource):
     """The lasting queues of one channel.
 
@@ -609,26 +590,10 @@ class QueueSource(MessageSource):
 
     def _fetch(self, count: int) -> list[Fetched]:
         first, *others = (self._queues[name] for name in self._turns)
-        try:
-            jobs = first.take(1 if self._has_rivals else count, also=others, stop=self._stopped)
-        except _MISTAKES as error:
-            reasons = {name: x for name, each in self._queues.items() if (x := _probe(each))}
-            if len(reasons) == len(self._queues):
-                raise
-            raise UnusableQueues(reasons) from error
+        jobs = first.take(1 if self._has_rivals else count, also=others, stop=self._stopped)
         if (messages := load_jobs(self._store, jobs)) and self._rotates:
             self._has_rivals = messages[0].queue != self._turns[-1]  # or all others were empty
         return messages
-
-
-def _probe(jobs: blocking.Queue[Any]) -> Exception | None:
-    """Return the mistake that keeps this process from taking a queue's jobs, if there is one."""
-    try:
-        for job in jobs.take(timeout=0):
-            jobs.release(job, keep_place=True)
-    except _MISTAKES as error:
-        return error
-    return None
 
 
 class BroadcastSource(MessageSource):
