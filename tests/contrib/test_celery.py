@@ -605,6 +605,14 @@ def test_run_in_the_repeated_hour_is_made_up_once(
     assert [count_runs(next_run, seconds) for seconds in (-1, 0, 1)] == [0, 1, 0]
 
 
+def test_beat_accepts_a_crontab_that_is_always_overdue(app: Celery, channel: Any) -> None:
+    schedule = crontab(app=app)
+    schedule.remaining_estimate = lambda _: timedelta(days=-100_000)
+    app.conf.beat_schedule = {"sync": {"task": "sync", "schedule": schedule}}
+    Scheduler(app).tick()
+    assert len(pop_all(channel)) == 1
+
+
 def test_beat_repeats_a_refused_task(app: Celery, channel: Any) -> None:
     scheduler = start_beat(app, 0, report=60)
     jobs = find_connection().open("celery/queue/celery", blocking.Queue)

@@ -16,6 +16,8 @@ from unisono.contrib._celery.store import CeleryStore
 _RETRY_SECONDS: Final = 5.0
 _SKEW_SECONDS_MAX: Final = 300.0
 """A run further in the future is ignored, or one wrong clock would stop an entry on all hosts."""
+_REPEATED_MINUTES_MAX: Final = 180
+"""More than any time zone repeats. It ends the search if a subclass of `crontab` is always late."""
 
 
 class Scheduler(beat.Scheduler):
@@ -69,10 +71,10 @@ def _check_due(entry: Any) -> Any:
     for the rest of the hour, which a crontab skips anyway.
     """
     schedule, last = entry.schedule, entry.last_run_at
-    while isinstance(schedule, crontab):
+    for _ in range(_REPEATED_MINUTES_MAX if isinstance(schedule, crontab) else 0):
         last = schedule.maybe_make_aware(last)
         left = schedule.remaining_estimate(last).total_seconds()
         if schedule.maybe_make_aware(schedule.now()).timestamp() + left > last.timestamp():
-            break
+            return schedule.is_due(last)
         last = (last.astimezone(UTC) + timedelta(minutes=1)).astimezone(last.tzinfo)
-    return schedule.is_due(last)
+    return schedule.is_due(entry.last_run_at)
