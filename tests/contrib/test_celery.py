@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 from celery import Celery, exceptions
 from celery.app.task import Context
+from celery.app.trace import build_tracer
 from celery.schedules import crontab
 from kombu import Exchange, Queue
 from kombu.exceptions import OperationalError
@@ -419,6 +420,28 @@ def test_worker_keeps_a_result_until_there_is_room(
     app.backend.mark_as_done("a", 7, Context(id="a"))
     assert app.AsyncResult("a").result == 7
     assert "waiting for room" in caplog.text
+
+
+@pytest.mark.parametrize("size", [2**20 + 1, 2**22])
+def test_worker_does_not_wait_for_more_room_than_the_quota(
+    app: Celery, monkeypatch: pytest.MonkeyPatch, size: int
+) -> None:
+    find_connection().admin.set_quota(2**20)
+    app.conf.result_backend_always_retry = True
+    monkeypatch.setattr(store_module, "time", SimpleNamespace(sleep=lambda _: pytest.fail("waits")))
+
+    def large() -> str:
+        return "x" * size
+
+    task = app.task(large, shared=False)
+    with pytest.warns(RuntimeWarning, match="outside body"):
+        build_tracer(task.name, task, app=app)("a", (), {}, {"id": "a"})
+    assert app.AsyncResult("a").state == "FAILURE"
+    assert "exceeds the whole quota of 1048576 bytes" in str(app.AsyncResult("a").result)
+    monkeypatch.setattr(store_module, "current_task", SimpleNamespace(request=Context(id="a")))
+    with pytest.raises(OperationalError, match="exceeds the whole quota"):
+        app.send_task("next", ["x" * size])
+    assert count_keys("messages") == 0
 
 
 def test_pooled_producer_follows_the_fixture(

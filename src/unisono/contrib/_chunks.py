@@ -32,6 +32,10 @@ _BATCH_KEYS: Final = 2_000
 _UPLOAD_LEASE_SECONDS: Final = 10.0
 
 
+class ValueTooLarge(blocking.QuotaExceeded):
+    """A value would not fit into an empty store either, so waiting for room cannot help."""
+
+
 class LargeValues:
     """A view of a `Dict` whose values may have any size. A `ttl` is in seconds, or infinite.
 
@@ -161,7 +165,10 @@ class LargeValues:
         """
         starts = range(0, len(data), CHUNK_BYTES)
         reference = f"{uuid4().hex}/{len(starts)}"
-        with self.cluster.grant_lease(_UPLOAD_LEASE_SECONDS) as lease:
+        with (
+            self._checking_size(len(data)),
+            self.cluster.grant_lease(_UPLOAD_LEASE_SECONDS) as lease,
+        ):
             try:
                 revisions = {
                     key: self.entries.set(key, data[start : start + CHUNK_BYTES], lease=lease)
@@ -172,6 +179,16 @@ class LargeValues:
                 raise  # the caller has lost a lock, so repeating the write cannot help
             yield reference, revisions
             _confirm_upload(lease)  # in an outage, the end of the block would not report a loss
+
+    @contextmanager
+    def _checking_size(self, size: int) -> Iterator[None]:
+        try:
+            yield
+        except blocking.QuotaExceeded as error:
+            if size > (quota := self.cluster.admin.quota().bytes_max):
+                problem = f"a value of {size} bytes exceeds the whole quota of {quota} bytes"
+                raise ValueTooLarge(f"{problem}: raise it with `unisono admin quota`") from error
+            raise
 
 
 def _confirm_upload(lease: blocking.Lease) -> None:

@@ -21,7 +21,7 @@ from kombu.utils.encoding import bytes_to_str, str_to_bytes
 
 from unisono import blocking
 from unisono.contrib._celery.store import CeleryStore, persist_in_worker
-from unisono.contrib._chunks import LargeValues
+from unisono.contrib._chunks import LargeValues, ValueTooLarge
 
 LOG: Final = logging.getLogger("unisono")
 _INTERVAL_SECONDS: Final = 0.5
@@ -58,9 +58,8 @@ class Backend(KeyValueStoreBackend):
 
     def exception_safe_to_retry(self, exc: Exception) -> bool:
         """Return True if `result_backend_always_retry` applies to an error."""
-        return isinstance(
-            exc, blocking.Unavailable | blocking.CommitUnknown | blocking.QuotaExceeded
-        )
+        passing = blocking.Unavailable, blocking.CommitUnknown, blocking.QuotaExceeded
+        return isinstance(exc, passing) and not isinstance(exc, ValueTooLarge)
 
     # -- keys --------------------------------------------------------------------------------------
 

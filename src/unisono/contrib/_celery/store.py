@@ -8,7 +8,7 @@ from typing import Any, Final, TypeVar
 from celery import current_task
 
 from unisono import blocking
-from unisono.contrib._chunks import LargeValues
+from unisono.contrib._chunks import LargeValues, ValueTooLarge
 from unisono.contrib._common import find_connection, to_url
 from unisono.store.client.fences import seconds_left
 from unisono.store.client.url import resolve_url
@@ -54,7 +54,9 @@ def persist(action: Callable[[], T]) -> T:
             if seconds_left() == 0:  # the task has set a deadline of its own
                 raise
         except blocking.QuotaExceeded as error:
-            if not (seconds := seconds_left(FULL_RETRY_SECONDS)):
+            if isinstance(error, ValueTooLarge) or not (
+                seconds := seconds_left(FULL_RETRY_SECONDS)
+            ):
                 raise
             LOG.warning("A task is waiting for room in the store: %s", error)
             time.sleep(seconds)
