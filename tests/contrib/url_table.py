@@ -41,6 +41,8 @@ INVALID = {
     "unisono://a:1?reconnect=1": "only to a `daemon:` URL",
     "unisono://?lease=soon": "a positive number of seconds",
     "unisono://a:1?timeout=nan": "a positive number of seconds",
+    "unisono://user:secret/word@a:1": "replace the user and password",
+    "unisono://user:secret?word@a:1": "replace the user and password",
     "redis://:secret@a:1": "invalid URL 'redis://'",
     "nonsense": "invalid URL 'nonsense'",
 }

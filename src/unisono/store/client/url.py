@@ -229,7 +229,7 @@ def _parse_location(url: str, location: str) -> Url:
         # These messages end up in logs, so they must not repeat a password.
         if "://" in part or ":" not in url:
             raise _invalid(repr("".join(part.partition("://")[:2])))
-        if "@" in part.partition("/")[0]:
+        if "@" in url.partition("=")[0]:  # a password may contain `/` or `?`
             raise UsageError("invalid URL: replace the user and password with ?credentials=FILE")
     if not parts[-1].startswith(UNIX):
         parts[-1], _, namespace = parts[-1].partition("/")
