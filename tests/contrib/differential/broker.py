@@ -9,9 +9,11 @@ import json
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
+from functools import partial
 from itertools import count
 from random import Random
 from typing import Any, Final
+from uuid import uuid4
 
 from kombu import Connection, Exchange, Producer, Queue
 
@@ -78,6 +80,12 @@ def describe(message: Any) -> object:
     return message.payload, message.body, message.content_type, message.content_encoding, tables
 
 
+def put_with_own_tag(put: Callable[..., None], queue: str, message: Any, **options: Any) -> None:
+    """Keep the copies of a message that goes to several queues from sharing a delivery tag."""
+    properties = message["properties"] | {"delivery_tag": str(uuid4())}
+    put(queue, message | {"properties": properties}, **options)
+
+
 class Broker(Subject):
     def __init__(self, product: Product, allowed: Collection[str]) -> None:
         super().__init__(product, allowed)
@@ -88,6 +96,8 @@ class Broker(Subject):
         self._numbers = count()
         if product.is_redis:  # all channels of a process share this
             self.callback(self._channel._fanout_queues.clear)
+        if product.is_redis and "Delivery tags" in allowed:
+            self._channel._put = partial(put_with_own_tag, self._channel._put)
         for queue in QUEUES.values():
             queue(self._channel).declare()
 

@@ -40,6 +40,18 @@ DIFFERENCES: Final[dict[str, tuple[type[Subject], list[Call]]]] = {
         Broker,
         [("publish", "a", 1, None, "", 2), ("get", 0, "a"), ("get", 0, "a"), ("reconnect", 0)],
     ),
+    "Delivery tags": (
+        Broker,
+        [
+            ("consume", 0, "a"),
+            ("consume", 0, "b"),
+            ("bind", "a", "topic", "#"),
+            ("bind", "b", "topic", "#"),
+            ("route", "topic", "x.y"),
+            ("prefetch", 0, 5),
+            ("receive", 0, 2, "hold"),
+        ],
+    ),
     "Routing of returned messages": (
         Broker,
         [
