@@ -159,6 +159,10 @@ class LogEvent(IntEnum):
     WATCHDOG_FAILED = 622
     RESOURCE_FAILED = 623
     RESOURCE_RECOVERED = 624
+    TRANSPORT_STARTING = 625
+    SERVICES_STOPPING = 626
+    EXITED = 627
+    EXITED_WITH_ERROR = 628
     RECORDER_FAILED = 640
     RECORDER_RESUMED = 641
     CRASH_DUMPER_ENDED = 642
@@ -311,7 +315,7 @@ LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
     ),
     LogEvent.SYNC_STARTED: LogMessage(_DEBUG, "SYNC", "Started service synchronization"),
     LogEvent.SYNC_FINISHED: LogMessage(
-        _NOTICE, "MAIN", "Completed service synchronization, ready to provide service"
+        _NOTICE, "MAIN", "Completed service synchronization, ready to provide service."
     ),
     LogEvent.SYNC_ABORTED: LogMessage(
         _DEBUG, "SYNC", "Synchronization aborted by a membership change"
@@ -380,7 +384,17 @@ LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
         _WARNING, "TOTEM", "Node {a} has not acknowledged authkey {text}; check that node's log"
     ),
     LogEvent.KEYS_NOT_STORED: LogMessage(_ERROR, "TOTEM", "Failed to store authkeys: {text}"),
-    LogEvent.STARTED: LogMessage(_NOTICE, "MAIN", "{text}"),
+    LogEvent.STARTED: LogMessage(
+        _NOTICE, "MAIN", "Corosync Cluster Engine (Unisono {text}) starting up"
+    ),
+    LogEvent.TRANSPORT_STARTING: LogMessage(_NOTICE, "TOTEM", "Initializing transport ({text})."),
+    LogEvent.SERVICES_STOPPING: LogMessage(
+        _NOTICE, "SERV", "Unloading all Corosync service engines."
+    ),
+    LogEvent.EXITED: LogMessage(_NOTICE, "MAIN", "Corosync Cluster Engine exiting normally"),
+    LogEvent.EXITED_WITH_ERROR: LogMessage(
+        _ERROR, "MAIN", "Corosync Cluster Engine exiting with status {a}."
+    ),
     LogEvent.RECORDER_FAILED: LogMessage(
         _WARNING, "MAIN", "Blackbox recording is disabled: {text}"
     ),

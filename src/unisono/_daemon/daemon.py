@@ -161,16 +161,20 @@ class Daemon:
                 else []
             )
             return self._fail(self._config_status, "\n".join(error.errors + hint))
-        except AddressUnavailable as error:
-            return self._fail(STATUS_TRY_AGAIN, f"{self.name}: {error}")
-        except ConfigError as error:
-            return self._fail(self._config_status, f"{self.name}: {error}")
-        except StartupError as error:
-            return self._fail(error.status, f"{self.name}: {error}")
+        except (AddressUnavailable, ConfigError, StartupError) as error:
+            return self._fail(self.exit_status(error), f"{self.name}: {error}")
         except KeyboardInterrupt:
             return self._fail(STATUS_FAILURE, f"{self.name}: interrupted while starting")
         finally:
             self._unlock()
+
+    def exit_status(self, error: Exception) -> int:
+        """Return the status with which the process exits if the start function raises `error`."""
+        if isinstance(error, StartupError):
+            return error.status
+        if isinstance(error, AddressUnavailable):
+            return STATUS_TRY_AGAIN
+        return self._config_status if isinstance(error, ConfigError) else STATUS_FAILURE
 
     def read(self, read: Callable[[], ConfigT]) -> tuple[ConfigT, list[str]]:
         """Return the result of `read` and warnings to log, waiting for temporary errors to clear.

@@ -133,7 +133,7 @@ def test_startup_log_matches_corosync_and_warns_once_about_udpu(host):
         r"notice  \[TOTEM \] Initializing transport \(UDP/IP Unicast\)\.",
         r"notice  \[TOTEM \] A new membership \(1\.5\) was formed\. Members joined: 1",
         r"notice  \[QUORUM\] Members\[1\]: 1",
-        r"notice  \[MAIN  \] Completed service synchronization, ready to provide service",
+        r"notice  \[MAIN  \] Completed service synchronization, ready to provide service\.",
     ):
         assert re.search(f"^{stamp}{line}$", text, re.MULTILINE), line
 

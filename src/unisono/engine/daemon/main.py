@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import ConfigError, StorageError
-from unisono._base.log_events import Level
+from unisono._base.log_events import Level, Log, LogEvent
 from unisono._base.version import VERSION
 from unisono._daemon.arguments import DaemonParser, exit_statuses
 from unisono._daemon.daemon import (
@@ -160,7 +160,7 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
     files = file, reload
     settings = loaded.settings
     daemon.detach(daemon.instance.state_dir(settings.state_dir), files=STATE_FILES)
-    serve = partial(_serve, loaded, files, daemon.instance)
+    serve = partial(_serve, loaded, files, daemon)
     log_name = COROSYNC if options.corosync else None
     return daemon.serve(serve, settings.logging, node_id=settings.node_id, log_name=log_name)
 
@@ -181,7 +181,22 @@ def _describe(transport: TransportSettings) -> str:
     return f"{transport.kind}: {transport.reason}"
 
 
-async def _serve(
+async def _serve(loaded: LoadedConfig, files: Files, daemon: Daemon, running: RunningDaemon) -> int:
+    """Run the node between the first and the last line of its log."""
+    log, status = running.log, STATUS_FAILURE
+    log.on_log(Log(LogEvent.STARTED, text=VERSION))
+    try:
+        status = await _run_node(loaded, files, daemon.instance, running)
+    except Exception as error:
+        status = daemon.exit_status(error)
+        raise
+    finally:
+        log.flush_suppressed(force=True)
+        log.on_log(Log(LogEvent.EXITED_WITH_ERROR if status else LogEvent.EXITED, status))
+    return status
+
+
+async def _run_node(
     loaded: LoadedConfig, files: Files, instance: Instance, running: RunningDaemon
 ) -> int:
     """Run the node until it stops and return its exit status.
@@ -195,13 +210,11 @@ async def _serve(
         log.write(
             Level.WARNING, "MAIN", f"Cannot disable core dumps, which may expose keys: {error_text}"
         )
-    log.write(Level.NOTICE, "MAIN", f"Unisono Cluster Engine {VERSION} starting up")
     for choice in loaded.paths:
         log.write(Level.DEBUG, "MAIN", f"Using {choice}")
     for warning in loaded.warnings:
         log.write(Level.WARNING, "MAIN", warning)
-    kind = _TRANSPORT_NAMES[settings.transport.kind]
-    log.write(Level.NOTICE, "TOTEM", f"Initializing transport ({kind}).")
+    log.on_log(Log(LogEvent.TRANSPORT_STARTING, text=_TRANSPORT_NAMES[settings.transport.kind]))
     log.write(Level.NOTICE, "TOTEM", f"Using transport {_describe(settings.transport)}")
     running.report_lost_sockets()  # stopping would get the node fenced
     try:

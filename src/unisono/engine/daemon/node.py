@@ -272,6 +272,8 @@ class Node:
         if self.stopped.done() or (clean and self._leaving):
             return
         self.on_log(Log(LogEvent.STOPPING, status, text=reason))
+        if clean:
+            self.on_log(Log(LogEvent.SERVICES_STOPPING))
         self._exit_status = status
         if not clean or self._network.transport is None:
             self._finish()
