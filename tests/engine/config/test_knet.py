@@ -111,10 +111,7 @@ def test_files_from_corosync_tools_load_unchanged(name: str, crypto: tuple[str, 
     assert (knet.cipher, knet.hash) == crypto
     assert knet.needs_key
     assert [link.port for link in knet.links] == [5405]
-    about_knet = [line for line in loaded.warnings if "totem.transport: knet" in line]
-    assert len(about_knet) == 1
-    others = [line for line in loaded.warnings if line not in about_knet]
-    assert all("obsolete" in line for line in others), others
+    assert all("obsolete" in line for line in loaded.warnings), loaded.warnings
 
 
 def test_debian_default_selects_unencrypted_knet_as_corosync() -> None:
@@ -148,17 +145,14 @@ def test_crypto_defaults_match_corosync(totem: str, cipher: str, digest: str) ->
     ("totem", "warning"),
     [
         ("", "knet without crypto_cipher and crypto_hash has no authentication: any host that can"),
-        ("crypto_hash: sha1", "packets are not encrypted, and captured packets"),
-        (
-            "secauth: on",
-            "captured packets can be replayed; if all nodes run Unisono, use `transport",
-        ),
+        ("crypto_hash: sha1", "does not encrypt; set it to aes256 on all nodes"),
     ],
 )
 def test_weak_protection_produces_one_warning(totem: str, warning: str) -> None:
     [found] = read(conf(totem, transport="knet")).warnings
     assert found.startswith("f:3: totem.transport: ")
     assert warning in found
+    assert "ust" not in found.split(), "pcs refuses that transport"
 
 
 @pytest.mark.parametrize("key", ["", "a" * 127, "a" * 4097])

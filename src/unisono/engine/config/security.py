@@ -68,20 +68,21 @@ def check_knet_crypto(totem: Block) -> None:
 
 
 def warn_about_knet(totem: Block, crypto: KnetCrypto, port: int) -> None:
-    """Emit one warning about the attacks that this knet configuration does not prevent."""
+    """Warn if knet's own protection is not switched on.
+
+    The remedy is never ust: pcs refuses to manage a cluster that uses it, and nothing in the file
+    tells whether pcs is in use.
+    """
     if crypto.hash == "none":
         reason = (
             f"{KNET} without crypto_cipher and crypto_hash has no authentication: any host that "
             f"can reach port {port} can inject messages; set crypto_cipher: aes256 and "
             "crypto_hash: sha256 on all nodes"
         )
-    else:
-        cleartext_note = "" if crypto.cipher != "none" else "packets are not encrypted, and "
-        reason = (
-            f"{KNET} is intended for clusters with Corosync nodes: {cleartext_note}captured "
-            f"packets can be replayed; if all nodes run Unisono, use `transport: {UST}`"
-        )
-    totem.warning("transport", reason)
+        totem.warning("transport", reason)
+    elif crypto.cipher == "none":
+        reason = f"{KNET} without crypto_cipher does not encrypt; set it to aes256 on all nodes"
+        totem.warning("transport", reason)
 
 
 def check_ust_crypto(totem: Block) -> None:

@@ -182,7 +182,7 @@ def recommended_timeout_ns(node_count: int) -> int:
 def _find_failover_problem(timeout_ns: int, kind: str, token_ns: int) -> str:
     found = f"found {timeout_ns // MS} ms"
     if kind not in LINKED:
-        return f"{found}, but transport {kind} has no heartbeats; remove it, or use ust or knet"
+        return f"{found}, but transport {kind} has no heartbeats; remove it, or use knet"
     if timeout_ns < FAILOVER_NS_MIN:
         return f"{found}; allowed: 0, or at least {FAILOVER_NS_MIN // MS} ms"
     if timeout_ns > token_ns:

@@ -60,7 +60,7 @@ _REMEDIES: Final = {
     Reason.UNENCRYPTED_PEER: "{peer} sends clear text, this node requires crypto",
     Reason.OTHER_TRANSPORT: (
         'peer appears to use transport knet, but this node uses ust; set "transport: knet" in the'
-        ' totem section of corosync.conf here, or "transport: ust" on all nodes'
+        " totem section of corosync.conf here, or copy this node's file to the peer"
     ),
     Reason.RETIRED_KEY: (
         "the peer's key has been removed from this node; copy this node's authkey to the peer "
@@ -73,7 +73,7 @@ _REMEDIES: Final = {
     ),
     Reason.SECURE_PEER: (
         'peer uses transport ust, but this node uses knet; set "transport: knet" in the totem '
-        'section of its corosync.conf, or "transport: ust" on all nodes'
+        "section of its corosync.conf, or copy its file to this node"
     ),
     Reason.PLAIN_PEER: (
         "peer uses transport udpu or udp, but this node uses knet; set the same transport in the "
