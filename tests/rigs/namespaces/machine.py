@@ -67,12 +67,13 @@ class Machine:
         """Prepare a host that runs the daemons in `commands` and logs to `directory`."""
         self.number = number
         self.name = f"host{number}"
+        self.pid = 0
+        """The process ID of the latest boot's init process, as the test sees it."""
         self.frozen: set[str] = set()
         self._namespace = namespace
         self._directory = directory
         self._commands = commands
         self._boot: PidNamespace | None = None
-        self._init_pid = 0
         self._pids: dict[str, int] = {}
         namespace.check("sh", "-c", _PRIVATE_DISK)
         self.replace_disk()
@@ -91,7 +92,7 @@ class Machine:
 
     def path(self, inside: str) -> Path:
         """Translate any path of the running host."""
-        return Path(f"/proc/{self._init_pid}/root{inside}")
+        return Path(f"/proc/{self.pid}/root{inside}")
 
     def write(self, inside: str, content: str | bytes, mode: int = 0o600) -> None:
         """Write a file on the running host."""
@@ -110,7 +111,7 @@ class Machine:
     def power_on(self) -> None:
         """Boot the host without starting any daemon."""
         self._boot = PidNamespace(self._namespace, _BOOT, _INIT)
-        self._init_pid = self._boot.pid
+        self.pid = self._boot.pid
 
     def power_off(self) -> None:
         """Kill all processes at once and wait until they are gone. Idempotent."""
