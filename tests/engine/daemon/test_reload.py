@@ -13,9 +13,10 @@ import pytest
 
 from tests.engine.config.texts import HOST, RESOLVER, conf
 from tests.engine.daemon.conftest import LONG_TIMEOUTS, SECONDS_MAX, SHORT, Ring, run_cli
-from tests.engine.daemon.test_node_secure import SecureRing
+from tests.engine.daemon.test_node_secure import KEY, SecureRing
 from tests.rigs.processes.programs import read_until
 from unisono._base.config.grammar import ConfigErrors
+from unisono._base.crypto import derive
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, NodeId
 from unisono._base.log_events import LogEvent
@@ -303,17 +304,52 @@ def links_up(node) -> list[int]:
     return [link["link"] for link in peer["links"] if link["up"]]
 
 
-async def test_replaced_ust_key_file_is_refused(tmp_path):
-    """The node would keep the old key, and lock itself out at its next start."""
+NEW_KEY = bytes(range(1, 200))
+
+
+def replace_key(ring: SecureRing, key: bytes, *numbers: int) -> None:
+    for number in numbers:
+        (ring.path(number) / "authkey").unlink()
+        ring.write_key(number, key)
+
+
+async def reload_errors(ring: Ring) -> str:
+    status, _, errors = await run_cli("corosync", "cfgtool", "-R", "--instance", str(ring.path(1)))
+    assert status == (CsError.INVALID_PARAM if errors else 0)
+    return errors
+
+
+@pytest.mark.parametrize("other_key", [KEY, NEW_KEY[::-1]], ids=["old", "third"])
+async def test_ust_key_that_differs_between_nodes_is_refused(other_key, tmp_path):
     async with two_node_ring(SecureRing, tmp_path) as ring:
-        key_file = Path(ring.settings(2).transport.secure.key_file)
-        await asyncio.to_thread(key_file.chmod, 0o600)
-        await asyncio.to_thread(key_file.write_bytes, bytes(range(1, 200)))
-        status, _, errors = await run_cli(
-            "corosync", "cfgtool", "-R", "--instance", str(ring.path(1))
-        )
-        assert status == CsError.INVALID_PARAM
-        assert "node 2: invalid configuration: the key in" in errors
+        replace_key(ring, other_key, 1)
+        replace_key(ring, NEW_KEY, 2)
+        assert "key would differ from the rest of the cluster" in await reload_errors(ring)
+        assert not any(node.texts(LogEvent.KEY_USED) for node in ring.nodes.values())
+
+
+async def test_reload_replaces_ust_key(tmp_path):
+    """These are the steps of `pcs cluster authkey corosync`. The old key is removed for good."""
+    async with two_node_ring(SecureRing, tmp_path) as ring:
+        before = ring.nodes[1].status_report()["ring"]
+        replace_key(ring, NEW_KEY, 1, 2)
+        assert await reload_errors(ring) == ""
+
+        def keys_in_use(number: int) -> set[str]:
+            transport = ring.nodes[number].status_report()["transport"]
+            assert not transport["key_previous"]
+            return {transport["key"], transport["peers"][0]["key"]}
+
+        new = {derive(NEW_KEY, ring.settings(1).cluster_name).fingerprint}
+        await ring.until(lambda: keys_in_use(1) == keys_in_use(2) == new)
+        assert await reload_errors(ring) == ""
+        assert ring.nodes[1].status_report()["ring"] == before
+
+        ring.nodes[2].close()
+        ring.start(2)
+        await ring.until(lambda: ring.nodes[2].status_report()["members"] == [1, 2])
+        replace_key(ring, KEY, 1, 2)
+        assert "write a key that was never used" in await reload_errors(ring)
 
 
 # -- reloader --------------------------------------------------------------------------------------

@@ -178,6 +178,8 @@ class SecureSettings(LinkedSettings):
     """The path of this node's private key, or "" if only the cluster key is used."""
     accepts_unlisted: bool = False
     """Whether unlisted nodes that have the cluster key may join. Used by embedded members."""
+    new_key: bytes = field(default=b"", repr=False)
+    """The key that a reload has found in the key file, if the node does not have it yet."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -177,9 +177,12 @@ class KeyringDriver:
         self._rotation.submit(event, now)
         self._drain(now)
 
-    def reconfigure(self, nodes: Sequence[NodeId]) -> None:
-        """Update the list of configured nodes."""
+    def reconfigure(self, nodes: Sequence[NodeId], new_key: bytes) -> None:
+        """Update the list of configured nodes, and switch to `new_key` unless it is empty."""
         self._rotation.reconfigure(nodes)
+        if new_key:
+            self._rotation.replace_keys(new_key)
+            self._drain(Nanos(self._clock()))
 
     def close(self) -> None:
         """Cancel the timer and any queued write."""

@@ -7,6 +7,7 @@ totemconfig.c.
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, get_args
 
@@ -151,10 +152,11 @@ class Network:
         return self._linked
 
     def load(self, request: ReadConfiguration) -> LoadedConfig:
-        """Load the configuration as `Load` does, and refuse a replaced ust key file."""
+        """Load the configuration as `Load` does, with the key from a replaced ust key file."""
         loaded = self._load(request)
         if self._secure is not None and request.running is None:
-            self._secure.check_key_file(loaded.settings, self._config_file)
+            settings = self._secure.with_new_key(loaded.settings, self._config_file)
+            return replace(loaded, settings=settings)
         return loaded
 
     def reconfigure(self, settings: Settings) -> None:

@@ -8,6 +8,7 @@ handling in totemconfig.c.
 import asyncio
 import os
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -39,7 +40,7 @@ class SecureNetwork:
 
     __slots__ = (
         "_context", "_driver", "_keyring", "_loop", "_on_failure", "_on_log", "_clock",
-        "_private_key", "_transport",
+        "_key_file", "_private_key", "_transport",
     )  # fmt: skip
 
     def __init__(
@@ -62,6 +63,7 @@ class SecureNetwork:
         self._on_failure = on_failure
         self._clock = clock
         self._loop = loop
+        self._key_file = secure.key_file
         self._transport: LinkedTransport | None = None
         if store is None:
             name, is_alone = settings.cluster_name, len(settings.nodes) == 1
@@ -120,27 +122,29 @@ class SecureNetwork:
         return transport
 
     def reconfigure(self, settings: Settings, secure: SecureSettings) -> None:
-        """Update the keys for a changed node list. Call this before reconfiguring the transport."""
+        """Apply a changed node list or key file. Call this before reconfiguring the transport."""
         self._reload_static_keys(secure, settings)
         self._context.config_version = settings.config_version
-        self._keyring.reconfigure([node.node_id for node in settings.nodes])
+        self._keyring.reconfigure([node.node_id for node in settings.nodes], secure.new_key)
 
-    def check_key_file(self, settings: Settings, config_file: Path) -> None:
-        """Raise ConfigError if a restart would use a cluster key that this node does not have.
+    def with_new_key(self, settings: Settings, config_file: Path) -> Settings:
+        """Return `settings` with the key that a restart would use, if this node does not have it.
 
-        The call blocks, and may be made from any thread.
+        The call blocks, and may be made from any thread. Raises ConfigError if the key is unusable.
         """
         secure, ring = settings.transport.secure, self._context.keyring
         if secure is None or secure.key or not Path(secure.key_file).exists():
-            return
-        stored = load_authkeys(secure, self._context.cluster, config_file, single_node=False)
-        held = {keys.fingerprint for keys in (ring.next, ring.active, ring.previous) if keys}
-        if stored.active.keys.fingerprint not in held:
+            return settings
+        key = load_authkeys(secure, self._context.cluster, config_file, single_node=False).active
+        if key.kid in (keys.kid for keys in (ring.next, ring.active, ring.previous) if keys):
+            return settings
+        if key.kid in ring.retired or secure.key_file != self._key_file:
             raise ConfigError(
-                f"the key in {secure.key_file} is not the one in use, and a reload cannot change "
-                "it; restore the file and use `unisono auth keyring`, or stop unisonod on all "
-                "nodes, then start it again"
+                f"a reload cannot switch to the key in {secure.key_file}; write a key that was "
+                f"never used to {self._key_file}, or stop unisonod on all nodes and start it again"
             )
+        secure = replace(secure, new_key=key.raw)
+        return replace(settings, transport=replace(settings.transport, secure=secure))
 
     def disk_write(self) -> "DiskWriteStatus":
         """Return the state of the key files for the status report."""

@@ -649,13 +649,14 @@ def _summarize_votes(settings: Settings) -> str:
 
 
 def _crypto_fingerprint(settings: Settings) -> str:
-    """Return a digest of the knet crypto settings, or "" if the transport is not knet."""
-    knet = settings.transport.knet
-    if knet is None:
+    """Return a digest of the crypto settings that a reload can change, or "" if it has none."""
+    knet, secure = settings.transport.knet, settings.transport.secure
+    crypto = knet.crypto if knet else secure and secure.new_key
+    if crypto is None:
         return ""
-    from unisono._base.crypto import hmac_sha256  # needs `cryptography`, as knet does
+    from unisono._base.crypto import hmac_sha256  # needs `cryptography`, as these transports do
 
-    return hmac_sha256(_CRYPTO_SALT, repr(knet.crypto).encode())[:_CRYPTO_BYTES].hex()
+    return hmac_sha256(_CRYPTO_SALT, repr(crypto).encode())[:_CRYPTO_BYTES].hex()
 
 
 # -- The decision that follows from all reports ----------------------------------------------------
@@ -753,5 +754,5 @@ def _different_votes(reports: Reports, reference: NodeId) -> Iterator[tuple[Node
 def _different_crypto(reports: Reports) -> Iterator[tuple[NodeId, str]]:
     crypto = {node: value for node, report in reports.items() if (value := report.body["crypto"])}
     most_common = max(sorted(crypto.values()), key=Counter(crypto.values()).__getitem__, default="")
-    reason = "knet crypto_cipher, crypto_hash or key would differ from the rest of the cluster"
+    reason = "crypto_cipher, crypto_hash or key would differ from the rest of the cluster"
     return ((node, reason) for node, value in crypto.items() if value != most_common)

@@ -106,6 +106,16 @@ class Rotation:
         others = (node for node in nodes if node != self._context.me)
         self._assemblies = {node: known.get(node, KeyAssembly()) for node in others}
 
+    def replace_keys(self, raw: bytes) -> None:
+        """Switch to a key that all members have found in their key files during a reload.
+
+        All other keys are removed, or whoever has the old key would be sent the new one. A key that
+        is already known is ignored, so that applying the settings again cannot undo a rotation.
+        """
+        key, held = Authkey.from_bytes(raw, self._context.cluster), self._keys.held(0)
+        if key.kid not in (*held.accepted, *held.retired):
+            self._set_keys(Authkeys(key, retired=held.retired).with_retired(held.accepted))
+
     # -- driver interface --------------------------------------------------------------------------
 
     def receive(self, event: Event, now: Nanos) -> None:
