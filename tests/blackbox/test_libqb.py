@@ -59,6 +59,24 @@ def test_bb15_percent_sign_does_not_corrupt_rest_of_line() -> None:
     assert not damage
 
 
+def test_no_value_is_shown_under_another_conversion() -> None:
+    """The arguments are in entries.c."""
+    entries, damage = decode_libqb(dump("skipped"))
+    assert [item.text for item in entries[-10:]] == [
+        "port %hu node %u",
+        "1 %hhx %d %c %p %d%",
+        "a %*hd %*d",
+        "1 %Lf %f %d",
+        "%qd %lld",
+        "1 %ls %d",
+        "%m 1 %*m 2 -3 4 5",
+        "9% full %d %d",
+        "9% of %lu %d",
+        "1.50 st 2",
+    ]
+    assert not damage
+
+
 def test_bb15_legacy_dump_has_timestamps_in_seconds() -> None:
     with_marker = dump("plain")
     entries, _ = decode_libqb(with_marker)

@@ -48,10 +48,10 @@ _SECONDS_MAX: Final = 1 << 33
 _NAME_BYTES_MAX: Final = 128
 _TEXT_FORMAT: Final = b"%s\0"
 _CONVERSION: Final = re.compile(
-    r"%(?P<flags>[-+ #0']*)(?P<width>\*|\d+)?(?:\.(?P<precision>\*|\d*))?"
+    r"%(?P<flags>[-+ #0'I]*)(?P<width>\*|\d+)?(?:\.(?P<precision>\*|\d*))?"
     r"(?P<size>hh|h|ll|l|z|t|j|L|q)?(?P<kind>[a-zA-Z%])"
 )
-_STORED: Final = re.compile(r"%(?P<shape>[-+ #'.*0-9lztj]*)(?P<kind>[diouxXeEfFgGaAcsp%])")
+_STORED: Final = re.compile(r"%(?P<shape>[-+ #'I.*0-9lztj]*)(?P<kind>.?)")
 """A conversion specification as libqb parses it when storing arguments."""
 _INT: Final = Struct("<I")
 _LONG: Final = Struct("<Q")
@@ -221,6 +221,10 @@ def _padded(length: int) -> int:
 # -- Formats and their arguments -------------------------------------------------------------------
 
 
+class _Long(int):
+    """An integer of which libqb stored all 64 bits."""
+
+
 class MissingArgument(Exception):
     """libqb stored no usable argument for a conversion."""
 
@@ -228,18 +232,20 @@ class MissingArgument(Exception):
 def render_printf(template: str, raw: bytes) -> str:
     """Format `template` with the arguments in `raw`. Raises WireError if they are truncated.
 
-    Conversions for which libqb stored no usable argument are left unchanged.
-
-    libqb mistakes the second character of `%%` for the start of another conversion and stores an
+    libqb skips conversions that it does not know, such as `%hu`, without skipping their arguments.
+    It also mistakes the second character of `%%` for the start of another conversion and stores an
     argument for it. The arguments are therefore first read the way libqb wrote them, and then
-    matched to the actual conversions.
+    matched to the actual conversions. From the first one that has no usable argument, all are left
+    unchanged, because the remaining values may belong to other conversions.
     """
     values = iter(list(_stored_arguments(template, raw)))
 
     def convert(match: re.Match[str]) -> str:
+        nonlocal values
         try:
             return _convert(match, values)
         except MissingArgument:
+            values = iter(())
             return match.group()
 
     return _CONVERSION.sub(convert, template)
@@ -266,7 +272,7 @@ def _stored_arguments(template: str, raw: bytes) -> Iterator[Argument]:
         elif kind == "c":
             yield raw[offset : offset + 1]
             offset += 1
-        else:
+        elif kind in _FORMATTERS:
             layout = _argument_layout(spec, kind)
             yield _unpack_number(layout, raw, offset)
             offset += layout.size
@@ -288,25 +294,27 @@ def _unpack_number(layout: Struct, raw: bytes, offset: int) -> Argument:
             f"truncated arguments: the format needs at least {offset + layout.size} bytes, got "
             f"{len(raw)}"
         )
-    return float(value) if layout is _DOUBLE else int(value)
+    return float(value) if layout is _DOUBLE else _Long(value) if layout is _LONG else int(value)
 
 
 def _convert(match: re.Match[str], values: Iterator[Argument]) -> str:
     size, kind = match["size"] or "", match["kind"]
     if kind == "%":
         return "%"
-    formatter = _FORMATTERS.get(kind)
-    if formatter is None or size in {"h", "hh", "L", "q"}:
-        raise MissingArgument
     width = _parse_width(match["width"], values)
     precision = _parse_width(match["precision"], values)
-    flags = match["flags"].replace("'", "")
+    if kind == "m":  # takes no argument, and errno is not stored
+        return match.group()
+    formatter = _FORMATTERS.get(kind)
+    if formatter is None or size in {"h", "hh", "L", "q"} or (size and kind in "cs"):
+        raise MissingArgument
+    flags = re.sub("['I]", "", match["flags"])
     if width is not None and width < 0:  # in printf(3), a negative width implies the - flag
         flags, width = flags + "-", -width
     if precision is not None and precision < 0:
         precision = None
     value = next(values, None)
-    if value is None:
+    if value is None or (type(value) is int and (size or kind == "p")):  # or only half of it
         raise MissingArgument
     spec = flags + ("" if width is None else str(width))
     return formatter(value, spec, precision, kind, _LONG_BITS if size else _INT_BITS)

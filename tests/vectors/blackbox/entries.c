@@ -1,5 +1,5 @@
 /* Makes a dump of libqb that holds every conversion its serialiser knows.
- * cc entries.c -lqb && ./a.out OUT RING_BYTES ROUNDS [percent] */
+ * cc entries.c -lqb && ./a.out OUT RING_BYTES ROUNDS [percent|skipped] */
 #include <stddef.h>
 #include <stdint.h>
 #include <stdlib.h>
@@ -24,7 +24,18 @@ int main(int argc, char **argv)
 		qb_log(LOG_INFO,"a%cb%-5c|% d|%+d|%5.2f|%5d|%05d|%jd|%td|%x|%X|%o|%G|%-8p|%#o|", 'x','y',1,2,2.5,6,7, (intmax_t)8, (ptrdiff_t)9,10,11,12,1.0, (void*)0x20,8);
 		qb_log(LOG_INFO,"uni \xc3\xa4 \x1b[31m ext %d",  5);
 		qb_log(LOG_INFO,"%c|%5s|%.0f|%.10g|%+.3e|%5.1f|%lu|%zd|%i",  'z', "ab",  2.5, 1.0/3, 12345.6789, -0.05, 99UL, (ssize_t)-9, 3);
-		if (argc > 4) {
+		if (argc > 4 && argv[4][0] == 's') {
+			qb_log(LOG_INFO, "port %hu node %u", (unsigned short)5405, 3u);
+			qb_log(LOG_INFO, "%d %hhx %d %c %p %d%%", 1, (unsigned char)2, 3, 'x', (void*)0x10, 4);
+			qb_log(LOG_INFO, "%s %*hd %*d", "a", 4, (short)5, 6, 7);
+			qb_log(LOG_INFO, "%d %Lf %f %d", 1, 2.5L, 3.5, 4);
+			qb_log(LOG_INFO, "%qd %lld", 1LL, 2LL);
+			qb_log(LOG_INFO, "%d %ls %d", 1, L"wide", 2);
+			qb_log(LOG_INFO, "%m %d %*m %zu %td %jd %Id", 1, 9, (size_t)2, (ptrdiff_t)-3, (intmax_t)4, 5);
+			qb_log(LOG_INFO, "9%% full %d %d", 1, 2);
+			qb_log(LOG_INFO, "9%% of %lu %d", 1UL << 40, 2);
+			qb_log(LOG_INFO, "%.2f %s %d", 1.5, "stored in part", 2);
+		} else if (argc > 4) {
 			qb_log(LOG_NOTICE, "every %d ms (%d%% of all)", 1237, 75);
 			qb_log(LOG_NOTICE, "%d%% %s %d%%, %% %% %ld", 75, "left", 25, 7L);
 			qb_log(LOG_EMERG, "short %hd %hhd", (short)-5, (signed char)-3);
