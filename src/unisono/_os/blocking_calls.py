@@ -35,6 +35,7 @@ class BlockingCalls:
         self._threads = 0
         self._idle = 0
         self._is_closed = False
+        self._clean_up: Callable[[], None] | None = None
 
     async def run(self, function: Callable[..., _Result], *arguments: Any) -> _Result:
         """Call `function` in a worker thread and return its result or raise its exception.
@@ -61,10 +62,10 @@ class BlockingCalls:
             self._calls.append(partial(self._call, future, function, arguments))
         return await future
 
-    def close(self) -> None:
-        """Discard pending calls and let each thread exit after its current call."""
+    def close(self, clean_up: Callable[[], None] | None = None) -> None:
+        """Discard pending calls. Each thread finishes its call, runs `clean_up` and exits."""
         with self._condition:
-            self._is_closed = True
+            self._is_closed, self._clean_up = True, clean_up
             self._calls.clear()
             self._condition.notify_all()
 
@@ -86,9 +87,11 @@ class BlockingCalls:
                     self._condition.wait()
                 self._idle -= 1
                 if self._is_closed:
-                    return
+                    break
                 call = self._calls.popleft()
             call()
+        if self._clean_up is not None:
+            self._clean_up()
 
     def _call(
         self,

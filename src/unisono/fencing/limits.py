@@ -44,8 +44,12 @@ FENCING_POWER_SECONDS_MAX: Final = 15
 """Time allowed for a VM to reach the requested power state."""
 FENCING_INVENTORY_SECONDS_MAX: Final = 5
 """Time allowed for a hypervisor to list its VMs before it is considered unresponsive."""
-FENCING_POWER_OPERATIONS_MAX: Final = 64
-"""Maximum number of concurrent power operations per hypervisor. Further ones are queued."""
+FENCING_POWER_OPERATIONS_MAX: Final = 10
+"""Maximum number of concurrent power operations per libvirt URI. Further ones are queued.
+
+Each needs a connection. With those for queries, events and the hook, that makes 20: by default,
+libvirtd has that many workers, and lets that many clients connect at the same moment.
+"""
 FENCING_SERIAL_GAP_SECONDS_MAX: Final = 1
 """Longest pause within a request on a serial port. A longer one discards the partial request."""
 FENCING_MACHINES_MAX: Final = 16_384

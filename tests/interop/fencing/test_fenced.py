@@ -43,6 +43,13 @@ def configuration(kind: str, place: str, interface: str = "eth0") -> str:
     return CONFIGURATION.format(kind=kind, place=place, interface=interface)
 
 
+def count_other_descriptors(host: FencingHost) -> int:
+    """Count the daemon's descriptors, less the two of a libvirt connection for each thread."""
+    assert host.process is not None
+    process = Path(f"/proc/{host.process.pid}")
+    return len(list((process / "fd").iterdir())) - 2 * len(list((process / "task").iterdir()))
+
+
 def test_qmp_backend_stops_only_the_target_vm(network: Network, tmp_path: Path) -> None:
     sockets = tmp_path / "machines"
     sockets.mkdir()
@@ -70,9 +77,7 @@ def test_daemon_fails_fast_and_reconnects_after_libvirtd_restart(
     with Libvirtd(network.host(1), tmp_path):
         host = FencingHost(tmp_path, text, OURS, network)
         host.start()
-        assert host.process is not None
-        descriptors = Path(f"/proc/{host.process.pid}/fd")
-        count = len(list(descriptors.iterdir()))
+        count = count_other_descriptors(host)
     try:
         host.wait_for("connection lost")
         # The agent's timeout exceeds the test's, so only a prompt failure passes.
@@ -83,9 +88,25 @@ def test_daemon_fails_fast_and_reconnects_after_libvirtd_restart(
             host.wait_for("connected(.|\n)*connected")
             assert host.agent(*ASK, "monitor").returncode == 0
             assert host.agent(*ASK, "off", "-n", "web1").returncode == 0
-            wait_until(lambda: len(list(descriptors.iterdir())) <= count)  # or one has leaked
+            wait_until(lambda: count_other_descriptors(host) <= count)  # or one has leaked
     finally:
         host.stop()
+
+
+def test_request_succeeds_as_soon_as_libvirtd_has_restarted(
+    network: Network, tmp_path: Path
+) -> None:
+    pytest.importorskip("libvirt", reason="make setup, as root; not installed: libvirt-python")
+    text = configuration("libvirt", f'uri = "{URI}";')
+    with (
+        Libvirtd(network.host(1), tmp_path) as hypervisor,
+        FencingHost(tmp_path, text, OURS, network) as host,
+    ):
+        count = count_other_descriptors(host)
+        for _ in range(3):
+            hypervisor.restart()
+            assert host.agent(*ASK, "monitor").returncode == 0, host.log.read_text()
+        wait_until(lambda: count_other_descriptors(host) <= count)
 
 
 def test_hung_libvirt_vm_is_stopped_despite_pending_query(network: Network, tmp_path: Path) -> None:

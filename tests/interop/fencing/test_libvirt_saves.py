@@ -25,7 +25,7 @@ async def test_saved_domain_that_is_undefined_during_a_scan_stays_on(
     changed, read_states = asyncio.Event(), libvirt_hypervisor._read_states
     hypervisor.watch(changed.set)
     await changed.wait()
-    domain = hypervisor._connection.defineXML(DOMAIN.format(name))
+    domain = libvirt.open("test:///default").defineXML(DOMAIN.format(name))
 
     def read_and_undefine(*arguments: Any) -> object:
         monkeypatch.setattr(libvirt_hypervisor, "_read_states", read_states)

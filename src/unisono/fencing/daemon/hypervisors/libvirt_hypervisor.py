@@ -5,9 +5,10 @@ as on: a paused, suspended or crashed domain still has its QEMU process, and a s
 image of its memory. libvirtd forgets some of this when it restarts, so the driver also reads the
 domains' logs and keeps its own `DomainSet`s.
 
-`LibvirtHypervisor` runs all blocking libvirt calls in worker threads. While disconnected, it fails
-requests immediately and reconnects with exponential back-off. Corresponds to libvirt.c and virt.c
-in fence-agents' agents/virt/server.
+`LibvirtHypervisor` runs all blocking libvirt calls in worker threads. Each thread opens, uses and
+closes its own connection, and no libvirt object leaves it. One more connection only receives
+events. When any of them fails, a new *epoch* begins, in which all are replaced. Corresponds to
+libvirt.c and virt.c in fence-agents' agents/virt/server.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ import time
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from enum import Enum, auto
-from functools import cache
+from functools import cache, partial
 from importlib import import_module
 from pathlib import Path
 from types import ModuleType
@@ -40,11 +41,13 @@ from unisono.fencing.limits import (
     FENCING_POWER_SECONDS_MAX,
 )
 
-BACKOFF_SECONDS_MIN: Final = 0.5
-BACKOFF_SECONDS_MAX: Final = 2.0
-"""Bounds of the delay between connection attempts, during which requests cannot be served."""
+RETRY_SECONDS_MIN: Final = 0.05
+RETRY_SECONDS_MAX: Final = 1.0
+"""The pause between connection attempts if a request is waiting, and if none is."""
+CONNECT_SECONDS_MAX: Final = FENCING_INVENTORY_SECONDS_MAX - 1
+"""How long requests wait for a connection attempt. The rest of their time is for the scan."""
 READERS_MAX: Final = 4
-"""Maximum number of threads for read-only calls. More than one is needed only if calls hang."""
+"""Maximum number of threads in a pool for queries. More than one is needed only if calls hang."""
 KEEPALIVE_SECONDS: Final = 5
 KEEPALIVE_COUNT: Final = 2
 """Number of unanswered keepalives that closes the connection and fails its pending calls."""
@@ -116,8 +119,20 @@ class Migration(Enum):
     OUTGOING = auto()
 
 
+class _Connection(NamedTuple):
+    """A thread's connection, and the ID of its lifecycle event callback if it has one."""
+
+    handle: Any
+    epoch: int
+    events: int | None = None
+
+
+class _ConnectionLost(HypervisorError):
+    """A thread's connection has failed, or could not be opened."""
+
+
 class LibvirtHypervisor:
-    """A connection to one libvirt URI. Connects and disconnects are reported to `log`."""
+    """The connections to one libvirt URI. Connects and disconnects are reported to `log`."""
 
     def __init__(self, uri: str, log: Callable[[str], None], state_dir: Path | None = None) -> None:
         """Start connecting in the background; raise ConfigError if libvirt-python is missing."""
@@ -127,10 +142,15 @@ class LibvirtHypervisor:
         self._changed: Callable[[], None] = lambda: None
         self._loop = asyncio.get_running_loop()
         self._queries = BlockingCalls(f"query {uri}", READERS_MAX)
+        self._guest_queries = BlockingCalls(f"examine {uri}", READERS_MAX)
+        """For queries that a hung guest blocks. They must not hold up a scan or a `destroy`."""
         self._power_calls = BlockingCalls(f"power {uri}", FENCING_POWER_OPERATIONS_MAX)
-        self._connection: Any = None
-        self._events = -1
-        """ID of the registered lifecycle event callback."""
+        self._event_calls = BlockingCalls(f"watch {uri}", 1)
+        self._connections: dict[int, _Connection] = {}
+        """By thread ID. Each thread touches only its own entry."""
+        self._epoch = 0
+        self._attempted_at = self._failed_attempt_at = self._loop.time()
+        """When the latest connection attempt began, and the latest one that failed."""
         self._error_message = "not connected yet"
         self._discarded = DomainSet(_set_directory(state_dir, "discarded-images", uri), log)
         """The domains whose saved memory has been removed, or superseded on another host.
@@ -155,7 +175,7 @@ class LibvirtHypervisor:
         self._pid_files: Path | None = None
         self._scan: asyncio.Task[Inventory] | None = None
         self._scan_started_at = 0.0
-        self._lost = asyncio.Event()
+        self._reconnect = asyncio.Event()
         self._connect_task = asyncio.create_task(self._keep_connected())
 
     # -- Hypervisor interface ----------------------------------------------------------------------
@@ -163,7 +183,7 @@ class LibvirtHypervisor:
     @property
     def error_message(self) -> str:
         """The reason why there is no connection, or "" while connected."""
-        return self._error_message if self._connection is None else ""
+        return self._error_message
 
     async def inventory(self) -> Inventory:
         """Return all domains, whether active or only defined."""
@@ -180,7 +200,7 @@ class LibvirtHypervisor:
 
     async def descriptions(self) -> list[tuple[str, str]]:
         """Return the UUID and XML description of each active domain."""
-        return await self._call(self._queries, describe_active, self._libvirt)
+        return await self._call(self._queries, describe_active)
 
     async def stop(self, machine: Machine) -> Stopped:
         """Destroy the domain and discard its managed save image."""
@@ -204,8 +224,9 @@ class LibvirtHypervisor:
 
     async def find_ending(self, machine: Machine) -> Ending:
         """Return how the domain's last run ended, according to its state, its log or an event."""
-        uuid, arguments = machine.uuid, (self._libvirt, machine, self._pid_files)
-        reason = await self._call(self._queries, find_reason, *arguments)
+        await self._await_connection()  # which sets `_pid_files`
+        uuid = machine.uuid
+        reason = await self._call(self._queries, find_reason, machine, self._pid_files)
         if reason == "saved" and not machine.is_on and uuid not in self._discarded:
             if uuid not in self._saved_to_file:  # a transient domain, whose event was missed
                 self._on_saved(machine.name, uuid)
@@ -234,23 +255,25 @@ class LibvirtHypervisor:
         self._changed = changed
 
     async def close(self) -> None:
-        """Close the connection and stop the worker threads."""
+        """Close the connections and stop the worker threads."""
         self._connect_task.cancel()
         with suppress(asyncio.CancelledError):
             await self._connect_task
-        connection, self._connection = self._connection, None
-        if connection is not None:
-            await self._disconnect(connection)
+        self._error_message = "closed"
+        for calls in (self._queries, self._guest_queries, self._power_calls, self._event_calls):
+            calls.close(self._disconnect)
+        deadline = self._loop.time() + CLOSE_SECONDS_MAX
+        while self._connections and self._loop.time() < deadline:
+            await asyncio.sleep(RETRY_SECONDS_MIN)
         self._retry_writes()
-        self._queries.close()
-        self._power_calls.close()
 
     # -- Domains -----------------------------------------------------------------------------------
 
     async def _list(self) -> list[Domain]:
+        await self._await_connection()  # before the first one, saved domains would look off
         # A scan that overlaps `stop` or an event is out of date, so it must not undo their records.
         were_discarded, were_saved = set(self._discarded.names), set(self._saved_to_file.names)
-        arguments = self._libvirt, self._pid_files, were_saved, set(self._with_image)
+        arguments = self._pid_files, were_saved, set(self._with_image)
         found = await self._call(self._queries, list_domains, *arguments)
         found += self._find_unlisted(found)
         saved = {
@@ -317,16 +340,17 @@ class LibvirtHypervisor:
 
     async def _examine(self, machine: Machine) -> tuple[str | None, Migration | None]:
         """Return the domain's XML, since a transient one has no definition, and its migration."""
-        description = migration = None
+        description, query = None, partial(self._call, self._guest_queries)
         # If the guest hangs, libvirt blocks on queries, but destroying the domain still works.
         with suppress(HypervisorError, TimeoutError):
             async with asyncio.timeout(EXAMINE_SECONDS_MAX):
-                if await self._power(may_be_migrating, machine):
-                    migration = Migration.INCOMING  # stands only if libvirt does not answer below
                 with suppress(HypervisorError):
-                    description = await self._power(describe_domain, machine)
-                migration = await self._power(find_migration, machine)
-        return description, migration
+                    description = await query(describe_domain, machine)
+                return description, await query(find_migration, machine)
+        # Without any answer, the target of a migration would count as the VM. This call needs
+        # nothing from the guest, so it blocks only if `destroy` would.
+        is_migrating = await self._power(may_be_migrating, machine)
+        return description, Migration.INCOMING if is_migrating else None
 
     async def _check_is_off(self, machine: Machine) -> None:
         for domain in await self._list():
@@ -334,86 +358,123 @@ class LibvirtHypervisor:
                 raise HypervisorError(_OBSTACLES[domain.condition].format(machine.name))
 
     async def _power(self, function: Callable[..., _Result], *arguments: Any) -> _Result:
-        return await self._call(self._power_calls, function, self._libvirt, *arguments)
+        return await self._call(self._power_calls, function, *arguments)
 
     # -- Connection management ---------------------------------------------------------------------
 
     async def _call(
         self, calls: BlockingCalls, function: Callable[..., _Result], *arguments: Any
     ) -> _Result:
-        connection = self._connection
-        if connection is None:
-            raise HypervisorError(f"{self.location}: {self._error_message}")
+        """Call `function` in a thread, and once more if libvirtd turns out to have restarted."""
+        with suppress(_ConnectionLost):
+            return await self._call_once(calls, function, arguments)
+        return await self._call_once(calls, function, arguments)
+
+    async def _call_once(
+        self, calls: BlockingCalls, function: Callable[..., _Result], arguments: tuple[Any, ...]
+    ) -> _Result:
+        await self._await_connection()
         try:
-            return await calls.run(function, connection, *arguments)
+            return await calls.run(self._run, function, arguments)
         except TooManyCalls as error:
             raise HypervisorError(f"{self.location} is not responding: {error}") from error
-        except OSError as error:
-            raise HypervisorError(f"{self.location}: {error}") from error
-        except self._libvirt.libvirtError as error:
-            if not connection.isAlive():
-                self._on_connection_lost(connection, _error_message(error))
-            raise HypervisorError(f"{self.location}: {_error_message(error)}") from error
 
-    async def _disconnect(self, connection: Any) -> None:
-        with suppress(TooManyCalls, TimeoutError):
-            async with asyncio.timeout(CLOSE_SECONDS_MAX):
-                await self._queries.run(_close_connection, connection, self._libvirt, self._events)
+    async def _await_connection(self) -> None:
+        """Wait until connected; raise HypervisorError if a new attempt fails or one hangs."""
+        now = self._loop.time()
+        # A libvirtd that stays hung must not hold up each request for other hypervisors' VMs.
+        deadline = max(self._attempted_at + CONNECT_SECONDS_MAX, now + RETRY_SECONDS_MAX)
+        while self._error_message:
+            if self._failed_attempt_at > now or self._loop.time() > deadline:
+                raise HypervisorError(f"{self.location}: {self._error_message}")
+            self._reconnect.set()
+            await asyncio.sleep(RETRY_SECONDS_MIN)
 
-    def _on_connection_lost(self, connection: Any, reason: str) -> None:
-        if connection is self._connection:
-            self._connection, self._error_message = None, f"connection lost: {reason}"
+    def _on_connection_lost(self, epoch: int, reason: str) -> None:
+        if epoch == self._epoch:
+            self._epoch, self._error_message = epoch + 1, f"connection lost: {reason}"
             self._log_message(f"{self.location}: {self._error_message}")
             self._endings.clear()
             self._with_image.clear()
             self._restored.clear()
-            self._lost.set()
+            self._attempted_at = self._loop.time()
+            self._reconnect.set()
 
     async def _keep_connected(self) -> None:
-        delay, last_logged = BACKOFF_SECONDS_MIN, ""
         while True:
+            self._attempted_at = started_at = self._loop.time()
+            epoch = self._epoch
             try:
                 # libvirt alone cannot tell which inactive domains can still be resumed.
                 self._saved_to_file.load()
                 self._discarded.load()
-                self._connection, migrated = await self._queries.run(self._open)
-                self._endings = dict.fromkeys(migrated, Ending.MIGRATED) | self._endings
+                migrated = await self._event_calls.run(self._subscribe, epoch)
             except (self._libvirt.libvirtError, TooManyCalls, HypervisorError, OSError) as error:
-                self._error_message = f"cannot connect: {_error_message(error)}"
-                if last_logged != self._error_message:
-                    last_logged = self._error_message
-                    self._log_message(f"{self.location}: {last_logged}; retrying in the background")
-                await asyncio.sleep(delay)
-                delay = min(2 * delay, BACKOFF_SECONDS_MAX)
-                continue
-            delay, last_logged = BACKOFF_SECONDS_MIN, ""
-            self._log_message(f"{self.location}: connected")
-            self._changed()
-            connection = self._connection
-            await self._lost.wait()
-            self._lost.clear()
-            await self._disconnect(connection)
+                self._failed_attempt_at = started_at
+                if (message := f"cannot connect: {_error_message(error)}") != self._error_message:
+                    self._error_message = message
+                    self._log_message(f"{self.location}: {message}; retrying in the background")
+            else:
+                if epoch == self._epoch:  # or the new connection has already failed
+                    self._endings = dict.fromkeys(migrated, Ending.MIGRATED) | self._endings
+                    self._error_message = ""
+                    self._log_message(f"{self.location}: connected")
+                    self._changed()
+            self._reconnect.clear()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(RETRY_SECONDS_MAX if self._error_message else None):
+                    await self._reconnect.wait()
+            await asyncio.sleep(RETRY_SECONDS_MIN)
 
-    def _open(self) -> tuple[Any, list[str]]:
-        """Return a new connection, and the domains that migrated before it. Runs in a thread."""
-        libvirt = self._libvirt
-        connection = libvirt.open(self.location or None)
-        self._pid_files = PID_FILES.get(self.location or connection.getURI())
-        with suppress(libvirt.libvirtError):  # unsupported by in-process drivers
+    # -- In worker threads and libvirt's event thread ----------------------------------------------
+
+    def _run(self, function: Callable[..., _Result], arguments: tuple[Any, ...]) -> _Result:
+        epoch, connection = self._epoch, None
+        try:
+            held = self._connections.get(threading.get_ident())
+            connection = held.handle if held and held.epoch == epoch else self._connect(epoch)
+            return function(connection, self._libvirt, *arguments)
+        except (self._libvirt.libvirtError, OSError) as error:
+            reason = _error_message(error)
+        # The error is not chained: its traceback holds domains, which another thread would free.
+        if connection is not None and connection.isAlive():
+            raise HypervisorError(f"{self.location}: {reason}")
+        self._report_loss(epoch, reason)
+        raise _ConnectionLost(f"{self.location}: {reason}")
+
+    def _connect(self, epoch: int) -> Any:
+        """Replace the calling thread's connection, and return the new one."""
+        self._disconnect()
+        connection = self._libvirt.open(self.location or None)
+        self._connections[threading.get_ident()] = _Connection(connection, epoch)
+        with suppress(self._libvirt.libvirtError):  # unsupported by in-process drivers
             connection.setKeepAlive(KEEPALIVE_SECONDS, KEEPALIVE_COUNT)
+        return connection
+
+    def _disconnect(self) -> None:
+        if held := self._connections.get(threading.get_ident()):
+            _close_connection(held.handle, self._libvirt, held.events)
+            del self._connections[threading.get_ident()]
+
+    def _subscribe(self, epoch: int) -> list[str]:
+        """Open the connection for events, and return the domains that migrated before it."""
+        libvirt, connection = self._libvirt, self._connect(epoch)
+        self._pid_files = PID_FILES.get(self.location or connection.getURI())
         with suppress(libvirt.libvirtError):
-            connection.registerCloseCallback(self._on_close, None)
+            connection.registerCloseCallback(
+                lambda _, reason, _opaque: self._report_loss(epoch, f"close reason {reason}"), None
+            )
+        if not connection.isAlive():  # the callback misses a failure from before its registration
+            raise HypervisorError("libvirtd closed the connection")
         with suppress(libvirt.libvirtError):
             kind = libvirt.VIR_DOMAIN_EVENT_ID_LIFECYCLE
-            self._events = connection.domainEventRegisterAny(None, kind, self._on_event, None)
-        return connection, find_logged_migrations(ENDINGS_MAX) if self._pid_files else []
+            events = connection.domainEventRegisterAny(None, kind, self._on_event, None)
+            self._connections[threading.get_ident()] = _Connection(connection, epoch, events)
+        return find_logged_migrations(ENDINGS_MAX) if self._pid_files else []
 
-    def _on_close(self, connection: Any, reason: int, _opaque: object) -> None:
-        """Forward a disconnect from libvirt's event thread to the asyncio loop."""
+    def _report_loss(self, epoch: int, reason: str) -> None:
         with suppress(RuntimeError):  # the loop is closed
-            self._loop.call_soon_threadsafe(
-                self._on_connection_lost, connection, f"close reason {reason}"
-            )
+            self._loop.call_soon_threadsafe(self._on_connection_lost, epoch, reason)
 
     def _on_event(self, _connection: Any, domain: Any, event: int, detail: int, _: object) -> None:
         """Forward a lifecycle event from libvirt's event thread to the asyncio loop."""
@@ -421,6 +482,8 @@ class LibvirtHypervisor:
             self._loop.call_soon_threadsafe(
                 self._on_change, domain.name(), domain.UUIDString(), event, detail
             )
+
+    # -- Events ------------------------------------------------------------------------------------
 
     def _on_change(self, name: str, uuid: str, event: int, detail: int) -> None:
         libvirt = self._libvirt
@@ -714,9 +777,14 @@ def may_be_migrating(connection: Any, libvirt: ModuleType, machine: Machine) -> 
 
     This is only a hint: libvirt also reports a restored, paused domain as migrating.
     """
-    domain = connection.lookupByUUIDString(machine.uuid)
     migrating = [libvirt.VIR_DOMAIN_PAUSED, libvirt.VIR_DOMAIN_PAUSED_MIGRATION]
-    return domain.state() == migrating or _is_in_post_copy(libvirt, domain)
+    try:
+        domain = connection.lookupByUUIDString(machine.uuid)
+        return domain.state() == migrating or _is_in_post_copy(libvirt, domain)
+    except libvirt.libvirtError as error:
+        if error.get_error_code() != libvirt.VIR_ERR_NO_DOMAIN:
+            raise
+        return False
 
 
 def _is_in_post_copy(libvirt: ModuleType, domain: Any) -> bool:
@@ -784,10 +852,11 @@ def create_domain(
     connection.lookupByUUIDString(machine.uuid).create()
 
 
-def _close_connection(connection: Any, libvirt: ModuleType, events: int) -> None:
+def _close_connection(connection: Any, libvirt: ModuleType, events: int | None) -> None:
     """Close a connection, first unregistering the callbacks that would keep it alive."""
-    with suppress(libvirt.libvirtError):
-        connection.domainEventDeregisterAny(events)
+    if events is not None:
+        with suppress(libvirt.libvirtError):
+            connection.domainEventDeregisterAny(events)
     with suppress(libvirt.libvirtError):
         connection.unregisterCloseCallback()
     with suppress(libvirt.libvirtError):
