@@ -40,7 +40,7 @@ from unisono.testing.simulator.node import PendingRequest, SimulatedNode, Unread
 _FIRST_PID: Final = 1_000
 READER_BOUNDS: Final = Bounds(
     slow_bytes=32 * KIB,
-    stalled_bytes=512 * KIB,
+    paced_bytes=512 * KIB,
     all_bytes=2 * MIB,
     progress_bytes=1,
     stall_timeout_ns=1_000 * MS,

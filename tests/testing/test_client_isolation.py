@@ -15,7 +15,7 @@ from unisono.testing import Cluster
 
 pytestmark = pytest.mark.long
 MakeCluster = Callable[..., Cluster]
-BOUNDS = Bounds(slow_bytes=256 * KIB)
+BOUNDS = Bounds(slow_bytes=256 * KIB, paced_bytes=2_048 * KIB)
 SIZE, COUNT = 50_000, 250
 
 
@@ -92,8 +92,21 @@ def test_slow_reader_delays_no_other_group_of_its_process(cluster: MakeCluster) 
     c.run(main())
 
 
+def test_stuck_clients_delay_a_sender_once_and_lose_nothing(cluster: MakeCluster) -> None:
+    c = cluster(2)
+
+    async def main() -> None:
+        async with c.connect(1) as a, c.connect(2) as b, a.group("x") as one:
+            for seconds_max in (1, 0.3):  # sending alone takes 0.25 s
+                async with b.group("x") as stuck:
+                    async with asyncio.timeout(seconds_max):
+                        await asyncio.gather(send_all(one), read_all(one))
+                    await read_all(stuck)
+
+    c.run(main())
+
+
 def test_hung_replica_holds_its_group_for_less_than_a_second(cluster: MakeCluster) -> None:
-    """The groups of unisono-aisd and unisono-fenced can have any name."""
     c = cluster(2)
 
     async def main() -> None:

@@ -347,7 +347,7 @@ def test_run_is_determined_by_its_seed() -> None:
 def test_daemon_disconnects_client_that_never_reads(
     cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("unisono.testing.ipc_server.BOUNDS", Bounds(stalled_bytes=12 << 20))
+    monkeypatch.setattr("unisono.testing.ipc_server.BOUNDS", Bounds(all_bytes=12 << 20))
     c = cluster(2)
 
     async def main() -> None:
@@ -362,7 +362,7 @@ def test_daemon_disconnects_client_that_never_reads(
 def test_slow_reader_survives_endless_flood(
     cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    bounds = Bounds(slow_bytes=1 << 20, stalled_bytes=12 << 20, all_bytes=24 << 20)
+    bounds = Bounds(slow_bytes=1 << 20, paced_bytes=12 << 20, all_bytes=24 << 20)
     monkeypatch.setattr("unisono.testing.ipc_server.BOUNDS", bounds)
     c = cluster(2)
     read, sent = [], []
@@ -371,7 +371,7 @@ def test_slow_reader_survives_endless_flood(
         async for event in group:
             if isinstance(event, Message):
                 read.append(len(event.data))
-                await asyncio.sleep(1)
+                await asyncio.sleep(0.1)
 
     async def flood(group: unisono.Group) -> None:
         while True:
@@ -382,7 +382,7 @@ def test_slow_reader_survives_endless_flood(
         async with c.connect(1) as a, c.connect(2) as b, a.group("x") as one, b.group("x") as two:
             tasks = [read_slowly(two), flood(one), collect(one, [])]
             running = [asyncio.create_task(task) for task in tasks]
-            done, _ = await asyncio.wait(running, timeout=100)
+            done, _ = await asyncio.wait(running, timeout=10)
             assert not done
             for task in running:
                 task.cancel()

@@ -93,23 +93,17 @@ CLIENT_OUTPUT_BYTES_SLOW: Final = 4 * MIB
 
 A client of a service without groups is disconnected instead, since there is no sender to hold.
 """
-STALLED_OUTPUT_BYTES_MAX: Final = 64 * MIB
-"""Backlog above which a client that has stopped reading is disconnected."""
+CLIENT_OUTPUT_BYTES_PACED: Final = 64 * MIB
+"""Backlog above which senders wait for as long as the client keeps reading."""
 CLIENTS_OUTPUT_BYTES_MAX: Final = 256 * MIB
 """Total backlog of all clients above which the largest one that may keep growing is dropped.
 
 No single client may exceed this either.
 """
-CLIENT_STALL_SECONDS: Final = 30
-"""Time without reading after which a lagging client no longer holds up senders.
-
-This is generous because the client library buffers up to 4 MiB, and an application that is working
-through that buffer does not read from the daemon.
-"""
-REPLICA_STALL_MS: Final = 500
-"""Stall timeout for a replica, which must not hold up a healthy majority."""
+CLIENT_STALL_MS: Final = 500
+"""How long senders wait for a client that does not read, or that can still be buffered for."""
 CLIENT_PROGRESS_BYTES_MIN: Final = 64 * KIB
-"""Minimum that a client must read within `CLIENT_STALL_SECONDS` not to count as stalled."""
+"""Minimum that a client must read within `CLIENT_STALL_MS` not to count as stalled."""
 RING_SHARE_BYTES: Final = MIB
 """Size of the ring's send queue above which clients' messages wait in the fair queue.
 

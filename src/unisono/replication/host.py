@@ -76,7 +76,7 @@ class Host:
         """Return a group for replicas, without joining it. A host with keys needs a sealed one."""
         assert self.keys is None, "this group would admit processes without the key"
         group = self.node.group(name, rings=True)
-        group._is_replica = True  # the other replicas do not wait for this one if it hangs
+        group._is_replica = True  # a daemon that stops lets its replicas leave first
         return group
 
     def open_direct(self, group: OrderedGroup, receiver: DirectReceiver) -> DirectChannel | None:

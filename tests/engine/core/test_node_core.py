@@ -31,7 +31,7 @@ from unisono.engine.services.readers import Bounds, Reader
 CLIENT = ClientId(1)
 RING = RingId(NodeId(1), RingSeq(4))
 BOUNDS = Bounds(
-    slow_bytes=100, stalled_bytes=1_000, all_bytes=4_000, progress_bytes=1, queued_bytes=1_000
+    slow_bytes=100, paced_bytes=1_000, all_bytes=4_000, progress_bytes=1, queued_bytes=1_000
 )
 
 

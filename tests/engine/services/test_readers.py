@@ -7,9 +7,9 @@ import pytest
 from unisono._base.ids import MS, SECOND, ClientId, Nanos, NodeId, Pid
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.ipc_interface import Disconnect
-from unisono.engine.services.readers import INCIDENT_END_NS, Bounds, Reader, Readers
+from unisono.engine.services.readers import FAILED_HOLD_NS, INCIDENT_END_NS, Bounds, Reader, Readers
 
-BOUNDS = Bounds(slow_bytes=1_000, stalled_bytes=16_000, all_bytes=64_000, progress_bytes=10)
+BOUNDS = Bounds(slow_bytes=1_000, paced_bytes=16_000, all_bytes=64_000, progress_bytes=10)
 STALL_NS = BOUNDS.stall_timeout_ns
 
 
@@ -18,7 +18,7 @@ class Client:
     client: ClientId
     output_bytes: int = 0
     taken_bytes: int = 0
-    is_replica: bool = False
+    has_exited: bool = False
     can_hold_senders: bool = True
     is_blocked: bool = False
 
@@ -37,10 +37,10 @@ class Node:
         self.logs: list[Log] = []
         self.evicted: list[Disconnect] = []
 
-    def _find(self, number: ClientId) -> Reader:
+    def _find(self, number: ClientId) -> Reader | None:
         client = self.clients[number]
-        flags = client.can_hold_senders, client.is_blocked, client.is_replica
-        return Reader(NodeId(3), Pid(70), b"orders", *flags)
+        flags = client.can_hold_senders, client.is_blocked
+        return None if client.has_exited else Reader(NodeId(3), Pid(70), b"orders", *flags)
 
     def poll(self, after_ns: int = 0) -> set[int]:
         """Let time pass, update the monitor and return the lagging clients."""
@@ -73,7 +73,7 @@ def test_repeated_lagging_is_logged_as_one_incident() -> None:
 
 
 def test_only_clients_without_real_progress_stall() -> None:
-    node = Node(9_000, 9_000)
+    node = Node(19_000, 19_000)
     node.poll()
     node.clients[0].read(9)
     node.clients[1].read(10)
@@ -83,24 +83,76 @@ def test_only_clients_without_real_progress_stall() -> None:
     assert node.logs[-1].event is LogEvent.CLIENT_ASLEEP
 
 
-def test_replica_stalls_in_under_a_second_and_catches_up_without_holding_its_group() -> None:
-    node = Node(9_000)
-    (replica,) = node.clients
-    replica.is_replica = True
-    assert node.poll() == {0}
-    assert not node.poll(900 * MS)
-    replica.read(2_000)
+def flood(node: Node, client: Client, seconds: int, read_every_ms: int = 0) -> int:
+    """Send to a client whenever its group is not held, and return for how long it was held."""
+    held_ns = 0
+    for _ in range(100 * seconds):
+        if read_every_ms and node.now // MS % read_every_ms == 0:
+            client.read(10)
+        if node.poll(10 * MS):
+            held_ns += 10 * MS
+        elif not node.evicted:
+            client.output_bytes += 200
+    return held_ns
+
+
+def test_stuck_client_holds_its_group_briefly_and_catches_up_without_holding_it() -> None:
+    node = Node(0)
+    (client,) = node.clients
+    assert 0 < flood(node, client, 2) < SECOND
+    client.read(2_000)
     assert not node.poll(MS)
     assert node.logs[-1].event is LogEvent.CLIENT_AWAKE
-    replica.output_bytes += 1_001
-    assert node.poll(MS) == {0}, "it must not fall further behind"
+    assert not node.evicted
+
+
+def test_client_that_reads_now_and_then_holds_its_group_once() -> None:
+    node = Node(0)
+    assert flood(node, node.clients[0], 10, read_every_ms=600) < SECOND
+    assert node.evicted
+
+
+def test_slow_reader_is_buffered_for_before_it_sets_the_pace() -> None:
+    node = Node(0)
+    (client,) = node.clients
+    assert flood(node, client, 1, read_every_ms=400) <= STALL_NS
+    assert flood(node, client, 100, read_every_ms=400) > 90 * SECOND
+    assert not node.evicted
+    assert client.output_bytes < BOUNDS.paced_bytes + 2 * BOUNDS.slow_bytes
+
+
+def test_slow_reader_keeps_flow_control_beside_a_stuck_client() -> None:
+    node = Node(0, 9_000)
+    node.poll()
+    node.poll(STALL_NS)
+    flood(node, node.clients[0], 100, read_every_ms=100)
+    assert not node.evicted
+
+
+def test_stuck_clients_in_turn_hold_their_group_once() -> None:
+    node = Node(0, 0, 0)
+    assert [flood(node, client, 1) for client in node.clients] == [STALL_NS, 0, 0]
+
+
+def test_reconnecting_does_not_renew_the_hold() -> None:
+    node = Node(1_200, 0)
+    first, second = node.clients
+    assert node.poll() == {0}
+    first.has_exited = True
+    node.poll(MS)
+    second.output_bytes = 1_200
+    assert not node.poll(MS)
+    second.output_bytes = 0
+    node.poll(FAILED_HOLD_NS)
+    second.output_bytes = 1_200
+    assert node.poll(MS) == {1}
 
 
 def test_deadlocked_sender_gets_a_larger_queue_ever_more_slowly() -> None:
     node, waits = Node(0), []
     (client,) = node.clients
     client.is_blocked = True
-    for _ in range(9):
+    for _ in range(10):
         client.output_bytes += 1_100
         start = node.now
         while node.poll(10 * MS):
@@ -108,7 +160,7 @@ def test_deadlocked_sender_gets_a_larger_queue_ever_more_slowly() -> None:
         waits.append(node.now - start)
     assert waits == sorted(waits)
     assert 20 * MS <= waits[0] <= 30 * MS
-    assert SECOND < waits[-1] < STALL_NS
+    assert 3 * waits[0] < waits[-1] < STALL_NS
     assert not node.readers.stalled
 
 
@@ -125,6 +177,8 @@ def test_enlarged_queue_shrinks_again_under_constant_load() -> None:
     (client,) = node.clients
     node.poll()
     node.poll(STALL_NS)
+    client.read(100)
+    node.poll(FAILED_HOLD_NS)
     for _ in range(500):
         client.read(100)
         if not node.poll(MS):
@@ -132,14 +186,16 @@ def test_enlarged_queue_shrinks_again_under_constant_load() -> None:
     assert client.output_bytes < 2 * BOUNDS.slow_bytes
 
 
-def test_client_over_its_limit_is_disconnected_only_once_it_has_stalled() -> None:
-    node = Node(17_000, 9_000)
+def test_stalled_client_is_disconnected_only_at_the_total_limit() -> None:
+    node = Node(55_000, 9_000)
     node.poll()
-    assert not node.evicted
     node.poll(STALL_NS)
+    assert not node.evicted
+    node.clients[0].output_bytes += 1
+    node.poll(MS)
     (effect,) = node.evicted
     assert (effect.client, effect.event) == (0, LogEvent.CLIENT_TOO_SLOW)
-    assert effect.reason.startswith("pid 70, process worker, group orders: 17000 bytes are unread")
+    assert effect.reason.startswith("pid 70, process worker, group orders: 55001 bytes are unread")
 
 
 def test_largest_stalled_clients_are_evicted_at_total_limit() -> None:

@@ -10,11 +10,13 @@ import pytest
 import unisono
 from tests.store.embedded.cluster import SECONDS_MAX, members, until, wait_for_view
 from unisono._base.errors import ConnectionLost
+from unisono._base.ids import SECOND
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
 from unisono.engine.client.core import CLIENT_INBOX_BYTES_MAX
 from unisono.engine.client.stream import StreamCore
 from unisono.engine.limits import CLIENT_OUTPUT_BYTES_SLOW
 from unisono.engine.ring_interface import Leave
+from unisono.engine.services.readers import Bounds
 from unisono.engine.wire import stream_protocol
 
 PAYLOAD = bytes(100_000)
@@ -65,6 +67,7 @@ async def test_paused_member_blocks_a_sender_at_the_limit() -> None:
 async def test_unread_events_hold_the_group_until_they_are_read() -> None:
     count = (CLIENT_INBOX_BYTES_MAX + CLIENT_OUTPUT_BYTES_SLOW) // len(PAYLOAD) + 1
     async with unisono.embedded("test") as node, node.group("g") as group:
+        ring_member(node)._driver._core.readers._bounds = Bounds(stall_timeout_ns=600 * SECOND)
         await group.send_many([PAYLOAD] * count)
         await until(node, lambda status: status["groups_held"] == ["g"])
         await receive(group, count)

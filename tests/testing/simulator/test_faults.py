@@ -451,7 +451,7 @@ def test_stalled_client_is_disconnected_without_blocking_the_ring() -> None:
     ended = records(cluster, trace.ClientEnded)
     perform_action(cluster, TWO, "doze", stall_ns=10 * SECOND)
     for _ in range(60):
-        perform_action(cluster, ONE, "send", *[10_000] * 2)
+        perform_action(cluster, ONE, "send", *[10_000] * 5)
         cluster.run_until(cluster.now + 50 * MS)
     assert [(end.process.node, end.died) for end in ended] == [(TWO, True)]
     assert cluster.run_until_settled(cluster.now + SECOND)

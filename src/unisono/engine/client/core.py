@@ -46,7 +46,7 @@ from unisono.engine.wire.stream_protocol import (
 
 CLIENT_INBOX_BYTES_MAX: Final = 4 * MIB
 """The size of a group's unread events above which the client stops reading its socket."""
-CLIENT_INBOX_BYTES_RESUME: Final = CLIENT_INBOX_BYTES_MAX * 15 // 16
+CLIENT_INBOX_BYTES_RESUME: Final = CLIENT_INBOX_BYTES_MAX * 63 // 64
 """The size below which reading resumes. It is high so that the daemon does not see a stall."""
 CLIENT_UNREAD_SECONDS_MAX: Final = 30
 """How long `send` waits while the inbox is full and the application is not reading it."""

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from unisono._base.control import DumpReport
 from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import MS, ClientId, Nanos, NodeId
-from unisono._base.limits import REPLICA_GROUP_PREFIX
 from unisono._base.log_events import LogEvent
 from unisono.engine.config.changes import ConfigurationRead, NamesResolvable, ReloadRequested
 from unisono.engine.config.settings import AccessSettings, Settings
@@ -319,7 +318,6 @@ class ServiceManager:
             connection.name,
             can_hold_senders=bool(connection.name) and context.all_unisono,
             is_blocked=context.find(Cpg).held.is_blocked(pid),
-            is_replica=connection.is_replica or connection.name.startswith(REPLICA_GROUP_PREFIX),
         )
 
     def open_relay(

@@ -1,8 +1,11 @@
 """Detection of lagging and stalled clients from the size of their output queues.
 
-A *lagging* client is behind but still reading. Its group is held however slowly it reads. A client
-that reads nothing for the stall timeout is *stalled*: its group is released and only its own queue
-grows, until it is disconnected. Nothing here ever slows down the ring or another group.
+A *lagging* client has a backlog for which its group is held. A hold that does not clear the backlog
+within the stall timeout has *failed*. The daemon then buffers for the group's clients instead, so
+that one sick client cannot keep stopping healthy senders. Only a client that reads steadily and has
+a very large backlog still holds the group, because it would otherwise be disconnected. One that
+reads nothing for the stall timeout is *stalled*, and is disconnected when memory runs out. Nothing
+here ever slows down the ring or another group.
 
 Holding senders can deadlock a process that reads only after it has sent. As in Parks' scheduler for
 process networks ("Bounded Scheduling of Process Networks", 1995), such a deadlock is resolved by
@@ -21,18 +24,19 @@ from unisono._base.ids import MS, SECOND, ClientId, Nanos, NodeId, Pid
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.ipc_interface import Disconnect
 from unisono.engine.limits import (
+    CLIENT_OUTPUT_BYTES_PACED,
     CLIENT_OUTPUT_BYTES_SLOW,
     CLIENT_PROGRESS_BYTES_MIN,
     CLIENT_QUEUED_BYTES_MAX,
-    CLIENT_STALL_SECONDS,
+    CLIENT_STALL_MS,
     CLIENTS_OUTPUT_BYTES_MAX,
-    REPLICA_STALL_MS,
     RING_SHARE_BYTES,
-    STALLED_OUTPUT_BYTES_MAX,
 )
 
 DEADLOCK_WAIT_MIN_NS: Final = 20 * MS
 """The shortest time without reading after which a held process counts as deadlocked."""
+FAILED_HOLD_NS: Final = 60 * SECOND
+"""How long a failed hold is remembered. It is kept per group, so reconnecting does not reset it."""
 INCIDENT_END_NS: Final = 2 * SECOND
 """How long a client must keep up before the end of its backlog is logged.
 
@@ -68,18 +72,16 @@ class Reader(NamedTuple):
     """Whether holding the group stops the client's queue from growing."""
     is_blocked: bool = False
     """Whether this or another connection of the process is waiting for a held group."""
-    is_replica: bool = False
 
 
 class Bounds(NamedTuple):
     """The thresholds of client flow control; see `limits`. The simulator uses smaller values."""
 
     slow_bytes: int = CLIENT_OUTPUT_BYTES_SLOW
-    stalled_bytes: int = STALLED_OUTPUT_BYTES_MAX
+    paced_bytes: int = CLIENT_OUTPUT_BYTES_PACED
     all_bytes: int = CLIENTS_OUTPUT_BYTES_MAX
     progress_bytes: int = CLIENT_PROGRESS_BYTES_MIN
-    stall_timeout_ns: int = CLIENT_STALL_SECONDS * SECOND
-    replica_stall_timeout_ns: int = REPLICA_STALL_MS * MS
+    stall_timeout_ns: int = CLIENT_STALL_MS * MS
     ring_share_bytes: int = RING_SHARE_BYTES
     queued_bytes: int = CLIENT_QUEUED_BYTES_MAX
 
@@ -97,9 +99,13 @@ class _Backlog:
     """When the client last made progress."""
     waiting_since: int
     """When the client last made progress or was not both lagging and blocked."""
+    steady_since: int
+    """When the backlog began, or the client last recovered from a stall."""
+    held_since: int = 0
     size: int = 0
     excused_bytes: int = 0
     """The part of the queue that does not count towards the lag threshold."""
+    may_hold: bool = True
     is_lagging: bool = False
     is_stalled: bool = False
 
@@ -121,7 +127,8 @@ class Readers:
     """The monitor that decides which clients hold their groups and which are disconnected."""
 
     __slots__ = (
-        "_backlogs", "_bounds", "_find", "_incidents", "_process_name", "lagging", "stalled",
+        "_backlogs", "_bounds", "_failed_at", "_find", "_incidents", "_process_name", "lagging",
+        "stalled",
     )  # fmt: skip
 
     def __init__(
@@ -135,6 +142,8 @@ class Readers:
         self._bounds = bounds
         self._backlogs: dict[ClientId, _Backlog] = {}
         self._incidents: dict[ClientId, _Incident] = {}
+        self._failed_at: dict[bytes, Nanos] = {}
+        """The groups in which a hold has recently failed, and when."""
         self.lagging: dict[ClientId, bytes] = {}
         """The clients that senders must wait for, and their groups."""
         self.stalled: frozenset[ClientId] = frozenset()
@@ -165,10 +174,15 @@ class Readers:
         total = sum(queue.output_bytes for queue in queues)
         is_memory_low = total > bounds.all_bytes // 2
         threshold = bounds.slow_bytes // (LOW_MEMORY_DIVISOR if is_memory_low else 1)
+        # A client that exits before its hold times out could otherwise return and hold again.
+        exits = {group: now for client, group in self.lagging.items() if not self._find(client)}
+        recent = {group: at for group, at in self._failed_at.items() if now - at < FAILED_HOLD_NS}
+        self._failed_at = recent | exits
         backlogs: dict[ClientId, _Backlog] = {}
         for queue in queues:
             backlog = self._track(queue, threshold, now)
             if backlog is not None:
+                self._check_hold(backlog, 0 if is_memory_low else bounds.paced_bytes, now)
                 self._classify(backlog, threshold, now)
                 backlogs[queue.client] = backlog
         self._backlogs = backlogs
@@ -190,7 +204,7 @@ class Readers:
         if reader is None:
             return None
         if backlog is None:
-            backlog = _Backlog(reader, taken, now, now)
+            backlog = _Backlog(reader, taken, now, now, now)
         elif taken - backlog.taken_bytes >= self._bounds.progress_bytes:
             backlog.taken_bytes, backlog.read_at, backlog.waiting_since = taken, now, now
         elif not (backlog.is_lagging and reader.is_blocked):
@@ -198,13 +212,24 @@ class Readers:
         backlog.reader, backlog.size = reader, size
         return backlog
 
-    def _classify(self, backlog: _Backlog, threshold: int, now: Nanos) -> None:
-        bounds, size = self._bounds, backlog.size
-        is_replica = backlog.reader.is_replica
-        timeout_ns = bounds.replica_stall_timeout_ns if is_replica else bounds.stall_timeout_ns
+    def _check_hold(self, backlog: _Backlog, paced_bytes: int, now: Nanos) -> None:
+        """Decide whether a client has stalled, and whether senders may wait for it."""
+        timeout_ns, group = self._bounds.stall_timeout_ns, backlog.reader.group
+        if backlog.is_stalled:
+            backlog.steady_since = now
+        if not backlog.is_lagging:
+            backlog.held_since = now
         backlog.is_stalled = now - backlog.read_at >= timeout_ns
-        if backlog.is_stalled or now - backlog.waiting_since >= self._deadlock_wait_ns(size):
-            # A stalled client is excused too, so that its group need not wait while it catches up.
+        if backlog.is_stalled or now - backlog.held_since >= timeout_ns:
+            self._failed_at[group] = now
+        is_steady = not backlog.is_stalled and now - backlog.steady_since >= timeout_ns
+        is_paced = is_steady and backlog.size > paced_bytes
+        backlog.may_hold = is_paced or group not in self._failed_at
+
+    def _classify(self, backlog: _Backlog, threshold: int, now: Nanos) -> None:
+        size = backlog.size
+        if not backlog.may_hold or now - backlog.waiting_since >= self._deadlock_wait_ns(size):
+            # Excusing the queue means that the group need not wait while the client catches up.
             backlog.excused_bytes, backlog.is_lagging = size, False
             return
         backlog.excused_bytes = min(backlog.excused_bytes, size)
@@ -219,7 +244,7 @@ class Readers:
     def _deadlock_wait_ns(self, size: int) -> int:
         """Return how long a blocked client with a queue of `size` bytes waits before it grows."""
         bounds = self._bounds
-        wait_ns = bounds.stall_timeout_ns * size**4 // bounds.stalled_bytes**4
+        wait_ns = bounds.stall_timeout_ns * size**4 // bounds.paced_bytes**4
         return max(DEADLOCK_WAIT_MIN_NS, wait_ns)
 
     def _report(self, now: Nanos) -> list[Log]:
@@ -252,24 +277,21 @@ class Readers:
         )
         effects: list[Disconnect] = []
         for *_, client in candidates:
-            backlog = self._backlogs[client]
-            if backlog.is_stalled and backlog.size > bounds.stalled_bytes:
-                cause = f"it has stopped reading (limit {bounds.stalled_bytes})"
-            elif total > bounds.all_bytes:
-                cause = f"all clients together exceed the limit of {bounds.all_bytes}"
-            else:
+            if total <= bounds.all_bytes:
                 break
-            total -= backlog.size
-            reason = f"{self.describe(client)}: {backlog.size} bytes are unread and {cause}"
+            size = self._backlogs[client].size
+            total -= size
+            cause = f"all clients together exceed the limit of {bounds.all_bytes}"
+            reason = f"{self.describe(client)}: {size} bytes are unread and {cause}"
             effects.append(Disconnect(client, reason, LogEvent.CLIENT_TOO_SLOW))
         return effects
 
     def _may_keep_growing(self, backlog: _Backlog) -> bool:
         """Return True if holding the client's group cannot be relied on to bound its queue."""
         return (
-            backlog.is_stalled
+            not backlog.may_hold
             or not backlog.reader.can_hold_senders
             or (backlog.reader.is_blocked and backlog.excused_bytes > 0)
             # A sender is held only after a whole message, so new connections and fragments get by.
-            or backlog.size - backlog.excused_bytes > self._bounds.stalled_bytes
+            or backlog.size - backlog.excused_bytes > self._bounds.paced_bytes
         )

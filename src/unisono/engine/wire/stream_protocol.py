@@ -75,7 +75,7 @@ class QueryType(IntEnum):
     RELOAD = 4
     """Reload the configuration on all members. Privileged like DUMP; the result is JSON."""
     REPLICA = 5
-    """Declare that this connection is a replica, for which its group waits only briefly.
+    """Declare that this connection is a replica, which leaves before its daemon stops.
 
     This is not a flag of JOIN, so that a daemon that does not know it still accepts the client.
     """

@@ -81,9 +81,9 @@ class Group:
     yields `Message`, `View`, `Ring` and `Gap` events.
 
     Several threads may send concurrently, but only one should receive. Keep receiving while you
-    send: once 4 MiB of events are unread, back-pressure stalls every sender in the group. A send
-    that has been stalled for 30 seconds by this process's own unread events raises
-    `ClusterTimeout`.
+    send: a member that falls far behind slows down the senders, and one that stops receiving is
+    eventually disconnected. A send that has been stalled for 30 seconds by this process's own
+    unread events raises `ClusterTimeout`.
 
     This class is thread-safe.
 
