@@ -240,3 +240,51 @@ def test_only_starting_nodes_may_dissolve_a_minority_ring_unreported(
         ring(-8, [1, 2, 3, 4, 5], joined=[2, 4, 5]),
     ]
     assert len(examine(status, SYSTEMD).findings) == count
+
+
+def symptom(kind: str, reporter: int, node: int, value: int, at: int = -20, **fields: Any) -> Any:
+    return incident(kind, node, "", at, reporter=reporter, link=0, value=value, **fields)
+
+
+def diagnose_overload(size: int, overloaded: Sequence[int], slow: Sequence[int], *more: Any) -> Any:
+    """Return the causes and nodes if all links of the nodes in `slow` take 300 ms."""
+    status = linked_status(size)
+    detail = "the process waited for a processor 80% of the time"
+    incidents = [incident("overloaded", n, detail, -22, reporter=n, value=80) for n in overloaded]
+    for row in status["diagnosis"]["matrix"]:
+        for cell in row["links"]:
+            if {row["node"], cell["node"]} & set(slow):
+                cell["latency_us"] = 300_000
+                incidents.append(symptom("latency", row["node"], cell["node"], 300))
+    status["diagnosis"]["incidents"] = [*incidents, *more]
+    return [(finding.cause, finding.nodes) for finding in examine(status, SYSTEMD).findings]
+
+
+def test_overloaded_processors_are_blamed_instead_of_the_network() -> None:
+    everyone = tuple(range(1, 17))
+    late = symptom("loss", 1, 3, 10), symptom("link_down", 2, 3, 0, end=START - 19, count=3)
+    assert diagnose_overload(16, everyone, everyone, *late) == [("paused", everyone)]
+    assert diagnose_overload(5, [3], [3], *late) == [("paused", (3,))]
+    assert diagnose_overload(5, [3], [], symptom("missed_messages", 3, 3, 9)) == [("paused", (3,))]
+
+
+def test_overload_explains_the_latency_that_outlasts_a_pause() -> None:
+    pause = incident("paused", 3, "", -21, reporter=3, end=START - 19, value=2_000)
+    assert {cause for cause, _ in diagnose_overload(5, [3], [3], pause)} == {"paused"}
+
+
+def test_overload_without_symptoms_is_no_fault() -> None:
+    assert diagnose_overload(3, [1, 2, 3], []) == []
+
+
+def test_network_faults_are_named_on_overloaded_hosts() -> None:
+    everyone = (1, 2, 3, 4, 5)
+    assert diagnose_overload(5, everyone, [3]) == [("latency", (3,))]
+    assert diagnose_overload(5, [1], [3]) == [("latency", (3,))]
+    assert diagnose_overload(5, everyone, [], symptom("loss", 1, 3, 20)) == [("loss", (1, 3))]
+    for fault, cause in (
+        (symptom("mtu", 1, 3, 1_124), "mtu"),
+        (symptom("link_down", 1, 3, 0), "partition"),
+        (symptom("loss", 1, 3, 20, at=-200), "loss"),
+    ):
+        assert diagnose_overload(5, everyone, everyone, fault)[0] == (cause, (1, 3))

@@ -86,7 +86,7 @@ def read_events(status: Status) -> list[Event]:
 
 def without_short_pauses(events: Iterable[Event]) -> list[Event]:
     """Drop the events that a busy host produces in such numbers that they would fill a screen."""
-    return [event for event in events if event.kind != Kind.SHORT_PAUSE]
+    return [event for event in events if event.kind not in (Kind.SHORT_PAUSE, Kind.OVERLOADED)]
 
 
 def format_event(event: Event, now: float) -> tuple[str, str]:

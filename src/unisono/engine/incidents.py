@@ -12,6 +12,7 @@ class Kind(StrEnum):
     PAUSED = "paused"
     SHORT_PAUSE = "short_pause"
     STUTTERING = "stuttering"
+    OVERLOADED = "overloaded"
     SLOW_DISK = "slow_disk"
     DISK_ERROR = "disk_error"
     CLIENT_BACKLOG = "client_backlog"
@@ -52,7 +53,9 @@ class Kind(StrEnum):
     TOKEN_LOST = "token_lost"
 
 
-ROUTINE_KINDS: Final = frozenset((Kind.STARTED, Kind.STOPPED, Kind.SHORT_PAUSE, Kind.NO_CONTACT))
+ROUTINE_KINDS: Final = frozenset(
+    (Kind.STARTED, Kind.STOPPED, Kind.SHORT_PAUSE, Kind.OVERLOADED, Kind.NO_CONTACT)
+)
 """The kinds that also occur in a healthy cluster, as do ring changes in which no node fails."""
 SELF_CHECK_KINDS: Final = (
     Kind.STORAGE, Kind.CONFIG_INVALID, Kind.HOST_NOT_READY, Kind.CANNOT_START, Kind.KEY_CHANGED,
@@ -63,7 +66,8 @@ SELF_OBSERVED_KINDS: Final = frozenset(
     (
         Kind.STARTED, Kind.PAUSED, Kind.SHORT_PAUSE, Kind.STUTTERING, Kind.SLOW_DISK,
         Kind.DISK_ERROR, Kind.CLIENT_BACKLOG, Kind.CLIENT_FLOOD, Kind.INTERFACE_MISSING,
-        Kind.NO_QUORUM, Kind.CLIENT_REFUSED, Kind.MISSED_MESSAGES, *SELF_CHECK_KINDS,
+        Kind.NO_QUORUM, Kind.CLIENT_REFUSED, Kind.MISSED_MESSAGES, Kind.OVERLOADED,
+        *SELF_CHECK_KINDS,
     )
 )  # fmt: skip
 """The kinds that a node cannot know about another node."""

@@ -35,6 +35,7 @@ class Nodes:
         self.ids = [NodeId(node) for node in range(1, count + 1)]
         self.links = links
         self.flooders: dict[int, str] = {}
+        self.run_delays_ns: dict[int, int] = {}
         self.is_stalled = False
         self.clock_ahead_ns = dict.fromkeys(self.ids, 0)
         self.observers = {node: self.create(node, 1) for node in self.ids}
@@ -46,7 +47,8 @@ class Nodes:
 
         def read() -> Reading:
             messages = 0 if self.is_stalled else self.now
-            return Reading(self.ids, transport, messages, flooder=self.flooders.get(me, ""))
+            flooder, delay_ns = self.flooders.get(me, ""), self.run_delays_ns.get(me, 0)
+            return Reading(self.ids, transport, messages, flooder=flooder, run_delay_ns=delay_ns)
 
         observer = Observer(me, incarnation, read, self.now)
         observer.expire(self.now)
@@ -228,3 +230,14 @@ def test_incidents_of_a_node_end_when_it_is_removed_from_the_configuration() -> 
     nodes.ids.remove(NodeId(3))
     nodes.wait(3)
     assert of_kind(nodes.known(), "excluded")[0]["end"] is not None
+
+
+def test_peer_learns_of_an_overload_but_not_of_a_busy_host() -> None:
+    nodes = Nodes(3)
+    for step in range(1, 4):
+        nodes.run_delays_ns = {2: step * 1_600 * MS, 3: step * 200 * MS}
+        nodes.wait(2)
+    (overload,) = of_kind(nodes.known(), "overloaded")
+    assert (overload["node"], overload["value"], overload["end"]) == (2, 80, None)
+    nodes.wait(2)
+    assert of_kind(nodes.known(), "overloaded")[0]["end"] is not None

@@ -19,6 +19,7 @@ import struct
 import sys
 import threading
 from collections.abc import Callable, Iterable
+from pathlib import Path
 from typing import Final, NoReturn
 
 from unisono._base.errors import UnisonoError
@@ -299,3 +300,11 @@ def _apply_to_threads(change: Callable[[int], None]) -> str:
     except OSError as error:
         return str(error.strerror)
     return ""
+
+
+def run_delay_ns() -> int:
+    """Return how long this thread has waited for a processor in total, or 0 if that is unknown."""
+    try:
+        return int(Path("/proc/thread-self/schedstat").read_bytes().split()[1])
+    except OSError:
+        return 0

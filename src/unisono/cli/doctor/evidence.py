@@ -306,6 +306,10 @@ class Evidence:
         """Declare the link symptoms of `nodes` and `pairs` during `period` to be explained."""
         self._claims.append(_Claim(nodes, pairs, link, period))
 
+    def dismiss(self, episodes: Collection[Episode]) -> None:
+        """Declare these episodes to be explained, but no other symptom of their links."""
+        self._episodes = [episode for episode in self._episodes if episode not in episodes]
+
     def account_for(self, nodes: Collection[int], link: int | None) -> None:
         """Record that a current finding explains one link, or all, from this node to `nodes`."""
         self._explained_links.update((node, link) for node in nodes)

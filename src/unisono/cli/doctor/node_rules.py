@@ -6,6 +6,7 @@ from typing import Final
 
 from unisono.cli.doctor.evidence import (
     LAG_SECONDS,
+    LEAD_SECONDS,
     Episode,
     Evidence,
     Period,
@@ -27,6 +28,8 @@ BRIEF_OUTAGE_SECONDS: Final = 2.0
 """The longest outage of a link that a pause of under a second can explain."""
 SIMILAR_PAUSE_RATIO: Final = 0.7
 """Nodes that were paused for this share of the longest total are reported together."""
+LATENCY_SPREAD_MAX: Final = 10
+"""By what factor the round-trip times of equally overloaded nodes may differ."""
 SHUTDOWN_SECONDS: Final = 10.0
 """How long after announcing its shutdown a daemon may exit."""
 _DISK_ERROR_REMEDY: Final = "Check the free space and the permissions of that directory"
@@ -193,6 +196,51 @@ def _was_noticed(evidence: Evidence, pause: Episode) -> bool:
         return False
     left = [at for at, ring in evidence.rings if pause.node in {*ring["left"]} - {*ring["stopped"]}]
     return any(pause.period.overlaps(Period(at, at), 0.5) for at in left)
+
+
+def check_overload(evidence: Evidence) -> Iterator[Finding]:
+    """Report overloaded processors if they explain what would look like a network fault."""
+    for group in concurrent(evidence.episodes(Kind.OVERLOADED)):
+        nodes, period = {episode.node for episode in group}, span(group)
+        kinds = Kind.LATENCY, Kind.LOSS, Kind.LINK_DOWN, Kind.MISSED_MESSAGES
+        during = [item for item in evidence.episodes(*kinds) if _is_during(item, group, evidence)]
+        slow = {(item.pair, item.link) for item in during if _is_run_delay(item, group, evidence)}
+        # A late ping counts as lost. Loss on a link that is not also slow is the network's.
+        symptoms = [
+            item
+            for item in during
+            if item.kind == Kind.MISSED_MESSAGES
+            or (item.kind != Kind.LINK_DOWN and (item.pair, item.link) in slow)
+            or (item.kind == Kind.LINK_DOWN and item.last_end - item.last < BRIEF_OUTAGE_SECONDS)
+        ]
+        unexplained = evidence.unexplained(*kinds)
+        evidence.dismiss(symptoms)
+        if evidence.unexplained(*kinds) != unexplained:
+            text = (
+                f"The processors of {evidence.names(nodes)} are overloaded, which delays packets: "
+                f"at worst, {worst(group).detail}"
+            )
+            yield evidence.finding(Cause.PAUSED, nodes, period, text, _PAUSE_REMEDY)
+
+
+def _is_during(symptom: Episode, overloads: list[Episode], evidence: Evidence) -> bool:
+    """Return True if a symptom neither precedes nor outlasts the overload of its link's ends."""
+    ends = [item for item in overloads if item.node in symptom.pair]
+    return (
+        bool(ends)
+        and span(ends).start - LEAD_SECONDS <= symptom.period.start
+        and min(symptom.period.end, evidence.now) <= span(ends).end + LAG_SECONDS
+    )
+
+
+def _is_run_delay(symptom: Episode, overloads: list[Episode], evidence: Evidence) -> bool:
+    """Return True for latency, unless nodes that are as overloaded have much faster links."""
+    percent = max(item.value for item in overloads if item.node in symptom.pair)
+    alike = {item.node for item in overloads if item.value >= SIMILAR_PAUSE_RATIO * percent}
+    cells = [cell for node in alike & evidence.rows.keys() for cell in evidence.rows[node]["links"]]
+    latencies = sorted(cell["latency_us"] / 1_000 for cell in cells if cell["state"] == "up")
+    is_outlier = latencies and symptom.value > LATENCY_SPREAD_MAX * latencies[len(latencies) // 4]
+    return symptom.kind == Kind.LATENCY and not (is_outlier and symptom.period.is_ongoing)
 
 
 def check_clients(evidence: Evidence) -> Iterator[Finding]:

@@ -502,6 +502,7 @@ _CAUSE_RULES: Final = (
     node_rules.check_disks,
     node_rules.check_clients,
     node_rules.check_pauses,
+    node_rules.check_overload,
     node_rules.check_exits,
     link_rules.check_quality,
     link_rules.check_direction,

@@ -63,6 +63,9 @@ TICK_NS: Final = 40 * MS
 STUTTER_WINDOW_NS: Final = 5 * SECOND
 STUTTER_PAUSES_MIN: Final = 4
 STUTTER_PERCENT_MIN: Final = 35
+OVERLOAD_PERCENT_MIN: Final = 25
+"""The share of the time that an overloaded process waits for a processor. One that is merely on a
+busy host mostly sleeps, and is scheduled promptly when it wakes."""
 RECENT_NS: Final = 60 * SECOND
 SERIES_STEP_NS: Final = 4 * SECOND
 SERIES_POINTS_MAX: Final = 150
@@ -81,6 +84,8 @@ class Reading(NamedTuple):
     """A description of the local client whose send queue is full, if there is one."""
     requests: int = 0
     """The number of retransmissions that this node has requested."""
+    run_delay_ns: int = 0
+    """The total time for which the process was runnable, but had no processor."""
 
 
 class Observer:
@@ -279,6 +284,7 @@ class Observer:
         self._exchange.set_peers(node for node in reading.nodes if node != self._me)
         self._link_watch.update(reading.transport, now)
         self._pauses.check_stuttering(now)
+        self._pauses.check_overload(reading.run_delay_ns, now)
         self._floods.update(reading.flooder, reading.messages, now)
         self._missed.update(reading.requests, reading.messages, now)
         self._series.update(
@@ -491,13 +497,15 @@ class Pauses:
     exactly.
     """
 
-    __slots__ = ("_history", "_node", "_recent", "count", "total_ns")
+    __slots__ = ("_history", "_node", "_recent", "_run_delay", "count", "total_ns")
 
     def __init__(self, node: int, history: History) -> None:
         self._node = node
         self._history = history
         self._recent: deque[tuple[Nanos, int]] = deque(maxlen=RECENT_NS // PAUSE_NS_MIN)
         """The end and the length of each pause, oldest first."""
+        self._run_delay: tuple[Nanos, int] | None = None
+        """The time and the run delay of the previous reading."""
         self.count = 0
         self.total_ns = 0
 
@@ -529,6 +537,18 @@ class Pauses:
             self._history.begin(subject, now - STUTTER_WINDOW_NS, detail, percent)
         elif self._recent:
             self._history.end(subject, self._recent[-1][0])
+
+    def check_overload(self, run_delay_ns: int, now: Nanos) -> None:
+        """Begin or end the incident of a process whose waits add up, however short each one is."""
+        subject = Subject(Kind.OVERLOADED, self._node)
+        since, before_ns = self._run_delay or (now, run_delay_ns)
+        self._run_delay = now, run_delay_ns
+        percent = min(100, 100 * (run_delay_ns - before_ns) // max(1, now - since))
+        if percent >= OVERLOAD_PERCENT_MIN:
+            detail = f"the process waited for a processor {percent}% of the time"
+            self._history.begin(subject, since, detail, percent)
+        else:
+            self._history.end(subject, since)
 
     def lengths(self, now: Nanos, window_ns: int = RECENT_NS) -> list[int]:
         """Return the lengths of the pauses that ended within the last `window_ns`."""

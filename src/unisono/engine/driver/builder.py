@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 from unisono._base.ids import NodeId
 from unisono._base.log_events import Log, LogEvent
+from unisono._os.linux.process import run_delay_ns
 from unisono.engine.config.changes import ReadConfiguration
 from unisono.engine.config.settings import NodeSettings, Settings
 from unisono.engine.core import NodeCore
@@ -170,6 +171,7 @@ def _take_reading(settings: Settings, totem: Totem, network: Network, core: Node
         settings.config_version,
         "" if flooder is None else core.readers.describe(flooder),
         totem.counters["requested"],
+        run_delay_ns(),
     )
 
 
