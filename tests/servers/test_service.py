@@ -194,7 +194,7 @@ def test_daemon_ends_and_stays_down(one, route, command, status, is_failure):
 def test_kill_from_a_peer_is_a_failure(one, two, route):
     two.check("corosync-cfgtool -k 1")
     assert outcome(one) == ("exit-code", 255)
-    assert route == STOCK or show(one, "StatusText").startswith("Stopped: killed by node 2")
+    assert route == STOCK or show(one, "StatusText").startswith("Stopped: Killed by node 2")
 
 
 def test_node_with_an_older_file_exits(one, two, route):

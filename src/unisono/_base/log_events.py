@@ -4,9 +4,9 @@ The numbers are stored in blackbox dumps, so a number must never change its mean
 events to the range of their subsystem.
 
 `LOG_MESSAGES` gives the level, subsystem and template of each event. Where Corosync logs the same
-event, the line follows its wording, so that existing log searches keep working (see the log_printf
-calls in exec/totemsrp.c, totemudpu.c, cpg.c and main.c). Events without an entry are counted but
-not logged.
+event, the line follows its wording (see the log_printf calls in its exec/ directory). Other tools
+search for the phrases under "Log messages" in docs/reference/compatibility.md, so those must not
+change. Events without an entry are counted but not logged.
 """
 
 from enum import IntEnum, unique
@@ -163,6 +163,9 @@ class LogEvent(IntEnum):
     SERVICES_STOPPING = 626
     EXITED = 627
     EXITED_WITH_ERROR = 628
+    TOKEN_LATE = 629
+    NOT_SCHEDULED = 630
+    MEMBERS_FAILED = 631
     RECORDER_FAILED = 640
     RECORDER_RESUMED = 641
     CRASH_DUMPER_ENDED = 642
@@ -232,6 +235,15 @@ class LogMessage(NamedTuple):
     named in the configuration, never for values that an unauthenticated peer controls.
     """
 
+
+STOPPED_BY_SIGNAL: Final = "Node was shut down by a signal"
+STOPPED_BY_ADMIN: Final = "Node {a} was shut down by sysadmin"
+STOPPED_BY_PEER: Final = "Killed by node {a} : {text}"
+"""Texts of `STOPPING`, which also appear in the service's status and in the diagnosis."""
+QUORUM_TEXTS: Final = {
+    True: "This node is within the primary component and will provide service.",
+    False: "This node is within the non-primary component and will NOT provide any services.",
+}
 
 _TRACE = Level.TRACE
 _DEBUG, _NOTICE, _WARNING, _ERROR = Level.DEBUG, Level.NOTICE, Level.WARNING, Level.ERROR
@@ -343,8 +355,8 @@ LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
         _WARNING, "VOTEQ", "Lost contact with quorum device {text}: its vote no longer counts"
     ),
     LogEvent.EXPECTED_VOTES_FILE: LogMessage(_WARNING, "VOTEQ", "{text}"),
-    LogEvent.NODE_SHUT_DOWN: LogMessage(_NOTICE, "CFG", "Node {a} was shut down by sysadmin"),
-    LogEvent.NODE_KILLED: LogMessage(_NOTICE, "CFG", "Killed by node {a}: {text}"),
+    LogEvent.NODE_SHUT_DOWN: LogMessage(_NOTICE, "CFG", STOPPED_BY_ADMIN),
+    LogEvent.NODE_KILLED: LogMessage(_DEBUG, "CFG", "Node {b} asks to kill node {a}: {text}"),
     LogEvent.GHOST_REMOVED: LogMessage(_DEBUG, "CPG", "Removed stale group member on node {a}"),
     LogEvent.CLIENT_REFUSED: LogMessage(_WARNING, "MAIN", "Refused client with {text}"),
     LogEvent.CLIENT_MALFORMED: LogMessage(_WARNING, "MAIN", "Client {a} disconnected: {text}"),
@@ -394,6 +406,16 @@ LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
     LogEvent.EXITED: LogMessage(_NOTICE, "MAIN", "Corosync Cluster Engine exiting normally"),
     LogEvent.EXITED_WITH_ERROR: LogMessage(
         _ERROR, "MAIN", "Corosync Cluster Engine exiting with status {a}."
+    ),
+    LogEvent.TOKEN_LATE: LogMessage(_NOTICE, "TOTEM", "Token has not been received in {a} ms"),
+    LogEvent.NOT_SCHEDULED: LogMessage(
+        _WARNING,
+        "MAIN",
+        "Corosync main process was not scheduled (@{b}) for {a:.4f} ms (threshold is {text} ms). "
+        "Consider token timeout increase.",
+    ),
+    LogEvent.MEMBERS_FAILED: LogMessage(
+        _NOTICE, "TOTEM", "Failed to receive the leave message. failed: {text}"
     ),
     LogEvent.RECORDER_FAILED: LogMessage(
         _WARNING, "MAIN", "Blackbox recording is disabled: {text}"
@@ -486,7 +508,10 @@ LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
     ),
     LogEvent.FLOW_LIMITED: LogMessage(_TRACE, "TOTEM", "Flow control: {a} sent, {b} queued"),
     LogEvent.MEMBER_SILENT: LogMessage(
-        _WARNING, "TOTEM", "Node {a} is unreachable, forming new configuration", per_subject=True
+        _WARNING,
+        "TOTEM",
+        "A processor failed, forming new configuration: node {a} is unreachable",
+        per_subject=True,
     ),
     LogEvent.NODE_INCOMPATIBLE: LogMessage(_WARNING, "TOTEM", "Refused {text}"),
     LogEvent.INVALID_DIGEST: LogMessage(_WARNING, "TOTEM", "{text}"),

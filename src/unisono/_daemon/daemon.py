@@ -28,7 +28,7 @@ from typing import Any, Final, Protocol, TypeAlias, TypeVar
 from unisono._base.config.grammar import ConfigErrors
 from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.errors import AddressUnavailable, ConfigError, UnisonoError
-from unisono._base.log_events import Level, Log, LogEvent
+from unisono._base.log_events import STOPPED_BY_SIGNAL, Level, Log, LogEvent
 from unisono._daemon.instance import Instance
 from unisono._daemon.logs import DaemonLog, failure_text
 from unisono._daemon.readiness import READY_TIMEOUT_SECONDS, Readiness
@@ -352,9 +352,8 @@ class RunningDaemon:
         loop = asyncio.get_running_loop()
 
         def on_stop() -> None:
-            reason = "Node was shut down by a signal"
-            self.readiness.stopping(reason)
-            stop(reason)
+            self.readiness.stopping(STOPPED_BY_SIGNAL)
+            stop(STOPPED_BY_SIGNAL)
 
         def on_error(_loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
             error = context.get("exception") or RuntimeError(context["message"])

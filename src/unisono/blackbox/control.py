@@ -121,7 +121,7 @@ class BlackboxControl:
 
         def count(entry: Log) -> None:
             counts[entry.event] += 1
-            if entry.text or entry.event in logged:
+            if entry.text or entry.event in logged or entry.event in NOTABLE_EVENTS:
                 slow_path(entry)
 
         return count

@@ -60,6 +60,7 @@ NOTABLE_EVENTS: Final = frozenset(
     (
         *(event for event, message in LOG_MESSAGES.items() if message.level >= Level.INFO),
         LogEvent.CONSENSUS_TIMEOUT,
+        LogEvent.NODE_KILLED,
         LogEvent.NODE_LEAVING,
         LogEvent.PEER_GONE,
         LogEvent.STATE_ENTERED,

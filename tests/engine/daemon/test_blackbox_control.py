@@ -263,7 +263,7 @@ async def test_hung_save_is_reported_and_completes_later(tmp_path, monkeypatch):
         await until(lambda: not control.disk_writes()[0]["error"])
     finally:
         control.close(clean=True)
-    assert is_saved(tmp_path, b"Node 7 is unreachable")
+    assert is_saved(tmp_path, b"node 7 is unreachable")
     assert [entry.event for entry in logged] == [
         LogEvent.BLACKBOX_NOT_DUMPED,
         LogEvent.BLACKBOX_DUMPED,

@@ -220,6 +220,7 @@ def test_unwritable_ring_id_file_exits_21(host):
     result = host.run("-f")
     assert result.returncode == 21
     assert "ringid_1" in result.stderr.splitlines()[-1]
+    assert result.stderr.splitlines()[-2].endswith("Cluster Engine exiting with status 21.")
 
 
 def test_background_daemon_detaches_and_parent_exits_0(host):

@@ -119,7 +119,7 @@ def test_killnode_stops_only_target() -> None:
     assert [one.guarantee for one in client.node.queue] == [Guarantee.SAFE]
     bus.settle()
     assert bus.nodes[NodeId(1)].shut_down is bus.nodes[NodeId(2)].shut_down is None
-    assert bus.nodes[NodeId(3)].shut_down == ShutDown("killed by node 1: why", False, 255)
+    assert bus.nodes[NodeId(3)].shut_down == ShutDown("Killed by node 1 : why", False, 255)
     assert all(node.logged(LogEvent.NODE_KILLED) for node in bus.nodes.values())
 
 

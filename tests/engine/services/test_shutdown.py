@@ -50,7 +50,9 @@ def test_shutdown_without_voters_is_clean(nodes: int) -> None:
     assert shut_down is not None
     assert shut_down.clean
     assert shut_down.status == 0
-    assert all(node.logged(LogEvent.NODE_SHUT_DOWN) for node in bus.nodes.values())
+    assert shut_down.reason == "Node 1 was shut down by sysadmin"
+    others = [number for number, node in bus.nodes.items() if node.logged(LogEvent.NODE_SHUT_DOWN)]
+    assert others == list(range(2, nodes + 1))
 
 
 @in_one_test("answer", ["veto", "disconnect", "silence", "second signal"])

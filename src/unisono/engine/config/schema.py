@@ -154,7 +154,8 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
         number("token_coefficient", 650, "Extra token timeout for each node beyond the first two.",
             unit="ms", reload=True),
         number("token_warning", 75,
-            "Log a warning after this percentage of the token timeout. 0 disables the warning.",
+            "Log a warning when the token has been away for this percentage of the token timeout, "
+            "but at least for token_retransmit. 0 disables the warning.",
             high=100, unit="%", reload=True),
         count("token_retransmits_before_loss_const", 4,
             "Number of token retransmissions before the token timeout expires."),

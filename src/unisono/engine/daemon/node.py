@@ -35,6 +35,7 @@ from unisono.engine.daemon.client_statistics import ClientStatistics, Counters, 
 from unisono.engine.daemon.host_monitor import RESOURCES
 from unisono.engine.daemon.host_monitor_driver import HostMonitorDriver
 from unisono.engine.daemon.nodelist_check import AbsentNodes, NodelistCheck, retry_unresolved_names
+from unisono.engine.daemon.ring_warnings import RingWarnings
 from unisono.engine.daemon.self_check import SelfCheck
 from unisono.engine.daemon.state_files import ExpectedVotesFile, RingSeqWriter
 from unisono.engine.driver.builder import NodeComponents, build_node
@@ -61,7 +62,7 @@ from unisono.engine.ring_interface import Leave, Left, NodeDown, StoreRingSeq
 from unisono.engine.services import Role, is_allowed
 from unisono.engine.services.cmap_keys import LINKS_PREFIX, RingStatistics
 from unisono.engine.services.stream import UNREAD_BYTES_MAX, limit_diagnosis
-from unisono.engine.totem import Reconfigure, Start
+from unisono.engine.totem import Reconfigure, Start, Totem
 
 if TYPE_CHECKING:
     from unisono._base.control import DiskWriteStatus
@@ -95,7 +96,7 @@ class Node:
         "_loop", "_network", "_observer", "_pauses", "_reloader", "_ring_seq", "_services",
         "_settings", "_name_retries", "_totem", "_votes_file", "blackbox", "counters", "end_batch",
         "_status_socket", "formed", "on_log", "status_line", "stopped", "submit", "submit_run",
-        "_self_check",
+        "_self_check", "_warnings",
     )  # fmt: skip
 
     def __init__(
@@ -128,6 +129,9 @@ class Node:
         self._log = log
         self._loop = asyncio.get_running_loop()
         self._leaving = False
+        self._warnings = RingWarnings(
+            lambda: self._totem, on_log=self._on_log, clock=clock, loop=self._loop
+        )
         self._exit_status = 0
         self._name_retries: asyncio.Task[None] | None = None
         self.counters = Counters()
@@ -184,7 +188,7 @@ class Node:
             load=load,
         )
         start_relay(components, self._ipc.stream, clock)
-        self._totem = components.totem
+        self._totem: Totem = components.totem
         self._services = components.services
         self._core = components.core
         self._driver = components.driver
@@ -257,6 +261,7 @@ class Node:
         self._observer.start()
         self._retry_unresolved_names()
         self._host.start()
+        self._warnings.watch(self._settings.ring)
         self.formed.add_done_callback(self._on_formed)
         self._driver.submit(Start())
 
@@ -288,6 +293,7 @@ class Node:
         self._host.close(clean=self._exit_status != EXIT_FATAL_ERROR)
         self._reloader.close()
         self._absent_nodes.close()
+        self._warnings.close()
         self._self_check.close()
         self._observer.close()
         if self._name_retries is not None:
@@ -358,6 +364,7 @@ class Node:
             self.on_log(Log(LogEvent.SETTING_CHANGED, text=change.summary))
         if settings != previous:
             self._log.configure(settings.logging)
+            self._warnings.watch(settings.ring)
             removed = set(self._totem.members) - {node.node_id for node in settings.nodes}
             self._reconfigure_ring(
                 tuple(node for node in previous.nodes if node.node_id in removed)
@@ -416,13 +423,18 @@ class Node:
             self.formed.set_result(self.status_line.text)
         if entry.event is LogEvent.NODE_MISCONFIGURED:
             self._absent_nodes.mark_explained(NodeId(entry.a))
-        if entry.event is LogEvent.PAUSE_DETECTED:
+        if entry.event is LogEvent.NOT_SCHEDULED:
             self._pauses.record(entry.a)
         self.blackbox.record(entry)
-        if entry.event is not LogEvent.SOURCE_DIFFERS or self._absent_nodes.is_new_mismatch(
-            entry.a, entry.b
-        ):
+        if self._is_worth_a_line(entry):
             self._log.on_log(entry)
+        self._warnings.on_log(entry)
+
+    def _is_worth_a_line(self, entry: Log) -> bool:
+        if entry.event is LogEvent.SOURCE_DIFFERS:
+            return self._absent_nodes.is_new_mismatch(entry.a, entry.b)
+        # A member that has announced its departure is expected to fall silent.
+        return entry.event is not LogEvent.MEMBER_SILENT or entry.a not in self._warnings.leaving
 
     def _status_for_doctor(self) -> "Status":
         """Return the status with the diagnosis, and without the groups, whose number is large."""

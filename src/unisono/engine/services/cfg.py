@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, Nanos, NodeId
-from unisono._base.log_events import LogEvent
+from unisono._base.log_events import STOPPED_BY_ADMIN, STOPPED_BY_PEER, LogEvent
 from unisono.engine.config.changes import (
     ConfigurationRead,
     CryptoStep,
@@ -49,7 +49,6 @@ SHUTDOWN_TIMEOUT_MS: Final = 5_000
 _SHUTDOWN_TIMEOUT_KEY: Final = "cfg.shutdown_timeout"
 """The CMAP key that overrides `SHUTDOWN_TIMEOUT_MS`."""
 _CRYPTO_STEPS: Final = frozenset(CryptoStep)
-_CLEAN_SHUTDOWN: Final = ShutDown(reason="shut down by the administrator", clean=True, status=0)
 
 
 class Cfg(Service):
@@ -132,16 +131,17 @@ class Cfg(Service):
         reason = command.reason.decode(errors="replace")
         self.context.on_log(LogEvent.NODE_KILLED, command.node_id, origin, reason)
         if command.node_id == self.context.node_id:
-            message = f"killed by node {origin}: {reason}"
+            message = STOPPED_BY_PEER.format(a=origin, text=reason)
             effect = ShutDown(reason=message, clean=False, status=EXIT_KILLED)
             self.context.effects.append(effect)
 
     def on_shutdown(self, event: Delivered) -> None:
-        """Log a shutdown announcement, and exit cleanly if it is this node's own."""
+        """Exit cleanly on this node's own shutdown announcement, and log any other."""
         wire.decode_shutdown(event.payload)
-        self.context.on_log(LogEvent.NODE_SHUT_DOWN, event.origin)
         if event.origin == self.context.node_id:
-            self.context.effects.append(_CLEAN_SHUTDOWN)
+            self._exit()
+        else:
+            self.context.on_log(LogEvent.NODE_SHUT_DOWN, event.origin)
 
     def on_reload_config(self, event: Delivered) -> None:
         """Reload the local configuration without coordinating with other nodes."""
@@ -171,7 +171,11 @@ class Cfg(Service):
         if self.context.is_synced:
             self.context.multicast(wire.encode_shutdown())
         else:
-            self.context.effects.append(_CLEAN_SHUTDOWN)
+            self._exit()
+
+    def _exit(self) -> None:
+        reason = STOPPED_BY_ADMIN.format(a=self.context.node_id)
+        self.context.effects.append(ShutDown(reason=reason, clean=True, status=0))
 
     def _on_try_shutdown(self, client: Connection, message: memoryview) -> bytes | None:
         error = self._shutdown.start_vote(client, ipc.decode_tryshutdown(message))

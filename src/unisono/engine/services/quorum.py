@@ -5,24 +5,16 @@ service sends no ring messages of its own, but has a synchronisation phase. See 
 exec/vsf_quorum.c.
 """
 
-from typing import Final
-
 from unisono._base.control import Credentials
 from unisono._base.errors import CsError
 from unisono._base.ids import NO_RING, ClientId, NodeId, RingId
-from unisono._base.log_events import LogEvent
+from unisono._base.log_events import QUORUM_TEXTS, LogEvent
 from unisono.engine.ipc_interface import Service as ServiceId
 from unisono.engine.ring_interface import LeaseChanged
 from unisono.engine.services.service import Connection, Handler, Service, ServiceContext
 from unisono.engine.wire.ipc import quorum as ipc
 from unisono.engine.wire.ipc.qb import encode_status
 from unisono.engine.wire.ipc.quorum import Request, Response
-
-_QUORUM_LOG_LINES: Final = {
-    True: "This node is within the primary component and will provide service.",
-    False: "This node is within the non-primary component and will NOT provide any services.",
-}
-"""Corosync's exact log lines, which monitoring tools search for."""
 
 
 class QuorumClient(Connection):
@@ -110,7 +102,7 @@ class Quorum(Service):
         self._has_votes = quorate
         quorate = quorate and bool(self._has_lease)
         if quorate != context.is_quorate:
-            context.on_log(LogEvent.QUORUM_CHANGED, int(quorate), 0, _QUORUM_LOG_LINES[quorate])
+            context.on_log(LogEvent.QUORUM_CHANGED, int(quorate), 0, QUORUM_TEXTS[quorate])
         context.is_quorate = quorate
         for client in self.clients.values():
             if client.is_tracking:
