@@ -8,7 +8,11 @@ import importlib
 import runpy
 from typing import Any
 
-DAEMONS = ("attrd", "controld", "execd", "fenced", "schedulerd", "based")
+DAEMONS = ("attrd", "controld", "execd", "schedulerd", "fenced", "based")
+"""The last two stop the fencer, after which the executor fails its next probe of a fence device.
+
+CTS expects that error only during their own tests, so no other test may follow them.
+"""
 COMPONENTS = ("corosync", *(f"pacemaker-{daemon}" for daemon in DAEMONS))
 
 
