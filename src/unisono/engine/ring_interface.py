@@ -82,7 +82,7 @@ class ReformRing:
 class NodeDown:
     """A request to form a ring without `node`, which seems to have exited.
 
-    As an effect, it tells the transport that a member has announced its exit.
+    As an effect, it tells the transport that a node has announced its exit.
     """
 
     node: NodeId

@@ -30,8 +30,8 @@ TIMERS_SECONDS = 2.2
 class WatchedCluster:
     """A quorate cluster, and what the libquorum client on each node has been told since."""
 
-    def __init__(self, size: int, transport: str, *quorum: str) -> None:
-        file = File(size, Deployment(transport, failover_ms=0, token_ms=1_000, quorum=quorum))
+    def __init__(self, size: int, transport: str, *quorum: str, token_ms: int = 1_000) -> None:
+        file = File(size, Deployment(transport, failover_ms=0, token_ms=token_ms, quorum=quorum))
         self.cluster = create_testbed(draw_plan(0)._replace(files=(file,)), [Liveness()])
         self._arbiter = Arbiter(self.cluster) if DEVICE in quorum else None
         self._injector = Injector(self.cluster, lambda *_: None)

@@ -317,17 +317,16 @@ class Ring:
             # for a new event, or for a misconfigured address.
             self._effects.append(SendAll([encode_join(leave)]))
         self._review_gate(now)
-        if self._exclude.standby and node in self.members and leave.ring_seq >= self.id.seq:
-            self._effects.append(NodeDown(node))  # the monitor may have to readmit another node
+        if self._is_fresh(leave):  # or a later ring would wait for the node's vote
+            self._effects.append(NodeDown(node))
 
     def _is_known_sender(self, join: Join) -> bool:
         if join.system_from == self._me:
             if not join.leave:  # a relay may outlive the incarnation that left
                 self._log(LogEvent.NODE_ID_DUPLICATE, self._me)
             return False
-        sender = join.system_from
-        if not self._may_join(sender):
-            self._log(LogEvent.NODE_UNKNOWN, sender)
+        if not self._may_join(join.system_from):
+            self._log(LogEvent.NODE_UNKNOWN, join.system_from)
             return False
         return True
 
@@ -417,18 +416,17 @@ class Ring:
     def _is_fresh(self, join: Join) -> bool:
         """Return False for a stale join, which must not break a ring formed since it was sent."""
         sender = join.system_from
+        # A leave is not repeated, and its sender may have missed the ring that we have committed
+        # to. One that predates the installed ring is a copy from before the sender rejoined.
+        ring = self._regular.ring if join.leave and self.state is not State.RECOVERY else self.id
+        is_stale = join.ring_seq < ring.seq
         match self.state:
             case State.GATHER:
-                return True
-            case State.OPERATIONAL:
-                if join.leave:  # a copy may arrive after the sender has left, or even rejoined
-                    return sender in self.members and join.ring_seq >= self.id.seq
-                stale = sender in self.members and join.ring_seq < self.id.seq
-                return self._me not in join.failed and not stale
-            case State.COMMIT | State.RECOVERY:
-                return sender in self._new_members and join.ring_seq >= self.id.seq
+                return not (join.leave and is_stale and sender in self.members)
+            case State.OPERATIONAL if not join.leave:
+                return self._me not in join.failed and not (is_stale and sender in self.members)
             case _:
-                return False
+                return sender in self._current_members() and not is_stale
 
     def _gather_on_join(self, now: Nanos, join: object) -> None:
         """Abandon the current ring and start gathering in response to a valid join."""

@@ -42,6 +42,7 @@ PLAIN: Final = 2
 LOADED: Final = 3
 """The encapsulation value of a token that is followed by mcasts, each preceded by its length."""
 _LOADED_TOKEN: Final = bytes((TYPE_TOKEN, LOADED))
+_LEAVE: Final = bytes((TYPE_JOIN, 0, 0, 0, 0, 0))
 CARGO_LENGTH_LAYOUT: Final = Struct("<H")
 _HEADER_FORMAT: Final = "<HBBBII"
 HEADER_LAYOUT: Final = Struct(_HEADER_FORMAT)
@@ -218,6 +219,11 @@ def target_of(datagram: Buffer) -> int:
 def is_loaded_token(datagram: bytes) -> bool:
     """Return True if a datagram's header is that of a token with cargo."""
     return datagram.startswith(_LOADED_TOKEN, TYPE_OFFSET)
+
+
+def is_leave(datagram: Buffer) -> bool:
+    """Return True if a datagram's header is that of a join with node ID 0."""
+    return datagram[TYPE_OFFSET : TYPE_OFFSET + len(_LEAVE)] == _LEAVE
 
 
 def decode(datagram: Buffer, ring: RingId = NO_RING) -> RingMessage:

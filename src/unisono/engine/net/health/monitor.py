@@ -282,10 +282,9 @@ class HealthMonitor:
                 other.observe()
                 self._schedule(other, now)
         is_trust_changed = was_losing != peer.quality.is_losing_packets and not self._timing.is_fast
-        if is_trust_changed:
-            self._request_evaluation(now)
         # Degradation is relative to the other peers, so it can change with any measurement.
-        if state is not peer.state or degradation or peer.quality.degradation or not was_checked:
+        is_degraded = degradation or peer.quality.degradation
+        if state is not peer.state or is_trust_changed or is_degraded or not was_checked:
             self._request_evaluation(now)
         self._schedule(peer, now)
 

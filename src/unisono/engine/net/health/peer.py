@@ -166,7 +166,6 @@ class PeerHealth:
         self.is_unseen = False
         self._waiting_since = None
         self._set_state(Verdict.ABSENT, now)
-        self.on_restart()
 
     def on_restart(self) -> None:
         """Give a new incarnation a clean record; restarting is how administrators fix things."""

@@ -75,8 +75,8 @@ from unisono.engine.net.links.link_config import Compression, LinkConfig
 from unisono.engine.net.links.links import FRAME_UNIT_BYTES
 from unisono.engine.net.links.rejected_packets import Reason, RejectedPackets, classify
 from unisono.engine.net.ust import wire
-from unisono.engine.ring_interface import LeaseReceived, LinkStates, SendAll, SendTo
-from unisono.engine.totem.wire import target_of
+from unisono.engine.ring_interface import LeaseReceived, LinkStates, NodeDown, SendAll, SendTo
+from unisono.engine.totem.wire import is_leave, target_of
 from unisono.engine.wire.announcement import decode_announcement, encode_announcement
 from unisono.engine.wire.compression import compress
 
@@ -164,7 +164,9 @@ class KnetTransport:
                 self._is_started = True
                 for host in self._hosts.values():
                     self._start_host(host, now)
-            case Shutdown():  # knet has no shutdown message
+            case Shutdown():
+                for node in self._hosts:
+                    self._send_control(node, Topic.EXIT, b"", now)
                 self._is_started = False
             case Unreachable():
                 if self.is_silent_unisono(request.node):
@@ -186,6 +188,8 @@ class KnetTransport:
                 self._switch(now)
             case FinishCrypto():
                 self._slots.finish()
+            case NodeDown():
+                self._on_exit(request.node, now)
             case _ if isinstance(request, RingNotification):
                 for message in self._health.submit(request, now):
                     self._send_control(message.node, message.topic, message.payload, now)
@@ -403,7 +407,8 @@ class KnetTransport:
 
     def _emit_received(self, node: NodeId, messages: list[Buffer]) -> None:
         """Emit received messages, merging consecutive ones from the same host into one effect."""
-        if node in self._health.excluded:
+        # A leave passes: if a report had overtaken it, the ring would wait a whole term.
+        if node in self._health.excluded and not (messages := [*filter(is_leave, messages)]):
             return
         last = self._effects[-1] if self._effects else None
         if isinstance(last, FramesReceived) and last.node == node:
@@ -446,6 +451,8 @@ class KnetTransport:
             self._health.on_report(node, payload, now)
         elif topic is Topic.LEASE:
             self._effects.append(LeaseReceived(node, payload))
+        elif topic is Topic.EXIT:
+            self._on_exit(node, now)
         elif topic is Topic.RELEASE:
             ours, theirs = self._context.announcement, decode_announcement(payload)
             self._effects += self._rejected.note_incompatible(
@@ -471,6 +478,12 @@ class KnetTransport:
     def _start_host(self, host: Host, now: Nanos) -> None:
         host.links.resume(now)
         self._update_host(host, now)
+
+    def _on_exit(self, node: NodeId, now: Nanos) -> None:
+        if (host := self._hosts.get(node)) is not None:
+            host.links.on_exit(now)
+            self._update_host(host, now)
+            self._health.on_exit(node, now)
 
     def _update_host(self, host: Host, now: Nanos) -> None:
         """Send the host's queued probes and report its link state changes."""

@@ -47,6 +47,8 @@ class Topic(IntEnum):
     RELEASE = 4
     """The sender's announcement, with which knet answers the pings of an incompatible host."""
     LEASE = 5
+    EXIT = 6
+    """The sender's daemon is exiting. On knet, this reaches the hosts that get no leave."""
 
 
 TOPICS: Final = {int(topic): topic for topic in Topic}

@@ -241,6 +241,15 @@ class Links:
                 self._on_link_changed(number)
         self._probes.clear()
 
+    def on_exit(self, now: Nanos) -> None:
+        """Mark all links as down, and give the peer one interval to exit before pinging it.
+
+        A late pong would make it seem alive. If it restarts sooner, `ping_soon` applies.
+        """
+        self.stop(now)
+        for link in self._links.values():
+            link.start(Nanos(now + link.interval_ns))
+
     def on_received(self, link: int, now: Nanos) -> None:
         """Record that an authentic packet arrived over `link`."""
         self.received_at = now

@@ -49,6 +49,7 @@ from unisono.engine.net.ust.packet_input import Origin, PacketInput
 from unisono.engine.net.ust.sender_keys import KeyEpochs, OwnKey
 from unisono.engine.net.ust.wire import is_group
 from unisono.engine.ring_interface import LeaseReceived, LinkStates, SendAll, SendTo
+from unisono.engine.totem.wire import is_leave
 
 if TYPE_CHECKING:
     from unisono.engine.status import TransportStatus
@@ -492,7 +493,8 @@ class SecureTransport:
 
     def _emit_received(self, node: NodeId, frames: list[Buffer]) -> None:
         """Emit received frames, merging consecutive ones from the same node into one effect."""
-        if node in self._health.excluded:
+        # A leave passes: if a report had overtaken it, the ring would wait a whole term.
+        if node in self._health.excluded and not (frames := [*filter(is_leave, frames)]):
             return
         last = self._effects[-1] if self._effects else None
         if isinstance(last, FramesReceived) and last.node == node:
