@@ -264,7 +264,14 @@ class BoundedStalls(_Availability):
 
     name = "bounded stalls"
     properties = (
-        (name, "a sick node is removed unless it stalls the others under a sixth of the time"),
+        (
+            name,
+            (
+                "a node with 50% loss, a delay of a whole timeout, or pauses that long for 80% of "
+                "its time stalls the others for six timeouts and one outage, and then for at most "
+                "a sixth of the time; milder faults are not checked"
+            ),
+        ),
     )
 
     def __init__(self, bounds: Bounds = BOUNDS) -> None:
