@@ -14,7 +14,7 @@ from tests.simulation.splits.plan import DEVICE, TWO_NODE, File, draw_plan
 from tests.simulation.splits.testbed import create_testbed
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono.engine.ipc_interface import KeysChanged
-from unisono.engine.ring_interface import NodeDown
+from unisono.engine.ring_interface import NodeDown, ReformRing
 from unisono.engine.totem import ring
 from unisono.engine.totem.leases import Leases
 from unisono.engine.totem.ring import Ring
@@ -165,6 +165,20 @@ def test_overtime_lasts_while_a_majority_hears_each_other(
     assert lab[1].totem.members == (1, 2, 3)
     lab.play("crash 2", TIMERS_SECONDS + 0.05 if "udpu" in transport or " " in transport else 0.5)
     assert lab.losers == {1}
+
+
+@pytest.mark.parametrize("delay_ms", [200, 450])
+def test_overtime_passes_from_a_prompt_node_to_a_slow_one(
+    delay_ms: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lab = WatchedCluster(3, "knet")
+    lose_commit_tokens(monkeypatch)
+    lab.play(f"delay 3 {delay_ms}")
+    lab[2].submit(ReformRing())
+    lab.play(1.5 * TIMERS_SECONDS, "crash 1", TIMERS_SECONDS)
+    assert 2 not in lab.losers
+    lab.play("crash 3", TIMERS_SECONDS)
+    assert 2 in lab.losers
 
 
 @pytest.mark.parametrize("seconds", [4, 5])

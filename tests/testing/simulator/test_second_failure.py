@@ -116,9 +116,8 @@ def test_last_node_does_not_wait_for_a_dead_one(mode: str, second: str) -> None:
 @each_case
 @pytest.mark.parametrize("excluded", ["lossy", "slow"])
 def test_sick_node_is_called_back_for_its_vote(mode: str, second: str, excluded: str) -> None:
-    """Forming the ring takes several round trips, over which a short lease can lapse."""
+    """Forming the ring takes several round trips, over which a fast lease can lapse."""
     outcome = fail(3, mode, second, excluded)
     assert outcome.members == (2, 3)
     assert outcome.elapsed_ns <= fail(3, mode, second).elapsed_ns + FORMATION_NS
-    if excluded == "lossy" and not MODES[mode].failover_ms:
-        assert not outcome.quorum_losses
+    assert MODES[mode].failover_ms or not outcome.quorum_losses

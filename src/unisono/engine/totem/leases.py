@@ -8,9 +8,9 @@ A token that returns has visited every member since it left, and so renews the l
 node sends requests only while the token is late.
 
 With Corosync's timers, a node may report quorum for the token plus consensus timeout after its ring
-has broken. Beyond that it is in overtime, and needs grants as above. Where they cannot be asked
-for, a join stands in for its sender's grant. Corosync keeps quorum until the next ring has formed,
-so that is never the longer overlap.
+has broken. Beyond that it is in overtime and needs grants, for which it asks from the start. Where
+there are none, a join stands in for its sender's grant. Corosync keeps quorum until the next ring
+has formed, so that is never the longer overlap.
 """
 
 from collections.abc import Collection, Mapping
@@ -59,7 +59,7 @@ class Leases:
         "_resigned_at", "_resigned_seq", "_round_trip_ns", "_started_at", "_tick_ns",
         "_token_tick_ns", "_valid_until", "_visited_at", "expires_at", "gate", "offer_ms",
         "_was_quorate", "_ring_due", "_grace_ns", "_joins", "_is_mixed", "_doubt_until",
-        "_opponents", "_joins_due",
+        "_opponents", "_joins_due", "_ask_at",
     )  # fmt: skip
 
     def __init__(self, context: Context, ring_seq: int, *, is_dynamic: bool) -> None:
@@ -90,8 +90,8 @@ class Leases:
         """The installed ring if clients know that it has no quorum, or 0; and since when."""
         self._grants: dict[NodeId, int] = {}
         self._valid_until = self._renew_at = self._round_trip_ns = 0
-        self._ring_due = NEVER
-        """When overtime begins, with Corosync's timers."""
+        self._ring_due = self._ask_at = NEVER
+        """When overtime begins, with Corosync's timers, and when the requests for it do."""
         self._grace_ns = NEVER
         """What was left of the lease when a ring was installed that may turn out inquorate."""
         self._is_mixed = False
@@ -227,11 +227,13 @@ class Leases:
         if not is_installed:
             self._joins |= dict.fromkeys(self._members, now + self._timers_ns)
         elif not self._tick_ns:
+            self._round_trip_ns = 0
             self._restart_timers(now)
 
     def _restart_timers(self, now: Nanos) -> None:
         if self._grace_ns > 0:
             self._ring_due = now + self._timers_ns
+        self._ask_at = self._ring_due - TICKS_PER_TIMEOUT * self._request_tick_ns
         self._schedule()
 
     def on_join(self, join: Join, now: Nanos) -> None:
@@ -302,6 +304,9 @@ class Leases:
         # The others may have formed their new ring up to one network delay before ours ended.
         limit_ns = self._timers_ns - self._context.settings.token_timeout_ns // DELAYS_PER_TOKEN
         self._ring_due = min(self._ring_due, now + min(self._grace_ns, limit_ns))
+        # A slow node's first grant has expired on arrival, and only shows what term to ask for.
+        ask_at = NEVER if self._trusts_joins else now + self._request_tick_ns
+        self._ask_at = min(ask_at, self._ring_due - TICKS_PER_TIMEOUT * self._request_tick_ns)
         self._schedule()
 
     def postpone(self, ring_due: int, now: Nanos) -> None:
@@ -370,20 +375,19 @@ class Leases:
         return is_current and (node in candidates or not self.may_be_quorate(candidates))
 
     def _on_grant(self, node: NodeId, grant: Lease, now: Nanos) -> None:
+        tick_ns = self._request_tick_ns
+        round_trip_ns = min(now - grant.requested_at, ROUND_TRIP_TICKS_MAX * tick_ns)
+        if not self._tick_ns:  # another failure can make quorum depend on the slowest node
+            self._round_trip_ns = round_trip_ns = max(self._round_trip_ns, round_trip_ns)
         until = grant.requested_at + _usable_ns(grant.term_ns)
         if until <= max(self._valid_until, self._grants.get(node, 0)):
             return
         self._grants[node] = until
         if (until := self._vouched_until(self._grants)) > self._valid_until:
-            self._renew(until, now - grant.requested_at)
-
-    def _renew(self, until: int, round_trip_ns: int) -> None:
-        tick_ns = self._request_tick_ns
-        self._valid_until = until
-        self._round_trip_ns = min(round_trip_ns, ROUND_TRIP_TICKS_MAX * tick_ns)
-        began = until - _usable_ns(TERM_TICKS * tick_ns) - self._round_trip_ns
-        self._renew_at = min(until, max(self._renew_at, began + RENEW_TICKS * tick_ns))
-        self._schedule()
+            self._valid_until, self._round_trip_ns = until, round_trip_ns
+            began = until - _usable_ns(TERM_TICKS * tick_ns) - round_trip_ns
+            self._renew_at = min(until, max(self._renew_at, began + RENEW_TICKS * tick_ns))
+            self._schedule()
 
     def expire(self, now: Nanos) -> None:
         """Ask all nodes for a lease, and wake up again no later than the current one ends."""
@@ -406,7 +410,7 @@ class Leases:
             due = NEVER if self._resigned_seq or is_starting else self._renew_at
         elif self._was_quorate and (self._is_needed or self._grace_ns <= 0):
             self.expires_at = max(self._ring_due, self._valid_until)
-            due = max(self._renew_at, self._ring_due - TICKS_PER_TIMEOUT * self._request_tick_ns)
+            due = max(self._renew_at, self._ask_at)
         self._context.timers.deadlines[Timer.LEASE] = due
 
     def _send(self, node: NodeId, message: Lease) -> None:
