@@ -30,14 +30,16 @@ from unisono._base.log_events import Log, LogEvent
 from unisono.engine.config.settings import RingSettings
 from unisono.engine.limits import RTR_ENTRIES_MAX, STORED_MESSAGES_MAX
 from unisono.engine.ring_interface import SendAll, SyncFinished
-from unisono.engine.totem.congestion import Congestion
+from unisono.engine.totem.congestion import WINDOW_BYTES_MIN, Congestion
 from unisono.engine.totem.context import Context, Input
 from unisono.engine.totem.delivery import Delivery
 from unisono.engine.totem.recovery import Recovery
 from unisono.engine.totem.sort_queue import SortQueue
 from unisono.engine.totem.totempg import SendQueue, packet_capacity
 from unisono.engine.totem.wire import (
+    NARROW_SLICE_BYTES,
     SAFE_WITH_ACKS,
+    SLICE_BYTES,
     Mcast,
     Rtr,
     Slice,
@@ -55,6 +57,8 @@ REQUEST_BACKOFF_NS_MIN: Final = 5 * MS
 The token can rotate a thousand times while a single retransmission is in flight.
 """
 REQUEST_BACKOFF_NS_MAX: Final = 80 * MS
+WHOLE_ATTEMPTS_MAX: Final = 4
+"""Retransmissions of one frame after which the path is taken to be too narrow for it."""
 FLOW_SETTLED_VISITS: Final = 3
 """Number of idle visits after which other members' flow control shares must have drained."""
 
@@ -245,7 +249,7 @@ class Ordering:
         allowed = flow.allowance(token, self.backlog())
         if token.rtr or self.retransmission.slices.unsent:
             is_silent = self.seq_unchanged > self._context.settings.seqno_unchanged_const
-            resent = self.retransmission.answer(token, store, allowed, is_silent=is_silent)
+            resent = self.retransmission.answer(token, store, allowed, now, is_silent=is_silent)
         self.retransmission.request(token, store, now)
         allowed = flow.limit_to_store(token, store, allowed - resent)
         if recovery is None:
@@ -512,19 +516,21 @@ class Retransmission:
         """The time of the last request for each missing message, and the delay until the next."""
         self._fail_count = 0
         self._fail_since = 0
-        self.slices = Slices()
+        self.slices = Slices(context.settings)
         self._may_slice = False
 
     def begin(self, now: Nanos, *, may_slice: bool) -> None:
         """Reset the state for a new ring. `may_slice` means that all members accept slices."""
-        self.slices = Slices()
+        self.slices = Slices(self._context.settings)
         self._may_slice = may_slice
         self._miss_counts = {}
         self._last_requests = {}
         self._fail_count = 0
         self._fail_since = now
 
-    def answer(self, token: Token, store: SortQueue, allowed: int, *, is_silent: bool) -> int:
+    def answer(
+        self, token: Token, store: SortQueue, allowed: int, now: Nanos, *, is_silent: bool
+    ) -> int:
         """Retransmit the requested messages that we have, and return how many were sent.
 
         Served and impossible requests are removed from the token. `is_silent` means that the ring
@@ -542,8 +548,7 @@ class Retransmission:
             if message is None:
                 unanswered.append(request)
             elif self._needs_slices(message):
-                if self.slices.try_queue(message, self._context.me):
-                    self._context.effects.append(Log(LogEvent.MESSAGE_SLICED, message.seq))
+                if self._try_slice(message):
                     congestion.on_retransmission(message, store)
             elif len(datagrams) >= allowed or size >= congestion.window_bytes:
                 unanswered.append(request)
@@ -551,6 +556,8 @@ class Retransmission:
                 datagrams.append(bytes(message.datagram))
                 size += len(message.datagram)
                 congestion.on_retransmission(message, store)
+                if self._may_slice and self.slices.may_be_too_wide(message, token, now):
+                    self._try_slice(message)
         token.rtr = unanswered
         slices = self.slices.take(store, congestion.window_bytes - size)
         size += sum(map(len, slices))
@@ -564,6 +571,12 @@ class Retransmission:
             effects.append(Log(LogEvent.MESSAGE_RETRANSMITTED, len(datagrams)))
             effects.append(SendAll(datagrams))
         return len(datagrams)
+
+    def _try_slice(self, message: Mcast) -> bool:
+        is_queued = self.slices.try_queue(message, self._context.me)
+        if is_queued:
+            self._context.effects.append(Log(LogEvent.MESSAGE_SLICED, message.seq))
+        return is_queued
 
     def _needs_slices(self, message: Mcast) -> bool:
         is_too_large = len(message.datagram) > self._congestion.window_bytes
@@ -633,19 +646,48 @@ class Slices:
     in one piece. A frame that exceeds the congestion window is therefore retransmitted as single
     packets, over several visits. The receiver keeps the slices of all attempts, so it completes the
     frame even if every attempt loses some.
+
+    Only knet and ust measure their paths. On udp and udpu, slices therefore also accompany a frame
+    that a path seems to drop for its size. Otherwise a node that can send no large packets would
+    make a healthy one declare that it has failed to receive.
     """
 
-    __slots__ = ("received", "unsent")
+    __slots__ = (
+        "_attempts", "_is_measured", "_narrow_ns", "_narrow_until", "_oldest", "received", "unsent",
+    )  # fmt: skip
 
-    def __init__(self) -> None:
+    def __init__(self, settings: RingSettings) -> None:
+        self._is_measured = settings.has_leases
+        self._oldest = self._attempts = 0
+        """The frame that holds the aru down, and how often this node has retransmitted it."""
+        self._narrow_ns = settings.token_timeout_ns
+        self._narrow_until = 0
         self.unsent: dict[int, deque[bytes]] = {}
         self.received: dict[int, dict[int, bytes]] = {}
+
+    def may_be_too_wide(self, message: Mcast, token: Token, now: Nanos) -> bool:
+        """Count a retransmission of the whole frame, and return True if slices should follow it.
+
+        The suspicion lasts for a while, so that not every frame has to fail repeatedly first.
+        """
+        if self._is_measured or len(message.datagram) <= NARROW_SLICE_BYTES:
+            return False
+        if message.seq == seq_add(token.aru, 1):
+            self._attempts = self._attempts + 1 if message.seq == self._oldest else 1
+            self._oldest = message.seq
+            if self._attempts >= WHOLE_ATTEMPTS_MAX:
+                self._narrow_until = now + self._narrow_ns
+        return now < self._narrow_until
 
     def try_queue(self, message: Mcast, me: NodeId) -> bool:
         """Queue the slices of `message`, unless it is queued already or the queue is full."""
         if message.seq in self.unsent or len(self.unsent) >= RTR_ENTRIES_MAX:
             return False
-        self.unsent[message.seq] = deque(encode_slices(message, me))
+        # Receivers combine the slices of all members, so the size must depend on the frame alone.
+        # Release 0.4.0 slices only frames that exceed a window.
+        is_large = len(message.datagram) > WINDOW_BYTES_MIN
+        slice_bytes = SLICE_BYTES if is_large else NARROW_SLICE_BYTES
+        self.unsent[message.seq] = deque(encode_slices(message, me, slice_bytes))
         return True
 
     def take(self, store: SortQueue, budget_bytes: int) -> list[bytes]:

@@ -28,6 +28,7 @@ from unisono.engine.totem.wire import (
     Mcast,
     Slice,
     Token,
+    decode,
     decode_mcast,
     encode_ack,
     encode_hold_cancel,
@@ -413,12 +414,19 @@ class TokenSender:
             self.retransmit(now)
 
     def retransmit(self, now: Nanos) -> None:
-        """Send the most recent token again."""
+        """Send the most recent token again.
+
+        Later copies leave the cargo to be retransmitted like any lost message, since a narrow path
+        would otherwise drop them all and break the ring.
+        """
         if self._last_sent is not None:
             target, datagram = self._last_sent
             effects = self._context.effects
             effects.append(Log(LogEvent.TOKEN_RETRANSMITTED, target))
             effects.append(SendTo(target, datagram))
+            if isinstance(token := decode(datagram), Token) and token.cargo:
+                token.cargo = ()
+                self._last_sent = (target, encode_token(token))
             self._arm_retransmit(now)
 
     def expect_token(self, now: Nanos) -> None:

@@ -34,6 +34,8 @@ TYPE_ACK: Final = 6
 """The acknowledgement's message type, which is never used on rings with Corosync members."""
 TYPE_SLICE: Final = 7
 SLICE_BYTES: Final = 1_300
+NARROW_SLICE_BYTES: Final = 256
+"""For transports that do not measure their paths; well below the 576 bytes of RFC 791."""
 SLICES_MAX: Final = DATAGRAM_BYTES_MAX // SLICE_BYTES + 1
 SAFE_WITH_ACKS: Final = 2
 """The guarantee value of a safe message whose sender requests acknowledgements."""
@@ -528,12 +530,12 @@ def encode_ack(message: Ack) -> bytes:
     )
 
 
-def encode_slices(message: Mcast, sender: NodeId) -> list[bytes]:
+def encode_slices(message: Mcast, sender: NodeId, size: int = SLICE_BYTES) -> list[bytes]:
     """Cut a message's datagram into slices, at the same offsets on every member."""
     head = MAGIC, VERSION, TYPE_SLICE, 0, sender, 0, *message.ring, message.seq
-    starts = range(0, len(message.datagram), SLICE_BYTES)
+    starts = range(0, len(message.datagram), size)
     return [
-        SLICE_LAYOUT.pack(*head, index, len(starts)) + message.datagram[start : start + SLICE_BYTES]
+        SLICE_LAYOUT.pack(*head, index, len(starts)) + message.datagram[start : start + size]
         for index, start in enumerate(starts)
     ]
 

@@ -3,10 +3,13 @@
 See section 3 of the Totem paper, and specifications 5 and 6 of "Extended Virtual Synchrony".
 """
 
+from dataclasses import replace
 from typing import Final
 from zlib import crc32
 
+from unisono._base.errors import WireError
 from unisono._base.ids import SEQ_MASK, NodeId, seq_less
+from unisono.engine.totem import wire
 from unisono.testing.simulator.checkers.checker import Checker
 from unisono.testing.simulator.trace import (
     Delivered,
@@ -26,8 +29,8 @@ class TokenUniqueness(Checker):
     """Detects two different tokens with the same token_seq on a ring, or a decreasing token_seq.
 
     A process that handles token n sends token n + 1, so a duplicate number means that the same
-    token was handled twice. Retransmitting one's last token is legal. See section 3 of the Totem
-    paper, and my_token_seq in Corosync's exec/totemsrp.c.
+    token was handled twice. Retransmitting one's last token is legal, with or without its cargo.
+    See section 3 of the Totem paper, and my_token_seq in Corosync's exec/totemsrp.c.
     """
 
     name = "token uniqueness"
@@ -47,7 +50,7 @@ class TokenUniqueness(Checker):
             tokens = self._tokens.setdefault(ring, {})
         else:
             last, tokens = before
-            if last.token_seq == number and last.datagram == fact.datagram:
+            if last.token_seq == number and _is_copy(fact.datagram, last.datagram):
                 return
             if number < last.token_seq and seq_less(number, last.token_seq):
                 raise self.fail(
@@ -64,6 +67,16 @@ class TokenUniqueness(Checker):
             )
         if len(tokens) > TOKENS_KEPT:
             del tokens[next(iter(tokens))]
+
+
+def _is_copy(datagram: bytes, original: bytes) -> bool:
+    if datagram == original:
+        return True
+    try:
+        token = wire.decode(original)
+    except WireError:
+        return False
+    return isinstance(token, wire.Token) and datagram == wire.encode_token(replace(token, cargo=()))
 
 
 class SequenceUniqueness(Checker):
