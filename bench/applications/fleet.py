@@ -203,7 +203,7 @@ def measure_zones(plan: Plan) -> report.Results:
         for name in report.ETCDS:
             zones = stack.enter_context(clusters.Etcd(3, plan.data))
             for n in zones.nodes:
-                zones.add_delay_line(n)(ZONE_RTT_SECONDS / 2)
+                zones.network.add_delay_line(n)(ZONE_RTT_SECONDS / 2)
             zones.start(find_etcd(plan.programs, name))
             ports, library = [clusters.ETCD_CLIENT_PORT] * 3, client_libraries(plan.programs)
             servers[name] = Servers([*zones.servers.values()], ports, library, zones.network)

@@ -4,7 +4,6 @@ import os
 import shutil
 import signal
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
@@ -196,28 +195,6 @@ class FaultyCluster:
     def drop(self, *matches: str) -> None:
         """Make the switch drop the IP packets that match any of these nft expressions."""
         self.network.drop_on_switch(*(f"ether type ip {match}" for match in matches))
-
-    def add_delay_line(self, n: int) -> Callable[[float], None]:
-        """Route host `n`'s packets through a relay, and return a function that sets their delay."""
-        switch, inner, outer = self.network.switch, f"inner{n}", f"outer{n}"
-        argv = switch.command(sys.executable, "-IS", str(BENCH_DIR / "delay_line.py"), inner, outer)
-        pipe = subprocess.PIPE
-        relay = self._own(subprocess.Popen(argv, stdin=pipe, stdout=pipe, bufsize=0))
-        control, output = relay.stdin, relay.stdout
-        assert control is not None and output is not None
-        if output.readline() != b"ready\n":
-            raise ClusterError("failed to create TAP devices; is /dev/net/tun available?")
-        switch.ip(
-            f"link add wire{n} up type bridge mcast_snooping 0\n"
-            f"link set {inner} master wire{n} up\n"
-            f"link set {outer} master side0 up\n"
-            f"link set port{n} master wire{n}"
-        )
-
-        def set_delay(seconds: float) -> None:
-            control.write(f"{seconds}\n".encode())
-
-        return set_delay
 
 
 def sent_by(nodes: Iterable[int]) -> str:

@@ -111,7 +111,7 @@ def slow_disk(cluster: Daemons, nodes: Sequence[int]) -> Iterator[None]:
 def delayed(seconds: float) -> Injector:
     @contextmanager
     def inject(cluster: Daemons, nodes: Sequence[int]) -> Iterator[None]:
-        lines = [cluster.add_delay_line(n) for n in nodes]
+        lines = [cluster.network.add_delay_line(n) for n in nodes]
         cluster.prioritize()
         for set_delay in lines:
             set_delay(seconds)

@@ -14,6 +14,7 @@ from tests.interop.engine.everyday_faults.schedule import (
     CLUSTERS,
     EPISODES,
     LAYOUTS,
+    SEEDS,
     Episode,
     Fault,
     Kind,
@@ -33,20 +34,27 @@ from tests.interop.engine.everyday_faults.scoring import (
     total,
 )
 
-SCHEDULES = [generate(seed) for seed in range(300)]
+SCHEDULES = [generate(seed) for seed in SEEDS[:300]]
 TWO, _, THREE, *_ = LAYOUTS
 LOSSY = Fault(Kind.LOSS, (3,), 5, 20, 0.1)
 
 
 def test_seed_determines_the_schedule() -> None:
-    assert generate(7) == SCHEDULES[7]
+    assert generate(SEEDS[7]) == SCHEDULES[7]
     assert len({schedule.episodes for schedule in SCHEDULES}) == len(SCHEDULES)
+
+
+def test_recorded_seeds_keep_their_meaning() -> None:
+    results = json.loads((Path(__file__).parent / "everyday_faults" / "results.json").read_text())
+    for row in results["schedules"]:
+        assert ", ".join(each.name for each in generate(row["seed"]).episodes) == row["episodes"]
 
 
 def test_sixty_seeds_cover_every_cluster_and_fault() -> None:
     for first in range(0, 240, 47):
         run = SCHEDULES[first : first + 60]
-        assert Counter((each.transport, each.layout) for each in run) == dict.fromkeys(CLUSTERS, 4)
+        clusters = Counter((each.transport, each.layout.name) for each in run)
+        assert clusters == {(transport, layout.name): 4 for transport, layout in CLUSTERS}
         assert {fault.kind for each in run for fault in each.faults} == set(Kind)
         assert any(each.in_repair and each.layout.waits_for_all for each in run)
         assert any("+" in episode.name for each in run for episode in each.episodes)
@@ -55,7 +63,7 @@ def test_sixty_seeds_cover_every_cluster_and_fault() -> None:
 
 def test_interruptions_stay_away_from_the_timeouts() -> None:
     for schedule in SCHEDULES:
-        token = {2: 3.0, 3: 3.65, 5: 4.95}[schedule.layout.size]
+        token = schedule.layout.base_token_seconds + {2: 0, 3: 0.65, 5: 1.95}[schedule.layout.size]
         removal = 16 if schedule.layout.has_device else 2.2 * token
         for fault in schedule.faults:
             if fault.kind in (Kind.OUTAGE, Kind.PAUSE, Kind.CRASH):
@@ -156,7 +164,7 @@ def test_paused_node_is_a_rival_only_after_it_resumes() -> None:
 def test_stopped_node_lacks_quorum_only_after_its_start() -> None:
     ours = trace(Change(5, 3, "stop"), Change(9, 3, "start"), view(10, 3, 1, "3", quorate=False))
     figures = score(one_episode(Fault(Kind.RESTART, (3,), 5, 4)), ours, trace())
-    assert figures == Figures(inquorate_seconds=31)
+    assert figures == Figures(inquorate_seconds=31, missed_recoveries=1)
 
 
 def test_split_pair_has_two_sides_until_it_merges() -> None:
@@ -173,6 +181,44 @@ def test_ring_that_never_delivers_again_stalls_until_the_end() -> None:
 def test_deliveries_without_quorum_are_a_stall() -> None:
     ours = trace(*(view(30, n, 2, str(n), quorate=False) for n in (2, 3)))
     assert score(one_episode(LOSSY), ours, ours).stalled_seconds == 10
+
+
+def test_delay_excuses_only_the_slow_node() -> None:
+    schedule = one_episode(Fault(Kind.DELAY, (3,), 5, 25, 2.5))
+    assert score(schedule, trace(*removal(10, 30), silent=(6, 10)), trace()) == Figures()
+    healthy = view(20, 2, 2, "2", quorate=False), view(28, 2, 3, "123")
+    figures = score(schedule, trace(*healthy, silent=(6, 10)), trace())
+    assert figures == Figures(needless_losses=1, inquorate_seconds=8)
+
+
+def test_narrow_path_excuses_no_loss() -> None:
+    schedule = one_episode(Fault(Kind.NARROW, (1,), 5, 25, 576))
+    ours, theirs = trace(*removal(10, 30), silent=(6, 30)), trace(silent=(6, 30))
+    assert score(schedule, ours, theirs).needless_losses == 1
+
+
+def test_quorate_node_must_not_wait_for_stopped_ones() -> None:
+    schedule = one_episode(*(Fault(Kind.RESTART, (n,), 4 + n, 20) for n in (2, 3)))
+    alone = view(7, 1, 2, "1", quorate=False), view(30, 1, 3, "123")
+    ours, theirs = trace(silent=(7, 30)), trace(*alone, silent=(7, 30))
+    assert score(schedule, ours, theirs).needless_waits == 1
+    assert score(schedule, theirs, trace()).needless_waits == 0
+    assert "WAITS for 23.0 s" in timeline(schedule, ours, theirs)
+
+
+@pytest.mark.parametrize(("seconds", "waits"), [(1, 0), (2, 1), (30, 1)])
+def test_sender_must_not_wait_for_a_stuck_client(seconds: float, waits: int) -> None:
+    schedule, steady = one_episode(Fault(Kind.STUCK, (3,), 5, 25)), trace()
+    ours = steady._replace(transfers=trace(silent=(10, 10 + seconds)).deliveries[1])
+    theirs = steady._replace(transfers=steady.deliveries[1])
+    assert score(schedule, ours, theirs) == Figures(needless_waits=waits)
+
+
+def test_node_must_recover_if_the_other_daemon_does() -> None:
+    schedule, deaf = one_episode(LOSSY), trace(silent=(10, 99), on=(3,))
+    assert score(schedule, deaf, trace()) == Figures(missed_recoveries=1)
+    assert score(schedule, deaf, deaf) == Figures()
+    assert "3: has NOT RECOVERED" in timeline(schedule, deaf, trace())
 
 
 def test_each_target_can_be_missed() -> None:
@@ -198,9 +244,10 @@ def test_no_node_loses_quorum_that_corosync_keeps(
     capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     """Play every layout on every transport. The other targets need more schedules to be stable."""
-    options = ["--seed", str(secrets.randbelow(10**9)), "--schedules", str(len(CLUSTERS))]
+    options = ["--seed", str(secrets.choice(SEEDS)), "--schedules", str(len(CLUSTERS))]
     main([*options, "--json", "--directory", str(tmp_path / "logs")])
     output = capsys.readouterr()
     results = json.loads(output.out)
     assert len(results["schedules"]) == len(CLUSTERS), output.err
     assert results["unisono"]["needless_losses"] == 0, output.err
+    assert results["unisono"]["needless_waits"] == 0, output.err

@@ -9,7 +9,8 @@ import ctypes
 import os
 import signal
 import subprocess
-from collections.abc import Iterator, Sequence
+import sys
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
@@ -307,6 +308,28 @@ class Network:
     def drop_on_switch(self, *matches: str) -> None:
         """Make the switch drop the frames that match any of these nft expressions, and no other."""
         self._switch.filter(_SWITCH_FILTER % "\n".join(f"{match} drop" for match in matches))
+
+    def add_delay_line(self, n: int) -> Callable[[float], None]:
+        """Route host `n`'s packets through a relay, and return a function that sets their delay."""
+        inner, outer, pipe = f"inner{n}", f"outer{n}", subprocess.PIPE
+        argv = (sys.executable, "-IS", Path(__file__).with_name("delay_line.py"), inner, outer)
+        relay = self._switch.start(*argv, stdin=pipe, stdout=pipe, bufsize=0)
+        control, output = relay.stdin, relay.stdout
+        assert control is not None
+        assert output is not None
+        if output.readline() != b"ready\n":
+            raise NetworkError("failed to create TAP devices; is /dev/net/tun available?")
+        self._switch.ip(
+            f"link add wire{n} up type bridge mcast_snooping 0\n"
+            f"link set {inner} master wire{n} up\n"
+            f"link set {outer} master side0 up\n"
+            f"link set port{n} master wire{n}"
+        )
+
+        def set_delay(seconds: float) -> None:
+            control.write(f"{seconds}\n".encode())
+
+        return set_delay
 
     def plug(self, n: int) -> None:
         """Bring up the switch port of host `n`."""

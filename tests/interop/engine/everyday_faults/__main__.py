@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from tests.interop.engine.everyday_faults.cluster import SetupError, build_probe
 from tests.interop.engine.everyday_faults.runner import Result, run
-from tests.interop.engine.everyday_faults.schedule import generate
+from tests.interop.engine.everyday_faults.schedule import SEEDS, generate
 from tests.interop.engine.everyday_faults.scoring import (
     TARGETS,
     Figures,
@@ -66,7 +66,7 @@ def positive(text: str) -> int:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     options = parse(arguments)
-    first = secrets.randbelow(10**9) if options.seed is None else options.seed
+    first = secrets.choice(SEEDS) if options.seed is None else options.seed
     seeds = sorted(set(options.replay or range(first, first + options.schedules)))
     if options.list:
         for schedule in map(generate, seeds):
@@ -120,7 +120,7 @@ def report(text: str) -> None:
 
 
 def compare(ours: Figures, theirs: Figures) -> str:
-    labels = ("needless losses", "two sides", "without quorum", "stalled")
+    labels = ("needless losses", "two sides", "without quorum", "stalled", "waits", "unrecovered")
     columns = zip(labels, ours, theirs, strict=True)
     return ", ".join(f"{label} {mine:g} / {other:g}" for label, mine, other in columns)
 

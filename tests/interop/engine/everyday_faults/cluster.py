@@ -31,6 +31,10 @@ RUN_SLICE_SECONDS: Final = 0.05
 PORT_RATE: Final = "8mbit"
 """The speed of a port under bulk traffic. What hurts is the full queue, and a slow one is cheap."""
 BULK_STREAMS: Final = 8
+JOIN_SECONDS: Final = 2.0
+"""How long a client reads before it gets stuck."""
+CATCH_UP_SECONDS: Final = 8.0
+_PORT_MATCHES: Final = {"out": "iifname", "in": "oifname"}
 _ORDINARY_PRIORITY: Final = ("setpriv", "--bounding-set=-sys_nice", "--inh-caps=-sys_nice")
 """Keeps a daemon from raising its priority, and so from taking the CPU from its rival."""
 _BYTECODE_CACHE: Final = {
@@ -88,6 +92,7 @@ class ScheduledRing:
         """When each daemon started whose corosync-qdevice has not, because it needs the daemon."""
         self._port_faults: list[Fault] = []
         self._bulk: dict[Fault, _BulkTraffic] = {}
+        self._set_delay: dict[int, Callable[[float], None]] = {}
         self._marks: list[Change] = []
         directory.mkdir(parents=True)
         self._cleanup = ExitStack()
@@ -103,6 +108,7 @@ class ScheduledRing:
     def boot(self) -> None:
         """Start all nodes, wait until they deliver, and shut down the one that is in repair."""
         nodes = set(self._layout.nodes)
+        self._prepare_ports()
         self._write_configuration()
         if self._layout.has_device:
             self._spawn(self._outsider, "qnetd", "corosync-qnetd", "-f", "-s", "off")
@@ -142,6 +148,7 @@ class ScheduledRing:
         if self._layout.size == 2:
             quorum = _DEVICE % self._outsider if self._layout.has_device else "  two_node: 1\n"
         totem = {**_TRANSPORTS[self._transport], "config_version": self._version}
+        totem["token"] = round(self._layout.base_token_seconds * 1000)
         nodes = self._layout.nodes
         text = corosync_conf(nodes, self._transport, 4, totem, {"sched_rr": "no"}, quorum=quorum)
         for n in nodes:
@@ -201,10 +208,12 @@ class ScheduledRing:
     def _mark(self, n: int, what: str) -> None:
         self._marks.append(Change(time.monotonic(), n, what))
 
-    def _read_probe(self, n: int, origin: float = 0) -> tuple[list[Change], list[float]]:
+    def _read_probe(
+        self, n: int, origin: float = 0, role: str = "probe"
+    ) -> tuple[list[Change], list[float]]:
         """Return the quorum notifications and the times of the deliveries on host `n`."""
         changes, deliveries = [], []
-        for line in self._log(n, "probe").read_text().split("\n")[:-1]:
+        for line in self._log(n, role).read_text().split("\n")[:-1]:
             stamp, kind, *numbers = line.split()
             if kind == "delivery":
                 deliveries.append(float(stamp) - origin)
@@ -230,18 +239,29 @@ class ScheduledRing:
 
     def _trace(self, origin: float) -> Trace:
         changes = [mark._replace(at=mark.at - origin) for mark in self._marks]
-        deliveries = {}
+        deliveries, transfers = {}, []
         for n in self._layout.nodes:
             notifications, deliveries[n] = self._read_probe(n, origin)
             changes += notifications
-        return Trace(sorted(changes, key=lambda change: change.at), deliveries)
+            if self._log(n, "writer").exists():
+                transfers += self._read_probe(n, origin, "writer")[1]
+        return Trace(sorted(changes, key=lambda change: change.at), deliveries, sorted(transfers))
 
     # -- Faults ------------------------------------------------------------------------------------
+
+    def _prepare_ports(self) -> None:
+        faults = self._schedule.faults
+        for n in {fault.nodes[0] for fault in faults if fault.kind is Kind.DELAY}:
+            self._set_delay[n] = self._network.add_delay_line(n)
+        if any(fault.kind is Kind.NARROW for fault in faults):
+            for n in self._layout.nodes:
+                # Otherwise the switch would see a batch of small packets as one large packet.
+                self._network.host(n).ip("link set eth0 gso_max_segs 1")
 
     def _actions(self, fault: Fault) -> Iterator[Action]:
         n = fault.nodes[0]
         match fault.kind:
-            case Kind.LOSS | Kind.OUTAGE:
+            case Kind.LOSS | Kind.OUTAGE | Kind.NARROW:
                 yield fault.start, partial(self._filter_ports, self._port_faults.append, fault)
                 yield fault.end, partial(self._filter_ports, self._port_faults.remove, fault)
             case Kind.BULK:
@@ -262,16 +282,48 @@ class ScheduledRing:
                 yield fault.end, partial(self._start, n)
             case Kind.RELOAD:
                 yield fault.start, partial(self._reload, n)
+            case Kind.DELAY:
+                yield fault.start, partial(self._set_delay[n], fault.level)
+                yield fault.end, partial(self._set_delay[n], 0)
+            case Kind.STUCK:
+                sender = min({*self._layout.nodes} - {n, self._schedule.in_repair})
+                yield fault.start, partial(self._start_transfer, sender, n)
+                yield fault.start + JOIN_SECONDS, partial(self._stop_reading, n)
+                yield fault.end, partial(self._signal, (n, "reader"), signal.SIGCONT)
+                yield fault.end + CATCH_UP_SECONDS, partial(self._end_transfer, sender, n)
+
+    def _start_transfer(self, sender: int, reader: int) -> None:
+        for n, role in ((reader, "reader"), (sender, "writer")):
+            self._spawn(n, role, str(build_probe()), role)
+
+    def _stop_reading(self, n: int) -> None:
+        if not self._is_reading(n):
+            raise LateError(f"the reader on host {n} received nothing before it was to stop")
+        self._signal((n, "reader"), signal.SIGSTOP)
+
+    def _end_transfer(self, sender: int, reader: int) -> None:
+        if not self._is_reading(reader):
+            raise SetupError(f"the reader on host {reader} did not resume; see {self._directory}")
+        for process in ((sender, "writer"), (reader, "reader")):
+            _kill(self._processes.pop(process))
+
+    def _is_reading(self, n: int) -> bool:
+        deliveries = self._read_probe(n, time.monotonic(), "reader")[1]
+        return bool(deliveries) and deliveries[-1] > -JOIN_SECONDS
 
     def _filter_ports(self, update: Callable[[Fault], None], fault: Fault) -> None:
         update(fault)
         rules = []
         for active in self._port_faults:
-            chance = f"ether type ip numgen random mod 100 < {round(active.level * 100)}"
+            match = {
+                Kind.LOSS: f"ether type ip numgen random mod 100 < {round(active.level * 100)}",
+                Kind.NARROW: f"ip length > {active.level:.0f}",
+                Kind.OUTAGE: "",
+            }[active.kind]
             rules += [
-                f'{direction} "port{n}" {chance if active.kind is Kind.LOSS else ""}'
+                f'{_PORT_MATCHES[direction]} "port{n}" {match}'
                 for n in active.nodes
-                for direction in ("iifname", "oifname")
+                for direction in active.directions
             ]
         self._network.drop_on_switch(*rules)
 

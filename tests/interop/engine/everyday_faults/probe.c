@@ -7,11 +7,15 @@
  *   TIME delivery
  *
  * TIME is CLOCK_MONOTONIC in seconds. The probe waits for its daemon to start, and exits with it.
+ *
+ * With the argument "writer" or "reader", it joins another group instead, in which the writer sends
+ * large, numbered messages. Both exit if a number is missing.
  */
 #include <inttypes.h>
 #include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <time.h>
 #include <unistd.h>
 #include <corosync/corotypes.h>
@@ -19,6 +23,8 @@
 
 #define MESSAGE_BYTES 1000
 #define INTERVAL_SECONDS 0.25
+#define TRANSFER_BYTES 32768
+#define TRANSFER_INTERVAL_SECONDS 0.05
 #define RETRY_MICROSECONDS 50000
 #define LIFETIME_SECONDS 600
 
@@ -30,7 +36,8 @@ cs_error_t quorum_fd_get(uint64_t handle, int *fd);
 cs_error_t quorum_dispatch(uint64_t handle, cs_dispatch_flags_t flags);
 
 static uint32_t my_node;
-static int is_in_flight;
+static int is_in_flight, is_transfer;
+static uint32_t last_number;
 
 #define RETRY(call) \
 	while ((call) != CS_OK) \
@@ -56,7 +63,15 @@ static int succeeded(cs_error_t error)
 static void on_deliver(cpg_handle_t handle, const struct cpg_name *name, uint32_t node, uint32_t pid,
 		       void *message, size_t size)
 {
-	(void)handle, (void)name, (void)pid, (void)message, (void)size;
+	uint32_t number;
+
+	(void)handle, (void)name, (void)pid, (void)size;
+	memcpy(&number, message, sizeof number);
+	if (is_transfer && last_number && number != last_number + 1) {
+		fprintf(stderr, "probe: message %u followed %u\n", number, last_number);
+		exit(1);
+	}
+	last_number = number;
 	if (node == my_node)
 		is_in_flight = 0;
 	printf("%.3f delivery\n", now());
@@ -71,10 +86,10 @@ static void on_quorum(uint64_t handle, uint32_t quorate, uint64_t ring, uint32_t
 	printf("\n");
 }
 
-int main(void)
+int main(int argc, char **argv)
 {
-	static char message[MESSAGE_BYTES];
-	struct iovec iov = { .iov_base = message, .iov_len = sizeof message };
+	static uint32_t message[TRANSFER_BYTES / sizeof(uint32_t)];
+	struct iovec iov = { .iov_base = message, .iov_len = MESSAGE_BYTES };
 	struct pollfd fds[2] = { { .events = POLLIN }, { .events = POLLIN } };
 	struct cpg_name name = { .length = 5, .value = "probe" };
 	cpg_callbacks_t callbacks = { .cpg_deliver_fn = on_deliver };
@@ -82,9 +97,16 @@ int main(void)
 	cpg_handle_t group;
 	uint64_t quorum;
 	uint32_t type;
-	int has_joined = 0;
-	double next = 0;
+	int has_joined = 0, is_sender = 1;
+	double next = 0, interval = INTERVAL_SECONDS;
 
+	if (argc > 1) {
+		is_transfer = 1;
+		is_sender = strcmp(argv[1], "writer") == 0;
+		name = (struct cpg_name){ .length = 5, .value = "files" };
+		iov.iov_len = TRANSFER_BYTES;
+		interval = TRANSFER_INTERVAL_SECONDS;
+	}
 	alarm(LIFETIME_SECONDS);
 	setvbuf(stdout, NULL, _IOLBF, 0);
 	RETRY(quorum_initialize(&quorum, &callback, &type));
@@ -98,10 +120,11 @@ int main(void)
 
 		/* Joining may take long, and must not delay the quorum notifications. */
 		if (now() >= next) {
-			next = now() + INTERVAL_SECONDS;
+			next = now() + interval;
+			message[0] = last_number + 1;
 			if (!has_joined)
 				has_joined = succeeded(cpg_join(group, &name));
-			else if (!is_in_flight)
+			else if (is_sender && !is_in_flight)
 				is_in_flight = succeeded(cpg_mcast_joined(group, CPG_TYPE_AGREED, &iov, 1));
 		}
 		left = next - now();

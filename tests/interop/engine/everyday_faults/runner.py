@@ -119,6 +119,10 @@ def _reactions(schedule: Schedule, trace: Trace, other: Trace) -> Iterator[tuple
     for loss in scoring.exclusive_losses(schedule, trace, other):
         verdict = "after a stall" if loss.follows_stall else "NEEDLESSLY"
         yield loss.at, f"{loss.node}: lost quorum only here, {verdict}"
+    for start, end in scoring.needless_waits(schedule, trace, other):
+        yield start, f"a healthy node WAITS for {end - start:.1f} s"
+    for at, node in scoring.missed_recoveries(schedule, trace, other):
+        yield at, f"{node}: has NOT RECOVERED"
 
 
 def _join(nodes: Iterable[int]) -> str:

@@ -2,7 +2,8 @@
 
 Times are seconds from the start of the schedule. An interruption is either *brief*, below half the
 token timeout, or *long*, well above the time that it takes to remove a node. In between, keeping
-the node and removing it are both right, so a comparison would only measure luck.
+the node and removing it are both right, so a comparison would only measure luck. A delay does
+come close to the token timeout, but only the other nodes are judged.
 """
 
 from collections.abc import Iterator
@@ -21,6 +22,12 @@ LONG_TOKENS: Final = (2.75, 3.2)
 """The range of a long one. Corosync removes a silent node after 2.2 (token plus consensus)."""
 LONG_DEVICE_SECONDS: Final = (20.0, 23.0)
 """The same with a quorum device, which may take 16 s to notice that its arbiter is silent."""
+DELAY_TOKENS: Final = (0.55, 0.95)
+"""The range of a delay, for which only Unisono removes the node."""
+CLOUD_TOKEN_SECONDS: Final = 30.0
+"""The `totem.token` that cloud guides set, which magnifies any needless wait for a timeout."""
+SEEDS: Final = range(10**9, 2 * 10**9)
+"""Where fresh seeds come from. Lower ones lack `_LATER_WEIGHTS`, and so keep their meaning."""
 _ATTEMPTS_MAX: Final = 1000
 
 
@@ -29,6 +36,7 @@ class Layout(NamedTuple):
     size: int
     has_device: bool = False
     waits_for_all: bool = False
+    base_token_seconds: float = 3.0
 
     @property
     def nodes(self) -> tuple[int, ...]:
@@ -36,8 +44,8 @@ class Layout(NamedTuple):
 
     @property
     def token_seconds(self) -> float:
-        """The default token timeout, including `token_coefficient`; see corosync.conf(5)."""
-        return 3.0 + 0.65 * (self.size - 2)
+        """The token timeout, including `token_coefficient`; see corosync.conf(5)."""
+        return self.base_token_seconds + 0.65 * (self.size - 2)
 
     @property
     def majority(self) -> int:
@@ -74,6 +82,12 @@ class Kind(StrEnum):
     """The daemon is killed, and started again at the end."""
     RELOAD = "reload"
     """The node reloads a new version of the configuration on all nodes."""
+    STUCK = "stuck client"
+    """A client on the node stops reading, while one on another node keeps sending to its group."""
+    DELAY = "delay"
+    """All that the node sends is `level` seconds late."""
+    NARROW = "narrow path"
+    """The node's switch port drops packets of more than `level` bytes in these `directions`."""
 
 
 DEGRADATIONS: Final = frozenset({Kind.LOSS, Kind.BULK, Kind.STARVATION})
@@ -87,6 +101,7 @@ class Fault(NamedTuple):
     seconds: float
     level: float = 0
     congestion_control: str = ""
+    directions: tuple[str, ...] = ("in", "out")
 
     @property
     def end(self) -> float:
@@ -97,6 +112,8 @@ class Fault(NamedTuple):
             Kind.LOSS: f" ({self.level:.0%})",
             Kind.BULK: f" ({self.congestion_control}, queue of {self.level:.0f})",
             Kind.STARVATION: f" (waits of {self.level} s)",
+            Kind.DELAY: f" ({self.level} s)",
+            Kind.NARROW: f" ({self.level:.0f} bytes, {' and '.join(self.directions)})",
         }.get(self.kind, "")
         nodes = ",".join(map(str, self.nodes))
         return f"{self.kind}{detail} on {nodes} for {self.seconds:.1f} s"
@@ -130,7 +147,9 @@ class Schedule(NamedTuple):
     def __str__(self) -> str:
         repair = f", node {self.in_repair} in repair" if self.in_repair else ""
         names = ", ".join(episode.name for episode in self.episodes)
-        return f"seed {self.seed} ({self.layout.name}, {self.transport}{repair}): {names}"
+        is_cloud = self.layout.base_token_seconds == CLOUD_TOKEN_SECONDS
+        token = f", token {CLOUD_TOKEN_SECONDS:g} s" if is_cloud else ""
+        return f"seed {self.seed} ({self.layout.name}, {self.transport}{token}{repair}): {names}"
 
 
 _WEIGHTS: Final = {
@@ -151,10 +170,21 @@ _WEIGHTS: Final = {
     "crash": 1,
     "reload": 2,
 }
-EPISODES: Final = tuple(_WEIGHTS)
+_LATER_WEIGHTS: Final = {
+    "stuck client": 3,
+    "consecutive stops": 4,
+    "delay": 2,
+    "delay + stop": 4,
+    "delay + crash": 2,
+    "narrow path": 8,
+}
+EPISODES: Final = (*_WEIGHTS, *_LATER_WEIGHTS)
+_OF_THREE_NODES: Final = frozenset({"consecutive stops", "delay + stop", "delay + crash"})
+_IN_CLOUD: Final = frozenset({"consecutive stops", "stuck client", "narrow path", "reload"})
+"""Episodes in which neither daemon should have to wait for the token timeout."""
 _REMOVALS: Final = frozenset(
     {"heavy loss", "long flaps", "long outage", "long switch outage", "long pause"}
-    | {"restart", "crash"}
+    | {"restart", "crash", "delay", *_OF_THREE_NODES}
 )
 """Episodes that may rightly cost a node."""
 _BACKGROUNDS: Final = ("mild loss", "bulk", "starvation")
@@ -173,12 +203,24 @@ class _Generator:
         # Without its third node, such a cluster never regains quorum with either daemon, and the
         # rest of the schedule would compare nothing.
         is_final = self.layout.waits_for_all and is_repaired
-        self.names = [name for name in EPISODES if not (is_final and name in _REMOVALS)]
+        self.weights = _WEIGHTS | _LATER_WEIGHTS if seed >= SEEDS.start else _WEIGHTS
+        omitted = set(_REMOVALS if is_final else ())
+        if self.transport != "udpu":
+            omitted.add("narrow path")
+        if len(self.nodes) < 3:
+            omitted |= _OF_THREE_NODES
+        elif seed >= SEEDS.start and self.random.random() < 0.15:
+            self.layout = self.layout._replace(base_token_seconds=CLOUD_TOKEN_SECONDS)
+            omitted |= {*EPISODES} - _IN_CLOUD
+        self.names = [name for name in self.weights if name not in omitted]
 
     def episode(self, start: float) -> Episode:
-        (name,) = self.random.choices(self.names, [_WEIGHTS[name] for name in self.names])
+        (name,) = self.random.choices(self.names, [self.weights[name] for name in self.names])
         node, other = self.random.sample(self.nodes, 2)
-        faults = list(self._faults(name, node, start))
+        if name.startswith("delay + "):
+            faults = self._delay_and_second_fault(name, node, other, start)
+        else:
+            faults = list(self._faults(name, node, start))
         if name in _BACKGROUNDS and self.random.random() < 0.3:
             second = self.random.choice([each for each in _SECOND_FAULTS if each in self.names])
             faults += self._faults(second, other, start + self._between(2, 8))
@@ -186,6 +228,8 @@ class _Generator:
         rest = {"reload": 3, "restart": 8, "crash": 8}.get(
             name, 6 if name.startswith("brief") else 12
         )
+        if name == "consecutive stops" and self.layout.base_token_seconds == CLOUD_TOKEN_SECONDS:
+            rest = 25  # knet's pings slow down with the token timeout, and so does a join
         end = max(fault.end for fault in faults) + rest
         return Episode(name, start, round(end, 2), tuple(faults))
 
@@ -221,8 +265,37 @@ class _Generator:
                 yield Fault(Kind.CRASH, one, start, interruption())
             case "reload":
                 yield Fault(Kind.RELOAD, one, start, 1)
+            case "stuck client":
+                yield Fault(Kind.STUCK, one, start, between(20, 45))
+            case "consecutive stops":
+                yield from self._consecutive_stops(start)
+            case "delay":
+                yield Fault(Kind.DELAY, one, start, between(20, 30), self._delay())
+            case "narrow path":
+                size = self.random.choice((576, 1_000))
+                ways = self.random.choice((("in",), ("out",), ("in", "out")))
+                yield Fault(Kind.NARROW, one, start, between(15, 25), size, directions=ways)
             case _:
                 raise AssertionError(f"unknown episode {name!r}")
+
+    def _consecutive_stops(self, start: float) -> Iterator[Fault]:
+        """Stop two or more nodes within a token timeout, and start them again after it."""
+        token = self.layout.token_seconds
+        count = self.random.randint(2, len(self.nodes) - 1)
+        end = start + token + self._between(5, 8)
+        for node in self.random.sample(self.nodes, count):
+            yield Fault(Kind.RESTART, (node,), start, round(end - start, 2))
+            start = round(start + self._between(0.2, min(3, token / count)), 2)
+
+    def _delay_and_second_fault(self, name: str, slow: int, other: int, at: float) -> list[Fault]:
+        """Take away a healthy node once there has been time to remove the slow one."""
+        kind = Kind.CRASH if name.endswith("crash") else Kind.RESTART
+        lead = round(self.layout.token_seconds * self._between(5, 6), 2)
+        second = Fault(kind, (other,), at + lead, self._between(25, 30))
+        return [Fault(Kind.DELAY, (slow,), at, lead + second.seconds, self._delay()), second]
+
+    def _delay(self) -> float:
+        return self._between(*(self.layout.token_seconds * each for each in DELAY_TOKENS))
 
     def _between(self, low: float, high: float) -> float:
         return round(self.random.uniform(low, high), 2)

@@ -7,12 +7,14 @@ definitions.
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise, permutations
+from math import inf
 from typing import Final, NamedTuple
 
 from tests.interop.engine.everyday_faults.schedule import (
     DEGRADATIONS,
     INTERRUPTIONS,
     Episode,
+    Fault,
     Kind,
     Schedule,
 )
@@ -21,6 +23,11 @@ STALL_SECONDS: Final = 1.0
 """A longer gap between two deliveries is a stall. Each probe sends four messages a second."""
 NOTABLE_SECONDS: Final = 3.0
 """A schedule in which a figure is worse than Corosync's by more than this deserves a look."""
+WAIT_SECONDS_MAX: Final = 1.5
+"""How much longer than with Corosync a healthy node may wait when no timeout has to expire."""
+RECOVERED_SECONDS: Final = 2.0
+"""A node has recovered if it delivers within this time before the end of an episode."""
+_WITHOUT_TIMEOUTS: Final = frozenset({Kind.STUCK, Kind.RESTART, Kind.NARROW})
 
 Span = tuple[float, float]
 
@@ -51,6 +58,8 @@ class Trace(NamedTuple):
     changes: Sequence[Change]
     """In order of time."""
     deliveries: Mapping[int, Sequence[float]]
+    transfers: Sequence[float] = ()
+    """When the sender in the group of a stuck client received its own messages."""
 
 
 class Loss(NamedTuple):
@@ -67,6 +76,8 @@ class Figures(NamedTuple):
     two_sides_seconds: float = 0
     inquorate_seconds: float = 0
     stalled_seconds: float = 0
+    needless_waits: int = 0
+    missed_recoveries: int = 0
 
 
 class Target(NamedTuple):
@@ -80,6 +91,8 @@ TARGETS: Final = {
     "two_sides_seconds": Target("Seconds with two quorate sides", 1),
     "inquorate_seconds": Target("Node-seconds without quorum", 1),
     "stalled_seconds": Target("Seconds without deliveries under loss and bulk traffic", 0.1),
+    "needless_waits": Target("Longer waits after stops, stuck clients or narrow paths", 0),
+    "missed_recoveries": Target("Nodes that deliver again with the other daemon only", 0),
 }
 
 
@@ -90,12 +103,18 @@ def score(schedule: Schedule, trace: Trace, other: Trace) -> Figures:
         for episode in schedule.episodes
         if {fault.kind for fault in episode.faults} <= {Kind.LOSS, Kind.BULK}
     ]
-    inquorate = [span for n in schedule.layout.nodes for span in _inquorate(schedule, trace, n)]
+    inquorate = [
+        span
+        for n in schedule.layout.nodes
+        for span in _subtract(_inquorate(schedule, trace, n), _delayed(schedule.faults, n))
+    ]
     return Figures(
         sum(not loss.follows_stall for loss in exclusive_losses(schedule, trace, other)),
         _length(two_sides(schedule, trace)),
         _length(inquorate),
         _length(_intersect(stalls(schedule, trace), congested)),
+        len(needless_waits(schedule, trace, other)),
+        len(missed_recoveries(schedule, trace, other)),
     )
 
 
@@ -115,9 +134,35 @@ def missed_targets(ours: Figures, theirs: Figures) -> list[str]:
 
 def is_notable(ours: Figures, theirs: Figures) -> bool:
     """Return True if one schedule went worse with our daemon by more than chance explains."""
-    return ours.needless_losses > 0 or any(
-        mine > other + NOTABLE_SECONDS for mine, other in zip(ours[1:], theirs[1:], strict=True)
+    return any(
+        getattr(ours, name) > (getattr(theirs, name) + NOTABLE_SECONDS if target.ratio_max else 0)
+        for name, target in TARGETS.items()
     )
+
+
+def needless_waits(schedule: Schedule, trace: Trace, other: Trace) -> list[Span]:
+    """Return the longest wait of each episode that needs no timeout, if `other` did better."""
+    waits = []
+    for episode in schedule.episodes:
+        if {fault.kind for fault in episode.faults} <= _WITHOUT_TIMEOUTS:
+            mine, theirs = (_longest_wait(schedule, episode, each) for each in (trace, other))
+            if _length([mine]) > _length([theirs]) + WAIT_SECONDS_MAX:
+                waits.append(mine)
+    return waits
+
+
+def missed_recoveries(schedule: Schedule, trace: Trace, other: Trace) -> list[tuple[float, int]]:
+    """Return the end of each episode at which a node delivers only in `other`, and that node."""
+
+    def has_recovered(each: Trace, n: int, end: float) -> bool:
+        return bool(_intersect(_delivering(schedule, each, n), [(end - RECOVERED_SECONDS, end)]))
+
+    return [
+        (episode.end, n)
+        for episode in schedule.episodes
+        for n in schedule.layout.nodes
+        if has_recovered(other, n, episode.end) and not has_recovered(trace, n, episode.end)
+    ]
 
 
 def exclusive_losses(schedule: Schedule, trace: Trace, other: Trace) -> Iterator[Loss]:
@@ -129,7 +174,7 @@ def exclusive_losses(schedule: Schedule, trace: Trace, other: Trace) -> Iterator
             times = [at for at in _loss_times(trace, n) if episode.start <= at < episode.end]
             also_lost = any(episode.start <= at < episode.end for at in _loss_times(other, n))
             if times and not also_lost and not _intersect(_inquorate(schedule, other, n), window):
-                longest = _longest_stall(episode, stalled, until=times[0])
+                longest = _longest_stall(episode, stalled, n, until=times[0])
                 yield Loss(times[0], n, episode.name, longest >= schedule.layout.token_seconds / 2)
 
 
@@ -145,12 +190,8 @@ def two_sides(schedule: Schedule, trace: Trace) -> list[Span]:
 def stalls(schedule: Schedule, trace: Trace) -> list[Span]:
     """Return the times at which fewer nodes than a majority were quorate and delivering."""
     steps: Counter[float] = Counter({0.0: 0, schedule.seconds: 0})
-    for n, times in trace.deliveries.items():
-        flowing = _merge((a, b) for a, b in pairwise(times) if b - a <= STALL_SECONDS)
-        quorate = _merge(
-            span for span, views in _states(schedule, trace) if views.get(n, STARTING).is_quorate
-        )
-        for start, end in _intersect(flowing, quorate):
+    for n in trace.deliveries:
+        for start, end in _delivering(schedule, trace, n):
             steps[start] += 1
             steps[end] -= 1
     serving, spans = 0, []
@@ -161,17 +202,28 @@ def stalls(schedule: Schedule, trace: Trace) -> list[Span]:
     return _merge(spans)
 
 
-def _longest_stall(episode: Episode, stalled: list[Span], until: float) -> float:
-    """Return the longest stall that a degraded node caused.
+def _longest_wait(schedule: Schedule, episode: Episode, trace: Trace) -> Span:
+    """Return the longest time in which a client on a healthy, quorate node received nothing."""
+    waits = []
+    for n in {*schedule.layout.nodes}.difference(*(fault.nodes for fault in episode.faults)):
+        waits += _subtract(_quorate(schedule, trace, n), _flowing(trace.deliveries[n]))
+    stuck = [(fault.start, fault.end) for fault in episode.faults if fault.kind is Kind.STUCK]
+    waits += _subtract(stuck, _flowing(trace.transfers))
+    waits = _intersect(waits, [(episode.start, episode.end)])
+    return max(waits, key=lambda span: span[1] - span[0], default=(0, 0))
+
+
+def _longest_stall(episode: Episode, stalled: list[Span], n: int, until: float) -> float:
+    """Return the longest stall that a degraded node caused, as an excuse for node `n`.
 
     No daemon can deliver during an outage or a pause. If that time counted, every interruption
-    would excuse the loss of quorum that follows it.
+    would excuse the loss of quorum that follows it. A delay loses no packet, so it excuses only the
+    removal of the slow node itself.
     """
     degraded = _merge((f.start, f.end) for f in episode.faults if f.kind in DEGRADATIONS)
-    interrupted = _merge((f.start, f.end) for f in episode.faults if f.kind in INTERRUPTIONS)
-    edges = [episode.start, *(edge for span in interrupted for edge in span), episode.end]
-    uninterrupted = list(zip(edges[::2], edges[1::2], strict=True))
-    spans = _intersect(_intersect(stalled, degraded), uninterrupted)
+    degraded += _delayed(episode.faults, n)
+    interrupted = [(f.start, f.end) for f in episode.faults if f.kind in INTERRUPTIONS]
+    spans = _subtract(_intersect(stalled, degraded), interrupted)
     return max((end - start for start, end in _intersect(spans, [(0, until)])), default=0)
 
 
@@ -207,6 +259,23 @@ def _states(schedule: Schedule, trace: Trace) -> Iterator[tuple[Span, dict[int, 
             yield (start, end), {n: view for n, view in views.items() if n not in paused}
 
 
+def _delayed(faults: Iterable[Fault], n: int) -> list[Span]:
+    return [(f.start, f.end) for f in faults if f.kind is Kind.DELAY and n in f.nodes]
+
+
+def _flowing(times: Sequence[float]) -> list[Span]:
+    return _merge((a, b) for a, b in pairwise(times) if b - a <= STALL_SECONDS)
+
+
+def _delivering(schedule: Schedule, trace: Trace, n: int) -> list[Span]:
+    return _intersect(_flowing(trace.deliveries[n]), _quorate(schedule, trace, n))
+
+
+def _quorate(schedule: Schedule, trace: Trace, n: int) -> list[Span]:
+    states = _states(schedule, trace)
+    return _merge(span for span, views in states if views.get(n, STARTING).is_quorate)
+
+
 def _inquorate(schedule: Schedule, trace: Trace, n: int) -> list[Span]:
     states = _states(schedule, trace)
     return _merge(span for span, views in states if n in views and not views[n].is_quorate)
@@ -236,6 +305,11 @@ def _merge(spans: Iterable[Span]) -> list[Span]:
 def _intersect(first: Sequence[Span], second: Sequence[Span]) -> list[Span]:
     overlaps = ((max(a, c), min(b, d)) for a, b in first for c, d in second)
     return [(start, end) for start, end in overlaps if start < end]
+
+
+def _subtract(spans: Sequence[Span], removed: Iterable[Span]) -> list[Span]:
+    edges = [-inf, *(edge for span in _merge(removed) for edge in span), inf]
+    return _intersect(spans, list(zip(edges[::2], edges[1::2], strict=True)))
 
 
 def _length(spans: Iterable[Span]) -> float:
