@@ -10,7 +10,7 @@ import pytest
 from unisono._base.errors import ConfigError, StorageError
 from unisono._daemon.host import warn_of_untrusted
 from unisono._os import trusted_path
-from unisono._os.linux.endpoint import check_instance_directory
+from unisono._os.linux.endpoint_server import check_instance_directory
 from unisono._os.linux.key_file import read_key_file
 from unisono._os.linux.listen_socket import Listener, ListenError
 from unisono._os.trusted_path import (
@@ -19,8 +19,8 @@ from unisono._os.trusted_path import (
     check_path,
     explain_distrust,
     find_own_directory,
-    is_trusted_server,
 )
+from unisono._os.trusted_server import is_trusted_server
 from unisono.ais.daemon.storage import check_directory
 from unisono.replication.takeover.sources import Command, WatchedHost
 from unisono.store.server.certificates import read_revoked

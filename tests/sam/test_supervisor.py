@@ -13,7 +13,7 @@ from tests.rigs.processes.daemons import RunningDaemon, run_one_node
 from tests.sam import programs
 from tests.sam.trees import TIMEOUT_SECONDS, Tree, lines, running, wait_until
 from unisono import ClusterError, ConnectionLost, UsageError
-from unisono._base.config.directive import ValueType
+from unisono._base.config.value_type import ValueType
 from unisono._base.ids import SECOND
 from unisono.engine.client.cmap_client import CmapClient, Value
 from unisono.engine.client.qb_client import CONNECT_SECONDS

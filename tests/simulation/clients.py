@@ -11,9 +11,8 @@ from itertools import count
 from typing import Final
 
 from tests.simulation.workload import ClientAction
-from unisono._base.control import Credentials
 from unisono._base.errors import CsError, WireError, explain_uncertain_commit
-from unisono._base.ids import MS, ClientId, NodeId, Pid
+from unisono._base.ids import MS, ClientId, Credentials, NodeId, Pid
 from unisono._base.limits import KIB, MIB
 from unisono._base.log_events import LogEvent
 from unisono.engine.ipc_interface import (

@@ -5,15 +5,15 @@ request has the keys of `make_header`, a "command" and its arguments. The respon
 header under "control", and "error" if the command failed. A status socket has only one thing to
 say, so it responds without waiting for a request.
 
-The module also defines what the daemons exchange with the shared packages: a client's
-`Credentials`, the request for a blackbox dump, and the status of the recorder and of disk writes.
+The module also defines what the daemons exchange with the shared packages: the request for a
+blackbox dump, and the status of the recorder and of disk writes.
 """
 
 from typing import Final, TypedDict
 
 from unisono._base.errors import CsError, WireError
 from unisono._base.event import event
-from unisono._base.ids import ClientId, Pid
+from unisono._base.ids import ClientId
 from unisono._base.levels import Levels, clean_release, common, describe_mismatch
 from unisono._base.limits import KIB, MIB
 from unisono._base.version import VERSION
@@ -53,15 +53,6 @@ def _decode_header(header: object) -> tuple[str, Levels]:
         case {"release": str(release), "levels": [int(low), int(high)]}:
             return clean_release(release), Levels(low, high)
     raise WireError("the control message states no version")
-
-
-@event
-class Credentials:
-    """A client's credentials as reported by the kernel (SCM_CREDENTIALS or SO_PEERCRED)."""
-
-    pid: Pid
-    uid: int
-    gid: int
 
 
 @event

@@ -62,6 +62,14 @@ class RingId(NamedTuple):
 NO_RING: Final = RingId(NO_NODE, RingSeq(0))
 
 
+class Credentials(NamedTuple):
+    """A client's credentials as reported by the kernel (SCM_CREDENTIALS or SO_PEERCRED)."""
+
+    pid: Pid
+    uid: int
+    gid: int
+
+
 def default_host_name(node: int) -> str:
     """Return the name of a node that has none in the node list. Every host derives the same one."""
     return f"node{node}"

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from unisono._os.linux.endpoint import make_instance_directory
+from unisono._os.linux.endpoint_server import make_instance_directory
 
 PID_FILES: Final = Path("/run")
 

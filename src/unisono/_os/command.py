@@ -9,9 +9,7 @@ import argparse
 import io
 import os
 import sys
-import textwrap
 from collections.abc import Callable, Mapping
-from pathlib import Path
 from typing import Final, NoReturn, TypeVar
 
 EXIT_FAILED: Final = 1
@@ -39,16 +37,24 @@ class CommandParser(argparse.ArgumentParser):
         self.statuses = dict(sorted(statuses.items()))
         """The meaning of each exit status, in ascending order."""
         self._usage_status = usage_status
+        super().__init__(f"unisono {name}", description=description, formatter_class=_Formatter)
+
+    @property
+    def description(self) -> str | None:
+        """The wrapped description. Wrapping is slow, so it waits until the text is needed."""
+        return self._description and _fill(self._description)
+
+    @description.setter
+    def description(self, text: str | None) -> None:
+        self._description = text
+
+    def format_help(self) -> str:
+        """Return the help text, followed by the exit statuses."""
         rows = [
             _fill(text, initial_indent=f"  {status:<5}", subsequent_indent=" " * 7)
             for status, text in self.statuses.items()
         ]
-        super().__init__(
-            prog=f"unisono {name}",
-            description=_fill(description),
-            epilog="\n".join(("exit status:", *rows)),
-            formatter_class=_Formatter,
-        )
+        return "\n".join((super().format_help(), "exit status:", *rows, ""))
 
     def error(self, message: str) -> NoReturn:
         """Print the usage and `message`, then exit with the status for invalid arguments."""
@@ -68,11 +74,15 @@ class _Formatter(argparse.RawDescriptionHelpFormatter):
 
 def _fill(text: str, **indents: str) -> str:
     """Wrap text without breaking hyphenated program names."""
+    import textwrap
+
     return textwrap.fill(text, WIDTH, break_on_hyphens=False, **indents)  # type: ignore[arg-type]  # only string options are passed
 
 
 def add_instance(parser: argparse._ActionsContainer) -> None:
     """Add the `--instance` option, which selects one of the local daemons."""
+    from pathlib import Path  # slow to import, and the Corosync tools do not need it
+
     parser.add_argument(
         "--instance",
         type=Path,
@@ -149,6 +159,7 @@ def printable(text: str) -> str:
 def find_program(name: str) -> str | None:
     """Find a program next to the current interpreter or on PATH. Return None if it is missing."""
     import shutil  # slow to import: it loads all compression modules
+    from pathlib import Path
 
     sibling = Path(sys.executable).parent / name
     return str(sibling) if sibling.exists() else shutil.which(name)

@@ -8,10 +8,12 @@ checks for it when it is called.
 
 import _thread
 import sys
-import threading
 from collections.abc import Callable
 from importlib import import_module
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
+
+if TYPE_CHECKING:
+    import threading
 
 
 def original(module: str, name: str) -> Any:
@@ -22,7 +24,7 @@ def original(module: str, name: str) -> Any:
 
 
 thread_id: Final[Callable[[], int]] = original("_thread", "get_ident")
-new_rlock: Final[Callable[[], threading.RLock]] = original("_thread", "RLock")
+new_rlock: "Final[Callable[[], threading.RLock]]" = original("_thread", "RLock")
 new_lock: Final[Callable[[], _thread.LockType]] = original("_thread", "allocate_lock")
 
 
@@ -31,11 +33,13 @@ def _is_patched(module: str) -> bool:
     return monkey is not None and bool(monkey.is_module_patched(module))
 
 
-def start_thread(target: Callable[[], object], name: str) -> threading.Thread | None:
+def start_thread(target: Callable[[], object], name: str) -> "threading.Thread | None":
     """Run `target` in a daemon thread. Return the thread, unless `threading` has been patched."""
     if _is_patched("threading"):
         original("_thread", "start_new_thread")(target, ())
         return None
+    import threading  # the Corosync tools start no thread, and should not pay for the import
+
     thread = threading.Thread(target=target, name=name, daemon=True)
     thread.start()
     return thread

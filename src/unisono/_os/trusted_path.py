@@ -113,25 +113,8 @@ def errno_hint(error: OSError) -> str:
     return f"{text}; {remedy}" if remedy and not isinstance(error, UntrustedPath) else text
 
 
-def is_trusted_server(uid: int, path: str | os.PathLike[str] | None = None) -> bool:
-    """Return True if a client may talk to a server that the kernel reports as running as `uid`.
-
-    That is root, the client's own user, or a user for whom they have reserved `path`. Owning a
-    directory is not enough, since any user can create one in a place like /tmp. The call blocks.
-
-    Args:
-        uid: The server's user.
-        path: Its socket, if it may have an account of its own. For a directory, the caller must
-            decide whether the users that can write to it are acceptable.
-
-    Raises:
-        FileNotFoundError: If the answer depends on `path`, and that is gone. A server removes its
-            socket when it stops, and its clients must try again instead of reporting an impostor.
-    """
-    if uid in {0, os.geteuid()}:
-        return True
-    if path is None:
-        return False
+def is_reserved_for(uid: int, path: str | os.PathLike[str]) -> bool:
+    """Return True if trusted users have reserved `path` for `uid`. See `is_trusted_server`."""
     try:
         # An impostor could swap its socket for a link to root's file once the client has connected.
         return _ServerWalk(uid).resolve(Path("/"), Path(path).absolute()).stat().st_uid == uid

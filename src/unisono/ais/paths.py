@@ -1,6 +1,5 @@
 """Where unisono-aisd listens."""
 
-from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -20,4 +19,4 @@ def ais_endpoint(directory: Path | None) -> Endpoint:
 
 def ais_status_endpoint(directory: Path | None) -> Endpoint:
     """Return the endpoint on which unisono-aisd serves its status."""
-    return replace(ais_endpoint(directory), path=(directory or AIS_RUN_DIR) / AIS_STATUS_SOCKET)
+    return ais_endpoint(directory)._replace(path=(directory or AIS_RUN_DIR) / AIS_STATUS_SOCKET)

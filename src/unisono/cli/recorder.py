@@ -8,7 +8,7 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
-from unisono._base.config.directive import ValueType
+from unisono._base.config.value_type import ValueType
 from unisono._base.errors import ClusterError, UnisonoError
 from unisono._os.command import CommandParser
 from unisono.cli.blackbox import decode_any_dump, describe, read_file

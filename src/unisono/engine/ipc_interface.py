@@ -7,9 +7,8 @@ exec/ipc_glue.c plays this role.
 from enum import IntEnum
 from typing import TYPE_CHECKING, Final
 
-from unisono._base.control import Credentials
 from unisono._base.event import event
-from unisono._base.ids import Buffer, ClientId
+from unisono._base.ids import Buffer, ClientId, Credentials
 from unisono._base.log_events import LogEvent
 
 if TYPE_CHECKING:

@@ -24,8 +24,8 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from msgspec import ValidationError, convert, to_builtins
 
-from unisono._base.control import Credentials
 from unisono._base.errors import ClusterTimeout, StorageError, UnisonoError, UsageError
+from unisono._base.ids import Credentials
 from unisono._base.inline_calls import run_inline
 from unisono._base.levels import Levels
 from unisono._base.limits import KIB

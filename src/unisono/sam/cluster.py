@@ -10,7 +10,7 @@ import os
 import time
 from typing import Final
 
-from unisono._base.config.directive import ValueType
+from unisono._base.config.value_type import ValueType
 from unisono._base.errors import ClusterError, ClusterTimeout, CsError
 from unisono._base.ids import MS, SECOND, Nanos
 from unisono.engine.client.cmap_client import CmapClient, Value

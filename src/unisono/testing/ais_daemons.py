@@ -14,9 +14,8 @@ from pathlib import Path
 from socket import socket
 from typing import Any, Final, cast
 
-from unisono._base.control import Credentials
 from unisono._base.errors import ConnectionLost
-from unisono._base.ids import SECOND, NodeId, Pid
+from unisono._base.ids import SECOND, Credentials, NodeId, Pid
 from unisono._base.log_events import Level
 from unisono.ais.daemon.admission import Admission
 from unisono.ais.daemon.facilities import Facilities

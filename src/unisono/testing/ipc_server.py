@@ -20,9 +20,8 @@ from itertools import count
 from struct import Struct
 from typing import Any, Final
 
-from unisono._base.control import Credentials
 from unisono._base.errors import CsError, explain_uncertain_commit
-from unisono._base.ids import Buffer, ClientId, Pid
+from unisono._base.ids import Buffer, ClientId, Credentials, Pid
 from unisono._os.socket_driver import Watcher
 from unisono.engine.ipc_interface import (
     ClientBehind,

@@ -17,9 +17,8 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
-from unisono._base.control import Credentials
 from unisono._base.errors import ConfigError, ConnectionLost, UsageError
-from unisono._base.ids import NodeId, Pid
+from unisono._base.ids import Credentials, NodeId, Pid
 from unisono._os.socket_driver import Socket, WatchedSocket
 from unisono.engine.client.aio.stream import StreamConnection
 from unisono.engine.ring_interface import StoreVote

@@ -17,9 +17,8 @@ from typing import Any, Final
 from weakref import WeakSet
 
 import unisono
-from unisono._base.control import Credentials
 from unisono._base.errors import UsageError
-from unisono._base.ids import Buffer, Pid
+from unisono._base.ids import Buffer, Credentials, Pid
 from unisono._os.linux.endpoint import Endpoint
 from unisono.engine.client.aio.backend import Connection
 from unisono.engine.client.aio.node import Node, connect

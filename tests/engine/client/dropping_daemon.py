@@ -17,8 +17,7 @@ from typing import Final
 
 from tests.engine.client.fake_daemon import Client, FakeDaemon
 from tests.engine.ipc.local_cpg import LocalCpg, make_servers
-from unisono._base.control import Credentials
-from unisono._base.ids import ClientId, Pid
+from unisono._base.ids import ClientId, Credentials, Pid
 from unisono.engine.ipc_interface import ClientConnected, ClientDisconnected, ClientRequest, Service
 from unisono.engine.wire import stream_protocol
 

@@ -2,8 +2,7 @@
 
 from typing import Any, NamedTuple
 
-from unisono._base.control import Credentials
-from unisono._base.ids import MS, ClientId, Nanos, NodeId, Pid, RingId, RingSeq, Seq
+from unisono._base.ids import MS, ClientId, Credentials, Nanos, NodeId, Pid, RingId, RingSeq, Seq
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.core import NodeCore
 from unisono.engine.ipc_interface import (

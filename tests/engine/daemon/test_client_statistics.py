@@ -4,8 +4,7 @@ import os
 from types import SimpleNamespace
 from typing import cast
 
-from unisono._base.control import Credentials
-from unisono._base.ids import Pid
+from unisono._base.ids import Credentials, Pid
 from unisono.engine.daemon.client_statistics import PAUSES_KEPT, ClientStatistics, PauseStatistics
 from unisono.engine.ipc.connection import Connection
 from unisono.engine.ipc.server import Clients, process_name

@@ -5,8 +5,7 @@ import os
 from pathlib import Path
 from unittest.mock import Mock
 
-from unisono._base.control import Credentials
-from unisono._base.ids import Pid
+from unisono._base.ids import Credentials, Pid
 from unisono._daemon.instance import Instance
 from unisono.engine.daemon.node import IpcServers
 from unisono.engine.ipc.directory import ConnectionDirectory

@@ -9,9 +9,8 @@ import pytest
 import unisono
 from tests.engine.daemon.conftest import LONG_TIMEOUTS
 from tests.support.loopback import LOOP
-from unisono._base.control import Credentials
 from unisono._base.errors import ConfigError
-from unisono._base.ids import Pid
+from unisono._base.ids import Credentials, Pid
 from unisono._base.log_events import LogEvent
 from unisono._daemon import disk_writer
 from unisono._daemon.logs import failure_text

@@ -148,7 +148,7 @@ CLIENT = """\
 import os
 from pathlib import Path
 from unisono._base.ids import Pid
-from unisono._base.control import Credentials
+from unisono._base.ids import Credentials
 from unisono.engine.ipc.directory import ConnectionDirectory, sweep
 for is_dead in (False, True):
     made = ConnectionDirectory(Credentials(Pid(1), 65534, 65534), 3)

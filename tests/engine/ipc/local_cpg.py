@@ -16,9 +16,8 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from unisono._base.control import Credentials
 from unisono._base.errors import CsError, WireError
-from unisono._base.ids import ClientId, NodeId, Pid, RingId, RingSeq
+from unisono._base.ids import ClientId, Credentials, NodeId, Pid, RingId, RingSeq
 from unisono._base.log_events import Log
 from unisono._os.linux.endpoint import default_endpoint, instance_endpoint
 from unisono.engine.ipc.connection import DescriptorBudget

@@ -5,8 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from unisono._base.control import Credentials
-from unisono._base.ids import ClientId, Pid
+from unisono._base.ids import ClientId, Credentials, Pid
 from unisono._base.log_events import LogEvent
 from unisono._os.linux.endpoint import instance_endpoint
 from unisono.engine.ipc.connection import Connection, ConnectionOwner, QbConnection

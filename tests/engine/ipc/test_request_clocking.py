@@ -7,8 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from unisono._base.control import Credentials
-from unisono._base.ids import ClientId
+from unisono._base.ids import ClientId, Credentials
 from unisono._os.linux.endpoint import instance_endpoint
 from unisono.engine.client.qb_client import QbClient, connect
 from unisono.engine.ipc import shm

@@ -19,16 +19,15 @@ import pytest
 
 from tests.engine.ipc.peers import ServerProcess, do_handshake, receive_reply, run_server
 from tests.support.cases import in_one_test
-from unisono._base.control import Credentials
 from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
-from unisono._base.ids import Pid
+from unisono._base.ids import Credentials, Pid
 from unisono._os.linux.endpoint import (
     Endpoint,
     abstract_address,
     datagram_socket,
     instance_endpoint,
-    make_instance_directory,
 )
+from unisono._os.linux.endpoint_server import listen_at, make_instance_directory, unlink_endpoint
 from unisono.engine.client.qb_client import QbClient, ShmClient, connect
 from unisono.engine.ipc.directory import ConnectionDirectory, sweep
 from unisono.engine.ipc.shm_ring import open_ring
@@ -636,24 +635,24 @@ def as_nobody(script: str, *arguments: str, uid: int = NOBODY) -> None:
 
 def test_listen_refuses_a_socket_in_use(shm: ServerProcess) -> None:
     with pytest.raises(OSError, match="another daemon is listening"):
-        instance_endpoint(shm.instance, "cpg").listen()
+        listen_at(instance_endpoint(shm.instance, "cpg"))
     assert serves_clients(shm)
 
 
 def test_listen_replaces_a_stale_socket(tmp_path: Path) -> None:
     endpoint = instance_endpoint(tmp_path, "cpg")
-    endpoint.listen().close()
+    listen_at(endpoint).close()
     assert endpoint.path is not None
     assert endpoint.path.exists()
-    endpoint.listen().close()
-    endpoint.unlink()
+    listen_at(endpoint).close()
+    unlink_endpoint(endpoint)
     assert not endpoint.path.exists()
 
 
 def test_listen_does_not_replace_a_regular_file(tmp_path: Path) -> None:
     (tmp_path / "cpg").write_text("precious")
     with pytest.raises(OSError, match="not a socket"):
-        instance_endpoint(tmp_path, "cpg").listen()
+        listen_at(instance_endpoint(tmp_path, "cpg"))
     assert (tmp_path / "cpg").read_text() == "precious"
 
 

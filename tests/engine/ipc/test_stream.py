@@ -11,10 +11,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from unisono._base.control import Credentials
 from unisono._base.errors import CsError, WireError
 from unisono._base.framing import FrameDecoder
-from unisono._base.ids import Buffer, ClientId
+from unisono._base.ids import Buffer, ClientId, Credentials
 from unisono._base.limits import STREAM_FRAME_BYTES_MAX
 from unisono._base.log_events import Log, LogEvent
 from unisono._os.linux.endpoint import instance_endpoint

@@ -13,9 +13,9 @@ from math import inf
 from typing import Any, NamedTuple, TypeAlias
 
 from tests.engine.wire.extra_codecs import encode_partial_mcast
-from unisono._base.config.directive import KeyValue, ValueType
-from unisono._base.control import Credentials
-from unisono._base.ids import ClientId, Nanos, NodeId, Pid, RingId, RingSeq, Seq
+from unisono._base.config.directive import KeyValue
+from unisono._base.config.value_type import ValueType
+from unisono._base.ids import ClientId, Credentials, Nanos, NodeId, Pid, RingId, RingSeq, Seq
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.config.changes import Changes, ReadConfiguration, SettingsChanged
 from unisono.engine.config.settings import (

@@ -10,10 +10,10 @@ from tests.engine.services.bus import Bus, Node, cluster, settings
 from tests.engine.services.test_commands import RequestClient, value
 from tests.engine.wire.test_ipc import load
 from tests.support.cases import in_one_test
-from unisono._base.config.directive import ValueType
-from unisono._base.control import Credentials, DumpReport, DumpRequested
+from unisono._base.config.value_type import ValueType
+from unisono._base.control import DumpReport, DumpRequested
 from unisono._base.errors import CsError
-from unisono._base.ids import NodeId, Pid
+from unisono._base.ids import Credentials, NodeId, Pid
 from unisono.engine.config.changes import Changes, ConfigurationRead, ReloadRequested
 from unisono.engine.config.settings import ConfigTexts
 from unisono.engine.ipc_interface import KeysChanged, Service

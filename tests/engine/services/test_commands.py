@@ -7,10 +7,9 @@ from ipaddress import ip_address
 from tests.engine.services.bus import Bus, Client, Node, cluster, settings
 from tests.engine.wire.extra_codecs import encode_ringreenable
 from tests.support.cases import in_one_test
-from unisono._base.config.directive import ValueType
-from unisono._base.control import Credentials
+from unisono._base.config.value_type import ValueType
 from unisono._base.errors import CsError
-from unisono._base.ids import NodeId, Pid
+from unisono._base.ids import Credentials, NodeId, Pid
 from unisono._base.log_events import LogEvent
 from unisono.engine.config.changes import Changes, ConfigurationRead, ReloadRequested
 from unisono.engine.config.settings import KNET, AccessSettings, KnetSettings, TransportSettings

@@ -6,7 +6,7 @@ from pathlib import Path
 from tests.engine.commands.simulated_daemon import read_keys
 from tests.engine.services.bus import Bus, Node, cluster
 from tests.engine.services.test_cmap import MapClient
-from unisono._base.config.directive import ValueType
+from unisono._base.config.value_type import ValueType
 from unisono._base.errors import CsError
 from unisono._base.ids import MS
 from unisono._base.log_events import LogEvent

@@ -5,7 +5,7 @@ from tests.engine.services.test_cmap import MapClient
 from tests.engine.services.test_commands import RequestClient
 from tests.engine.wire.extra_codecs import decode_testshutdown, encode_reply_to_shutdown
 from tests.support.cases import in_one_test
-from unisono._base.config.directive import ValueType
+from unisono._base.config.value_type import ValueType
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.log_events import LogEvent

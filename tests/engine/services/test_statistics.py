@@ -7,7 +7,7 @@ import pytest
 from tests.engine.services.bus import Bus, cluster
 from tests.engine.services.test_cmap import EVERYTHING, MapClient, guest_of, notifications
 from tests.engine.wire.extra_codecs import encode_adjust_int
-from unisono._base.config.directive import ValueType
+from unisono._base.config.value_type import ValueType
 from unisono._base.errors import CsError
 from unisono._base.ids import MS, Nanos, NodeId
 from unisono.engine.ring_interface import LinkState

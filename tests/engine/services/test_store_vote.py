@@ -2,7 +2,7 @@
 
 from tests.engine.services.bus import StreamClient, cluster
 from tests.engine.services.test_cmap import MapClient
-from unisono._base.config.directive import ValueType
+from unisono._base.config.value_type import ValueType
 from unisono._base.errors import CsError
 from unisono._base.ids import NodeId
 from unisono.engine.ring_interface import StoreVote

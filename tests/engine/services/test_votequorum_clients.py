@@ -17,10 +17,9 @@ from tests.engine.wire.extra_codecs import (
 )
 from tests.engine.wire.test_ipc import VECTORS, load
 from tests.support.cases import in_one_test
-from unisono._base.config.directive import ValueType
-from unisono._base.control import Credentials
+from unisono._base.config.value_type import ValueType
 from unisono._base.errors import CsError
-from unisono._base.ids import MS, SECOND, NodeId, Pid, RingId, RingSeq
+from unisono._base.ids import MS, SECOND, Credentials, NodeId, Pid, RingId, RingSeq
 from unisono._base.log_events import LogEvent
 from unisono.engine.config.settings import QuorumSettings
 from unisono.engine.ipc_interface import ClientConnected, ClientRequest, Service

@@ -33,7 +33,7 @@ from tests.engine.wire.extra_codecs import (
     encode_votequorum_trackstop,
 )
 from tests.support.cases import in_one_test
-from unisono._base.config.directive import ValueType
+from unisono._base.config.value_type import ValueType
 from unisono._base.errors import CsError, UsageError, WireError
 from unisono._base.ids import NodeId, Pid, RingId, RingSeq
 from unisono._base.limits import CMAP_VALUE_BYTES_MAX

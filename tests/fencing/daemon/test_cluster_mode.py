@@ -14,9 +14,9 @@ import pytest
 
 from tests.fencing.core.simulation import Disk
 from unisono._base.config.grammar import ConfigErrors
-from unisono._base.control import Credentials, make_header
+from unisono._base.control import make_header
 from unisono._base.errors import StorageError, UsageError
-from unisono._base.ids import Nanos, Pid
+from unisono._base.ids import Credentials, Nanos, Pid
 from unisono._base.version import VERSION
 from unisono._os.linux import control_server
 from unisono.engine.values import View

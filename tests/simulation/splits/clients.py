@@ -6,8 +6,7 @@ from typing import Final
 from tests.engine.wire.extra_codecs import encode_poll
 from tests.simulation.checkers.splits import QuorumNotified
 from tests.simulation.clients import SimulatedIpc
-from unisono._base.control import Credentials
-from unisono._base.ids import SECOND, ClientId, NodeId, Pid, RingId, RingSeq
+from unisono._base.ids import SECOND, ClientId, Credentials, NodeId, Pid, RingId, RingSeq
 from unisono.engine.ipc_interface import (
     ClientConnected,
     ClientRequest,

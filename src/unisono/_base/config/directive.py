@@ -6,29 +6,12 @@ configuration files of AIS and fencing.
 """
 
 from collections.abc import Callable, Mapping
-from enum import Enum, IntEnum
+from enum import Enum
 from typing import Any, Final, NamedTuple
 
 from unisono._base.config.grammar import Diagnostics, Location, printable
+from unisono._base.config.value_type import ValueType
 from unisono._base.ids import MS, SECOND
-
-
-class ValueType(IntEnum):
-    """The type of a CMAP value (cmap_value_types_t)."""
-
-    INT8 = 1
-    UINT8 = 2
-    INT16 = 3
-    UINT16 = 4
-    INT32 = 5
-    UINT32 = 6
-    INT64 = 7
-    UINT64 = 8
-    FLOAT = 9
-    DOUBLE = 10
-    STRING = 11
-    BINARY = 12
-
 
 TIMEOUT_MS_MIN: Final = 30
 """Corosync's MINIMUM_TIMEOUT: three clock ticks at HZ=100."""

@@ -13,16 +13,17 @@ from unisono._base.control import (
     LEVELS,
     REQUEST_BYTES_MAX,
     RESPONSE_BYTES_MAX,
-    Credentials,
     find_mismatch,
     make_header,
 )
 from unisono._base.errors import UnisonoError, WireError
+from unisono._base.ids import Credentials
 from unisono._base.levels import Levels, clean_release
 from unisono._base.version import VERSION
 from unisono._os import forks
 from unisono._os.linux.acceptor import Acceptor
 from unisono._os.linux.endpoint import Endpoint, peer_credentials, shorten_path
+from unisono._os.linux.endpoint_server import listen_at
 from unisono._os.linux.listen_socket import UNIX, Listener, ListenError
 
 CONNECTIONS_MAX: Final = 8
@@ -80,7 +81,7 @@ class ControlServer:
         try:
             with ExitStack() as stack:
                 if self._endpoint.path is None:
-                    self._listener = stack.enter_context(self._endpoint.listen())
+                    self._listener = stack.enter_context(listen_at(self._endpoint))
                 else:
                     path = stack.enter_context(shorten_path(self._endpoint.path))
                     listener = Listener(f"{UNIX}{path}", mode=self._access.mode)

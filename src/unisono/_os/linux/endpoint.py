@@ -1,41 +1,37 @@
 """The Unix sockets of local servers: their addresses, and the credentials of their peers.
 
 An `Endpoint` is one of libqb's abstract names, or a path in a run directory. Abstract names are
-padded with NUL bytes to 108 bytes, as in libqb's lib/ipc_setup.c. A run directory that other users
-can write to is rejected, and a running server's socket is never replaced.
+padded with NUL bytes to 108 bytes, as in libqb's lib/ipc_setup.c. The servers' side is in
+`endpoint_server`, so that the Corosync tools need not import it.
 
 Clients and servers identify each other by the credentials that the kernel reports; see unix(7).
 """
+
+from __future__ import annotations
 
 import contextlib
 import errno
 import os
 import socket
-import stat
 from collections.abc import Iterator
-from dataclasses import dataclass
 from mmap import mmap
-from pathlib import Path
 from struct import Struct
-from typing import Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from unisono._base.control import Credentials
 from unisono._base.errors import ClusterError, ConnectionLost, CsError
-from unisono._base.ids import Pid
-from unisono._os.linux.listen_socket import PathSocket
-from unisono._os.trusted_path import Role, check_path, is_trusted_server
+from unisono._base.ids import Credentials, Pid
+from unisono._os.trusted_server import is_trusted_server
 
-BACKLOG: Final = 128
+if TYPE_CHECKING:
+    from pathlib import Path
+
 ADDRESS_BYTES: Final = 108
 """The size of `sun_path` in `struct sockaddr_un`."""
 BUFFER_SLACK_BYTES: Final = 4_096
 """Extra socket buffer space for the kernel's per-datagram overhead."""
-SOCKET_MODE: Final = 0o666
-"""Any user may connect. Access control uses the peer's credentials instead."""
-DIRECTORY_MODE: Final = 0o755
-FORCE_FILESYSTEM: Final = Path("/etc/libqb/force-filesystem-sockets")
+FORCE_FILESYSTEM: Final = "/etc/libqb/force-filesystem-sockets"
 """If this file exists, libqb's clients (Debian's build) look for sockets in SOCKET_DIRECTORY."""
-SOCKET_DIRECTORY: Final = Path("/tmp")  # noqa: S108  the directory is libqb's choice
+SOCKET_DIRECTORY: Final = "/tmp"  # noqa: S108  the directory is libqb's choice
 _TIMEVAL: Final = Struct("@ll")
 _UCRED: Final = Struct("=iII")
 assert _UCRED.size == 12
@@ -49,8 +45,7 @@ _OPTION_BYTES_MAX: Final = 1_024
 """The most that Python's `getsockopt` can return, which is room for 256 groups."""
 
 
-@dataclass(frozen=True, slots=True)
-class Endpoint:
+class Endpoint(NamedTuple):
     """The address of a local server: the file `path`, or the abstract `name` if that is None."""
 
     name: str
@@ -65,7 +60,7 @@ class Endpoint:
 
     def not_running_error(self) -> ConnectionLost:
         """Return the error for a client to raise if no server is listening here."""
-        directory = SOCKET_DIRECTORY if self.path is None else self.path.parent
+        directory = SOCKET_DIRECTORY if self.path is None else str(self.path.parent)
         instance = "default" if directory == SOCKET_DIRECTORY else directory
         daemon = self.name if self.name.startswith("unisono-") else "unisonod"
         return ConnectionLost(f"Cannot connect to {daemon}: is it running? (instance: {instance})")
@@ -82,33 +77,6 @@ class Endpoint:
 
     def __str__(self) -> str:
         return f"@{self.name}" if self.path is None else str(self.path)
-
-    def listen(self, *, credentials: bool = False) -> PathSocket:
-        """Return a non-blocking socket that listens at this endpoint.
-
-        If `credentials` is true, accepted sockets receive SCM_CREDENTIALS from their first byte on.
-        Raise OSError on failure, with EADDRINUSE if another server is running.
-        """
-        listener = PathSocket()
-        try:
-            if self.path is not None:
-                self._remove_stale(self.path)
-            pass_credentials(listener, credentials)
-            listener.bind(self.address)
-            if self.path is not None:
-                self.path.chmod(SOCKET_MODE)
-                listener.record_path(str(self.path))
-            listener.listen(BACKLOG)
-        except OSError as error:
-            listener.close()
-            raise OSError(error.errno, f"{self}: {error.strerror or error}") from error
-        return listener
-
-    def unlink(self) -> None:
-        """Remove the socket file, unless a server is listening on it."""
-        if self.path is not None:
-            with contextlib.suppress(OSError):
-                self._remove_stale(self.path)
 
     def connect(self, timeout_seconds: float) -> socket.socket:
         """Return a connected blocking socket with a timeout.
@@ -131,48 +99,19 @@ class Endpoint:
             raise
         return stream
 
-    def _remove_stale(self, path: Path) -> None:
-        """Unlink a stale socket. Raise EADDRINUSE if it is in use or `path` is not a socket."""
-        try:
-            if not stat.S_ISSOCK(path.lstat().st_mode):
-                raise OSError(errno.EADDRINUSE, "exists and is not a socket")
-        except FileNotFoundError:
-            return
-        try:
-            with socket.socket(socket.AF_UNIX) as probe, contextlib.suppress(BlockingIOError):
-                probe.setblocking(False)  # a full backlog also means that a server is listening
-                probe.connect(self.address)
-        except ConnectionRefusedError:
-            path.unlink()
-            return
-        raise OSError(errno.EADDRINUSE, "another daemon is listening on this socket")
-
 
 def default_endpoint(name: str) -> Endpoint:
     """Return the endpoint at which unmodified libqb clients look for the service `name`."""
-    if FORCE_FILESYSTEM.exists():
-        return Endpoint(name, SOCKET_DIRECTORY / name)
+    if os.path.exists(FORCE_FILESYSTEM):
+        from pathlib import Path
+
+        return Endpoint(name, Path(SOCKET_DIRECTORY, name))
     return Endpoint(name)
 
 
 def instance_endpoint(directory: Path, name: str) -> Endpoint:
     """Return the endpoint of the service `name` in an instance's run directory."""
     return Endpoint(name, directory / name)
-
-
-def make_instance_directory(directory: Path) -> None:
-    """Create a run directory with mode 0755 if necessary, and check that it is safe to use."""
-    with contextlib.suppress(FileExistsError):
-        directory.mkdir(mode=DIRECTORY_MODE)
-    check_instance_directory(directory)
-
-
-def check_instance_directory(directory: Path) -> None:
-    """Raise OSError unless `directory` is a directory that no other user controls."""
-    status = directory.lstat()
-    if not stat.S_ISDIR(status.st_mode):
-        raise NotADirectoryError(errno.ENOTDIR, f"{directory} is not a directory")
-    check_path(directory, Role.PRIVATE)
 
 
 @contextlib.contextmanager
@@ -183,7 +122,7 @@ def shorten_path(path: Path) -> Iterator[Path]:
         return
     descriptor = os.open(path.parent, os.O_PATH | os.O_DIRECTORY)
     try:
-        yield Path(f"/proc/self/fd/{descriptor}/{path.name}")
+        yield type(path)(f"/proc/self/fd/{descriptor}/{path.name}")
     finally:
         os.close(descriptor)
 

@@ -1,20 +1,18 @@
 """A blocking client of CMAP, the daemon's key-value store, and the settings that it reveals.
 
 `CmapClient` corresponds to Corosync's lib/cmap.c. The functions look up the node list and the
-timeouts of a running daemon, which need only speak libqb. See the nodelist keys in cmap_keys(7),
-and corosync_cfg_get_node_addrs in lib/cfg.c.
+timeouts of a running daemon, which need only speak libqb. See the nodelist keys in cmap_keys(7).
 """
 
 import re
-import socket
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from unisono._base.config.directive import ValueType
+from unisono._base.config.value_type import ValueType
 from unisono._base.errors import ClusterError, CsError, UsageError
+from unisono.engine.client.instance import Instance
 from unisono.engine.client.service import CALL_SECONDS_MAX, Service, check
-from unisono.engine.wire.ipc import cfg, cmap
+from unisono.engine.wire.ipc import cmap
 
 TYPE_NAMES: Final = {
     "i8": ValueType.INT8,
@@ -33,7 +31,7 @@ TYPE_NAMES: Final = {
 """Value types by the names that corosync-cmapctl uses."""
 _NAMES: Final = {int(kind): name for name, kind in TYPE_NAMES.items()}
 _NODE_LIST: Final = "nodelist.node."
-_ADDRESS_KEY: Final = re.compile(r"ring\d+_addr")
+_ADDRESS_KEY: Final = r"ring\d+_addr"
 
 
 class Value(NamedTuple):
@@ -59,9 +57,7 @@ class CmapClient(Service):
     Methods raise ServiceError if the daemon rejects a request.
     """
 
-    def __init__(
-        self, instance: str | Path | None = None, map_id: cmap.Map = cmap.Map.ICMAP
-    ) -> None:
+    def __init__(self, instance: Instance = None, map_id: cmap.Map = cmap.Map.ICMAP) -> None:
         super().__init__("cmap", instance)
         if map_id is not cmap.Map.ICMAP:
             self.execute(cmap.encode_set_current_map(map_id))
@@ -156,7 +152,7 @@ class ListedNode(NamedTuple):
     """The configured address or host name of each link."""
 
 
-def read_node_list(instance: str | Path | None) -> list[ListedNode]:
+def read_node_list(instance: Instance) -> list[ListedNode]:
     """Return the entries of the daemon's node list. The call blocks."""
     entries: dict[str, dict[str, Any]] = {}
     with CmapClient(instance) as keys:
@@ -167,7 +163,7 @@ def read_node_list(instance: str | Path | None) -> list[ListedNode]:
         ListedNode(
             int(entry.get("nodeid", 0)),
             str(entry.get("name", "")),
-            tuple(str(entry[key]) for key in sorted(entry) if _ADDRESS_KEY.fullmatch(key)),
+            tuple(str(entry[key]) for key in sorted(entry) if re.fullmatch(_ADDRESS_KEY, key)),
         )
         for entry in entries.values()
     ]
@@ -181,22 +177,7 @@ def node_name(keys: CmapClient, node: int) -> str | None:
     return None
 
 
-def node_addresses(service: Service, node: int) -> list[str]:
-    """Ask the CFG service for the addresses of a node, in link order.
-
-    Raises:
-        ClusterError: If the request fails, for example because the node is unknown.
-    """
-
-    def decode(reply: memoryview) -> tuple[int, cfg.NodeAddrsReply]:
-        decoded = cfg.decode_get_node_addrs_reply(reply)
-        return decoded.error, decoded
-
-    reply = service.query(cfg.encode_get_node_addrs(node), decode)
-    return [socket.inet_ntop(reply.family, address) for address in reply.addresses]
-
-
-def count_configured_nodes(instance: Path | None) -> int:
+def count_configured_nodes(instance: Instance) -> int:
     """Return the length of the node list, or else the expected votes. The call blocks.
 
     The size of the current ring would not do: each partition would start a cluster of its own.
@@ -212,7 +193,7 @@ def count_configured_nodes(instance: Path | None) -> int:
     return count
 
 
-def read_failure_detection_ms(instance: Path | None) -> int:
+def read_failure_detection_ms(instance: Instance) -> int:
     """Return the token timeout plus the consensus timeout, or 0 if unknown. The call blocks."""
     with CmapClient(instance) as cmap:
         return sum(

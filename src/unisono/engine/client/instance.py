@@ -1,14 +1,22 @@
 """The choice between the system-wide daemons and those of an instance directory."""
 
 import os
-from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 INSTANCE_VARIABLE: Final = "UNISONO_INSTANCE"
 """The environment variable that names the default instance directory."""
+Instance: TypeAlias = str | os.PathLike[str] | None
+"""An instance directory, or None for the default."""
 
 
-def find_instance(instance: str | os.PathLike[str] | None) -> Path | None:
+def find_instance(instance: Instance) -> "Path | None":
     """Return the instance directory to use, or None for the system-wide daemon."""
     directory = instance or os.environ.get(INSTANCE_VARIABLE)
-    return Path(directory) if directory else None
+    if not directory:
+        return None
+    from pathlib import Path  # slow to import, and the Corosync tools rarely need it
+
+    return Path(directory)

@@ -25,10 +25,8 @@ from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 from errno import EACCES, EAGAIN, ENOSYS
-from pathlib import Path
 from typing import Final
 
-from unisono._base.control import Credentials
 from unisono._base.errors import (
     ClusterError,
     ClusterTimeout,
@@ -37,7 +35,7 @@ from unisono._base.errors import (
     UsageError,
     WireError,
 )
-from unisono._base.ids import Buffer
+from unisono._base.ids import Buffer, Credentials
 from unisono._base.limits import IPC_MESSAGE_BYTES_MAX, IPC_MESSAGE_BYTES_MIN
 from unisono._os import forks
 from unisono._os.linux.endpoint import (
@@ -723,5 +721,5 @@ class SocketClient(QbClient):
 
     def _remove_files(self) -> None:
         with suppress(OSError):
-            Path(self._control_path).unlink()
-            Path(self._control_path).parent.rmdir()
+            os.unlink(self._control_path)
+            os.rmdir(os.path.dirname(self._control_path))

@@ -8,7 +8,6 @@ import select
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from typing import Final, Self, TypeVar
 
 from unisono._base.errors import (
@@ -20,7 +19,7 @@ from unisono._base.errors import (
     WireError,
 )
 from unisono._os.linux.endpoint import default_endpoint, instance_endpoint
-from unisono.engine.client.instance import find_instance
+from unisono.engine.client.instance import Instance, find_instance
 from unisono.engine.client.qb_client import connect
 from unisono.engine.client.sync.retry import is_try_again, retry
 from unisono.engine.wire.ipc import qb
@@ -87,7 +86,7 @@ def await_verdict(question: Callable[[], _T]) -> _T:
 class Service:
     """A connection to one libqb service: cmap, cfg, cpg, quorum or votequorum."""
 
-    def __init__(self, name: str, instance: str | Path | None = None) -> None:
+    def __init__(self, name: str, instance: Instance = None) -> None:
         """Connect to the service `name`. The instance defaults to `$UNISONO_INSTANCE`."""
         directory = find_instance(instance)
         endpoint = instance_endpoint(directory, name) if directory else default_endpoint(name)

@@ -9,10 +9,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-from unisono._base.config.directive import U32_MAX
 from unisono._base.errors import ClusterError, CsError, UnisonoError
 from unisono._os.command import CommandParser
-from unisono.engine.client.cmap_client import CmapClient, node_addresses
+from unisono.engine.client.cfg_client import node_addresses
+from unisono.engine.client.cmap_client import CmapClient
 from unisono.engine.client.service import (
     VOTE_SECONDS_MAX,
     Service,
@@ -24,7 +24,7 @@ from unisono.engine.commands.options import (
     SelectAction,
     add_common_options,
     fail,
-    integer_type,
+    parse_node_id,
     print_json,
     tool_parser,
 )
@@ -34,7 +34,6 @@ SHUTDOWN_ATTEMPTS_MAX: Final = 30
 KILL_REASON: Final = b"Killed by corosync-cfgtool"
 KNET: Final = "knet"
 """Corosync's default transport. unisonod always sets `totem.transport` explicitly."""
-_NODE: Final = integer_type(1, U32_MAX, "The nodeid was not valid, try a positive number")
 
 
 def parser() -> CommandParser:
@@ -61,9 +60,9 @@ def parser() -> CommandParser:
         ("-H", "--shutdown", "shutdown", "shut down the daemon on this node"),
     ):
         add(short, long, dest="action", action="store_const", const=action, help=text)
-    add("-k", "--kill", dest="node", action=SelectAction, const="kill", type=_NODE,
+    add("-k", "--kill", dest="node", action=SelectAction, const="kill", type=parse_node_id,
         metavar="NODEID", help="stop the daemon on a node immediately")  # fmt: skip
-    add("-a", "--address", dest="node", action=SelectAction, const="address", type=_NODE,
+    add("-a", "--address", dest="node", action=SelectAction, const="address", type=parse_node_id,
         metavar="NODEID", help="show the addresses of a node")  # fmt: skip
     add("-b", "--brief", action="store_true", help="with -s: print one character per node")
     add(

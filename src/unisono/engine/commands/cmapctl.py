@@ -9,10 +9,9 @@ import os
 import select
 import sys
 from collections.abc import Callable, Iterable, Sequence
-from pathlib import Path
 from typing import Any, Final
 
-from unisono._base.config.directive import ValueType
+from unisono._base.config.value_type import ValueType
 from unisono._base.errors import ClusterError, CsError, UnisonoError, UsageError
 from unisono._os.command import CommandParser
 from unisono.engine.client.cmap_client import TYPE_NAMES, CmapClient, Value
@@ -149,7 +148,7 @@ def _read_binary(name: str) -> bytes:
     if name == "-":
         data = sys.stdin.buffer.read(bytes_max + 1)
     else:
-        with Path(name).open("rb") as file:
+        with open(name, "rb") as file:
             data = file.read(bytes_max + 1)
     if len(data) > bytes_max:
         raise UsageError(f"{name} is too large: a binary value is limited to {bytes_max} bytes")
@@ -232,7 +231,7 @@ def _delete_prefixes(options: argparse.Namespace, keys: CmapClient) -> int:
 
 def _load(options: argparse.Namespace, keys: CmapClient) -> int:
     status = 0
-    with Path(options.file).open(errors="surrogateescape") as file:
+    with open(options.file, errors="surrogateescape") as file:
         for text in file:
             words = text.split(maxsplit=2)
             if words and not words[0].startswith("#"):

@@ -10,7 +10,7 @@ from typing import Any
 
 from unisono._base.errors import ClusterError, CsError, UnisonoError, UsageError
 from unisono._os.command import CommandParser
-from unisono.engine.client.cmap_client import node_addresses
+from unisono.engine.client.cfg_client import node_addresses
 from unisono.engine.client.service import Service, check, error_number
 from unisono.engine.commands.options import (
     add_common_options,

@@ -11,8 +11,6 @@ from typing import Any, Final
 
 from unisono._os.command import EXIT_FAILED, CommandParser
 
-_INTEGER: Final = re.compile(r"[+-]?[0-9]+")
-
 
 class SelectAction(argparse.Action):
     """An option that selects `const` as the tool's action and stores its own value."""
@@ -53,7 +51,7 @@ def add_common_options(parser: CommandParser) -> None:
 
 def parse_integer(text: str) -> int | None:
     """Parse a decimal integer strictly. Return None if `text` contains anything else."""
-    return int(text) if _INTEGER.fullmatch(text) else None
+    return int(text) if re.fullmatch(r"[+-]?[0-9]+", text) else None
 
 
 def integer_type(low: int, high: int, error_message: str) -> Callable[[str], int]:
@@ -70,6 +68,11 @@ def integer_type(low: int, high: int, error_message: str) -> Callable[[str], int
         return value
 
     return read
+
+
+parse_node_id: Final = integer_type(
+    1, 0xFFFF_FFFF, "The nodeid was not valid, try a positive number"
+)
 
 
 def escape(text: bytes) -> str:

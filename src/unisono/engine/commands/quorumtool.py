@@ -4,8 +4,6 @@ With `-s`, the exit status is 0 only in a quorate partition. With a command that
 is 0 only if the change was made. See tools/corosync-quorumtool.c and corosync-quorumtool(8).
 """
 
-from __future__ import annotations
-
 import argparse
 import socket
 import time
@@ -13,21 +11,21 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from math import inf
-from typing import Any, Final
+from typing import Any, Final, NamedTuple, Self
 
-from unisono._base.config.directive import U32_MAX
 from unisono._base.errors import ClusterError, UnisonoError, UsageError
-from unisono._base.event import event
 from unisono._base.ids import RingId
 from unisono._base.version import VERSION
 from unisono._os.command import CommandParser
-from unisono.engine.client.cmap_client import CmapClient, node_addresses, node_name
+from unisono.engine.client.cfg_client import node_addresses
+from unisono.engine.client.cmap_client import CmapClient, node_name
 from unisono.engine.client.service import CALL_SECONDS_MAX, Service, await_verdict, report_errors_as
 from unisono.engine.commands.options import (
     SelectAction,
     add_common_options,
     fail,
     integer_type,
+    parse_node_id,
     print_json,
     tool_parser,
 )
@@ -45,7 +43,6 @@ _EXPECTED: Final = integer_type(
 _VOTES: Final = integer_type(
     0, VOTES_MAX, "New votes value was not valid, try a positive number or zero"
 )
-_NODE: Final = integer_type(1, U32_MAX, "The nodeid was not valid, try a positive number")
 _FLAGS: Final = {
     InfoFlag.TWO_NODE: "2Node",
     InfoFlag.QUORATE: "Quorate",
@@ -55,15 +52,9 @@ _FLAGS: Final = {
     InfoFlag.ALLOW_DOWNSCALE: "AllowDownscale",
     InfoFlag.QDEVICE_REGISTERED: "Qdevice",
 }
-_SORT_KEYS: Final[dict[str, Callable[[Node], Any] | None]] = {
-    "a": None,
-    "i": lambda node: node.node_id,
-    "n": lambda node: node.name,
-}
 
 
-@event
-class Node:
+class Node(NamedTuple):
     """A cluster member. `info` is None unless the quorum provider is votequorum."""
 
     node_id: int
@@ -71,8 +62,7 @@ class Node:
     info: votequorum.Info | None
 
 
-@event
-class QuorumView:
+class QuorumView(NamedTuple):
     """A membership and its quorum state. `nodes` keeps the order reported by the daemon."""
 
     provider: str | None
@@ -85,6 +75,13 @@ class QuorumView:
     def local_info(self) -> votequorum.Info | None:
         """The vote information of the local node, or None without votequorum."""
         return next((node.info for node in self.nodes if node.node_id == self.local), None)
+
+
+_SORT_KEYS: Final[dict[str, Callable[[Node], Any] | None]] = {
+    "a": None,
+    "i": lambda node: node.node_id,
+    "n": lambda node: node.name,
+}
 
 
 def parser() -> CommandParser:
@@ -117,7 +114,7 @@ def parser() -> CommandParser:
     add(
         "-n",
         dest="node",
-        type=_NODE,
+        type=parse_node_id,
         metavar="NODEID",
         help="with -v: node to change (default: the local node)",
     )
@@ -152,50 +149,22 @@ def run(arguments: Sequence[str]) -> int:
     return 0
 
 
-# -- Actions ---------------------------------------------------------------------------------------
-
-
-def _show(options: argparse.Namespace, services: QuorumServices) -> int:
-    """Run the `-s`, `-l` or `-m` action and return the exit status."""
-    addresses = AddressFormat(numeric=options.numeric, show_all=options.show_all)
-    follow = options.action == "monitor"
-    status = 0
-    for view in services.views(follow=follow, addresses=addresses):
-        if options.json:
-            print_json(to_json(view, options.order), indent=None if follow else 2)
-        elif options.action == "nodes":
-            print("\n".join(describe_nodes(view, options)))
-        else:
-            print("\n".join(describe(view, options)) + "\n" * follow, flush=True)
-        status = 0 if view.quorate or options.action == "nodes" else EXIT_NOT_QUORATE
-    return status
-
-
-def _set_expected_votes(options: argparse.Namespace, votes: Service, _: int) -> None:
-    with report_errors_as("Unable to set expected votes: "):
-        votes.execute(votequorum.encode_setexpected(options.expected))
-
-
-def _set_votes(options: argparse.Namespace, votes: Service, local: int) -> None:
-    node = options.node or local
-    with report_errors_as(f"Unable to set votes {options.votes} for nodeid: {node}: "):
-        votes.execute(votequorum.encode_setvotes(options.votes, node))
-
-
-def _unregister(_: argparse.Namespace, votes: Service, local: int) -> None:
-    with report_errors_as("Unable to get quorum device info: "):
-        request = votequorum.encode_getinfo(local)
-        info = await_verdict(lambda: votes.query(request, votequorum.decode_getinfo_reply))
-    if info is not None and _has_device(info):
-        kind = votequorum.Request.QDEVICE_UNREGISTER
-        with report_errors_as("Unable to unregister quorum device: "):
-            votes.execute(votequorum.encode_device_name(kind, info.device_name))
-
-
-_CHANGES: Final = {"expect": _set_expected_votes, "vote": _set_votes, "unregister": _unregister}
-
-
 # -- Queries ---------------------------------------------------------------------------------------
+
+
+class AddressFormat:
+    """Address display options: numeric or resolved, and the first address or all of them."""
+
+    def __init__(self, *, numeric: bool = False, show_all: bool = False) -> None:
+        self.numeric = numeric
+        self.show_all = show_all
+
+    def show(self, address: str) -> str:
+        """Format an address, falling back to the numeric form if it cannot be resolved."""
+        if not self.numeric:
+            with suppress(OSError):
+                return socket.getnameinfo((address, 0), 0)[0]
+        return address
 
 
 class QuorumServices:
@@ -223,7 +192,7 @@ class QuorumServices:
             self.local = self.cfg.query(cfg.encode_local_get(), cfg.decode_local_get_reply)
             self._stack = stack.pop_all()
 
-    def __enter__(self) -> QuorumServices:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -273,21 +242,6 @@ class QuorumServices:
         return ", ".join(labels)
 
 
-class AddressFormat:
-    """Address display options: numeric or resolved, and the first address or all of them."""
-
-    def __init__(self, *, numeric: bool = False, show_all: bool = False) -> None:
-        self.numeric = numeric
-        self.show_all = show_all
-
-    def show(self, address: str) -> str:
-        """Format an address, falling back to the numeric form if it cannot be resolved."""
-        if not self.numeric:
-            with suppress(OSError):
-                return socket.getnameinfo((address, 0), 0)[0]
-        return address
-
-
 @contextmanager
 def _fail_with(text: str) -> Iterator[None]:
     """Convert a ClusterError raised inside the block to a UsageError with the given text."""
@@ -295,6 +249,49 @@ def _fail_with(text: str) -> Iterator[None]:
         yield
     except ClusterError as error:
         raise UsageError(text) from error
+
+
+# -- Actions ---------------------------------------------------------------------------------------
+
+
+def _show(options: argparse.Namespace, services: QuorumServices) -> int:
+    """Run the `-s`, `-l` or `-m` action and return the exit status."""
+    addresses = AddressFormat(numeric=options.numeric, show_all=options.show_all)
+    follow = options.action == "monitor"
+    status = 0
+    for view in services.views(follow=follow, addresses=addresses):
+        if options.json:
+            print_json(to_json(view, options.order), indent=None if follow else 2)
+        elif options.action == "nodes":
+            print("\n".join(describe_nodes(view, options)))
+        else:
+            print("\n".join(describe(view, options)) + "\n" * follow, flush=True)
+        status = 0 if view.quorate or options.action == "nodes" else EXIT_NOT_QUORATE
+    return status
+
+
+def _set_expected_votes(options: argparse.Namespace, votes: Service, _: int) -> None:
+    with report_errors_as("Unable to set expected votes: "):
+        votes.execute(votequorum.encode_setexpected(options.expected))
+
+
+def _set_votes(options: argparse.Namespace, votes: Service, local: int) -> None:
+    node = options.node or local
+    with report_errors_as(f"Unable to set votes {options.votes} for nodeid: {node}: "):
+        votes.execute(votequorum.encode_setvotes(options.votes, node))
+
+
+def _unregister(_: argparse.Namespace, votes: Service, local: int) -> None:
+    with report_errors_as("Unable to get quorum device info: "):
+        request = votequorum.encode_getinfo(local)
+        info = await_verdict(lambda: votes.query(request, votequorum.decode_getinfo_reply))
+    if info is not None and _has_device(info):
+        kind = votequorum.Request.QDEVICE_UNREGISTER
+        with report_errors_as("Unable to unregister quorum device: "):
+            votes.execute(votequorum.encode_device_name(kind, info.device_name))
+
+
+_CHANGES: Final = {"expect": _set_expected_votes, "vote": _set_votes, "unregister": _unregister}
 
 
 # -- Output ----------------------------------------------------------------------------------------

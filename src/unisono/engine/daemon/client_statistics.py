@@ -10,7 +10,8 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
-from unisono._base.config.directive import I32, STRING, U32, U64, ValueType
+from unisono._base.config.directive import I32, STRING, U32, U64
+from unisono._base.config.value_type import ValueType
 from unisono._base.ids import ClientId
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.ipc.connection import Connection, QbConnection

@@ -8,7 +8,8 @@ exec/mon.c and exec/wd.c.
 from enum import Enum
 from typing import Final, TypeAlias
 
-from unisono._base.config.directive import I32, STRING, U64, ValueType
+from unisono._base.config.directive import I32, STRING, U64
+from unisono._base.config.value_type import ValueType
 from unisono._base.event import event
 from unisono._base.ids import SECOND, Nanos
 from unisono._base.log_events import Log, LogEvent

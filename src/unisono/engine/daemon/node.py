@@ -16,9 +16,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from unisono._base.control import Credentials, DumpReport, DumpRequested
+from unisono._base.control import DumpReport, DumpRequested
 from unisono._base.errors import ConfigError, WireError
-from unisono._base.ids import ClientId, Nanos, NodeId
+from unisono._base.ids import ClientId, Credentials, Nanos, NodeId
 from unisono._base.limits import MIB
 from unisono._base.log_events import Log, LogEvent
 from unisono._base.version import VERSION

@@ -13,7 +13,7 @@ from unisono._base.config.grammar import ConfigErrors
 from unisono._base.config.log_settings import LoggingSettings
 from unisono._daemon.instance import Instance
 from unisono._daemon.logs import log_files
-from unisono._os.linux.endpoint import check_instance_directory
+from unisono._os.linux.endpoint_server import check_instance_directory
 from unisono._os.linux.interfaces import is_port_taken, needs_privileges
 from unisono._os.linux.process import lock_holder
 from unisono._os.trusted_path import Role, explain_distrust

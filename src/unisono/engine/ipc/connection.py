@@ -24,9 +24,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import ClassVar, Final, Protocol
 
-from unisono._base.control import Credentials
 from unisono._base.errors import CsError, WireError
-from unisono._base.ids import Buffer, ClientId
+from unisono._base.ids import Buffer, ClientId, Credentials
 from unisono._base.limits import CLIENT_DESCRIPTORS_MAX, DESCRIPTORS_RESERVED
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.ipc.directory import SHARED_MEMORY

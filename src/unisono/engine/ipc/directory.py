@@ -15,7 +15,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-from unisono._base.control import Credentials
+from unisono._base.ids import Credentials
 from unisono._os.process_identity import start_ticks
 
 SHARED_MEMORY: Final = "/dev/shm"  # noqa: S108  where libqb keeps its rings

@@ -16,9 +16,8 @@ from errno import EACCES, EMFILE, EPERM
 from mmap import MAP_PRIVATE, mmap
 from typing import Final
 
-from unisono._base.control import Credentials
 from unisono._base.errors import WireError
-from unisono._base.ids import ClientId
+from unisono._base.ids import ClientId, Credentials
 from unisono._base.limits import HANDSHAKE_SECONDS_MAX, IPC_MESSAGE_BYTES_MAX, IPC_MESSAGE_BYTES_MIN
 from unisono._base.log_events import Log, LogEvent
 from unisono._os.linux.endpoint import (

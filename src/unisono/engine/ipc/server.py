@@ -20,13 +20,13 @@ from errno import EACCES, EAGAIN, EMFILE
 from pathlib import Path
 from typing import Any, ClassVar, Final, Generic, TypeVar
 
-from unisono._base.control import Credentials
 from unisono._base.errors import WireError
-from unisono._base.ids import Buffer, ClientId, Pid
+from unisono._base.ids import Buffer, ClientId, Credentials, Pid
 from unisono._base.limits import HANDSHAKE_SECONDS_MAX
 from unisono._base.log_events import Log, LogEvent
 from unisono._os.linux.acceptor import Acceptor
 from unisono._os.linux.endpoint import Endpoint, peer_credentials
+from unisono._os.linux.endpoint_server import listen_at, unlink_endpoint
 from unisono._os.linux.syscalls import pidfd_open
 from unisono.engine.ipc.connection import (
     REFUSED,
@@ -132,7 +132,7 @@ class Server(ABC, Generic[_HandshakeT]):
     def start(self) -> None:
         """Start listening. Raises OSError if the address cannot be bound."""
         self.loop = asyncio.get_running_loop()
-        self._listener = self.endpoint.listen(credentials=self._passes_credentials)
+        self._listener = listen_at(self.endpoint, credentials=self._passes_credentials)
         self._acceptor = Acceptor(self._listener, self._on_accept)
         self._acceptor.start()
 
@@ -166,7 +166,7 @@ class Server(ABC, Generic[_HandshakeT]):
             self._acceptor.stop()
             self._listener.close()
             self._listener = None
-            self.endpoint.unlink()
+            unlink_endpoint(self.endpoint)
         if self._retry_timer is not None:
             self._retry_timer.cancel()
             self._retry_timer = None

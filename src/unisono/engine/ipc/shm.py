@@ -16,9 +16,8 @@ from collections import deque
 from contextlib import suppress
 from typing import Final
 
-from unisono._base.control import Credentials
 from unisono._base.errors import WireError
-from unisono._base.ids import ClientId
+from unisono._base.ids import ClientId, Credentials
 from unisono._base.log_events import LogEvent
 from unisono.engine.ipc.connection import ConnectionOwner, QbConnection
 from unisono.engine.ipc.directory import ConnectionDirectory, owner_of

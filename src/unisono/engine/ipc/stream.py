@@ -15,10 +15,9 @@ from itertools import islice
 from struct import Struct
 from typing import Final, TypeAlias
 
-from unisono._base.control import Credentials
 from unisono._base.errors import CsError, WireError
 from unisono._base.framing import FrameDecoder
-from unisono._base.ids import Buffer, ClientId
+from unisono._base.ids import Buffer, ClientId, Credentials
 from unisono._base.log_events import LogEvent
 from unisono._os.linux.endpoint import peer_credentials
 from unisono.engine.ipc.connection import ConnectionOwner, SocketConnection

@@ -13,7 +13,8 @@ from collections import Counter
 from json import dumps
 from typing import Final
 
-from unisono._base.config.directive import U8, ValueType
+from unisono._base.config.directive import U8
+from unisono._base.config.value_type import ValueType
 from unisono._base.control import DumpReport, DumpRequested
 from unisono._base.errors import CsError, WireError
 from unisono._base.limits import CMAP_VALUE_BYTES_MAX

@@ -13,10 +13,10 @@ from dataclasses import fields
 from itertools import count
 from typing import Final, NamedTuple, Protocol, TypeAlias
 
-from unisono._base.config.directive import I32, STRING, U8, U16, U32, U32_MAX, U64, ValueType
-from unisono._base.control import Credentials
+from unisono._base.config.directive import I32, STRING, U8, U16, U32, U32_MAX, U64
+from unisono._base.config.value_type import ValueType
 from unisono._base.errors import CsError
-from unisono._base.ids import MS, SECOND, ClientId, Nanos, NodeId
+from unisono._base.ids import MS, SECOND, ClientId, Credentials, Nanos, NodeId
 from unisono._base.limits import CMAP_VALUE_BYTES_MAX
 from unisono.engine.config.schema import directive
 from unisono.engine.config.settings import KNET, UDP, UST, KnetSettings

@@ -20,9 +20,8 @@ from collections.abc import Collection, Iterable
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final
 
-from unisono._base.control import Credentials
 from unisono._base.errors import CsError, WireError
-from unisono._base.ids import Buffer, ClientId, Nanos, NodeId, Pid
+from unisono._base.ids import Buffer, ClientId, Credentials, Nanos, NodeId, Pid
 from unisono._base.limits import HELD_GROUPS_MAX
 from unisono._base.log_events import LogEvent
 from unisono.engine.ipc_interface import (

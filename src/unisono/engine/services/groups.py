@@ -16,8 +16,7 @@ from collections.abc import Iterator, Sequence
 from enum import Enum
 from typing import Final
 
-from unisono._base.control import Credentials
-from unisono._base.ids import ClientId, NodeId, Pid
+from unisono._base.ids import ClientId, Credentials, NodeId, Pid
 from unisono._base.limits import CPG_MEMBERS_MAX, GROUP_NAME_BYTES_MAX, MESSAGE_BYTES_MAX
 from unisono.engine.limits import CPG_PROCESSES_MAX
 from unisono.engine.ring_interface import Guarantee

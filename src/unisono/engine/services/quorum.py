@@ -5,9 +5,8 @@ service sends no ring messages of its own, but has a synchronisation phase. See 
 exec/vsf_quorum.c.
 """
 
-from unisono._base.control import Credentials
 from unisono._base.errors import CsError
-from unisono._base.ids import NO_RING, ClientId, NodeId, RingId
+from unisono._base.ids import NO_RING, ClientId, Credentials, NodeId, RingId
 from unisono._base.log_events import QUORUM_TEXTS, LogEvent
 from unisono.engine.ipc_interface import Service as ServiceId
 from unisono.engine.ring_interface import LeaseChanged

@@ -14,9 +14,9 @@ from enum import Enum
 from struct import Struct
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, Protocol, TypeAlias, TypeVar
 
-from unisono._base.control import Credentials, DumpReport, DumpRequested
+from unisono._base.control import DumpReport, DumpRequested
 from unisono._base.errors import CsError
-from unisono._base.ids import NO_RING, Buffer, ClientId, Nanos, NodeId, RingId
+from unisono._base.ids import NO_RING, Buffer, ClientId, Credentials, Nanos, NodeId, RingId
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.agreement import Agreement
 from unisono.engine.config.changes import (

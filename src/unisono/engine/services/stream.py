@@ -17,9 +17,9 @@ from itertools import islice
 from json import dumps
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from unisono._base.control import Credentials, DumpReport, DumpRequested
+from unisono._base.control import DumpReport, DumpRequested
 from unisono._base.errors import CsError, WireError
-from unisono._base.ids import MS, Buffer, ClientId, Nanos, NodeId, Pid
+from unisono._base.ids import MS, Buffer, ClientId, Credentials, Nanos, NodeId, Pid
 from unisono._base.limits import BATCH_BYTES_MAX, CPG_ATOMIC_BYTES_MAX, KIB, MIB
 from unisono._base.log_events import LogEvent
 from unisono.engine.ipc_interface import DirectEvent, DirectRequest, Notify

@@ -13,10 +13,10 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterator
 from typing import TYPE_CHECKING, Final
 
-from unisono._base.config.directive import U8, U32, U32_MAX, ValueType
-from unisono._base.control import Credentials
+from unisono._base.config.directive import U8, U32, U32_MAX
+from unisono._base.config.value_type import ValueType
 from unisono._base.errors import CsError
-from unisono._base.ids import Buffer, ClientId, Nanos, NodeId
+from unisono._base.ids import Buffer, ClientId, Credentials, Nanos, NodeId
 from unisono._base.log_events import LogEvent
 from unisono.engine.config.settings import Settings
 from unisono.engine.ipc_interface import ExpectedVotesStored, StoreExpectedVotes

@@ -23,10 +23,8 @@ from unisono._base.errors import (
 )
 from unisono._base.levels import Levels
 from unisono.engine.client.aio.node import connect
-from unisono.engine.client.cmap_client import (
-    node_addresses,
-    read_node_list,
-)
+from unisono.engine.client.cfg_client import node_addresses
+from unisono.engine.client.cmap_client import read_node_list
 from unisono.engine.client.service import Service, ServiceError
 from unisono.engine.values import Gap, Reason, Ring, View
 from unisono.fencing.core.backend import DISCARD, Outcome

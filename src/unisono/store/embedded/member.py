@@ -21,9 +21,9 @@ from hashlib import sha256
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from unisono._base.control import Credentials, DumpRequested
+from unisono._base.control import DumpRequested
 from unisono._base.errors import ConfigError, ConnectionLost
-from unisono._base.ids import MS, SECOND, Buffer, NodeId, Pid
+from unisono._base.ids import MS, SECOND, Buffer, Credentials, NodeId, Pid
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
 from unisono._base.log_events import Log, LogEvent
 from unisono._base.version import VERSION

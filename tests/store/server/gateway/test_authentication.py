@@ -25,10 +25,9 @@ import pytest
 import unisono
 from tests.support.loopback import LOOP
 from unisono import Counter, Dict, PermissionDenied, UsageError, blocking
-from unisono._base.control import Credentials
 from unisono._base.errors import ConfigError
-from unisono._base.ids import Pid
-from unisono._os.trusted_path import is_trusted_server
+from unisono._base.ids import Credentials, Pid
+from unisono._os.trusted_server import is_trusted_server
 from unisono.store.client.keeper import Keeper
 from unisono.store.client.remote import dial
 from unisono.store.commands import credentials as command

@@ -14,8 +14,7 @@ import unisono
 from tests.store.server.gateway import short_connections
 from tests.store.server.gateway.test_authentication import HOST, KEY, Site, until, visit
 from unisono import Counter, PermissionDenied, UsageError, blocking
-from unisono._base.control import Credentials
-from unisono._base.ids import Pid
+from unisono._base.ids import Credentials, Pid
 from unisono.store.commands import credentials as command
 from unisono.store.server.certificates import NEVER, Authority, read_permissions
 from unisono.store.server.clients import EMBEDDED_NAME, name_certificate

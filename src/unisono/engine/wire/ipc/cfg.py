@@ -7,10 +7,9 @@ The layouts follow Corosync's include/corosync/ipc_cfg.h, lib/cfg.c and exec/cfg
 from collections.abc import Sequence
 from enum import IntEnum
 from struct import Struct
-from typing import Final
+from typing import Final, NamedTuple
 
 from unisono._base.errors import CsError, WireError
-from unisono._base.event import event
 from unisono._base.ids import NodeId
 from unisono.engine.wire.ipc import qb
 
@@ -87,16 +86,14 @@ assert _LINK.size == 520
 assert _REPLY_FAILED.size == 32
 
 
-@event
-class KillNode:
+class KillNode(NamedTuple):
     """A KILLNODE request. `reason` excludes the terminating NUL."""
 
     node_id: NodeId
     reason: bytes
 
 
-@event
-class NodeAddrsReply:
+class NodeAddrsReply(NamedTuple):
     """A node's addresses, each 4 bytes (AF_INET) or 16 bytes (AF_INET6) long."""
 
     error: int
@@ -104,8 +101,7 @@ class NodeAddrsReply:
     addresses: list[bytes]
 
 
-@event
-class Link:
+class Link(NamedTuple):
     """The status of one link to another node."""
 
     connected: bool
@@ -116,8 +112,7 @@ class Link:
     """Whether knet learned the peer's address from incoming packets (`dynconnected`)."""
 
 
-@event
-class NodeStatus:
+class NodeStatus(NamedTuple):
     """A node's status as seen by the queried daemon. `links` holds the enabled links by number."""
 
     node_id: NodeId

@@ -6,11 +6,10 @@ The layouts follow Corosync's include/corosync/ipc_cmap.h, lib/cmap.c and exec/c
 from enum import IntEnum, IntFlag
 from struct import Struct
 from struct import error as StructError
-from typing import Final
+from typing import Final, NamedTuple
 
-from unisono._base.config.directive import ValueType
+from unisono._base.config.value_type import ValueType
 from unisono._base.errors import CsError, UsageError, WireError
-from unisono._base.event import event
 from unisono._base.ids import Buffer
 from unisono.engine.wire.ipc import qb
 
@@ -106,8 +105,7 @@ class NameTooLong(WireError):
     """Raised for a key longer than 255 bytes. The daemon replies with CS_ERR_NAME_TOO_LONG."""
 
 
-@event
-class GetReply:
+class GetReply(NamedTuple):
     """A GET reply. If only the length was requested, `value_bytes` is set and `value` is empty."""
 
     error: int
@@ -116,8 +114,7 @@ class GetReply:
     value: bytes
 
 
-@event
-class IterNextReply:
+class IterNextReply(NamedTuple):
     """An ITER_NEXT reply. The error NO_SECTIONS marks the end of the iteration."""
 
     error: int
@@ -126,8 +123,7 @@ class IterNextReply:
     type: int
 
 
-@event
-class SetRequest:
+class SetRequest(NamedTuple):
     """A SET request. `type` has not been validated."""
 
     key: bytes
@@ -135,8 +131,7 @@ class SetRequest:
     value: bytes
 
 
-@event
-class TrackRequest:
+class TrackRequest(NamedTuple):
     """A TRACK_ADD request. `flags` holds unvalidated `Track` bits; events echo `token`."""
 
     key: bytes
@@ -144,8 +139,7 @@ class TrackRequest:
     token: int
 
 
-@event
-class Change:
+class Change(NamedTuple):
     """A change to a key. `new` and `old` are (type, value) pairs, or (0, b"") for a missing key."""
 
     key: bytes

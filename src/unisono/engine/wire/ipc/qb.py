@@ -5,10 +5,9 @@ the header to equal the length of the message.
 """
 
 from struct import Struct
-from typing import Final
+from typing import Final, NamedTuple
 
 from unisono._base.errors import CsError, WireError
-from unisono._base.event import event
 from unisono._base.ids import Buffer
 
 AUTHENTICATE: Final = -1
@@ -41,8 +40,7 @@ _REQUEST_U64: Final = Struct("<i4xi4xQ")
 _REPLY_U64: Final = Struct("<i4xi4xi4xQ")
 
 
-@event
-class ConnectReply:
+class ConnectReply(NamedTuple):
     """The server's reply to a connect request. `error` is 0 or a negative errno.
 
     With the SHM transport, the three paths are the base names of the ring buffers. With SOCKET,

@@ -7,10 +7,9 @@ events, the C struct's 4 bytes of trailing padding follow the last node ID.
 from collections.abc import Sequence
 from enum import IntEnum
 from struct import Struct
-from typing import Final
+from typing import Final, NamedTuple
 
 from unisono._base.errors import WireError
-from unisono._base.event import event
 from unisono._base.ids import NodeId, RingId, RingSeq
 from unisono._base.limits import NODES_MAX
 from unisono.engine.wire.ipc import qb
@@ -54,8 +53,7 @@ assert _V1_QUORUM.size == 52
 assert _V1_NODELIST.size == 60
 
 
-@event
-class Notification:
+class Notification(NamedTuple):
     """The combined quorum and membership event of API model 0."""
 
     quorate: bool
@@ -63,8 +61,7 @@ class Notification:
     nodes: list[NodeId]
 
 
-@event
-class V1Quorum:
+class V1Quorum(NamedTuple):
     """The quorum event of API model 1."""
 
     quorate: bool

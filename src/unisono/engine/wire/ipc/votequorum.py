@@ -7,10 +7,9 @@ Only the GETINFO reply has a body. Device names are NUL-terminated.
 from collections.abc import Sequence
 from enum import IntEnum, IntFlag
 from struct import Struct
-from typing import Final
+from typing import Final, NamedTuple
 
 from unisono._base.errors import CsError, WireError
-from unisono._base.event import event
 from unisono._base.ids import NodeId, RingId, RingSeq
 from unisono.engine.wire.ipc import qb
 
@@ -88,8 +87,7 @@ assert _EXPECTEDVOTES.size == 40
 assert _NODELIST.size == 56
 
 
-@event
-class Info:
+class Info(NamedTuple):
     """A GETINFO reply: one node's votes, and the cluster's totals as seen by the queried daemon."""
 
     node_id: NodeId
@@ -104,8 +102,7 @@ class Info:
     device_name: bytes
 
 
-@event
-class Poll:
+class Poll(NamedTuple):
     """A quorum device's heartbeat, with its vote and the ring to which the vote applies."""
 
     name: bytes

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from unisono._os.exhaustion import suppress_unless_exhausted
-from unisono._os.trusted_path import is_trusted_server
+from unisono._os.trusted_server import is_trusted_server
 from unisono.fencing.core.backend import Machine
 
 

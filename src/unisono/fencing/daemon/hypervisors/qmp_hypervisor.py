@@ -24,7 +24,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, NamedTuple
 
-from unisono._base.control import Credentials
+from unisono._base.ids import Credentials
 from unisono._os.exhaustion import suppress_unless_exhausted
 from unisono._os.linux.endpoint import peer_credentials
 from unisono._os.linux.syscalls import pidfd_open, pidfd_send_signal

@@ -21,7 +21,7 @@ from weakref import WeakValueDictionary
 
 from unisono._base.errors import ConfigError, PermissionDenied, UsageError
 from unisono._os import forks, native
-from unisono._os.trusted_path import is_trusted_server
+from unisono._os.trusted_server import is_trusted_server
 from unisono.store.wire.addresses import TcpAddress, parse_address
 
 if TYPE_CHECKING:

@@ -29,7 +29,7 @@ from unisono._daemon.http_server import Server as HttpServer
 from unisono._daemon.logs import DaemonLog
 from unisono._daemon.scrape import MISSING_DEPENDENCY, PATH
 from unisono._os.command import EXIT_FAILED, EXIT_REFUSED, EXIT_USAGE, printable
-from unisono._os.linux.endpoint import check_instance_directory, make_instance_directory
+from unisono._os.linux.endpoint_server import check_instance_directory, make_instance_directory
 from unisono._os.linux.files import create_directory
 from unisono._os.linux.listen_socket import UNIX, Listener
 from unisono.blackbox.file_blackbox import FileBlackbox

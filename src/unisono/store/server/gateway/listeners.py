@@ -35,10 +35,9 @@ from tempfile import TemporaryDirectory
 from time import monotonic
 from typing import Any, Final, TypeAlias
 
-from unisono._base.control import Credentials
 from unisono._base.errors import ConfigError, UsageError
 from unisono._base.holds import CLOCK_RATE_RATIO_MAX
-from unisono._base.ids import Pid
+from unisono._base.ids import Credentials, Pid
 from unisono._os import forks
 from unisono._os.exhaustion import EXHAUSTED
 from unisono._os.linux.acceptor import Acceptor
