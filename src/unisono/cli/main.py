@@ -7,8 +7,9 @@ import gc
 import os
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from importlib import import_module
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, NoReturn
 
 from unisono._base.version import VERSION
 from unisono._os.command import EXIT_USAGE, run_command
@@ -162,11 +163,25 @@ def _run(argv: Sequence[str]) -> int:
     return _explain(name, next(iter(words), None))
 
 
+def _exit(status: int) -> NoReturn:
+    """Exit without the interpreter's shutdown, which takes as long as a tool's requests.
+
+    The tools start no threads, register no exit handlers, and close what they open.
+    """
+    for stream in filter(None, (sys.stdout, sys.stderr)):
+        with suppress(OSError):  # only a tool that has already failed has output left
+            stream.flush()
+    os._exit(status)
+
+
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run the subcommand in `argv` (default: `sys.argv[1:]`) and return its exit status."""
+    """Run the subcommand in `argv` (default: `sys.argv[1:]`) and return its exit status.
+
+    Under the name of a Corosync tool, run that tool and exit.
+    """
     invoked_as = os.path.basename(sys.argv[0])  # noqa: PTH119  pathlib is not loaded yet
     if argv is None and invoked_as in TOOLS:
-        return run_command(invoked_as, lambda: _load(TOOLS[invoked_as])(sys.argv[1:]))
+        _exit(run_command(invoked_as, lambda: _load(TOOLS[invoked_as])(sys.argv[1:])))
     return run_command("unisono", lambda: _run(sys.argv[1:] if argv is None else argv))
 
 

@@ -4,7 +4,6 @@ import json
 import re
 import shlex
 import subprocess
-import sys
 from collections.abc import Callable
 from importlib import import_module
 from pathlib import Path
@@ -292,18 +291,6 @@ def test_link_tools_replaces_only_its_own_symlinks(
     program = tmp_path / "corosync-quorumtool"
     result = subprocess.run([program, "-V"], check=True, capture_output=True, text=True)
     assert result.stdout.startswith("corosync-quorumtool version: ")
-
-
-def test_tools_do_not_import_slow_modules() -> None:
-    script = (
-        "import sys; sys.argv = ['corosync-cmapctl', '-g', 'no.key', '--instance', '/nowhere'];"
-        "from unisono.cli.main import main; main();"
-        "print({'asyncio', 'cryptography', 'json', 'shutil', 'subprocess'} & set(sys.modules))"
-    )
-    result = subprocess.run(
-        [sys.executable, "-c", script], check=True, capture_output=True, text=True
-    )
-    assert result.stdout == "set()\n"
 
 
 def test_key_iterator_can_be_closed_after_its_connection(

@@ -7,8 +7,6 @@ padded with NUL bytes to 108 bytes, as in libqb's lib/ipc_setup.c. The servers' 
 Clients and servers identify each other by the credentials that the kernel reports; see unix(7).
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os
@@ -24,6 +22,8 @@ from unisono._os.trusted_server import is_trusted_server
 
 if TYPE_CHECKING:
     from pathlib import Path
+else:  # pathlib is slow to import, and NamedTuple is slow to compile a quoted annotation
+    Path = os.PathLike
 
 ADDRESS_BYTES: Final = 108
 """The size of `sun_path` in `struct sockaddr_un`."""
@@ -103,9 +103,9 @@ class Endpoint(NamedTuple):
 def default_endpoint(name: str) -> Endpoint:
     """Return the endpoint at which unmodified libqb clients look for the service `name`."""
     if os.path.exists(FORCE_FILESYSTEM):
-        from pathlib import Path
+        import pathlib
 
-        return Endpoint(name, Path(SOCKET_DIRECTORY, name))
+        return Endpoint(name, pathlib.Path(SOCKET_DIRECTORY, name))
     return Endpoint(name)
 
 

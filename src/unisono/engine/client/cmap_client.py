@@ -169,12 +169,13 @@ def read_node_list(instance: Instance) -> list[ListedNode]:
     ]
 
 
-def node_name(keys: CmapClient, node: int) -> str | None:
-    """Return the name of a node in the nodelist, or None if it has no name."""
-    for key in keys.keys(_NODE_LIST):
-        if key.endswith(".nodeid") and keys.number(key) == node:
-            return keys.text(key.removesuffix("nodeid") + "name")
-    return None
+def node_names(keys: CmapClient) -> dict[int | None, str | None]:
+    """Return the names in the node list by node ID. A node without a name has None."""
+    return {
+        keys.number(key): keys.text(key.removesuffix("nodeid") + "name")
+        for key in keys.keys(_NODE_LIST)
+        if key.endswith(".nodeid")
+    }
 
 
 def count_configured_nodes(instance: Instance) -> int:

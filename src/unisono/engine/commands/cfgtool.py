@@ -93,12 +93,10 @@ class Links:
                 node: _query_node_status(service, node) for node in sorted(filter(None, node_ids))
             }
             self._addresses = node_addresses(service, self.local)
-            link_transports = [
-                (number, f"totem.interface.{number}.knet_transport") for number in range(8)
-            ]
             default = "" if self.transport in ("udp", "udpu") else "udp"
             self.link_transports = {
-                number: keys.text(key) or default for number, key in link_transports
+                number: keys.text(f"totem.interface.{number}.knet_transport") or default
+                for number in {number for node in self.nodes.values() for number in node.links}
             }
 
     @property

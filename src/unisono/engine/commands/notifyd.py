@@ -19,7 +19,7 @@ from typing import Final, NoReturn
 from unisono._base.errors import ClusterError, UnisonoError, UsageError
 from unisono._os.command import CommandParser
 from unisono._os.linux.notify import Notifier
-from unisono.engine.client.cmap_client import CmapClient, Value, node_name
+from unisono.engine.client.cmap_client import CmapClient, Value, node_names
 from unisono.engine.client.service import Service, await_verdict, error_name
 from unisono.engine.commands.cmapctl import format_value
 from unisono.engine.commands.options import add_common_options, fail, print_json, tool_parser
@@ -114,7 +114,7 @@ class EventMonitor:
             address = _ADDRESS.search(self._lookups.text(f"runtime.members.{node}.ip") or "")
             host = address[1] if address else "unknown"
             state = format_value(Value(*change.new), binary=True)
-            name = None if self._numeric else node_name(self._lookups, node)
+            name = None if self._numeric else node_names(self._lookups).get(node)
             yield f"{name or host}[{node}] ip:{host} {state}"
 
     def _connection_events(self) -> Iterator[str]:

@@ -18,7 +18,7 @@ from unisono._base.ids import RingId
 from unisono._base.version import VERSION
 from unisono._os.command import CommandParser
 from unisono.engine.client.cfg_client import node_addresses
-from unisono.engine.client.cmap_client import CmapClient, node_name
+from unisono.engine.client.cmap_client import CmapClient, node_names
 from unisono.engine.client.service import CALL_SECONDS_MAX, Service, await_verdict, report_errors_as
 from unisono.engine.commands.options import (
     SelectAction,
@@ -208,8 +208,9 @@ class QuorumServices:
             if qb.message_id(message) != quorum.Response.V1_QUORUM:
                 continue
             notification = quorum.decode_v1_quorum(message)
+            names = {} if addresses.numeric else node_names(self._keys)
             nodes = [
-                Node(node, self._name(node, addresses), self.info(node))
+                Node(node, self._name(node, names.get(node), addresses), self.info(node))
                 for node in notification.nodes
             ]
             yield QuorumView(
@@ -228,14 +229,13 @@ class QuorumServices:
                 partial(self.votes.query, request, votequorum.decode_getinfo_reply)
             )
 
-    def _name(self, node: int, addresses: AddressFormat) -> str:
+    def _name(self, node: int, nodelist_name: str | None, addresses: AddressFormat) -> str:
         """Return the display name of a node.
 
         Its nodelist name takes the place of the first address.
         """
         with report_errors_as(f"Unable to get node address for nodeid {node}: "):
             node_ips = node_addresses(self.cfg, node)
-        nodelist_name = None if addresses.numeric else node_name(self._keys, node)
         labels = [nodelist_name or addresses.show(node_ips[0])] if node_ips or nodelist_name else []
         if addresses.show_all:
             labels += map(addresses.show, node_ips[1:])
