@@ -155,9 +155,8 @@ class HealthMonitor:
                 self._store_vote = request
             case LeasesRefused():
                 self._is_refused = request.is_refused
-            case NodeDown():
-                if request.node in self._peers:
-                    self.on_exit(request.node, now)
+            case NodeDown() if request.node in self._peers:
+                self.on_exit(request.node, now)
             case RingInstalled(is_synced=True):
                 self._has_served |= self._exclusions.has_quorum(self._electorate())
             case RingInstalled():
