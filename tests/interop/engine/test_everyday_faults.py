@@ -187,8 +187,9 @@ def test_delay_excuses_only_the_slow_node() -> None:
     schedule = one_episode(Fault(Kind.DELAY, (3,), 5, 25, 2.5))
     assert score(schedule, trace(*removal(10, 30), silent=(6, 10)), trace()) == Figures()
     healthy = view(20, 2, 2, "2", quorate=False), view(28, 2, 3, "123")
-    figures = score(schedule, trace(*healthy, silent=(6, 10)), trace())
-    assert figures == Figures(needless_losses=1, inquorate_seconds=8)
+    ours = trace(*healthy, silent=(6, 10))
+    for theirs in (trace(), ours):
+        assert score(schedule, ours, theirs) == Figures(needless_losses=1, inquorate_seconds=8)
 
 
 def test_narrow_path_excuses_no_loss() -> None:

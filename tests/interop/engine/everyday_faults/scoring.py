@@ -166,14 +166,15 @@ def missed_recoveries(schedule: Schedule, trace: Trace, other: Trace) -> list[tu
 
 
 def exclusive_losses(schedule: Schedule, trace: Trace, other: Trace) -> Iterator[Loss]:
-    """Yield the losses of quorum in `trace` that have no counterpart in `other`."""
+    """Yield the losses of quorum in `trace` that have no counterpart in `other`, or no excuse."""
     stalled = stalls(schedule, trace)
     for episode in schedule.episodes:
         window = [(episode.start, episode.end)]
         for n in schedule.layout.nodes:
             times = [at for at in _loss_times(trace, n) if episode.start <= at < episode.end]
             also_lost = any(episode.start <= at < episode.end for at in _loss_times(other, n))
-            if times and not also_lost and not _intersect(_inquorate(schedule, other, n), window):
+            also_lacks = also_lost or _intersect(_inquorate(schedule, other, n), window)
+            if times and (not also_lacks or _must_keep_quorum(schedule, episode, n)):
                 longest = _longest_stall(episode, stalled, n, until=times[0])
                 yield Loss(times[0], n, episode.name, longest >= schedule.layout.token_seconds / 2)
 
@@ -200,6 +201,16 @@ def stalls(schedule: Schedule, trace: Trace) -> list[Span]:
         if serving < schedule.layout.majority:
             spans.append((start, end))
     return _merge(spans)
+
+
+def _must_keep_quorum(schedule: Schedule, episode: Episode, n: int) -> bool:
+    """Return True if `n` is healthy beside a slow node, whose vote still completes a majority.
+
+    Corosync is no yardstick here, because knet gives up on a link whose pongs are this late.
+    """
+    has_delay = any(fault.kind is Kind.DELAY for fault in episode.faults)
+    is_healthy = all(n not in fault.nodes for fault in episode.faults)
+    return has_delay and is_healthy and schedule.layout.size > 2
 
 
 def _longest_wait(schedule: Schedule, episode: Episode, trace: Trace) -> Span:
