@@ -207,6 +207,26 @@ def test_largest_stalled_clients_are_evicted_at_total_limit() -> None:
 
 
 @pytest.mark.parametrize("can_hold_senders", [True, False])
+@pytest.mark.parametrize("reading_ns", [MS, 2 * STALL_NS])
+def test_paused_client_is_not_evicted_for_the_backlog_of_another(
+    can_hold_senders: bool, reading_ns: int
+) -> None:
+    """The client that has used up the memory happens to be reading when the limit is reached."""
+    node = Node(60_000, 2_000)
+    large, paused = node.clients
+    large.can_hold_senders = can_hold_senders
+    node.poll()
+    node.poll(STALL_NS)
+    for _ in range(2):
+        large.read(10)
+        node.poll(reading_ns // 2)
+    large.read(10)
+    paused.output_bytes = 5_000
+    node.poll(MS)
+    assert [effect.client for effect in node.evicted] == [0]
+
+
+@pytest.mark.parametrize("can_hold_senders", [True, False])
 def test_reading_client_is_evicted_only_if_senders_cannot_be_held(can_hold_senders: bool) -> None:
     node = Node(13_000, 15_000, 13_000, 13_000, 13_000)
     for client in node.clients:

@@ -268,15 +268,17 @@ class Readers:
         return logs
 
     def _evict(self, total: int) -> list[Disconnect]:
-        """Disconnect the clients that exceed a limit although nothing can stop their senders."""
+        """Disconnect clients until the total backlog is within its limit."""
         bounds = self._bounds
+        # The largest goes first even if it is reading. Otherwise, a client that pauses briefly
+        # would be dropped because another one has used up the memory.
         candidates = sorted(
-            (not backlog.is_stalled, -backlog.size, client)
+            (-backlog.size, client)
             for client, backlog in self._backlogs.items()
-            if self._may_keep_growing(backlog)
+            if self._may_keep_growing(backlog) or backlog.size > bounds.all_bytes // 2
         )
         effects: list[Disconnect] = []
-        for *_, client in candidates:
+        for _, client in candidates:
             if total <= bounds.all_bytes:
                 break
             size = self._backlogs[client].size
