@@ -45,10 +45,10 @@ FENCING_POWER_SECONDS_MAX: Final = 15
 FENCING_INVENTORY_SECONDS_MAX: Final = 5
 """Time allowed for a hypervisor to list its VMs before it is considered unresponsive."""
 FENCING_POWER_OPERATIONS_MAX: Final = 10
-"""Maximum number of concurrent power operations per libvirt URI. Further ones are queued.
+"""Maximum number of concurrent stops, and of starts, per libvirt URI. Further ones are queued.
 
-Each needs a connection. With those for queries, events and the hook, that makes 20: by default,
-libvirtd has that many workers, and lets that many clients connect at the same moment.
+Each needs a connection. Hung starts and queries together must not occupy all of libvirtd's workers,
+of which it has 20 by default.
 """
 FENCING_SERIAL_GAP_SECONDS_MAX: Final = 1
 """Longest pause within a request on a serial port. A longer one discards the partial request."""

@@ -189,6 +189,18 @@ async def test_blocked_queries_do_not_delay_destroy(
     await queries
 
 
+async def test_blocked_starts_do_not_delay_destroy(
+    libvirt: Libvirt, hypervisor: LibvirtHypervisor
+) -> None:
+    libvirt.hanging = {"create"}
+    starts = asyncio.gather(*(hypervisor.start(WEB) for _ in range(100)))
+    await until(lambda: libvirt.hung)
+    async with asyncio.timeout(30):
+        assert (await hypervisor.stop(WEB)).was_stopped
+    libvirt.released.set()
+    await starts
+
+
 @pytest.mark.parametrize("is_noticed", [True, False])
 async def test_every_stale_connection_is_replaced(
     libvirt: Libvirt, hypervisor: LibvirtHypervisor, is_noticed: bool

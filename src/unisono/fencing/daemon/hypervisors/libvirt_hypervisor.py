@@ -145,6 +145,8 @@ class LibvirtHypervisor:
         self._guest_queries = BlockingCalls(f"examine {uri}", READERS_MAX)
         """For queries that a hung guest blocks. They must not hold up a scan or a `destroy`."""
         self._power_calls = BlockingCalls(f"power {uri}", FENCING_POWER_OPERATIONS_MAX)
+        self._starts = BlockingCalls(f"start {uri}", FENCING_POWER_OPERATIONS_MAX)
+        """Starts block for as long as the storage hangs, and must not hold up a `destroy`."""
         self._event_calls = BlockingCalls(f"watch {uri}", 1)
         self._connections: dict[int, _Connection] = {}
         """By thread ID. Each thread touches only its own entry."""
@@ -244,7 +246,8 @@ class LibvirtHypervisor:
 
     async def start(self, machine: Machine, stopped: Stopped | None = None) -> None:
         """Start the domain, preferably from the XML saved by `stop`."""
-        await self._power(create_domain, machine, stopped.description if stopped else None)
+        description = stopped.description if stopped else None
+        await self._call(self._starts, create_domain, machine, description)
 
     async def reset(self, machine: Machine) -> bool:
         """Return False, because libvirt's reset has no effect on guests that do not support it."""
@@ -260,7 +263,8 @@ class LibvirtHypervisor:
         with suppress(asyncio.CancelledError):
             await self._connect_task
         self._error_message = "closed"
-        for calls in (self._queries, self._guest_queries, self._power_calls, self._event_calls):
+        queries = self._queries, self._guest_queries
+        for calls in (*queries, self._power_calls, self._starts, self._event_calls):
             calls.close(self._disconnect)
         deadline = self._loop.time() + CLOSE_SECONDS_MAX
         while self._connections and self._loop.time() < deadline:
