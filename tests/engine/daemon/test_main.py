@@ -20,6 +20,7 @@ from tests.support.cases import one_in
 from tests.support.file_tree import read_tree
 from tests.support.loopback import LOOP
 from unisono._os.linux.syscalls import pidfd_open
+from unisono.engine.daemon.node import Node
 
 SECONDS_MAX = 60
 TERMINATIONS = [signal.SIGTERM, signal.SIGINT, signal.SIGQUIT]
@@ -221,6 +222,15 @@ def test_unwritable_ring_id_file_exits_21(host):
     assert result.returncode == 21
     assert "ringid_1" in result.stderr.splitlines()[-1]
     assert result.stderr.splitlines()[-2].endswith("Cluster Engine exiting with status 21.")
+
+
+@pytest.mark.parametrize("method", ["start", "_on_formed"], ids=["in start-up", "in a callback"])
+def test_log_gives_the_exit_status_after_an_internal_error(host, monkeypatch, method):
+    monkeypatch.setattr(Node, method, lambda *_: 1 / 0)
+    result = host.run("-f")
+    assert "ZeroDivisionError" in result.stderr
+    (status,) = re.findall(r"Corosync Cluster Engine exiting (.*)", result.stderr)
+    assert status == f"with status {result.returncode}."
 
 
 def test_background_daemon_detaches_and_parent_exits_0(host):
