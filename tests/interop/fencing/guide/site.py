@@ -6,7 +6,6 @@ do, and the test itself cuts and restores the power.
 """
 
 import shlex
-import sys
 from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Final
@@ -18,6 +17,7 @@ from tests.interop.fencing.guide.page import PLACES, REWRITES, Block, Command
 from tests.interop.fencing.libvirt_host import libvirt_files
 from tests.interop.fencing.test_fencing_how_to import matches_documented
 from tests.interop.fencing.two_hypervisors import shell, start_bmc
+from tests.rigs.namespaces import services
 from tests.rigs.namespaces.machine import Machine
 from tests.rigs.namespaces.network import Network, run
 from tests.rigs.namespaces.ring import BIN
@@ -38,15 +38,7 @@ ip link set eth0 name br0 address 02:00:00:00:00:{byte:02x} up
 ip address flush dev br0
 ip address add 192.0.2.{byte}/24 dev br0
 ip route add default dev br0
-mkdir /run/usr /run/usr-work
-mount -t overlay lab -o lowerdir=/usr,upperdir=/run/usr,workdir=/run/usr-work /usr
-mount -t tmpfs lab /sys/fs/cgroup  # Corosync would move itself to the real root group
-mount --bind {logs} /var/log
-rm -rf /etc/systemd/system /etc/fence_virt.conf /etc/machine-id /lib/systemd/system/dbus.service
-mkdir -p /etc/systemd/system/multi-user.target.wants
-echo {identity} >/etc/machine-id
-{{ echo '#!{python} -IS'; cat {systemctl}; }} >/usr/bin/systemctl
-chmod 755 /usr/bin/systemctl
+rm -f /etc/fence_virt.conf
 """
 _LIBVIRT_UNITS: Final = {
     "libvirtd": "Type=notify\nExecStart=libvirtd --listen\n",
@@ -58,10 +50,8 @@ _UNPACK: Final = {
     "./unisono_*.deb": f"""
         ln -sf {BIN}/unisono* /usr/bin
         cp -r {ROOT}/packaging/systemd/unisono*.service /lib/systemd/system""",
-    "pacemaker": """
-        mkdir -p /etc/corosync/uidgid.d /var/log/corosync
-        install -d -o hacluster -g haclient /var/log/pacemaker /var/lib/pacemaker
-        cd /var/lib/pacemaker; install -d -o hacluster -g haclient blackbox cib cores pengine
+    "pacemaker": services.PREPARE_PACEMAKER
+    + """
         cat >/etc/corosync/corosync.conf <<END
 totem {
 version: 2
@@ -79,10 +69,7 @@ ring0_addr: 127.0.0.1
 }
 END
         systemctl enable --now corosync pacemaker""",
-    "pcs": """
-        mkdir -p -m 700 /var/lib/pcsd /var/log/pcsd
-        echo PCSD_WORKER_COUNT=1 >>/etc/default/pcsd
-        systemctl enable --now pcsd""",
+    "pcs": services.START_PCSD,
     **dict.fromkeys(("python3-libvirt", "fence-agents-ipmilan", "fence-virt", "rsync"), ""),
 }
 """What installing each package does, apart from providing programs that this machine has."""
@@ -115,14 +102,10 @@ class Site:
             self.cut_power(name)
         number = next(self._unused)
         namespace, logs = self._network.host(number), self._directory / f"{name}-{number}"
-        logs.mkdir()
         machine = self.machines[name] = Machine(number, namespace, self._directory, {})
         self._stack.callback(machine.power_off)
-        script = _INSTALL_SYSTEM.format(
-            name=name, byte=ADDRESSES[name], logs=logs, identity=uuid4().hex,
-            python=sys.executable, systemctl=Path(__file__).with_name("systemctl.py"),
-        )  # fmt: skip
-        namespace.check("sh", "-c", script)
+        services.install_systemctl(namespace, logs)
+        namespace.check("sh", "-c", _INSTALL_SYSTEM.format(name=name, byte=ADDRESSES[name]))
         machine.disk("/etc/hosts").write_text(_NAMES)
         self.boot(name)
         if name in PLACES["hosts"]:
@@ -139,7 +122,7 @@ class Site:
         machine = self.machines[name]
         self._network.plug(machine.number)
         machine.power_on()
-        self.shell(name, "chmod 1777 /dev/shm; mkdir /run/lock; systemctl boot")
+        self.shell(name, services.BOOT)
 
     def cut_power(self, *names: str) -> None:
         for name in names:
