@@ -181,6 +181,25 @@ def test_overtime_passes_from_a_prompt_node_to_a_slow_one(
     assert 2 in lab.losers
 
 
+@pytest.mark.parametrize("transport", ["knet", "ust"])
+def test_grant_from_before_a_ring_does_not_outlast_shortened_timers(
+    transport: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lab = WatchedCluster(3, transport, token_ms=30_000)
+    with monkeypatch.context() as patch:
+        lose_commit_tokens(patch)
+        lab[2].submit(ReformRing())
+        lab.play(1.5)
+    cluster = lab.cluster
+    assert cluster.run_until_converged(cluster.now + 10 * SECOND)
+    cluster.write(File(3, Deployment(transport, failover_ms=0, token_ms=1_000)))
+    lab[1].request_reload()
+    lab.play(1)
+    lab.freeze(3)
+    assert lab.members(1) == (1, 2)
+    assert not lab.ask(3)
+
+
 @pytest.mark.parametrize("seconds", [4, 5])
 def test_failed_list_ends_overtime(seconds: float, monkeypatch: pytest.MonkeyPatch) -> None:
     lab = WatchedCluster(3, "udpu")

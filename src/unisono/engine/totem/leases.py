@@ -56,7 +56,7 @@ class Leases:
     __slots__ = (
         "_context", "_electorate", "_grants", "_installed", "_is_dynamic", "_is_needed",
         "_is_refused", "_latest", "_members", "_offered_ms", "_renew_at", "_renews",
-        "_resigned_at", "_resigned_seq", "_round_trip_ns", "_started_at", "_tick_ns",
+        "_voided_at", "_resigned_seq", "_round_trip_ns", "_started_at", "_tick_ns",
         "_token_tick_ns", "_valid_until", "_visited_at", "expires_at", "gate", "offer_ms",
         "_was_quorate", "_ring_due", "_grace_ns", "_joins", "_is_mixed", "_doubt_until",
         "_opponents", "_joins_due", "_ask_at",
@@ -86,10 +86,10 @@ class Leases:
         """Whether clients may have seen quorum at any time since the last synchronisation."""
         self._is_needed = False
         """Whether this node's quorum depends on other nodes."""
-        self._resigned_seq = self._resigned_at = 0
-        """The installed ring if clients know that it has no quorum, or 0; and since when."""
+        self._resigned_seq = 0
+        """The installed ring if clients know that it has no quorum, or 0."""
         self._grants: dict[NodeId, int] = {}
-        self._valid_until = self._renew_at = self._round_trip_ns = 0
+        self._valid_until = self._renew_at = self._round_trip_ns = self._voided_at = 0
         self._ring_due = self._ask_at = NEVER
         """When overtime begins, with Corosync's timers, and when the requests for it do."""
         self._grace_ns = NEVER
@@ -192,7 +192,7 @@ class Leases:
 
     def start(self, now: Nanos) -> None:
         """Record when this incarnation began."""
-        self._started_at = self._resigned_at = now
+        self._started_at = self._voided_at = now
 
     def on_commit(self, commit: CommitToken) -> None:
         """Add our offer to a commit token. The most tolerant one wins, and 0 beats all others."""
@@ -279,14 +279,15 @@ class Leases:
     def on_synced(self, now: Nanos) -> None:
         """Release the other nodes if clients have just learnt that the ring has no quorum."""
         self._was_quorate, self._grace_ns = self._renews, NEVER
+        if not (self._renews and self._tick_ns):  # or a lease would outlast the promises behind it
+            self._grants, self._voided_at = {}, now  # including those still on their way
+            self._valid_until = self._renew_at = 0
         self._restart_timers(now)
         if self._renews and not self._tick_ns:  # Totem's timers apply, which a reload may shorten
             self.gate.shorten(self._members, now)
         if self._electorate is None or self._renews:
             return
-        self._resigned_seq, self._resigned_at = self._installed[0], now
-        self._grants.clear()
-        self._valid_until = self._renew_at = 0
+        self._resigned_seq = self._installed[0]
         self._schedule()
         for node in self._latest[1]:
             if node not in self._members:
@@ -355,7 +356,7 @@ class Leases:
                 self.gate.promise(node, message.ring_seq, now + term_ns)
                 self._send(node, message._replace(kind=LeaseKind.GRANT, term_ns=term_ns))
             case LeaseKind.GRANT if (
-                self._is_needed and self._resigned_at < message.requested_at <= now
+                self._is_needed and self._voided_at < message.requested_at <= now
             ):
                 self._on_grant(node, message, now)
             case LeaseKind.RECALL if self._resigned_seq:
