@@ -6,13 +6,21 @@
 CTS waits five minutes for each log line that does not come. To follow a run, read `cts.log`,
 `debug.log` and `messages` in the test's temporary directory.
 
-These tests of CTS are left out, because they cannot run with Corosync either:
+Use an idle machine. Under load, Pacemaker 2.1.5 has races of its own that CTS reports, whichever
+daemon runs the ring:
+
+* "Local CIB ... differs from", after a node has left.
+* "Could not get executable for PID", when pacemakerd checks a child that has just exited.
+* "Error connecting to the scheduler" and "Not respawning ... until cluster returns", when a signal
+  interrupts a connection (see findings/libqb-signal-fails-a-connection.sh).
+
+These tests of CTS are left out, for reasons that apply to Corosync as well:
 
 * Bandwidth declares itself never applicable.
 * HAERoleTest and HAEStandbyTest need SUSE's configuration, with DLM and OCFS2 in the kernel.
 * RollingUpgrade needs two versions of Pacemaker as RPM packages.
 * RemoteLXC needs libvirt's LXC driver on each host.
-* AddResource belongs to a sanity check of a single host.
+* AddResource runs only in CTS's sanity check of a single host (`--bsc`).
 """
 
 import ast
