@@ -11,6 +11,7 @@ daemon runs the ring:
 
 * "Local CIB ... differs from", after a node has left.
 * "Could not get executable for PID", when pacemakerd checks a child that has just exited.
+* "Error in connection setup", when pacemakerd checks a child that is shutting down.
 * "Error connecting to the scheduler" and "Not respawning ... until cluster returns", when a signal
   interrupts a connection (see findings/libqb-signal-fails-a-connection.sh).
 
