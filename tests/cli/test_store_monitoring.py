@@ -76,9 +76,7 @@ def test_remote_tools_show_only_readable_names(tmp_path: Path) -> None:
     assert "public/job  0        billing on 127." in text.stdout
     assert "1 not listed" in text.stdout
     assert "secret" not in text.stdout + json.dumps(status)
-    assert not [
-        name for name in ("secret-data", "secret-job", "public/job", "billing") if name in page
-    ]
+    assert not [name for name in ("secret", "public", "billing") if name in page]
     assert (values["unisono_store_objects",], values["unisono_store_locks",]) == (3, 2)
     assert [*status["store"]["queues"]] == ["public/mail"]
     assert read_values(page)["unisono_store_ready_jobs",] == 2
@@ -90,12 +88,12 @@ def test_remote_tools_show_only_readable_names(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("options", "hosts"),
     [
-        ("--probe=127.0.0.1:0", ["localhost"]),
-        ("--probe=127.0.0.1:0 --probe-queue-names=false", []),
+        ("--probe=127.0.0.1:0", []),
         ("--probe=0.0.0.0:0", []),
+        ("--probe=127.0.0.1:0 --probe-queue-names", ["localhost", "example.com"]),
     ],
 )
-def test_probe_names_queues_only_locally(options: str, hosts: list[str]) -> None:
+def test_probe_names_queues_only_on_request(options: str, hosts: list[str]) -> None:
     with (
         member(*options.split()) as running,
         blocking.connect("unix:", timeout=SECONDS_MAX) as client,

@@ -21,10 +21,10 @@ from tests.rigs.processes.programs import running
 from tests.support import forked
 from tests.support.cases import in_one_test
 from unisono import blocking
-from unisono._daemon.http_server import HttpError, Request, is_loopback
+from unisono._daemon.http_server import HttpError, Request
 from unisono.cli.demo.local_cluster import await_members, make_daemons, member_status
 from unisono.cli.watch.snapshot import History, Timestamp
-from unisono.cli.watch.view import serve_page
+from unisono.cli.watch.view import is_loopback, serve_page
 
 SECONDS_MAX = 60
 PAUSE_SECONDS = 3.5

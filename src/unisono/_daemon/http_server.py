@@ -5,7 +5,6 @@ and `HTTP_REQUEST_BYTES_MAX`, and beyond `HTTP_REQUESTS_MAX` connections the old
 """
 
 import asyncio
-import ipaddress
 import socket
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -127,19 +126,6 @@ class Server:
         headers = {name: value.decode("latin-1") for name, value in request.headers}
         path = request.target.decode("ascii").partition("?")[0]
         return Request("GET", path, headers.get(b"accept", ""), headers.get(b"host", ""))
-
-
-def is_loopback(host: str) -> bool:
-    """Return True if a Host header is `localhost` or a loopback address."""
-    name, colon, port = host.rpartition(":")
-    if not colon or not port.isdecimal():
-        name = host
-    if name.lower() == "localhost":
-        return True
-    try:
-        return ipaddress.ip_address(name.removeprefix("[").removesuffix("]")).is_loopback
-    except ValueError:
-        return False
 
 
 def _encode(status: int, response: Response) -> bytes:

@@ -6,6 +6,7 @@ loopback name, which prevents DNS rebinding attacks.
 """
 
 import asyncio
+import ipaddress
 import json
 import secrets
 import signal
@@ -17,7 +18,7 @@ from importlib.resources import files
 from typing import Any, Final
 
 from unisono._base.errors import UnisonoError
-from unisono._daemon.http_server import Handler, HttpError, Request, Response, Server, is_loopback
+from unisono._daemon.http_server import Handler, HttpError, Request, Response, Server
 from unisono._os.command import EXIT_FAILED, CommandParser
 from unisono._os.linux.listen_socket import UNIX, Listener
 from unisono.cli.events import Event
@@ -145,6 +146,19 @@ def serve_page(token: str, get_snapshot: Callable[[], Snapshot]) -> Handler:
 def _snapshot_response(snapshot: Snapshot) -> Response:
     body = json.dumps({**_as_json(snapshot), "now": time.time()}, default=_as_json)
     return Response(body.encode(), "application/json", _HEADERS)
+
+
+def is_loopback(host: str) -> bool:
+    """Return True if a Host header is `localhost` or a loopback address."""
+    name, colon, port = host.rpartition(":")
+    if not colon or not port.isdecimal():
+        name = host
+    if name.lower() == "localhost":
+        return True
+    try:
+        return ipaddress.ip_address(name.removeprefix("[").removesuffix("]")).is_loopback
+    except ValueError:
+        return False
 
 
 def _as_json(value: Any) -> dict[str, object]:

@@ -161,19 +161,10 @@ def _add_clients(group: argparse._ArgumentGroup) -> None:
     )
     group.add_argument(
         "--probe-queue-names",
-        nargs="?",
-        const=True,
-        type=_parse_boolean,
-        metavar="BOOLEAN",
-        help="add each queue's figures to /metrics, which reveals its name without authentication "
-        "(default: only if --probe is a loopback address)",
+        action="store_true",
+        default=None,
+        help="add each queue's figures to /metrics, which reveals its name without authentication",
     )
-
-
-def _parse_boolean(text: str) -> bool:
-    if text.lower() not in _BOOLEANS:
-        raise argparse.ArgumentTypeError(f"expected true or false, got {text!r}")
-    return _BOOLEANS[text.lower()]
 
 
 def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> argparse.Namespace:

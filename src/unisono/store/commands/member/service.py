@@ -15,7 +15,6 @@ import os
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from functools import partial
-from ipaddress import ip_address
 from pathlib import Path
 from typing import Final, Generic, TypeVar
 from urllib.parse import quote
@@ -24,7 +23,7 @@ from unisono._base.config.log_settings import LoggingSettings
 from unisono._base.errors import StorageError, UnisonoError, UsageError
 from unisono._base.log_events import Level
 from unisono._daemon.daemon import Daemon, RunningDaemon
-from unisono._daemon.http_server import PLAIN_TEXT, HttpError, Request, Response, is_loopback
+from unisono._daemon.http_server import PLAIN_TEXT, HttpError, Request, Response
 from unisono._daemon.http_server import Server as HttpServer
 from unisono._daemon.logs import DaemonLog
 from unisono._daemon.scrape import MISSING_DEPENDENCY, PATH
@@ -191,10 +190,9 @@ class _Service:
 
     async def _work(self, member: Member, probe: Listener | None) -> None:
         options = self._options
-        names_queues = options.probe_queue_names
-        if probe is not None and not ip_address(probe.socket.getsockname()[0]).is_loopback:
-            names_queues = bool(names_queues)
-        health = Health(member, has_own_ring=not options.daemon, names_queues=names_queues)
+        health = Health(
+            member, has_own_ring=not options.daemon, names_queues=bool(options.probe_queue_names)
+        )
         async with asyncio.TaskGroup() as tasks, AsyncExitStack() as stack:
             stack.callback(tasks.create_task(health.run()).cancel)
             if probe is not None:
@@ -305,15 +303,13 @@ class Health:
     """
 
     def __init__(
-        self, member: Member, *, has_own_ring: bool = True, names_queues: bool | None = False
+        self, member: Member, *, has_own_ring: bool = True, names_queues: bool = False
     ) -> None:
-        """With None for `names_queues`, only requests for a loopback host get the names."""
         self._member = member
         self._has_own_ring = has_own_ring
-        self._names_queues = names_queues
+        self._prefixes = (b"",) if names_queues else ()
         self._commit = _SharedJob(lambda: member.driver.commit(b""), COMMIT_INTERVAL_SECONDS_MIN)
-        self._scrape = _SharedJob(partial(self._export, ()), SCRAPE_INTERVAL_SECONDS_MIN)
-        self._named_scrape = _SharedJob(partial(self._export, (b"",)), SCRAPE_INTERVAL_SECONDS_MIN)
+        self._scrape = _SharedJob(self._export, SCRAPE_INTERVAL_SECONDS_MIN)
 
     def explain(self) -> str:
         """Return why the member is not ready, as far as it knows without trying to commit."""
@@ -321,7 +317,7 @@ class Health:
 
     async def run(self) -> None:
         """Do what requests are waiting for, until cancelled."""
-        await asyncio.gather(self._commit.run(), self._scrape.run(), self._named_scrape.run())
+        await asyncio.gather(self._commit.run(), self._scrape.run())
 
     async def find_problem(self) -> str:
         """Return why the member is not ready, or "" after a commit that began after this call."""
@@ -332,11 +328,11 @@ class Health:
         is_done = commit.done() and not isinstance(commit.result(), Exception)
         return self.explain() or ("" if is_done else f"no commit within {COMMIT_SECONDS_MAX} s")
 
-    async def _export(self, prefixes: tuple[bytes, ...]) -> Response:
+    async def _export(self) -> Response:
         from unisono._daemon.exposition import expose
 
         member, ring = self._member, {}
-        store = summarize_member(member, await measure_replica(member.driver), prefixes)
+        store = summarize_member(member, await measure_replica(member.driver), self._prefixes)
         if self._has_own_ring:
             with suppress(UnisonoError, TimeoutError):
                 async with asyncio.timeout(RING_SECONDS_MAX):
@@ -348,10 +344,7 @@ class Health:
         if request.path == "/livez":
             return Response(b"live\n", PLAIN_TEXT)
         if request.path == PATH:
-            # A remote web page could otherwise read the names through DNS rebinding.
-            is_local = self._names_queues is None and is_loopback(request.host)
-            scrape = self._named_scrape if self._names_queues or is_local else self._scrape
-            page = await asyncio.shield(scrape.request())
+            page = await asyncio.shield(self._scrape.request())
             if isinstance(page, Exception):
                 is_missing = isinstance(page, ModuleNotFoundError)
                 raise HttpError(503, MISSING_DEPENDENCY if is_missing else f"no metrics: {page!r}")
