@@ -3,6 +3,7 @@
 import argparse
 import json
 import os
+import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
@@ -14,6 +15,7 @@ from unisono._base.errors import ConfigError, UnisonoError
 from unisono._os.command import EXIT_FAILED, EXIT_USAGE, CommandParser, between, report_error
 from unisono._os.linux.files import write_atomically
 from unisono._os.linux.key_file import choose_key, read_cluster_key
+from unisono.store.commands.member.command import VARIABLE_PREFIX
 from unisono.store.server.certificates import (
     Authority,
     check_client_name,
@@ -50,14 +52,14 @@ def parser() -> CommandParser:
         "--key-file",
         type=Path,
         metavar="FILE",
-        help="the cluster's key (default: $UNISONO_KEY)",
+        help="the cluster's key (default: the active key of the member that this environment "
+        "describes, or $UNISONO_KEY)",
     )
     parser.add_argument(
         "-o",
         "--output",
-        type=Path,
         metavar="FILE",
-        help="file to write (default NAME.pem, or the key file with .revoked appended)",
+        help="file to write, or - for standard output (default NAME.pem)",
     )
     parser.add_argument(
         "--days",
@@ -100,7 +102,7 @@ def _choose_permissions(options: argparse.Namespace, path: Path) -> Permissions:
     if grants := _list_grants(options):
         return Permissions.from_grants(grants)
     former = READ_WRITE
-    if options.force and path.is_file():
+    if options.force and options.output != "-" and path.is_file():
         with suppress(OSError, ValueError):
             former = read_permissions(path.read_bytes())
     if former != READ_WRITE:
@@ -129,34 +131,45 @@ def run(arguments: Sequence[str]) -> int:
         result, text = _revoke(options) if options.revoke else _issue(options)
     except UnisonoError as error:
         return report_error("auth credentials", error, as_json=options.json)
-    print(json.dumps({"name": options.name, **result}, indent=2) if options.json else text)
+    text = json.dumps({"name": options.name, **result}, indent=2) if options.json else text
+    print(text, file=sys.stderr if options.output == "-" else sys.stdout)
     return 0
 
 
 def _issue(options: argparse.Namespace) -> tuple[dict[str, object], str]:
-    key = read_cluster_key(options.key_file) if options.key_file else _read_key_variable()
+    key = read_cluster_key(options.key_file) if options.key_file else _find_member_key()
     if options.key_file and options.name in read_revoked(revoked_path(options.key_file)):
         raise ConfigError(f"{options.name!r} has been revoked: choose another name")
-    path = options.output or Path(f"{options.name}.pem")
+    path = Path(options.output or f"{options.name}.pem")
     expires = datetime.now(UTC).replace(microsecond=0) + timedelta(days=options.days)
     permissions = _choose_permissions(options, path)
     data = Authority(key).issue_client(options.name, expires, permissions)
-    _write(path, data, 0o600, replace=options.force)
-    text = f"wrote {path}, valid until {expires:%Y-%m-%d}; keep it secret\n"
+    if is_piped := options.output == "-":
+        print(data.decode(), end="", flush=True)
+    else:
+        _write(path, data, 0o600, replace=options.force)
+    target = "the credentials" if is_piped else path
+    text = f"wrote {target}, valid until {expires:%Y-%m-%d}; keep it secret\n"
     text += f"{options.name} may {permissions.describe()}"
     text += "" if permissions.admin else ", and administer nothing"
     granted = {level: [*map(os.fsdecode, each)] for level, each in permissions._asdict().items()}
     return {"file": str(path), "expires": expires.isoformat(), "permissions": granted}, text
 
 
-def _read_key_variable() -> bytes:
-    if not (key := choose_key(None, None)):
+def _find_member_key() -> bytes:
+    """Prefer the member's saved keys, since a rotation cannot update a read-only secret."""
+    from unisono.store.embedded.running_member import find_active_key  # it loads the engine
+
+    file, data_dir, cluster = (
+        os.environ.get(VARIABLE_PREFIX + each) for each in ("KEY_FILE", "DATA_DIR", "NAME")
+    )
+    if not (source := Path(file).absolute() if file else choose_key(None, None)):
         raise ConfigError("no valid cluster key: pass --key-file, or set UNISONO_KEY")
-    return key
+    return find_active_key(source, cluster or "default", Path(data_dir) if data_dir else None)
 
 
 def _revoke(options: argparse.Namespace) -> tuple[dict[str, object], str]:
-    path = options.output or revoked_path(options.key_file)
+    path = Path(options.output or revoked_path(options.key_file))
     line = _name_file(options.only, options.name) if options.only else options.name
     names = sorted(read_revoked(path) | {line})
     _write(path, "".join(f"{name}\n" for name in names).encode(), 0o644, replace=True)

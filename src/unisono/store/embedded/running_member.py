@@ -334,11 +334,11 @@ class MemberKeyStore:
     def __init__(self, keyring: Keyring, data_dir: Path | None) -> None:
         """Load the keys. Raises ConfigError."""
         self._keyring, source = keyring, keyring.source
-        self.keys = self._read(source)
+        self.keys = _read_keys(source, keyring.cluster)
         self._origin = self.keys.active.keys.authkey_id
         self._key_file = source if isinstance(source, Path) and _can_replace(source) else None
         self._saved_file = data_dir and data_dir / SAVED_KEY
-        self._saved = self._read_saved(self._saved_file) if self._saved_file else None
+        self._saved = _read_saved_keys(data_dir, self.keys, keyring.cluster)
         self.path = self._saved_file or self._key_file or Path()
         keyring.file = self._key_file or self._saved_file
         if self._saved and self._saved != self.keys:
@@ -364,27 +364,33 @@ class MemberKeyStore:
     def _update_key_file(self, keys: Authkeys) -> None:
         if path := self._key_file:
             try:
-                write_keys(path, keys, self._read(path))
+                write_keys(path, keys, _read_keys(path, self._keyring.cluster))
             except (ConfigError, OSError) as error:
                 if self._saved_file is None:
                     raise
                 self._keyring.file, self._key_file = self._saved_file, None
                 logging.getLogger("unisono").warning("Cannot update %s: %s", path, error)
 
-    def _read_saved(self, path: Path) -> Authkeys | None:
-        if not os.access(path.with_name(ORIGIN), os.F_OK):
-            return None
-        saved, configured = self._read(path), self.keys.active.kid
-        is_known = saved.find(configured) or configured in saved.retired
-        origin = read_key_file(path.with_name(ORIGIN), KID_BYTES)
-        return saved if is_known or origin == self._origin else None
 
-    def _read(self, source: Path | bytes) -> Authkeys:
-        cluster = self._keyring.cluster
-        if isinstance(source, bytes):
-            return Authkeys(Authkey.from_bytes(source, cluster))
-        secure = SecureSettings(key_file=str(source))
-        return load_authkeys(secure, cluster, source, single_node=False)
+def find_active_key(source: Path | bytes, cluster: str, data_dir: Path | None) -> bytes:
+    """Return the key that a member would start with, and write nothing. Raises ConfigError."""
+    keys = _read_keys(source, cluster)
+    return (_read_saved_keys(data_dir, keys, cluster) or keys).active.raw
+
+
+def _read_saved_keys(data_dir: Path | None, configured: Authkeys, cluster: str) -> Authkeys | None:
+    origin = data_dir and (data_dir / SAVED_KEY).with_name(ORIGIN)
+    if origin is None or not os.access(origin, os.F_OK):
+        return None
+    saved, key = _read_keys(origin.with_name(SAVED_KEY.name), cluster), configured.active
+    is_known = saved.find(key.kid) or key.kid in saved.retired
+    return saved if is_known or read_key_file(origin, KID_BYTES) == key.keys.authkey_id else None
+
+
+def _read_keys(source: Path | bytes, cluster: str) -> Authkeys:
+    if isinstance(source, bytes):
+        return Authkeys(Authkey.from_bytes(source, cluster))
+    return load_authkeys(SecureSettings(key_file=str(source)), cluster, source, single_node=False)
 
 
 def _can_replace(path: Path) -> bool:
