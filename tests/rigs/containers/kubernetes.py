@@ -1,0 +1,191 @@
+"""A Kubernetes cluster with RBAC, DNS and volumes, whose nodes share one sandbox."""
+
+import json
+import secrets
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from tests.rigs.containers.docker import PAUSE, image_archive
+from tests.rigs.containers.sandbox import Sandbox, sandbox
+
+NODES: Final = ("node1", "node2", "node3")
+CONTROL_PLANE: Final = "10.99.0.1"
+API_SERVICE: Final = "10.96.0.1"
+VOLUMES: Final = 64
+"""A volume is not reused after its claim has been deleted."""
+COREFILE: Final = """
+cluster.local {
+    kubernetes {
+        kubeconfig %s test
+        ttl 30
+    }
+    cache 30
+    loadbalance
+}
+. {
+    template ANY ANY {
+        rcode NXDOMAIN
+    }
+}
+"""
+"""The times are those of kubeadm."""
+START_KUBELET: Final = """
+hostname "$1"
+mkdir -p /var/lib/kubelet
+mount --bind "$2/kubelet" /var/lib/kubelet
+mount --bind "$2/log" /var/log
+mount --make-rshared /
+for controller in /sys/fs/cgroup/*; do mkdir "$controller/$1"; done
+echo 16384 >"/sys/fs/cgroup/cpu/$1/cpu.shares"  # or the control plane starves the pods
+containerd --config "$2/containerd.toml" &
+until ctr --address "/run/$1.sock" --namespace k8s.io images import "$4"; do sleep 0.5; done
+until kubectl get --raw /readyz; do sleep 1; done
+exec kubelet --config "$2/kubelet.json" --kubeconfig "$KUBECONFIG" --node-ip "$3"
+"""
+
+
+@contextmanager
+def kubernetes() -> Iterator[Sandbox]:
+    """Provide a sandbox in which `kubectl` and `helm` administer a new cluster.
+
+    Every node has the image `unisono:dev`. Claims without a storage class get a volume of up to
+    100 GiB that honours `fsGroup` and that any node can mount; its files are in the sandbox's
+    `directory`, below volumes/NAME. Commands in the sandbox can reach the pods and resolve their
+    full names. There is no kube-proxy, so only headless services and `kubernetes` itself work.
+    """
+    images = image_archive()
+    with sandbox("kubernetes") as box:
+        box.run("ip", "link", "add", "control", "up", "type", "bridge")
+        for address in (CONTROL_PLANE, API_SERVICE):
+            box.run("ip", "address", "add", address, "dev", "control")
+        _start_api_server(box)
+        for number, name in enumerate(NODES, 1):
+            _start_node(box, number, name, images)
+        box.wait_for("kubectl", "get", "--raw", "/readyz")
+        _start_controllers(box)
+        _create_volumes(box)
+        box.wait_for("kubectl", "get", "serviceaccount", "default")
+        box.wait_for("kubectl", "wait", "--for=condition=Ready", "node", *NODES)
+        yield box
+
+
+def _start_api_server(box: Sandbox) -> None:
+    """Start it on port 443 of every address, so that pods reach it at `API_SERVICE`."""
+    home, token = box.directory, secrets.token_hex()
+    (home / "tokens.csv").write_text(f"{token},admin,admin,system:masters\n")
+    box.run("openssl", "ecparam", "-name", "prime256v1", "-genkey", "-noout", "-out", "signing.key")
+    server = {"server": f"https://{CONTROL_PLANE}", "insecure-skip-tls-verify": True}
+    config = {
+        "apiVersion": "v1",
+        "kind": "Config",
+        "clusters": [{"name": "test", "cluster": server}],
+        "users": [{"name": "admin", "user": {"token": token}}],
+        "contexts": [{"name": "test", "context": {"cluster": "test", "user": "admin"}}],
+        "current-context": "test",
+    }
+    (home / "kubeconfig").touch(0o600)
+    (home / "kubeconfig").write_text(json.dumps(config))
+    box.variables["KUBECONFIG"] = str(home / "kubeconfig")
+    box.serve("etcd", "etcd", "--data-dir=/run/etcd")
+    box.serve(
+        "apiserver",
+        "kube-apiserver",
+        f"--advertise-address={CONTROL_PLANE}",
+        "--authorization-mode=RBAC",
+        "--cert-dir=certificates",
+        "--etcd-servers=http://127.0.0.1:2379",
+        "--kubelet-preferred-address-types=InternalIP",
+        "--secure-port=443",
+        "--service-account-issuer=https://kubernetes.default.svc",
+        "--service-account-key-file=signing.key",
+        "--service-account-signing-key-file=signing.key",
+        f"--service-cluster-ip-range={API_SERVICE}/16",
+        "--token-auth-file=tokens.csv",
+    )
+
+
+def _start_controllers(box: Sandbox) -> None:
+    kubeconfig = box.variables["KUBECONFIG"]
+    common = f"--kubeconfig={kubeconfig}", "--leader-elect=false", "--secure-port=0"
+    box.serve(
+        "controllers",
+        "kube-controller-manager",
+        *common,
+        "--root-ca-file=certificates/apiserver.crt",
+        "--service-account-private-key-file=signing.key",
+    )
+    box.serve("scheduler", "kube-scheduler", *common)
+    (box.directory / "Corefile").write_text(COREFILE % kubeconfig)
+    box.serve("coredns", "coredns")
+    search = b"search default.svc.cluster.local svc.cluster.local cluster.local\n"
+    box.run("tee", "-a", "/etc/resolv.conf", stdin=search)
+
+
+def _start_node(box: Sandbox, number: int, name: str, images: Path) -> None:
+    home, address = box.directory / name, f"10.99.0.{10 + number}"
+    for each in ("cni", "kubelet", "log"):
+        (home / each).mkdir(parents=True)
+    ipam = {"type": "host-local", "subnet": f"10.244.{number}.0/24"}
+    ipam["routes"] = [{"dst": "0.0.0.0/0"}]
+    bridge = {"type": "bridge", "bridge": name, "isGateway": True, "ipam": ipam}
+    network = {"cniVersion": "1.0.0", "name": name, "plugins": [bridge]}
+    (home / "cni" / "pods.conflist").write_text(json.dumps(network))
+    (home / "containerd.toml").write_text(f"""
+        version = 2
+        root = "{home}/containerd"
+        state = "/run/{name}"
+        grpc.address = "/run/{name}.sock"
+        [plugins."io.containerd.grpc.v1.cri"]
+        cni = {{bin_dir = "/usr/lib/cni", conf_dir = "{home}/cni"}}
+        disable_apparmor = true
+        restrict_oom_score_adj = true
+        sandbox_image = "docker.io/library/{PAUSE}"
+        [plugins."io.containerd.internal.v1.opt"]
+        path = "{home}/opt"
+    """)
+    kubelet = {
+        "apiVersion": "kubelet.config.k8s.io/v1beta1",
+        "kind": "KubeletConfiguration",
+        "address": address,
+        "authentication": {"anonymous": {"enabled": True}, "webhook": {"enabled": False}},
+        "authorization": {"mode": "AlwaysAllow"},
+        "clusterDNS": [CONTROL_PLANE],
+        "clusterDomain": "cluster.local",
+        "containerRuntimeEndpoint": f"unix:///run/{name}.sock",
+        "resolvConf": "",
+        # The nodes share a network namespace and a kernel.
+        "cgroupRoot": f"/{name}",
+        "enforceNodeAllocatable": [],
+        "healthzPort": 0,
+        "makeIPTablesUtilChains": False,
+        "oomScoreAdj": 0,
+        # The state of the host's disk and swap is no reason to evict pods or delete images.
+        "evictionHard": {"memory.available": "100Mi"},
+        "failSwapOn": False,
+        "imageGCHighThresholdPercent": 100,
+        "localStorageCapacityIsolation": False,
+    }
+    (home / "kubelet.json").write_text(json.dumps(kubelet))
+    box.run("ip", "address", "add", address, "dev", "control")
+    shell = "unshare", "--mount", "--uts", "sh", "-ec", START_KUBELET, "sh"
+    box.serve(name, *shell, name, home, address, images)
+
+
+def _create_volumes(box: Sandbox) -> None:
+    any_node = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}
+    volumes = []
+    for number in range(VOLUMES):
+        path = box.directory / "volumes" / f"volume{number}"
+        (path / "lost+found").mkdir(0o700, parents=True)  # as on a new ext4 file system
+        spec = {
+            "accessModes": ["ReadWriteOnce"],
+            "capacity": {"storage": "100Gi"},
+            "local": {"path": str(path)},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [any_node]}},
+        }
+        kind = {"apiVersion": "v1", "kind": "PersistentVolume"}
+        volumes.append({**kind, "metadata": {"name": path.name}, "spec": spec})
+    listing = json.dumps({"apiVersion": "v1", "kind": "List", "items": volumes})
+    box.run("kubectl", "create", "--validate=false", "-f", "-", stdin=listing.encode())
