@@ -1,0 +1,76 @@
+"""Refuse an upgrade or a rollback that would cost the majority: check.py RELEASE REPLICAS."""
+
+import re
+import sys
+from collections.abc import Mapping, Set
+from typing import Any, Literal, TypeAlias
+
+from common import call_api, read_metrics
+
+State: TypeAlias = Literal["ready", "starting", "down"]
+"""A pod is "starting" while its start-up probe is trying to get it a vote."""
+
+
+def explain_shrink(release: str, wanted: int, pods: Mapping[int, State], voters: Set[int]) -> str:
+    """Return why the pods from ordinal `wanted` onwards must stay, or "" if they may go."""
+    if not voters:
+        return "no member with a majority answers, so the voters are unknown"
+    if surplus := sorted((each for each in voters if each >= wanted), reverse=True):
+        command = f"kubectl exec {release}-0 -- unisono admin remove-member"
+        steps = "".join(f"\n  {command} {release}-{each}.{release}:7000" for each in surplus)
+        return f"it would stop members that still vote. Remove them first:{steps}"
+    if starting := [each for each, state in pods.items() if each >= wanted and state == "starting"]:
+        return f"{release}-{starting[0]} is about to get a vote. Wait for that, and then remove it"
+    return ""
+
+
+def explain_restart(release: str, wanted: int, pods: Mapping[int, State]) -> str:
+    """Return why a rolling restart would cost the majority, or "" if it would not.
+
+    A StatefulSet restarts its pods from the highest ordinal down. It waits for those that it has
+    passed, but not for those that it has yet to reach.
+    """
+    first = max((each for each in range(wanted) if pods.get(each) == "ready"), default=0)
+    down = [f"{release}-{each}" for each in range(first) if pods.get(each) != "ready"]
+    if down and wanted - len(down) - 1 <= wanted // 2:
+        return f"it may restart {release}-{first} while these are not ready: {', '.join(down)}"
+    return ""
+
+
+def read_state(pod: Mapping[str, Any]) -> State:
+    """Return the state of a pod in the API's format."""
+    container = (pod["status"].get("containerStatuses") or [{}])[0]
+    if "deletionTimestamp" in pod["metadata"] or "running" not in container.get("state", {}):
+        return "down"
+    if not container.get("started"):
+        return "starting"
+    return "ready" if container["ready"] else "down"
+
+
+def read_voters(release: str, pods: Mapping[int, State]) -> set[int]:
+    """Return the ordinals that any member with a majority knows as voters."""
+    voters = set()
+    for ordinal in pods:
+        if (metrics := read_metrics(f"{release}-{ordinal}.{release}")).get("ready"):
+            found = (re.match(rf'voter_present{{member="{release}-(\d+)\.', x) for x in metrics)
+            voters |= {int(match[1]) for match in found if match}
+    return voters
+
+
+def main(release: str, wanted: int) -> None:
+    """Exit with the reason if the change is unsafe."""
+    spec = call_api("apis/apps/v1", f"statefulsets/{release}")["spec"]
+    selector = ",".join(map("=".join, spec["selector"]["matchLabels"].items()))
+    pods = {
+        int(pod["metadata"]["name"].rpartition("-")[2]): read_state(pod)
+        for pod in call_api("api/v1", f"pods?labelSelector={selector}")["items"]
+    }
+    problem = ""
+    if wanted < spec["replicas"]:
+        problem = explain_shrink(release, wanted, pods, read_voters(release, pods))
+    if problem := problem or explain_restart(release, wanted, pods):
+        sys.exit(f"Refusing this change, because {problem}\nHelm's --no-hooks skips this check.")
+
+
+if __name__ == "__main__":
+    main(sys.argv[1], int(sys.argv[2]))

@@ -1,0 +1,89 @@
+{{- $name := print .Release.Name "-check" }}
+{{- $labels := include "unisono.labels" (list . "check") }}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ $name }}
+  labels: {{- $labels | nindent 4 }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: {{ $name }}
+  labels: {{- $labels | nindent 4 }}
+rules:
+  - {apiGroups: [""], resources: [pods], verbs: [list]}
+  - {apiGroups: [apps], resources: [statefulsets], verbs: [get], resourceNames: [{{ .Release.Name }}]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: {{ $name }}
+  labels: {{- $labels | nindent 4 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }} }
+subjects:
+  - {kind: ServiceAccount, name: {{ $name }} }
+---
+# This runs the new image, so one that cannot be pulled stops the upgrade before any member does.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $name }}
+  labels: {{- $labels | nindent 4 }}
+  annotations:
+    helm.sh/hook: pre-upgrade,pre-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  backoffLimit: 0
+  template:
+    metadata:
+      labels: {{- $labels | nindent 8 }}
+    spec:
+      {{- include "unisono.pod" . | nindent 6 }}
+      serviceAccountName: {{ $name }}
+      restartPolicy: Never
+      containers:
+        - name: check
+          {{- include "unisono.container" . | nindent 10 }}
+          {{- include "unisono.smallResources" . | nindent 10 }}
+          command: [python3, /scripts/check.py, {{ .Release.Name | quote }}, {{ .Values.replicas | quote }}]
+          volumeMounts:
+            - {name: scripts, mountPath: /scripts}
+      volumes:
+        - {{ include "unisono.scriptsVolume" . }}
+{{- if .Values.admissionPolicy }}
+{{- $policy := printf "%s.%s.unisono" .Release.Name .Release.Namespace }}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ $policy }}
+  labels: {{- $labels | nindent 4 }}
+spec:
+  matchConstraints:
+    namespaceSelector:
+      matchLabels: {kubernetes.io/metadata.name: {{ .Release.Namespace | quote }} }
+    resourceRules:
+      - apiGroups: [apps]
+        apiVersions: [v1]
+        operations: [UPDATE]
+        resources: [statefulsets, statefulsets/scale]
+        resourceNames: [{{ .Release.Name }}]
+  validations:
+    # Helm changes the annotation together with the number. A Scale has no annotations.
+    - expression: >-
+        object.spec.?replicas.orValue(0) == oldObject.spec.?replicas.orValue(0) ||
+        string(object.spec.?replicas.orValue(0)) ==
+        object.metadata.?annotations[?"unisono/replicas"].orValue("")
+      message: this could cost the cluster its majority; change `replicas` with `helm upgrade` instead
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: {{ $policy }}
+  labels: {{- $labels | nindent 4 }}
+spec:
+  policyName: {{ $policy }}
+  validationActions: [Deny]
+{{- end }}

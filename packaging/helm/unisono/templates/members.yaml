@@ -1,0 +1,116 @@
+{{- $name := .Release.Name }}
+{{- if not (regexMatch "^[a-z][a-z0-9-]{0,39}$" $name) }}
+{{- fail "the release's name must start with a letter, and have at most 40 letters, digits and hyphens" }}
+{{- end }}
+{{- $labels := include "unisono.labels" (list . "member") }}
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}
+  labels: {{- $labels | nindent 4 }}
+spec:
+  clusterIP: None
+  # The members must find each other before they can be ready.
+  publishNotReadyAddresses: true
+  selector: {{- $labels | nindent 4 }}
+  ports:
+    - {name: clients, port: 7001}
+    - {name: probes, port: 7002}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}-scripts
+  labels: {{- $labels | nindent 4 }}
+data: {{- (.Files.Glob "scripts/*.py").AsConfig | nindent 2 }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ $name }}
+  labels: {{- $labels | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{- $labels | nindent 6 }}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  labels: {{- $labels | nindent 4 }}
+  annotations:
+    unisono/replicas: {{ .Values.replicas | quote }}
+spec:
+  serviceName: {{ $name }}
+  replicas: {{ .Values.replicas }}
+  # The first member cannot become ready on its own.
+  podManagementPolicy: Parallel
+  # CoreDNS caches addresses for 30 s. Clients must know a new pod's before the next one stops.
+  minReadySeconds: 30
+  selector:
+    matchLabels: {{- $labels | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- $labels | nindent 8 }}
+    spec:
+      {{- include "unisono.pod" . | nindent 6 }}
+      automountServiceAccountToken: false
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: {{ .Values.spread }}
+          labelSelector:
+            matchLabels: {{- $labels | nindent 14 }}
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {{- $labels | nindent 14 }}
+      containers:
+        - name: member
+          {{- include "unisono.container" . | nindent 10 }}
+          command: [python3, /scripts/start.py{{ if .Values.restore }}, --restore{{ end }}]
+          env:
+            - {name: UNISONO_MEMBER_NAME, value: {{ $name | quote }} }
+            - {name: UNISONO_MEMBER_PEERS, value: {{ include "unisono.peers" . | quote }} }
+            - {name: UNISONO_MEMBER_KEY_FILE, value: /key/key}
+            - {name: UNISONO_MEMBER_DATA_DIR, value: /data/member}
+            - {name: UNISONO_MEMBER_SERVE, value: "0.0.0.0:7001"}
+            - {name: UNISONO_MEMBER_PROBE, value: "0.0.0.0:7002"}
+            {{- range $variable, $value := .Values.env }}
+            - {name: {{ $variable }}, value: {{ $value | quote }} }
+            {{- end }}
+          ports:
+            - {name: peers, containerPort: 7000, protocol: UDP}
+            - {name: clients, containerPort: 7001}
+            - {name: probes, containerPort: 7002}
+          resources: {{- toYaml .Values.resources | nindent 12 }}
+          # A pod has started once it votes, and for a voter this command changes nothing. When the
+          # cluster grows, the old members are therefore restarted only after the new ones can
+          # stand in for them. The limit leaves hours for a restore or a transfer.
+          startupProbe:
+            exec:
+              command: [sh, -c, 'exec unisono admin add-member /data/member "$HOSTNAME.{{ $name }}:7000"']
+            periodSeconds: 3
+            timeoutSeconds: 60
+            failureThreshold: 3600
+          livenessProbe:
+            httpGet: {path: /livez, port: probes}
+            timeoutSeconds: 5
+          readinessProbe:
+            httpGet: {path: /readyz, port: probes}
+            periodSeconds: 2
+            timeoutSeconds: 2
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: key, mountPath: /key}
+            - {name: scripts, mountPath: /scripts}
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        - {{ include "unisono.keyVolume" . }}
+        - {{ include "unisono.scriptsVolume" . }}
+        - {name: tmp, emptyDir: {}}
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec: {{- include "unisono.claim" .Values.storage | nindent 8 }}
