@@ -23,7 +23,6 @@ from unisono._os.trusted_path import (
 from unisono._os.trusted_server import is_trusted_server
 from unisono.ais.daemon.storage import check_directory
 from unisono.replication.takeover.sources import Command, WatchedHost
-from unisono.store.server.certificates import read_revoked
 from unisono.store.wire.tls import load_credentials
 
 STRANGER = 61_001
@@ -41,8 +40,6 @@ def test_every_kind_of_path_is_checked_with_its_parents(file: Path, tmp_path: Pa
     (tmp_path / "a").chmod(0o777)
     for use in (
         lambda: read_key_file(file, 1),
-        lambda: read_revoked(file),
-        lambda: read_revoked(file.with_name("deleted")),
         lambda: load_credentials(file),
         lambda: Listener(f"unix:{file}.sock"),
         lambda: asyncio.run(Command(str(file)).read(WatchedHost(1))),

@@ -53,7 +53,7 @@ COMMANDS: Final[dict[str, Command]] = {
     "auth": Command("create and rotate keys and credentials"),
     "auth keygen": Command("create a cluster key", "unisono.engine.commands.keygen"),
     "auth credentials": Command(
-        "create or revoke the credentials of a client", "unisono.store.commands.credentials"
+        "create the credentials of a client", "unisono.store.commands.credentials"
     ),
     "auth keyring": Command("show or rotate the keys of a running cluster", "unisono.cli.keyring"),
     "admin": Command(

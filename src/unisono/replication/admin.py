@@ -96,6 +96,9 @@ REQUESTS: Final = {
     "keys": AdminRequest(),
     "rotate_key": AdminRequest(tuple[str, bytes, bool]),
     "set_quota": AdminRequest(tuple[int]),
+    "revocations": AdminRequest(),
+    "revoke": AdminRequest(tuple[str]),
+    "unrevoke": AdminRequest(tuple[str]),
 }
 """The methods of `StoreAdmin` that clients and the control socket may call."""
 

@@ -51,6 +51,11 @@ QUOTA_BYTES: Final = 1_024 * MIB
 """The default for the memory that all objects of a cluster may occupy on each member."""
 QUOTA_BYTES_MIN: Final = MIB
 QUOTA_BYTES_MAX: Final = 2**50
+REVOCATIONS_MAX: Final = 4_096
+REVOCATION_BYTES_MAX: Final = 128
+"""A common name of 64 characters, a colon and a serial number of 20 bytes in hexadecimal fit."""
+KNOWN_KEYS_MAX: Final = 256
+"""The number of cluster keys that a restore recognises. Each rotation adds one."""
 TABLE_BYTES_MIN: Final = 2 * MIB
 """What results, lock requests and watch histories may each take, however full the members are."""
 OBJECT_BYTES: Final = 768

@@ -119,7 +119,7 @@ def test_intact_manifest_with_other_fields(tmp_path: Path) -> None:
 def test_new_volume_and_interrupted_creation_count_as_empty(tmp_path: Path) -> None:
     (tmp_path / "lost+found").mkdir()
     (tmp_path / "shop.key").write_bytes(b"created before the log")
-    (tmp_path / "shop.key.revoked").write_text("web")
+    (tmp_path / "shop.key.retired").write_text("a3c68d20")
     (tmp_path / "unisono-aisd.blackbox").mkdir()
     (tmp_path / ".main.witness.new").write_bytes(b"half")
     model = create(tmp_path)

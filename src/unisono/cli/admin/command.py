@@ -49,7 +49,12 @@ _FLAGS: Final = {
     "offline": "read the files even if the member is running; this needs no majority, but may miss "
     "recent writes",
     "salvage": "if the data is damaged, keep its intact part and lose the rest",
+    "undo": "accept the credentials again",
     "yes": "do not ask for confirmation",
+}
+_FILE_OPTIONS: Final = {
+    "only": "revoke only the credentials in FILE, so that NAME's others stay valid",
+    "import": "first revoke each entry in FILE, which has one per line",
 }
 _OPERANDS: Final = {
     "path": ("PATH", "data directory or backup file"),
@@ -57,6 +62,7 @@ _OPERANDS: Final = {
     "file": ("FILE", "backup file"),
     "object": ("OBJECT", "name of the object"),
     "name": ("NAME", "name of the member, as `members` prints it"),
+    "holder": ("NAME", "name in the client's credentials, or an entry of `revocations`"),
     "old": ("OLD", "name of the voter to remove"),
     "new": ("NEW", "name of the running member that takes its place"),
 }
@@ -67,6 +73,8 @@ _VERBS: Final = {
     "show": ("print the contents of an object", "member object", "offline timeout"),
     "delete-object": ("delete an object and its data", "member object", "yes timeout"),
     "quota": ("show or change the memory quota of the objects", "member", "set timeout"),
+    "revoke": ("refuse a client's credentials", "member holder", "only undo timeout"),
+    "revocations": ("list the revoked credentials", "member", "import timeout"),
     "verify": ("check all checksums and replay the log", "path", ""),
     "backup": ("write a backup, even while the member runs", "member file", "offline timeout"),
     "restore": ("create a data directory from a backup", "file data_dir", "owner yes"),
@@ -183,6 +191,9 @@ def _add_arguments(verb: argparse.ArgumentParser, operands: list[str], options: 
     if "owner" in options:
         text = "the user that the member runs as (default: the owner of DIR, or of its parent)"
         verb.add_argument("--owner", type=_printable_text, metavar="USER", help=text)
+    for name in filter(_FILE_OPTIONS.__contains__, options):
+        text = _FILE_OPTIONS[name]
+        verb.add_argument(f"--{name}", dest="source", type=Path, metavar="FILE", help=text)
     if "set" in options:
         verb.add_argument(
             "--set",
@@ -391,6 +402,33 @@ def _describe_new_cluster(data_dir: Path, source: StoreStatus) -> _Outcome:
     return _Outcome({"data_dir": str(data_dir), "predecessor": source.cluster}, lines)
 
 
+# -- revocations -----------------------------------------------------------------------------------
+
+
+def _revoke(options: Namespace) -> _Outcome:
+    from unisono.store.server.certificates import name_credentials  # it loads cryptography
+
+    entry = options.holder
+    if options.source:
+        entry = name_credentials(options.source, entry)
+    request(options, "unrevoke" if options.undo else "revoke", (entry,), type(None))
+    return _list_revocations(options)
+
+
+def _revocations(options: Namespace) -> _Outcome:
+    if options.source:
+        with storage_errors("read", options.source):
+            lines = options.source.read_text(errors="replace").splitlines()
+        for entry in filter(None, map(str.strip, lines)):
+            request(options, "revoke", (entry,), type(None))
+    return _list_revocations(options)
+
+
+def _list_revocations(options: Namespace) -> _Outcome:
+    entries = request(options, "revocations", (), tuple[str, ...])
+    return _Outcome(entries, ["REVOKED", *entries])
+
+
 # -- voters and upgrades ---------------------------------------------------------------------------
 
 
@@ -424,6 +462,8 @@ _HANDLERS: Final[dict[str, Callable[[Namespace], _Outcome]]] = {
     "show": _show,
     "delete-object": _delete_object,
     "quota": _quota,
+    "revoke": _revoke,
+    "revocations": _revocations,
     "verify": _verify,
     "backup": _backup,
     "restore": _restore,

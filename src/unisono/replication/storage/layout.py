@@ -23,11 +23,14 @@ from unisono._os.trusted_path import Role, UntrustedPath, check_path
 
 STEM: Final = "main"
 RESTORE_MARKER: Final = "restore-incomplete"
+OLD_KEYS_NAME: Final = f"{STEM}.old-keys"
+"""The file in which a restore lists the keys with which the member must not start."""
 LOCK_NAME: Final = ".lock"
 _OWN_FILES: Final = (f"{STEM}.*", LOCK_NAME)
 _LEFTOVERS: Final = (
     "keys",  # the ring may rotate them before the store is open
     "*.damaged-*",
+    OLD_KEYS_NAME,
     f"{STEM}.journal",
     f"{STEM}.db-shm",
     f"{STEM}.reserve",

@@ -1,4 +1,4 @@
-"""`unisono auth credentials`: issue or revoke the credentials of a remote client."""
+"""`unisono auth credentials`: issue the credentials of a remote client."""
 
 import argparse
 import json
@@ -16,15 +16,7 @@ from unisono._os.command import EXIT_FAILED, EXIT_USAGE, CommandParser, between,
 from unisono._os.linux.files import write_atomically
 from unisono._os.linux.key_file import choose_key, read_cluster_key
 from unisono.store.commands.member.command import VARIABLE_PREFIX
-from unisono.store.server.certificates import (
-    Authority,
-    check_client_name,
-    name_serial,
-    read_identity,
-    read_permissions,
-    read_revoked,
-    revoked_path,
-)
+from unisono.store.server.certificates import Authority, check_client_name, read_permissions
 from unisono.store.wire.permissions import LEVELS, READ_WRITE, Permissions
 
 DAYS_DEFAULT: Final = 365
@@ -68,15 +60,6 @@ def parser() -> CommandParser:
         help=f"days until the credentials expire (default {DAYS_DEFAULT})",
     )
     parser.add_argument("--force", action="store_true", help="overwrite existing credentials")
-    parser.add_argument(
-        "--revoke", action="store_true", help="add NAME to the list of revoked clients instead"
-    )
-    parser.add_argument(
-        "--only",
-        type=Path,
-        metavar="FILE",
-        help="with --revoke: revoke only these credentials, so that NAME's others stay valid",
-    )
     parser.add_argument("--json", action="store_true", help="print the result as JSON")
     return parser
 
@@ -121,14 +104,8 @@ def run(arguments: Sequence[str]) -> int:
         check_client_name(options.name)
     except UnisonoError as error:
         command.error(str(error))
-    if options.revoke and _list_grants(options):
-        command.error("--revoke withdraws all permissions: omit --read, --write and --admin")
-    if options.only and not options.revoke:
-        command.error("--only requires --revoke")
-    if options.key_file is None and options.revoke and options.output is None:
-        command.error("--revoke requires --key-file, or --output for the list of revoked clients")
     try:
-        result, text = _revoke(options) if options.revoke else _issue(options)
+        result, text = _issue(options)
     except UnisonoError as error:
         return report_error("auth credentials", error, as_json=options.json)
     text = json.dumps({"name": options.name, **result}, indent=2) if options.json else text
@@ -138,8 +115,6 @@ def run(arguments: Sequence[str]) -> int:
 
 def _issue(options: argparse.Namespace) -> tuple[dict[str, object], str]:
     key = read_cluster_key(options.key_file) if options.key_file else _find_member_key()
-    if options.key_file and options.name in read_revoked(revoked_path(options.key_file)):
-        raise ConfigError(f"{options.name!r} has been revoked: choose another name")
     path = Path(options.output or f"{options.name}.pem")
     expires = datetime.now(UTC).replace(microsecond=0) + timedelta(days=options.days)
     permissions = _choose_permissions(options, path)
@@ -147,7 +122,7 @@ def _issue(options: argparse.Namespace) -> tuple[dict[str, object], str]:
     if is_piped := options.output == "-":
         print(data.decode(), end="", flush=True)
     else:
-        _write(path, data, 0o600, replace=options.force)
+        _write(path, data, replace=options.force)
     target = "the credentials" if is_piped else path
     text = f"wrote {target}, valid until {expires:%Y-%m-%d}; keep it secret\n"
     text += f"{options.name} may {permissions.describe()}"
@@ -168,29 +143,9 @@ def _find_member_key() -> bytes:
     return find_active_key(source, cluster or "default", Path(data_dir) if data_dir else None)
 
 
-def _revoke(options: argparse.Namespace) -> tuple[dict[str, object], str]:
-    path = Path(options.output or revoked_path(options.key_file))
-    line = _name_file(options.only, options.name) if options.only else options.name
-    names = sorted(read_revoked(path) | {line})
-    _write(path, "".join(f"{name}\n" for name in names).encode(), 0o644, replace=True)
-    return {"file": str(path)}, f"added {line} to {path}; copy that file to every member"
-
-
-def _name_file(path: Path, expected: str) -> str:
+def _write(path: Path, data: bytes, *, replace: bool) -> None:
     try:
-        name, serial = read_identity(path.read_bytes())
-    except OSError as error:
-        raise ConfigError(f"cannot read {path}: {error.strerror}") from error
-    except ValueError:
-        raise ConfigError(f"{path} is not a credentials file") from None
-    if name != expected:
-        raise ConfigError(f"{path} holds the credentials of {name!r}, not of {expected!r}")
-    return name_serial(name, serial)
-
-
-def _write(path: Path, data: bytes, mode: int, *, replace: bool) -> None:
-    try:
-        write_atomically(path, data, mode=mode, replace=replace)
+        write_atomically(path, data, mode=0o600, replace=replace)
     except FileExistsError:
         raise ConfigError(f"{path} exists: use --force to replace it") from None
     except OSError as error:

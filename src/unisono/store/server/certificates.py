@@ -3,8 +3,6 @@
 The certificate authority's Ed25519 key is derived from the cluster key with HKDF (RFC 5869), so
 every member is the same authority and needs no further file. The extended key usage (RFC 5280,
 section 4.2.1.12) keeps a client's certificate from being accepted as that of a member.
-
-Certificates are revoked in a text file, with a client's name or one of its certificates per line.
 """
 
 from datetime import UTC, datetime
@@ -20,20 +18,17 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from unisono._base.errors import ConfigError, UsageError
-from unisono._base.limits import MIB
-from unisono._os.trusted_path import Role, check_path
 from unisono.store.wire.permissions import READ_WRITE, Permissions, parse_uris
 
 NAME_CHARS_MAX: Final = 64
 """The upper bound of a common name in RFC 5280."""
-REVOKED_BYTES_MAX: Final = MIB
 VALID_FROM: Final = datetime(2020, 1, 1, tzinfo=UTC)
 """A fixed date, so that a host whose clock is behind accepts new certificates."""
 NEVER: Final = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
 
 
 def check_client_name(name: str) -> None:
-    """Raise UsageError unless `name` fits in a certificate and in a list of revoked names."""
+    """Raise UsageError unless `name` fits in a certificate."""
     is_plain = name.isascii() and all(each.isalnum() or each in "._-@" for each in name)
     if not (is_plain and 0 < len(name) <= NAME_CHARS_MAX and name[0].isalnum()):
         raise UsageError(
@@ -110,36 +105,25 @@ class Authority:
         )
 
 
-def read_identity(credentials: bytes) -> tuple[str, int]:
-    """Return the unverified name and serial number in a credentials file. Raises ValueError."""
-    certificate = x509.load_pem_x509_certificate(credentials)
-    return certificate.subject.rfc4514_string().removeprefix("CN="), certificate.serial_number
+def name_credentials(path: Path, expected: str) -> str:
+    """Return the `name_serial` of a file, which must be for `expected`. Raises ConfigError."""
+    try:
+        certificate = x509.load_pem_x509_certificate(path.read_bytes())
+    except OSError as error:
+        raise ConfigError(f"cannot read {path}: {error.strerror}") from error
+    except ValueError:
+        raise ConfigError(f"{path} is not a credentials file") from None
+    names = [each.value for each in certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)]
+    if names != [expected]:
+        found = ", ".join(map(repr, names))
+        raise ConfigError(f"{path} holds the credentials of {found}, not of {expected!r}")
+    return name_serial(expected, certificate.serial_number)
 
 
 def _common_name(name: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
 
 
-def revoked_path(key_file: Path) -> Path:
-    """Return the default location of the list of revoked names."""
-    return key_file.with_name(f"{key_file.name}.revoked")
-
-
 def name_serial(name: str, serial: int) -> str:
-    """Return the line that revokes one certificate of a client, rather than all of them."""
+    """Return the entry that revokes one certificate of a client, rather than all of them."""
     return f"{name}:{serial:x}"
-
-
-def read_revoked(path: Path) -> frozenset[str]:
-    """Return the names in a list with one per line, which need not exist. Raises ConfigError."""
-    try:
-        check_path(path, Role.FILE)
-        with path.open("rb") as file:
-            data = file.read(REVOKED_BYTES_MAX + 1)
-    except FileNotFoundError:
-        return frozenset()
-    except OSError as error:
-        raise ConfigError(f"cannot read the revoked names in {path}: {error.strerror}") from error
-    if len(data) > REVOKED_BYTES_MAX:
-        raise ConfigError(f"{path} is too large (maximum {REVOKED_BYTES_MAX} bytes)")
-    return frozenset(filter(None, map(str.strip, data.decode(errors="replace").splitlines())))

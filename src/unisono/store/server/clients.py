@@ -35,8 +35,8 @@ class Principal(NamedTuple):
     """Whether it runs as root or as the member's user, and so can read the cluster key."""
     key: str = ""
     """The fingerprint of the cluster key that has signed its certificate, if any."""
-    revoked_by: tuple[str, ...] = ()
-    """The lines in the list of revoked clients that would apply to it."""
+    certificate: str = ""
+    """`NAME:SERIAL` from its certificate, by which it is revoked. A local client has none."""
 
     def __str__(self) -> str:
         return f"{self.name} on {self.host}"
@@ -64,5 +64,4 @@ class ServeOptions(NamedTuple):
     users: Iterable[str | int] = ()
     groups: Iterable[str | int] = ()
     key_file: str | os.PathLike[str] | None = None
-    revoked_file: str | os.PathLike[str] | None = None
     tls: SSLContext | None = None

@@ -8,24 +8,29 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Awaitable, Callable
+import os
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
+from hashlib import blake2b
 from pathlib import Path
-from typing import Any, Final, NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
 from msgspec import Struct, msgpack
 
 from unisono._base.crypto import derive
-from unisono._base.errors import ConfigError
+from unisono._base.errors import ConfigError, StorageError, UsageError
 from unisono._os.linux.key_file import read_cluster_key, read_cluster_keys
 from unisono.engine.wire.stream_protocol import Verb
 from unisono.replication.keys import GroupKeys, Reloader
+from unisono.replication.storage.layout import OLD_KEYS_NAME
+from unisono.replication.storage.records import storage_errors
 
 LOG: Final = logging.getLogger("unisono")
 POLL_SECONDS: Final = 1.0
 """The interval at which key files are read."""
-T = TypeVar("T")
+OWN_AUTHORITY: Final = b""
+"""Stands for the key of an application's own certificates, which the member does not know."""
 Keys: TypeAlias = dict[str, bytes]
 """Keys by role: "active" first, and during a rotation "next" or "previous"."""
 
@@ -107,12 +112,25 @@ class Keyring(GroupKeys):
     @asynccontextmanager
     async def follow_source(self) -> AsyncGenerator[Keyring, None]:
         """Load the configured keys, and follow their files in a block. Raises ConfigError."""
-        if isinstance(self.source, Path):
-            async with follow_file(self.source, read_cluster_keys, self.update, POLL_SECONDS):
-                yield self
-        else:
+        if not isinstance(self.source, Path):
             self.update({"active": self.source})
             yield self
+            return
+        self.update(await asyncio.to_thread(read_cluster_keys, self.source))
+        task = asyncio.create_task(self._poll(self.source))
+        try:
+            yield self
+        finally:
+            task.cancel()
+            await asyncio.wait([task])
+
+    async def _poll(self, path: Path) -> None:
+        reloader = Reloader(partial(read_cluster_keys, path), self.update)
+        while True:
+            await asyncio.sleep(POLL_SECONDS)
+            await reloader.reload(
+                lambda error: LOG.warning("Keeping the previous contents of %s: %s", path, error)
+            )
 
     async def report(self, name: str) -> bytes:
         """Return the encoded `KeyReport` of the member `name`."""
@@ -127,24 +145,31 @@ class Keyring(GroupKeys):
         return msgpack.encode(KeyReport(name, self.fingerprints, configured, file, users))
 
 
-@asynccontextmanager
-async def follow_file(
-    path: Path, read: Callable[[Path], T], apply: Callable[[T], object], seconds: float
-) -> AsyncGenerator[None, None]:
-    """Apply a file's contents now, and every `seconds` in a block. Only the first read raises."""
+def digest_key(key: bytes) -> str:
+    """Return an ID that, like the key's credentials, does not depend on the cluster's name."""
+    return blake2b(key, digest_size=16, person=b"unisono/known").hexdigest()
 
-    async def poll() -> None:
-        reloader = Reloader(partial(read, path), apply)
-        while True:
-            await asyncio.sleep(seconds)
-            await reloader.reload(
-                lambda error: LOG.warning("Keeping the previous contents of %s: %s", path, error)
+
+def check_restored_keys(data_dir: Path, keys: Iterable[bytes]) -> None:
+    """Raise StorageError if a restore has forbidden one of the keys. This blocks."""
+    path = data_dir / OLD_KEYS_NAME
+    with storage_errors("read", path), suppress(FileNotFoundError):
+        if not {*map(digest_key, keys)}.isdisjoint(path.read_text(errors="replace").split()):
+            raise StorageError(
+                f"{data_dir} was restored from a backup, and this member accepts the credentials "
+                "of the backup's cluster, including any that were revoked later. Give all members "
+                "a new key. To keep the old credentials, restore with --forget-revocations, or "
+                f"delete {path}"
             )
 
-    apply(await asyncio.to_thread(read, path))
-    task = asyncio.create_task(poll())
-    try:
-        yield
-    finally:
-        task.cancel()
-        await asyncio.wait([task])
+
+def refuse_old_list(key_file: Path | None, path: Path | None = None) -> None:
+    """Raise UsageError for the list of revoked clients of an earlier release. This blocks."""
+    default = key_file and key_file.with_name(f"{key_file.name}.revoked")
+    if path or (default and os.path.lexists(default)):
+        raise UsageError(
+            f"{path or default} is no longer read, because revocations are kept in the log. To "
+            "import it: (1) on all members, rename it or drop the option that names it, and start "
+            "them with only unix: addresses in --serve; (2) run `unisono admin revocations "
+            "DATA_DIR --import FILE` on one of them; (3) put their TCP addresses back"
+        )

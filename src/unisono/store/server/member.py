@@ -10,7 +10,7 @@ read: `LeaseExpiry` and `KeyExpiry` turn deadlines into entries of the log. Like
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import AsyncExitStack, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
@@ -46,13 +46,13 @@ from unisono.store.server.audit import Audit
 from unisono.store.server.clients import ClientInfo
 from unisono.store.server.gateway.budget import Demand, Stopwatch
 from unisono.store.server.key_expiry import KeyExpiry
-from unisono.store.server.keyring import Keyring
+from unisono.store.server.keyring import Keyring, check_restored_keys, digest_key
 from unisono.store.server.lease_expiry import LeaseExpiry, Renewals
 from unisono.store.server.watches import Changes, IdleConsumers, Watches
 from unisono.store.state import effects, heap
 from unisono.store.state.catalog import Catalog, CatalogReceiver, describe_shortage
 from unisono.store.state.lease_records import Outcome
-from unisono.store.state.operations import Capacity, ClientWrite, encode_operation
+from unisono.store.state.operations import AddKey, Capacity, ClientWrite, encode_operation
 
 STALL_WARNING_SECONDS: Final = 5.0
 """How long a member waits for a view before it logs the reason."""
@@ -113,6 +113,9 @@ class Frontend(Protocol):
     def on_status(self) -> None:
         """Handle a possible change of the member's status."""
 
+    def expel_revoked(self) -> None:
+        """Disconnect the clients whose credentials are revoked."""
+
     def count_clients(self) -> dict[str, int]:
         """Return the number of connections, and counters of what has happened to clients."""
 
@@ -169,6 +172,7 @@ class Member:
         self._warning_timer: asyncio.TimerHandle | None = None
         self._last_warning = ""
         self._is_freeing = False
+        self._unlogged_keys: set[str] = set()
         self.audit = Audit(self.driver)
         self.expiry = LeaseExpiry(self.driver, self.catalog, self.lease_seconds * _SESSION_SHARE)
         self.renewals = Renewals(self.driver, self.catalog.leases)
@@ -191,6 +195,7 @@ class Member:
             watch=self._on_event,
         )
         driver.on_status = self._on_status
+        self.keyring.on_change.append(lambda: self.log_keys(self.keyring.keys.values()))
         driver.survey.report = partial(self.keyring.report, name)
         return driver
 
@@ -198,6 +203,7 @@ class Member:
 
     async def start(self) -> None:
         """Load the data and join the group, without waiting for the other members."""
+        await self.accept_keys(self.keyring.keys.values())
         started = self._loop.create_future()
         self._task = asyncio.create_task(self._run(started))
         forks.watch(self)
@@ -253,6 +259,24 @@ class Member:
     def disown(self) -> None:
         """Leave the replica to the parent in a forked child."""
         self._task = None
+
+    # -- keys --------------------------------------------------------------------------------------
+
+    async def accept_keys(self, keys: Collection[bytes]) -> None:
+        """Call this before admitting the credentials of `keys`. Raises StorageError."""
+        check = partial(check_restored_keys, self.settings.data_dir, [*keys])
+        if run_inline.get():
+            check()
+        elif keys:
+            await asyncio.to_thread(check)
+        self.log_keys(keys)
+
+    def log_keys(self, keys: Collection[bytes] = ()) -> None:
+        """Record keys in the log, now or with the next view, so that backups know of them."""
+        self._unlogged_keys.update(map(digest_key, keys))
+        self._unlogged_keys.difference_update(self.catalog.revocations.keys)
+        for digest in sorted(self._unlogged_keys) if self.driver.is_synced else ():
+            self.submit(AddKey(digest), lambda _unknown: None)
 
     # -- writes and reads --------------------------------------------------------------------------
 
@@ -326,10 +350,13 @@ class Member:
                 self.audit.on_abandoned(effect)
             elif type(effect) is effects.CommandDenied:
                 self.audit.on_denied(effect)
+            elif type(effect) is effects.ClientRevoked:
+                self._expel_revoked()
             else:
                 if type(effect) is effects.StateReplaced:
                     self.key_expiry.on_restored()
                 self.expiry.on_reset()
+                self._expel_revoked()
                 self.changes.wake(None)
         if heap.discarded and not self._is_freeing:
             self._free_memory()
@@ -442,6 +469,7 @@ class Member:
             self.expiry.on_synced(self.lease_seconds * _SESSION_SHARE)
             self.key_expiry.on_synced()
             self.capacity.wake()
+            self.log_keys()
         self._schedule_warning()
 
     def _on_status(self) -> None:
@@ -480,6 +508,10 @@ class Member:
     def _update_gateways(self) -> None:
         for gateway in [*self._gateways]:
             gateway.on_status()
+
+    def _expel_revoked(self) -> None:
+        for gateway in self._gateways if self.catalog.revocations.entries else ():
+            gateway.expel_revoked()
 
     def count_clients(self) -> dict[str, int]:
         """Return the counters of the clients in other processes, if the member serves any."""

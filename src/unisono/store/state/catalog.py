@@ -3,7 +3,8 @@
 Every member executes the same committed entries here, so nothing may depend on a clock or on the
 member. A client's write arrives as a `ClientWrite`, and takes these steps:
 
-1. Its session accepts it only once, in order, and from the client's latest connection.
+1. Its session accepts it only once, in order, and from the client's latest connection,
+   unless the credentials of that connection have been revoked.
 2. Its fencing tokens must be those of current grants.
 3. Its commands run on an object, on the lock table or on the lease table.
 4. The quota and the leases' holdings are brought up to date.
@@ -40,6 +41,7 @@ from unisono.store.state.commands import BATCH_GROWTH_BYTES_MAX, CommandContext
 from unisono.store.state.dictionary import DictState
 from unisono.store.state.effects import (
     Applied,
+    ClientRevoked,
     Effect,
     SessionAbandoned,
     StateReplaced,
@@ -59,6 +61,7 @@ from unisono.store.state.object_table import (
     ObjectTable,
 )
 from unisono.store.state.operations import (
+    AddKey,
     Capacity,
     ClientWrite,
     Connect,
@@ -68,10 +71,12 @@ from unisono.store.state.operations import (
     Expire,
     LeaseCheckpoint,
     Renewal,
+    Revoke,
     SetQuota,
     Tick,
     decode_entry,
 )
+from unisono.store.state.revocations import Revocations
 from unisono.store.wire.payloads import (
     Failure,
     Run,
@@ -147,6 +152,7 @@ class Catalog:
         self.quota_bytes = limits.QUOTA_BYTES
         """The operator's limit for `used_bytes`."""
         self.capacities = Capacities()
+        self.revocations = Revocations()
         self._limit_tables()
         self.floor = 0
         """A number above every revision and ID that a deleted object has used.
@@ -164,6 +170,7 @@ class Catalog:
     def measure_snapshot(self) -> int:
         """Return the most that a snapshot would take, including what is outside the budget."""
         tables = self.leases.measure() + self.locks.measure()
+        tables += len(self.revocations.entries) * limits.REVOCATION_BYTES_MAX
         return self.used_bytes + self.objects.history_bytes + tables
 
     def _limit_tables(self) -> None:
@@ -204,6 +211,9 @@ class Catalog:
 
     def _maintain(self, entry: LogEntry, operation: object) -> None:
         """Execute an operation that a member has composed."""
+        # A lagging member may log a request after its sender's revocation, even one to undo that.
+        if self.revocations.covers(getattr(operation, "certificate", "")):
+            return
         match operation:
             case Connect():
                 self._connect(entry, operation)
@@ -225,6 +235,11 @@ class Catalog:
             case SetQuota(bytes_max):
                 self.quota_bytes = bytes_max
                 self._limit_tables()
+            case Revoke():
+                self.revocations.change(operation.entry, is_revoked=operation.is_revoked)
+                self._effects.append(ClientRevoked())
+            case AddKey(digest):
+                self.revocations.add_key(digest)
             case Capacity():
                 self.capacities.add(operation)
                 self._limit_tables()
@@ -260,6 +275,9 @@ class Catalog:
         session = self.leases.live.get(request.lease)
         expected = session and session.client and (session.attempt, session.number + 1)
         if session is None or (request.attempt, request.number) != expected:
+            return None
+        # A partitioned member passes on the writes that it has accepted in the meantime.
+        if self.revocations.entries and self.revocations.covers(session.certificate):
             return None
         session.number = request.number
         self.leases.renew(session)
@@ -486,6 +504,7 @@ class Catalog:
             row.process = entry.sender[0], operation.pid
             row.level_max, row.release = operation.level_max, operation.release
             row.host, row.scope = operation.host, operation.scope
+            row.certificate = operation.certificate
             table.rename(row, operation.identity)
             table.renew(row)
 
@@ -604,6 +623,7 @@ class Catalog:
             self.objects.history_growth,
             self.capacities,
             self.last_job,
+            self.revocations,
         )
         return chain(
             [_HEADER_TAG + msgpack.encode(header)],
@@ -628,6 +648,7 @@ class Catalog:
         self.objects = snapshot.objects.finish()
         self.objects.history_growth = header.history_growth
         self.capacities, self.last_job = header.capacities, header.last_job
+        self.revocations = header.revocations
         self._limit_tables()
 
     # -- invariants --------------------------------------------------------------------------------
@@ -735,6 +756,7 @@ class CatalogHeader(_Format, frozen=True):
     history_growth: int
     capacities: Capacities
     last_job: int
+    revocations: Revocations
 
 
 class CatalogReceiver:

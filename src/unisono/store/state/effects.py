@@ -64,6 +64,10 @@ class CommandDenied(_Effect, frozen=True):
     problem: str
 
 
+class ClientRevoked(_Effect, frozen=True):
+    """The list of revoked credentials may have grown."""
+
+
 class ViewApplied(_Effect, frozen=True):
     """A view has begun, and perhaps a lock delay."""
 
@@ -80,6 +84,7 @@ Effect: TypeAlias = (
     | LeaseEnded
     | SessionAbandoned
     | CommandDenied
+    | ClientRevoked
     | ViewApplied
     | StateReplaced
 )

@@ -45,6 +45,8 @@ class LeaseRecord(Struct, array_like=True, gc=False):
     """The client's `Permissions.write_scope`."""
     silent_seconds: float = 0.0
     """How much of the countdown since the last renewal has been logged."""
+    certificate: str = ""
+    """The `Principal.certificate` of the latest connection."""
 
     def admits(self, identity: str, scope: bytes) -> bool:
         """Return True if a client may attach keys and, unless this is a session, renew or revoke.

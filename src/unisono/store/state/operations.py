@@ -29,6 +29,22 @@ class SetQuota(_Record, frozen=True, tag=12):
     """Change the memory quota of the catalog."""
 
     bytes_max: int
+    certificate: str = ""
+    """That of the remote client that has asked. The operation is void if it has been revoked."""
+
+
+class Revoke(_Record, frozen=True, tag=14):
+    """Add an entry to `Revocations`, or remove it."""
+
+    entry: str
+    is_revoked: bool
+    certificate: str = ""
+
+
+class AddKey(_Record, frozen=True, tag=15):
+    """Report that a member accepts credentials from a key."""
+
+    digest: str
 
 
 class Capacity(_Record, frozen=True, tag=13):
@@ -72,6 +88,7 @@ class Connect(_Record, frozen=True, tag=31):
     origin: tuple[str, int, int] | None = None
     host: str = ""
     scope: bytes = b""
+    certificate: str = ""
 
 
 class Renewal(_Record, frozen=True, tag=32):
@@ -107,12 +124,14 @@ class EndDelay(_Record, frozen=True, tag=35):
 
     began_at: int
     seconds: float
+    certificate: str = ""
 
 
 class Delete(_Record, frozen=True, tag=52):
     """Delete an object for an administrator who has no session. Clients send a `ClientWrite`."""
 
     name: bytes
+    certificate: str = ""
 
 
 Operation: TypeAlias = (
@@ -125,6 +144,8 @@ Operation: TypeAlias = (
     | EndDelay
     | Tick
     | SetQuota
+    | Revoke
+    | AddKey
     | Capacity
     | Delete
 )

@@ -28,7 +28,6 @@ from unisono.store.commands import credentials
 from unisono.store.server import keyring as member_keyring
 from unisono.store.server.admin import live
 from unisono.store.server.certificates import NEVER, Authority
-from unisono.store.server.gateway import budget
 from unisono.store.wire.permissions import UNRESTRICTED
 
 NEW = KEY[::-1]
@@ -38,7 +37,6 @@ NEW = KEY[::-1]
 def _hurry(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dial, "CREDENTIALS_POLL_SECONDS", 0)
     monkeypatch.setattr(channel, "IDLE_TICKS", 1)
-    monkeypatch.setattr(budget, "REVOCATION_POLL_SECONDS", 0.01)
     monkeypatch.setattr(member_keyring, "POLL_SECONDS", 0.01)
     monkeypatch.setattr(live, "SETTLE_SECONDS", 0)
     monkeypatch.setattr(live, "SURVEY_SECONDS", 25)
@@ -166,7 +164,7 @@ async def test_wrong_replacement_and_revoked_predecessor_cost_no_lock(
         issue(site.pem, KEY)
         async with site.client(credentials=leaked) as thief:
             await visit(thief)
-            assert await asyncio.to_thread(site.run, "web", "--revoke", "--only", str(leaked)) == 0
+            assert await asyncio.to_thread(site.revoke, "web", "--only", str(leaked)) == 0
             await until(lambda: not thief._session.is_synced)
         await assert_refused(site.client(credentials=leaked), "revoked")
 

@@ -27,7 +27,9 @@ from tests.support.loopback import LOOP
 from unisono import Counter, Dict, PermissionDenied, UsageError, blocking
 from unisono._base.errors import ConfigError
 from unisono._base.ids import Credentials, Pid
+from unisono._os.linux.key_file import write_key_file
 from unisono._os.trusted_server import is_trusted_server
+from unisono.cli.admin import command as admin
 from unisono.store.client.keeper import Keeper
 from unisono.store.client.remote import dial
 from unisono.store.commands import credentials as command
@@ -71,6 +73,9 @@ class Site:
 
     def run(self, *arguments: str) -> int:
         return command.run([*arguments, "--key-file", str(self.key_file), "--json"])
+
+    def revoke(self, *arguments: str) -> int:
+        return admin.run(["revoke", *arguments, "--url", self.local])
 
 
 @pytest.fixture
@@ -144,13 +149,10 @@ async def test_own_context_checks_the_host_name(site: Site) -> None:
 
 
 @pytest.mark.long
-async def test_revocation_disconnects_and_refuses(
-    site: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(budget, "REVOCATION_POLL_SECONDS", 0.01)
+async def test_revocation_disconnects_and_refuses(site: Site) -> None:
     async with site.serve() as gateway, site.client() as client:
         await visit(client)
-        assert await asyncio.to_thread(site.run, "web", "--revoke") == 0
+        assert await asyncio.to_thread(site.revoke, "web") == 0
         await until(lambda: not client._session.is_synced)
         with pytest.raises(PermissionDenied, match="revoked"):
             await visit(client)
@@ -159,15 +161,16 @@ async def test_revocation_disconnects_and_refuses(
 
 
 @pytest.mark.long
-async def test_revocation_list_is_still_followed_after_a_lack_of_threads(
+async def test_key_file_is_still_followed_after_a_lack_of_threads(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(budget, "REVOCATION_POLL_SECONDS", 0.01)
-    async with site.serve(), site.client() as client:
+    monkeypatch.setattr("unisono.store.server.keyring.POLL_SECONDS", 0.01)
+    write_key_file(file := site.key_file.with_name("tls.key"), KEY, replace=False)
+    async with site.serve(key_file=file), site.client() as client:
         await visit(client)
         with patch("asyncio.to_thread", side_effect=RuntimeError("can't start new thread")) as call:
             await until(lambda: call.called)
-        assert await asyncio.to_thread(site.run, "web", "--revoke") == 0
+        await asyncio.to_thread(write_key_file, file, KEY[::-1], replace=True)
         await until(lambda: not client._session.is_synced)
 
 
@@ -195,8 +198,7 @@ def test_command_writes_a_private_file_once(site: Site, capsys: pytest.CaptureFi
     assert path.stat().st_mode & 0o777 == 0o600
     tls.load_credentials(path)
     assert site.run("cron", "-o", str(path)) == 1
-    assert site.run("cron", "--revoke") == 0
-    assert site.run("cron", "-o", str(path), "--force") == 1
+    assert site.run("cron", "-o", str(path), "--force") == 0
 
 
 async def test_strangers_do_not_lock_out_a_client(

@@ -101,7 +101,7 @@ class Admin:
     async def metrics(self) -> str:
         """Return the metrics of the ring and the store in the Prometheus text format.
 
-        This needs no majority. On a daemon, the store is included only if
+        This needs a majority only over TLS. On a daemon, the store is included only if
         `unisono member --daemon` serves it, or this connection has used it.
 
         Raises:
@@ -201,7 +201,6 @@ class Admin:
         users: Iterable[str | int] = (),
         groups: Iterable[str | int] = (),
         key_file: str | os.PathLike[str] | None = None,
-        revoked_file: str | os.PathLike[str] | None = None,
         tls: SSLContext | None = None,
     ) -> AbstractAsyncContextManager[Any]:
         """Let an embedded member accept other clients for the duration of an `async with` block.
@@ -217,8 +216,6 @@ class Admin:
             groups: The groups whose members it admits too, in the same form.
             key_file: The cluster key from which the TLS certificates are derived. The default is
                 the member's own key.
-            revoked_file: A file with one client name per line. Those clients are refused, and
-                changes apply within seconds. The default is the key file's name plus `.revoked`.
             tls: A server context for your own PKI, in place of `key_file`. It must require client
                 certificates, whose common name identifies the client.
 
@@ -232,9 +229,7 @@ class Admin:
         """
         from unisono.store.server.clients import ServeOptions
 
-        return self._route.serve(
-            ServeOptions(addresses, users, groups, key_file, revoked_file, tls)
-        )
+        return self._route.serve(ServeOptions(addresses, users, groups, key_file, tls))
 
     # -- the store ---------------------------------------------------------------------------------
 
@@ -242,7 +237,7 @@ class Admin:
         """Return the state of the store as the member sees it.
 
         This waits up to two seconds for the outcome of a view change, or for a member's slow disk.
-        The member answers even without a majority.
+        Except over TLS, the member answers even without a majority.
 
         Raises:
             Unavailable: If no member answers in time.
@@ -444,6 +439,38 @@ class Admin:
         from unisono.store.server.admin.overview import MemoryQuota
 
         return await self._change("set_quota", (bytes_max,), timeout, MemoryQuota)
+
+    async def revocations(
+        self, *, timeout: float | timedelta | None = TIMEOUT_SECONDS
+    ) -> tuple[str, ...]:
+        """Return the sorted entries that `revoke` has added. This needs admin permission.
+
+        Args:
+            timeout: Maximum time to wait for a majority, in seconds. None waits indefinitely.
+
+        Raises:
+            Unavailable: If there is no majority for that long.
+        """
+        return await self._call("revocations", (), timeout, tuple[str, ...])
+
+    async def revoke(
+        self, name: str, *, undo: bool = False, timeout: float | timedelta | None = TIMEOUT_SECONDS
+    ) -> None:
+        """Make all members disconnect and refuse the TLS clients of a name. This is idempotent.
+
+        If the call is cancelled or times out, the change may still take effect.
+
+        Args:
+            name: The name in the credentials. `"NAME:SERIAL"`, with the serial number in lowercase
+                hexadecimal without leading zeros, stands for only one certificate.
+            undo: Whether to remove exactly this entry from the list instead.
+            timeout: Maximum time to wait for a majority, in seconds. None waits indefinitely.
+
+        Raises:
+            CommitUnknown: If there is no majority for that long.
+            UsageError: If `name` is invalid, or the list already has 4,096 entries.
+        """
+        await self._change("unrevoke" if undo else "revoke", (name,), timeout, type(None))
 
     async def backup(
         self,

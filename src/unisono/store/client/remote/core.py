@@ -57,7 +57,7 @@ TRIAL_SECONDS: Final = 0.05
 OUTAGE_IDLE_SECONDS_MAX: Final = 300.0
 """How long a client without calls keeps looking for a member."""
 _ADMIN: Final = "admin"
-"""The kind of the queries that a member may answer without a majority, and may take long over."""
+"""The kind of the queries that may take long, and that need no majority on a Unix socket."""
 
 
 class ClientCore:
@@ -244,6 +244,7 @@ class ClientCore:
         writer, unsent = self.writer, self._unsent
         if not self.channel.is_ready:
             is_open = self.channel.is_greeted and not self.channel.status.is_stopping
+            is_open &= not is_tcp(self.channel.target.address)
             if is_open and (self._has_news or unsent[-1].kind == _ADMIN):
                 for query in [each for each in unsent if each.kind == _ADMIN]:
                     self._ask(query)

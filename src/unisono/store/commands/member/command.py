@@ -148,12 +148,7 @@ def _add_clients(group: argparse._ArgumentGroup) -> None:
             help=f"also admit this {kind} on Unix sockets, to read and write everything; append "
             ":read=PREFIX, :write=PREFIX or :admin[=PREFIX] to grant only that",
         )
-    group.add_argument(
-        "--revoked-file",
-        type=Path,
-        metavar="FILE",
-        help="names of revoked clients (default: the key file with .revoked appended)",
-    )
+    group.add_argument("--revoked-file", type=Path, help=argparse.SUPPRESS)  # only to be refused
     group.add_argument(
         "--probe",
         metavar="ADDRESS:PORT",

@@ -46,6 +46,7 @@ from unisono.store.client.url import (
 from unisono.store.embedded.server import Server
 from unisono.store.metrics import measure_status, measure_store
 from unisono.store.server.clients import ServeOptions
+from unisono.store.server.keyring import refuse_old_list
 from unisono.store.server.member import Member
 from unisono.store.server.queries.monitoring import measure_replica, summarize_member
 
@@ -98,6 +99,7 @@ class _Service:
         blackbox: FileBlackbox,
         running: RunningDaemon,
     ) -> None:
+        refuse_old_list(options.key_file, options.revoked_file)
         self._options = options
         self._blackbox = blackbox
         self._running = running
@@ -155,7 +157,6 @@ class _Service:
                 users=options.allow_user or (),
                 groups=options.allow_group or (),
                 key_file=options.key_file,
-                revoked_file=options.revoked_file,
             )
             member = (await stack.enter_async_context(server.serve(admission))).member
             await stack.enter_async_context(self._keep_blackbox())

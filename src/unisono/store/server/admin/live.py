@@ -1,8 +1,8 @@
 """The administration of a running replica, for `Cluster.admin` and `unisono admin`.
 
-`StoreAdmin` extends the log's administration with what needs the catalog: objects, the quota, the
-lock delay and the format level. It also serves `unisono auth keyring`. The ring rotates the keys,
-and the store adds the checks that no step shuts out a client or an absent member.
+`StoreAdmin` extends the log's administration with what needs the catalog: objects, the quota,
+revocations, the lock delay and the format level. It also serves `unisono auth keyring`. The ring
+rotates the keys, and the store checks that no step shuts out a client or an absent member.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import asyncio
 import os
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from contextvars import ContextVar
 from heapq import merge
 from itertools import groupby, islice, takewhile
 from operator import methodcaller
@@ -43,8 +44,10 @@ from unisono.store.server.admin.overview import MemoryQuota
 from unisono.store.server.keyring import KeyReport, Keyring
 from unisono.store.state.catalog import Catalog, ObjectPage
 from unisono.store.state.lease_records import LeaseRecord
-from unisono.store.state.operations import Delete, EndDelay, SetQuota, encode_operation
+from unisono.store.state.operations import Delete, EndDelay, Revoke, SetQuota, encode_operation
 
+caller: Final[ContextVar[str]] = ContextVar("unisono_caller", default="")
+"""The certificate of the client for which the current task works. Its operations carry that."""
 SURVEY_SECONDS: Final = 5.0
 SURVEY_RETRY_SECONDS: Final = 0.25
 SETTLE_SECONDS: Final = 6.0
@@ -89,7 +92,7 @@ class StoreAdmin(LogAdmin):
             catalog = await self._read_catalog(None)
             was_delayed = bool(catalog.locks.counters.delayed_at)
             while (counters := catalog.locks.counters).delayed_at:
-                end = EndDelay(counters.delayed_at, counters.seconds_max)
+                end = EndDelay(counters.delayed_at, counters.seconds_max, caller.get())
                 with suppress(CommitUnknown):
                     await self._driver.commit(encode_operation(end))
         return was_delayed
@@ -116,7 +119,7 @@ class StoreAdmin(LogAdmin):
         async with time_limit(self._driver, timeout, "confirm the deletion"):
             catalog = await self._read_catalog(None)
             if exists := name.encode() in catalog.objects:
-                await self._driver.commit(encode_operation(Delete(name.encode())))
+                await self._driver.commit(encode_operation(Delete(name.encode(), caller.get())))
             return exists
 
     async def quota(self, *, timeout: float | None = TIMEOUT_SECONDS) -> MemoryQuota:
@@ -128,9 +131,30 @@ class StoreAdmin(LogAdmin):
         self, bytes_max: int, *, timeout: float | None = TIMEOUT_SECONDS
     ) -> MemoryQuota:
         """Change the cluster's memory quota, which is stored with the objects."""
-        async with time_limit(self._driver, timeout, "change the quota"):
-            await _change_quota(self._driver, bytes_max)
+        low, high = limits.QUOTA_BYTES_MIN, limits.QUOTA_BYTES_MAX
+        if type(bytes_max) is not int or not low <= bytes_max <= high:
+            raise UsageError(f"the quota must be from {low} to {high} bytes, got {bytes_max!r}")
+        await self._commit(SetQuota(bytes_max, caller.get()), timeout, "change the quota")
         return await self.quota(timeout=timeout)
+
+    async def revocations(self, *, timeout: float | None) -> tuple[str, ...]:
+        """Return the revoked names and certificates, sorted."""
+        return tuple(sorted((await self._read_catalog(timeout)).revocations.entries))
+
+    async def revoke(self, entry: str, *, timeout: float | None) -> None:
+        """Refuse a client's name, or one certificate."""
+        await self._commit(Revoke(_check_entry(entry), True, caller.get()), timeout, "revoke")
+        entries = self._catalog.revocations.entries
+        if entry not in entries and len(entries) >= limits.REVOCATIONS_MAX:
+            raise UsageError(
+                f"too many revocations (maximum {limits.REVOCATIONS_MAX}): undo those of "
+                "credentials that have expired, or whose key has been removed"
+            )
+
+    async def unrevoke(self, entry: str, *, timeout: float | None) -> None:
+        """Undo `revoke`."""
+        operation = Revoke(_check_entry(entry), False, caller.get())
+        await self._commit(operation, timeout, "undo the revocation")
 
     async def keys(self, *, timeout: float | None) -> KeyCensus:
         """Return the key fingerprints of all members, and of their clients."""
@@ -154,6 +178,12 @@ class StoreAdmin(LogAdmin):
         if self._read_blackbox is None:
             raise UsageError("this member has no blackbox, because it is part of another program")
         return await asyncio.to_thread(self._read_blackbox, is_current)
+
+    async def _commit(self, operation: object, timeout: float | None, action: str) -> None:
+        driver = self._driver
+        async with time_limit(driver, timeout, action):
+            await wait_until(driver, lambda: driver.is_synced and not driver.core.client.is_full)
+            await driver.commit(encode_operation(operation))
 
     async def _read_catalog(self, timeout: float | None) -> Catalog:
         """Return the catalog, once it has every write that was committed before the call."""
@@ -216,18 +246,13 @@ def _read_page(catalog: Catalog, start: bytes, prefixes: tuple[bytes, ...]) -> O
     return ObjectPage(rows, next(names, None))
 
 
-async def _change_quota(driver: ReplicaDriver, bytes_max: int) -> None:
-    """Commit a new quota. Raises UsageError if it is out of range, or CommitUnknown."""
-    low, high = limits.QUOTA_BYTES_MIN, limits.QUOTA_BYTES_MAX
-    if type(bytes_max) is not int or not low <= bytes_max <= high:
-        expected = f"from {low} to {high} bytes"
-        raise UsageError(f"the quota must be {expected}, got {bytes_max!r}")
-    await wait_until(driver, lambda: driver.is_synced and not driver.core.client.is_full)
-    outcome: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
-    operation = encode_operation(SetQuota(bytes_max))
-    driver.submit((operation,), lambda error: None if outcome.done() else outcome.set_result(error))
-    if error := await outcome:
-        raise error
+def _check_entry(entry: object) -> str:
+    size_max = limits.REVOCATION_BYTES_MAX
+    if not (isinstance(entry, str) and entry.isprintable() and 0 < len(entry.encode()) <= size_max):
+        raise UsageError(f"expected a client's name of 1 to {size_max} bytes, got {entry!r:.200}")
+    if entry.startswith("unix:"):
+        raise UsageError(f"{entry} has no credentials: change --allow-user or --allow-group")
+    return entry
 
 
 # -- Key rotation ----------------------------------------------------------------------------------

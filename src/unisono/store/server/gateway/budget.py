@@ -41,7 +41,6 @@ HANDSHAKE_CHARGE_SECONDS_MAX: Final = 0.25
 """The most that one step counts for, so that a pause of the member does not lock clients out."""
 ACCEPTS_PER_TURN_MAX: Final = 64
 """Enough to empty the kernel's queue quickly, in which renewals have no priority."""
-REVOCATION_POLL_SECONDS: Final = 1.0
 
 # -- requests --------------------------------------------------------------------------------------
 CONNECTIONS_MAX: Final = 4_096

@@ -515,13 +515,15 @@ class Reads:
         self._open[read.id] = read
         self.count += 1
         self.size += len(read.arguments)
-        if not handler.needs_majority:
+        # Only a majority can confirm that a certificate has not been revoked.
+        if not (handler.needs_majority or self._peer.client.certificate):
             self.ready.append((read, handler.function, 0, None))
             self._peer.wake()
             return
         self._peer.identity.add_in_flight(len(read.arguments) + budget.READ_OVERHEAD_BYTES)
         position = self._writes.finished + self._writes.count
-        accepted = read, handler.function, position, self._loop.time()
+        started_at = self._loop.time() if handler.needs_majority else None
+        accepted = read, handler.function, position, started_at
         if self.batch is None:
             self.batch = [accepted]
             self._host.member.read(partial(self._on_confirmed, self.batch))

@@ -29,7 +29,6 @@ from contextlib import (
     suppress,
 )
 from contextvars import ContextVar
-from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from time import monotonic
@@ -50,13 +49,13 @@ from unisono._os.trusted_path import Role, check_path
 from unisono._os.wall_clock import wall_time
 from unisono.replication.driver import LOG
 from unisono.replication.interfaces import FilesLost
-from unisono.store.server.certificates import Authority, name_serial, read_revoked, revoked_path
+from unisono.store.server.certificates import Authority, name_serial
 from unisono.store.server.clients import Principal, ServeOptions, name_certificate
 from unisono.store.server.gateway import budget
 from unisono.store.server.gateway.budget import Budget, Demand
 from unisono.store.server.gateway.host import Host
 from unisono.store.server.gateway.server import Gateway
-from unisono.store.server.keyring import Keyring, KeyUser, follow_file
+from unisono.store.server.keyring import OWN_AUTHORITY, Keyring, KeyUser, refuse_old_list
 from unisono.store.state.leases import LOCK_TABLE
 from unisono.store.wire.addresses import TcpAddress, parse_address
 from unisono.store.wire.permissions import (
@@ -343,7 +342,7 @@ async def _bind_tcp(target: TcpAddress, stack: AsyncExitStack) -> list[socket.so
 
 
 class TlsDoor:
-    """Admits the holders of certificates, while the cluster's keys and the revocations change.
+    """Admits the holders of certificates, while the cluster's keys change.
 
     Each accepted key has its own authority and TLS context. A client names its authority in the
     server name indication (RFC 6066), so that it sees a member's certificate that it can verify.
@@ -355,32 +354,32 @@ class TlsDoor:
         self._keys: dict[str, bytes] = {}
         self._contexts: dict[str, tuple[bytes, ssl.SSLContext]] = {}
         """Server names and contexts, by key fingerprint. The application's own has none."""
-        self._revoked: frozenset[str] | None = None
         self._remembered: dict[Principal, None] = {}
 
     async def open(self, options: ServeOptions, stack: AsyncExitStack) -> None:
-        """Follow the keys and the revocations until `stack` is closed."""
-        keyring = self._gateway.member.keyring
+        """Follow the keys until `stack` is closed."""
+        member = self._gateway.member
+        keyring = member.keyring
         source = keyring.source if options.key_file is None else _locate(options.key_file)
+        if isinstance(source, Path):
+            await asyncio.to_thread(refuse_old_list, source)
         if options.tls is not None:
             check_context(options.tls)
+            await member.accept_keys([OWN_AUTHORITY])
             self._contexts[""] = b"", options.tls
         elif not source:
             raise UsageError("serving clients over TCP requires a key: pass `key_file` or `tls`")
         else:
             if source != keyring.source:
                 keyring = await stack.enter_async_context(Keyring(source).follow_source())
+                await member.accept_keys(keyring.keys.values())
+                keyring.on_change.append(lambda: member.log_keys(keyring.keys.values()))
             self._keyring, keyring.list_users = keyring, self._list_users
             self._on_keys()
             await asyncio.to_thread(self._create_contexts)
             keyring.on_change.append(self._on_keys)
             stack.callback(keyring.on_change.remove, self._on_keys)
             self._on_keys()
-        default = revoked_path(source) if isinstance(source, Path) else None
-        if file := options.revoked_file or default:
-            path, seconds = _locate(file), budget.REVOCATION_POLL_SECONDS
-            apply = partial(self._on_revoked, path)
-            await stack.enter_async_context(follow_file(path, read_revoked, apply, seconds))
 
     def choose_context(self, stream: socket.socket) -> ssl.SSLContext:
         """Return the context for a peer whose first bytes have arrived. Raises OSError."""
@@ -402,7 +401,7 @@ class TlsDoor:
             host,
             expiry_ns=tls.peer_expiry_ns,
             key=next(keys, "removed"),
-            revoked_by=(tls.peer_name, name_serial(tls.peer_name, tls.peer_serial)),
+            certificate=name_serial(tls.peer_name, tls.peer_serial),
         )
         if reason := self._explain_refusal(client):
             self._gateway.reject(stream, client, reason)
@@ -413,8 +412,6 @@ class TlsDoor:
         self._gateway.accept(stream, client)
 
     def _explain_refusal(self, client: Principal) -> str:
-        if self._revoked and not self._revoked.isdisjoint(client.revoked_by):
-            return f"the credentials of {client.name!r} have been revoked"
         if client.key and client.key not in self._keys:
             return f"the credentials of {client.name!r} belong to a key that has been removed"
         return ""
@@ -430,20 +427,11 @@ class TlsDoor:
         self._contexts = {key: each for key, each in self._contexts.items() if key in self._keys}
         self._gateway.expel(self._explain_refusal)
 
-    def _on_revoked(self, path: Path, revoked: frozenset[str]) -> None:
-        before, self._revoked = self._revoked, revoked
-        if before is None or before == revoked:
-            return
-        for name in revoked - before:
-            self._gateway.member.audit.record(path, f"the credentials of {name!r} are revoked")
-        for name in before - revoked:
-            self._gateway.member.audit.record(path, f"{name!r} is no longer revoked")
-        self._gateway.expel(self._explain_refusal)
-
     def _list_users(self) -> list[KeyUser]:
         clients = {*self._remembered, *(each.client for each in self._gateway.connections)}
         now_ns = wall_time()
-        valid = (x for x in clients if (x.expiry_ns or 0) > now_ns and not self._explain_refusal(x))
+        known = (x for x in clients if not self._gateway.explain_revocation(x))
+        valid = (x for x in known if (x.expiry_ns or 0) > now_ns and not self._explain_refusal(x))
         return sorted({KeyUser(each.name, each.key, each.host) for each in valid})
 
 

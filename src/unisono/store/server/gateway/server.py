@@ -148,7 +148,17 @@ class Gateway:
     # -- connections -------------------------------------------------------------------------------
 
     def accept(self, stream: Socket, client: Principal) -> None:
-        """Serve a client that has authenticated."""
+        """Serve a client that has authenticated, unless its credentials are revoked.
+
+        This member may have missed a revocation. Each answer therefore waits for a read barrier or
+        a commit, which makes the member execute the revocation and expel the client first.
+        """
+        if reason := self.explain_revocation(client):
+            if problem := self.member.explain_unavailability():  # it may have been undone
+                _turn_away(stream, CsError.TRY_AGAIN, f"{problem}; when last known, {reason}")
+            else:
+                self.reject(stream, client, reason)
+            return
         name = client.name
         if (identity := self._identities.get(name)) is None:
             identity = self._identities[name] = Identity(name, self._identity_demand)
@@ -193,6 +203,15 @@ class Gateway:
             if reason := explain(connection.client):
                 self._note_rejection(connection.client, reason)
                 connection.refuse(CsError.TRY_AGAIN, reason)
+
+    def expel_revoked(self) -> None:
+        """Disconnect the clients whose credentials are revoked."""
+        self.expel(self.explain_revocation)
+
+    def explain_revocation(self, client: Principal) -> str:
+        """Return the reason for refusing a revoked client, or "" for any other."""
+        is_revoked = self.member.catalog.revocations.covers(client.certificate)
+        return f"the credentials of {client.name!r} have been revoked" if is_revoked else ""
 
     def _note_rejection(self, client: Principal, reason: str) -> None:
         self.counters["rejected_clients"] += 1

@@ -103,6 +103,7 @@ class Writes:
             own if is_embedded else None,
             peer.client.host,
             self._scope,
+            peer.client.certificate,
         )
         self._is_connecting = True
         peer.identity.budget.charge(budget.SESSION_SECONDS)

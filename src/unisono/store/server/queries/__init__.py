@@ -123,7 +123,7 @@ _HANDLERS: Final[dict[tuple[str, str], Handler]] = {}
 def answers(
     kind: str, method: str, *, needs: Need = Need.CLUSTER, needs_majority: bool = True
 ) -> Callable[[F], F]:
-    """Register a handler. Unless it `needs_majority`, it runs without a read barrier."""
+    """Register a handler. Unless it `needs_majority`, local clients skip the read barrier."""
 
     def register(function: F) -> F:
         _HANDLERS[kind, method] = Handler(function, needs_majority, needs)

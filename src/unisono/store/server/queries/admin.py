@@ -9,6 +9,7 @@ from msgspec import msgpack
 
 from unisono._base.errors import ClusterTimeout, PermissionDenied, Unavailable
 from unisono.replication.admin import REQUESTS, describe_call, parse_request
+from unisono.store.server.admin.live import caller
 from unisono.store.server.queries import Need, Query, answers
 
 
@@ -19,6 +20,7 @@ async def _administer(query: Query, *request: object) -> bytes:
         if method == "rotate_key" and arguments[0] == "install" and arguments[1]:
             _require_owner(query)
         query.administer(describe_call(method, arguments))
+    caller.set(query.client.certificate)
     if method == "objects":
         arguments += (query.client.permissions.read,)
     try:
