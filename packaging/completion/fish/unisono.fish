@@ -50,8 +50,8 @@ function _shtab_unisono_using
   test "$_shtab_unisono_cmdpath" = "$argv"
 end
 
-set -g _shtab_unisono_commands member data 'data get' 'data set' 'data delete' 'data watch' 'data dead-letters' lock group 'group send' 'group listen' status doctor view metrics blackbox auth 'auth keygen' 'auth credentials' 'auth keyring' 'auth keyring show' 'auth keyring install' 'auth keyring use' 'auth keyring remove' admin 'admin status' 'admin members' 'admin objects' 'admin show' 'admin delete-object' 'admin quota' 'admin verify' 'admin backup' 'admin restore' 'admin end-lock-delay' 'admin add-member' 'admin remove-member' 'admin replace-member' 'admin move-primary' 'admin raise-level' 'admin force-new-cluster' 'admin locks' 'admin ready' 'admin reload' 'admin pair' dev 'dev demo' 'dev run' corosync 'corosync cmapctl' 'corosync cfgtool' 'corosync quorumtool' 'corosync cpgtool' 'corosync notifyd' 'corosync link-tools' ais fence
-set -g _shtab_unisono_opts_with_value --address --admin --admit --advertise --after --allow-group --allow-user --auth --callback-port --channel-address --cluster --command --config --conflict-exit-code --count --credentials --daemon --data-dir --days --failover-timeout --grace --hash --heartbeat --hosts --if --input --instance --interface --ip-family --ipaddr --ipport --key-file --kill --lease --libqb --lines --listen --multicast-address --name --namespace --only --output --owner --peers --probe --random-file --read --restart --revision --revoked-file --seconds --serial-device --serial-params --serve --set --since --size --timeout --ttl --type --url --vsock --write -A -C -D -E -I -P -S -T -a -c -d -e -i -k -m -n -o -p -r -s -t -v -w
+set -g _shtab_unisono_commands member data 'data get' 'data set' 'data delete' 'data watch' 'data dead-letters' lock group 'group send' 'group listen' status doctor view metrics blackbox auth 'auth keygen' 'auth credentials' 'auth keyring' 'auth keyring show' 'auth keyring install' 'auth keyring use' 'auth keyring remove' admin 'admin status' 'admin members' 'admin objects' 'admin show' 'admin delete-object' 'admin quota' 'admin revoke' 'admin revocations' 'admin verify' 'admin backup' 'admin restore' 'admin end-lock-delay' 'admin add-member' 'admin remove-member' 'admin replace-member' 'admin move-primary' 'admin raise-level' 'admin force-new-cluster' 'admin locks' 'admin ready' 'admin reload' 'admin pair' dev 'dev demo' 'dev run' corosync 'corosync cmapctl' 'corosync cfgtool' 'corosync quorumtool' 'corosync cpgtool' 'corosync notifyd' 'corosync link-tools' ais fence
+set -g _shtab_unisono_opts_with_value --address --admin --admit --advertise --after --allow-group --allow-user --auth --callback-port --channel-address --cluster --command --config --conflict-exit-code --count --credentials --daemon --data-dir --days --failover-timeout --grace --hash --heartbeat --hosts --if --import --input --instance --interface --ip-family --ipaddr --ipport --key-file --kill --lease --libqb --lines --listen --multicast-address --name --namespace --only --output --owner --peers --probe --random-file --read --restart --revision --seconds --serial-device --serial-params --serve --set --since --size --timeout --ttl --type --url --vsock --write -A -C -D -E -I -P -S -T -a -c -d -e -i -k -m -n -o -p -r -s -t -v -w
 
 complete -c unisono -e
 complete -c unisono -f
@@ -76,7 +76,6 @@ complete -c unisono -n '_shtab_unisono_using member' -l namespace -x -d 'separat
 complete -c unisono -n '_shtab_unisono_using member' -l serve -x -d 'accept clients on unix:PATH, or on HOST:PORT with TLS (default: the current user'"'"'s private socket)'
 complete -c unisono -n '_shtab_unisono_using member' -l allow-user -x -d 'also admit this user on Unix sockets, to read and write everything; append :read=PREFIX, :write=PREFIX or :admin[=PREFIX] to grant only that'
 complete -c unisono -n '_shtab_unisono_using member' -l allow-group -x -d 'also admit this group on Unix sockets, to read and write everything; append :read=PREFIX, :write=PREFIX or :admin[=PREFIX] to grant only that'
-complete -c unisono -n '_shtab_unisono_using member' -l revoked-file -xka "(__fish_complete_path (commandline -ct))" -d 'names of revoked clients (default: the key file with .revoked appended)'
 complete -c unisono -n '_shtab_unisono_using member' -l probe -x -d 'serve /metrics, /readyz and /livez over HTTP on this numeric address'
 complete -c unisono -n '_shtab_unisono_using member' -l probe-queue-names -d 'add each queue'"'"'s figures to /metrics, which reveals its name without authentication'
 complete -c unisono -n '_shtab_unisono_using member' -l json -d 'print and log one JSON object per line'
@@ -226,8 +225,6 @@ complete -c unisono -n '_shtab_unisono_using auth credentials' -s k -l key-file 
 complete -c unisono -n '_shtab_unisono_using auth credentials' -s o -l output -xka "(__fish_complete_path (commandline -ct))" -d 'file to write, or - for standard output (default NAME.pem)'
 complete -c unisono -n '_shtab_unisono_using auth credentials' -l days -x -d 'days until the credentials expire (default 365)'
 complete -c unisono -n '_shtab_unisono_using auth credentials' -l force -d 'overwrite existing credentials'
-complete -c unisono -n '_shtab_unisono_using auth credentials' -l revoke -d 'add NAME to the list of revoked clients instead'
-complete -c unisono -n '_shtab_unisono_using auth credentials' -l only -xka "(__fish_complete_path (commandline -ct))" -d 'with --revoke: revoke only these credentials, so that NAME'"'"'s others stay valid'
 complete -c unisono -n '_shtab_unisono_using auth credentials' -l json -d 'print the result as JSON'
 complete -c unisono -n '_shtab_unisono_using auth; and test $_shtab_unisono_npos -eq 0' -a keyring -d 'Rotate the cluster key without downtime: install the new key, switch to it with'
 complete -c unisono -n '_shtab_unisono_using auth keyring' -s h -l help -d 'show this help message and exit'
@@ -331,6 +328,27 @@ complete -c unisono -n '_shtab_unisono_using admin quota' -l json -d 'print the 
 complete -c unisono -n '_shtab_unisono_using admin quota' -l set -x -d 'the new quota, in mebibytes'
 complete -c unisono -n '_shtab_unisono_using admin quota' -l timeout -x -d 'how long to wait for the cluster (default: 30)'
 complete -c unisono -n '_shtab_unisono_using admin quota; and test $_shtab_unisono_npos -eq 0' -ka "(__fish_complete_path (commandline -ct))" -d 'data directory of a member, or a backup to inspect (default: connect as a client)'
+complete -c unisono -n '_shtab_unisono_using admin; and test $_shtab_unisono_npos -eq 0' -a revoke -d 'Refuse a client'"'"'s credentials.'
+complete -c unisono -n '_shtab_unisono_using admin revoke' -s h -l help -d 'show this help message and exit'
+complete -c unisono -n '_shtab_unisono_using admin revoke' -l url -x -d 'tls://HOST:PORT,..., unix:PATH or daemon: (default: $UNISONO_URL, or the member of $UNISONO_INSTANCE, or unix:/run/unisono-member/member.sock)'
+complete -c unisono -n '_shtab_unisono_using admin revoke' -l credentials -xka "(__fish_complete_path (commandline -ct))" -d 'file from `unisono auth credentials`, for tls:// (default: $UNISONO_CREDENTIALS)'
+complete -c unisono -n '_shtab_unisono_using admin revoke' -l instance -xka "(__fish_complete_directories)" -d 'instance directory of the daemon (default: $UNISONO_INSTANCE, or the system-wide daemon)'
+complete -c unisono -n '_shtab_unisono_using admin revoke' -l namespace -x -d 'namespace that the members must serve; it selects among those on top of a daemon'
+complete -c unisono -n '_shtab_unisono_using admin revoke' -l json -d 'print the result as JSON'
+complete -c unisono -n '_shtab_unisono_using admin revoke' -l undo -d 'accept the credentials again'
+complete -c unisono -n '_shtab_unisono_using admin revoke' -l only -xka "(__fish_complete_path (commandline -ct))" -d 'revoke only the credentials in FILE, so that NAME'"'"'s others stay valid'
+complete -c unisono -n '_shtab_unisono_using admin revoke' -l timeout -x -d 'how long to wait for the cluster (default: 30)'
+complete -c unisono -n '_shtab_unisono_using admin revoke; and test $_shtab_unisono_npos -eq 0' -ka "(__fish_complete_path (commandline -ct))" -d 'data directory of a member, or a backup to inspect (default: connect as a client)'
+complete -c unisono -n '_shtab_unisono_using admin; and test $_shtab_unisono_npos -eq 0' -a revocations -d 'List the revoked credentials.'
+complete -c unisono -n '_shtab_unisono_using admin revocations' -s h -l help -d 'show this help message and exit'
+complete -c unisono -n '_shtab_unisono_using admin revocations' -l url -x -d 'tls://HOST:PORT,..., unix:PATH or daemon: (default: $UNISONO_URL, or the member of $UNISONO_INSTANCE, or unix:/run/unisono-member/member.sock)'
+complete -c unisono -n '_shtab_unisono_using admin revocations' -l credentials -xka "(__fish_complete_path (commandline -ct))" -d 'file from `unisono auth credentials`, for tls:// (default: $UNISONO_CREDENTIALS)'
+complete -c unisono -n '_shtab_unisono_using admin revocations' -l instance -xka "(__fish_complete_directories)" -d 'instance directory of the daemon (default: $UNISONO_INSTANCE, or the system-wide daemon)'
+complete -c unisono -n '_shtab_unisono_using admin revocations' -l namespace -x -d 'namespace that the members must serve; it selects among those on top of a daemon'
+complete -c unisono -n '_shtab_unisono_using admin revocations' -l json -d 'print the result as JSON'
+complete -c unisono -n '_shtab_unisono_using admin revocations' -l import -xka "(__fish_complete_path (commandline -ct))" -d 'first revoke each entry in FILE, which has one per line'
+complete -c unisono -n '_shtab_unisono_using admin revocations' -l timeout -x -d 'how long to wait for the cluster (default: 30)'
+complete -c unisono -n '_shtab_unisono_using admin revocations; and test $_shtab_unisono_npos -eq 0' -ka "(__fish_complete_path (commandline -ct))" -d 'data directory of a member, or a backup to inspect (default: connect as a client)'
 complete -c unisono -n '_shtab_unisono_using admin; and test $_shtab_unisono_npos -eq 0' -a verify -d 'Check all checksums and replay the log.'
 complete -c unisono -n '_shtab_unisono_using admin verify' -s h -l help -d 'show this help message and exit'
 complete -c unisono -n '_shtab_unisono_using admin verify' -l json -d 'print the result as JSON'
@@ -349,6 +367,7 @@ complete -c unisono -n '_shtab_unisono_using admin backup; and test $_shtab_unis
 complete -c unisono -n '_shtab_unisono_using admin; and test $_shtab_unisono_npos -eq 0' -a restore -d 'Create a data directory from a backup.'
 complete -c unisono -n '_shtab_unisono_using admin restore' -s h -l help -d 'show this help message and exit'
 complete -c unisono -n '_shtab_unisono_using admin restore' -l json -d 'print the result as JSON'
+complete -c unisono -n '_shtab_unisono_using admin restore' -l forget-revocations -d 'keep the old key, although credentials that were revoked after the backup then work again'
 complete -c unisono -n '_shtab_unisono_using admin restore' -l yes -d 'do not ask for confirmation'
 complete -c unisono -n '_shtab_unisono_using admin restore' -l owner -x -d 'the user that the member runs as (default: the owner of DIR, or of its parent)'
 complete -c unisono -n '_shtab_unisono_using admin restore; and test $_shtab_unisono_npos -eq 0' -ka "(__fish_complete_path (commandline -ct))" -d 'backup file'

@@ -1,10 +1,10 @@
 """Revocations across an upgrade and a restore, with real members."""
 
 import json
-import ssl
 from pathlib import Path
 
 import pytest
+from cryptography import x509
 
 import unisono
 from tests.rigs.processes.members import command, member
@@ -52,8 +52,8 @@ def test_old_list_is_refused_until_it_has_been_imported(
 ) -> None:
     for file, name in ("web", "web"), ("leaked", "cron"), ("cron", "cron"):
         issue(file, name)
-    serial = ssl._ssl._test_decode_cert("leaked")["serialNumber"]  # type: ignore[attr-defined]  # independent of our parser
-    entries = [f"cron:{int(serial, 16):x}", "web"]
+    serial = x509.load_pem_x509_certificate(Path("leaked").read_bytes()).serial_number
+    entries = [f"cron:{serial:x}", "web"]
     Path("key.revoked").write_text(f"{entries[0]}\n\n web\n")
     options = "--key-file", "key", "--data-dir", "data", "--serve"
 
@@ -119,11 +119,11 @@ def test_restore_distrusts_a_separate_key_and_an_own_authority(address: str) -> 
     choices = {"key_file": "key"}, {"tls": create_member_context(NEW)}
     with blocking.embedded("shop", data_dir="data") as node:
         for options in choices:
-            with node.admin.serve(address, **options):  # type: ignore[arg-type]  # either one
+            with node.admin.serve(address, **options):
                 node.ready()
         node.admin.backup("backup")
     admin.restore_backup("backup", "restored")
     with blocking.embedded("shop", data_dir="restored") as node:
         for options in choices:
             with pytest.raises(StorageError, match="revoked later"):
-                node.admin.serve(address, **options).__enter__()  # type: ignore[arg-type]  # either one
+                node.admin.serve(address, **options).__enter__()

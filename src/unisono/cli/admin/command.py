@@ -35,6 +35,7 @@ from unisono.cli.main import list_commands
 from unisono.replication.admin import NO_OBJECTS
 from unisono.replication.status import StoreStatus
 from unisono.replication.storage.backup_file import save_backup
+from unisono.replication.storage.layout import OLD_KEYS_NAME
 from unisono.replication.storage.records import storage_errors
 from unisono.store.commands.client_command import add_location
 from unisono.store.server.admin import offline
@@ -45,6 +46,8 @@ from unisono.store.state.catalog import ObjectInfo, ObjectPage
 EXIT_UNAVAILABLE: Final = 3
 TIMEOUT_SECONDS: Final = 30.0
 _FLAGS: Final = {
+    "forget-revocations": "keep the old key, although credentials that were revoked after the "
+    "backup then work again",
     "json": "print the result as JSON",
     "offline": "read the files even if the member is running; this needs no majority, but may miss "
     "recent writes",
@@ -77,7 +80,11 @@ _VERBS: Final = {
     "revocations": ("list the revoked credentials", "member", "import timeout"),
     "verify": ("check all checksums and replay the log", "path", ""),
     "backup": ("write a backup, even while the member runs", "member file", "offline timeout"),
-    "restore": ("create a data directory from a backup", "file data_dir", "owner yes"),
+    "restore": (
+        "create a data directory from a backup",
+        "file data_dir",
+        "owner forget-revocations yes",
+    ),
     "end-lock-delay": ("grant locks without waiting for earlier holders", "member", "yes timeout"),
     "add-member": ("make a running member a voter", "member name", "timeout"),
     "remove-member": ("take away a member's vote", "member name", "timeout"),
@@ -349,9 +356,18 @@ def _restore(options: Namespace) -> _Outcome:
     )
     with progress_bar("Restoring") as progress:
         offline.restore_backup(
-            options.file, options.data_dir, owner=options.owner, progress=progress
+            options.file,
+            options.data_dir,
+            owner=options.owner,
+            forget_revocations=options.forget_revocations,
+            progress=progress,
         )
     outcome, hints = _describe_new_cluster(options.data_dir, status), []
+    if (options.data_dir / OLD_KEYS_NAME).exists():
+        hints.append(
+            "The members need a newly generated key. With any that the old cluster has ever had, "
+            "credentials that were revoked after the backup would work again."
+        )
     if (voters := len(status.voters)) > 1:
         hints.append(
             f"With fewer than {voters} voters it counts as a drill, which running clients do not "
@@ -381,8 +397,8 @@ def _force_new_cluster(options: Namespace) -> _Outcome:
     salvage = ", and so is everything after the first damaged entry" if options.salvage else ""
     confirm(
         f"This starts a new cluster from {data_dir}, whose log ends at {_position(status)}. Any "
-        f"writes that only other members have are lost{salvage}. Those members must have been "
-        "stopped, and must not start again with their old data.",
+        f"writes and revocations that only other members have are lost{salvage}. Those members "
+        "must have been stopped, and must not start again with their old data.",
         is_confirmed=options.yes,
     )
     with progress_bar("Rewriting") as progress:

@@ -47,6 +47,7 @@ from unisono.replication.protocol.view_change import MERGEABLE_CLUSTER
 from unisono.replication.storage.backup_file import NamedLog, read_backup_file, write_backup_file
 from unisono.replication.storage.layout import (
     LOCK_NAME,
+    OLD_KEYS_NAME,
     RESTORE_MARKER,
     LogFiles,
     check_directory,
@@ -189,11 +190,17 @@ def _write_log(file: Path, log: NamedLog, progress: Progress | None) -> None:
 
 
 def restore(
-    file: Path, data_dir: Path, progress: Progress | None = None, *, owner: str | None = None
+    file: Path,
+    data_dir: Path,
+    progress: Progress | None = None,
+    *,
+    owner: str | None = None,
+    list_old_keys: Callable[[NamedLog], Iterable[str]] = lambda log: (),
 ) -> None:
     """Create a data directory from a backup. It must be empty or not exist.
 
     The member starts a new cluster, with members that are empty or restored from the same backup.
+    `list_old_keys` returns the lines of `OLD_KEYS_NAME`.
     """
     progress = progress or _ignore_progress
     with storage_errors("read", file):
@@ -202,12 +209,15 @@ def restore(
         raise StorageError(f"{file} has no usable data: use another backup")
     is_mergeable = _is_mergeable(contents)  # it has no cluster from which to detach
     restored = _as_new_member(contents) if is_mergeable else _force(contents, is_restored=True)
+    old_keys = "\n".join(list_old_keys(NamedLog(name, contents))).encode()
     with storage_errors("restore into", data_dir):
         create_for(data_dir, owner)
         with lock_for_maintenance(data_dir):
             check_is_empty(data_dir)
             marker = data_dir / RESTORE_MARKER
             write_atomically(marker, b"", mode=0o600)
+            if old_keys:
+                write_atomically(data_dir / OLD_KEYS_NAME, old_keys, mode=0o600)
             _restore_log(LogFiles(data_dir), name, restored, progress)
             marker.unlink()
             sync_directory(data_dir)

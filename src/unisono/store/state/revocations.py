@@ -30,4 +30,4 @@ class Revocations(Struct, array_like=True):
     def add_key(self, digest: str) -> None:
         """Remember a key."""
         if digest not in self.keys:
-            self.keys = [*self.keys, digest][-limits.KNOWN_KEYS_MAX:]
+            self.keys = [*self.keys, digest][-limits.KNOWN_KEYS_MAX :]

@@ -119,7 +119,12 @@ def backup_store(data_dir: StrPath, file: StrPath, *, progress: Progress | None 
 
 
 def restore_backup(
-    file: StrPath, data_dir: StrPath, *, owner: str | None = None, progress: Progress | None = None
+    file: StrPath,
+    data_dir: StrPath,
+    *,
+    owner: str | None = None,
+    forget_revocations: bool = False,
+    progress: Progress | None = None,
 ) -> None:
     """Create a data directory from a backup, as the origin of a new cluster.
 
@@ -131,6 +136,8 @@ def restore_backup(
         data_dir: The directory to create. If it exists, it must be empty.
         owner: The name or ID of the user that the member runs as. By default, root leaves the files
             to the owner of `data_dir` or, if that is new, to the owner of its parent.
+        forget_revocations: Whether to accept credentials that were revoked after the backup.
+            Otherwise the members need a newly generated key, and refuse those in the backup.
         progress: As in `inspect_store`.
 
     Raises:
@@ -138,7 +145,14 @@ def restore_backup(
             or `data_dir` is not empty or not writable.
         UsageError: If `owner` is unknown, or the directory cannot be given to that user.
     """
-    maintenance.restore(Path(file), Path(data_dir), progress, owner=owner)
+
+    def list_old_keys(log: NamedLog) -> list[str]:
+        has_credentials = _identify(log) == "store" and not forget_revocations
+        return _replay(log, progress).revocations.keys if has_credentials else []
+
+    maintenance.restore(
+        Path(file), Path(data_dir), progress, owner=owner, list_old_keys=list_old_keys
+    )
 
 
 def force_new_cluster(
@@ -146,7 +160,7 @@ def force_new_cluster(
 ) -> None:
     """Make a stopped member the origin of a new cluster, after the majority is lost for good.
 
-    Committed writes that this member missed are lost, and pending writes that it has are kept.
+    Writes and revocations that this member missed are lost, and its pending writes are kept.
     Stop all other members first, and start them again only with empty data directories.
 
     Args:
