@@ -157,7 +157,10 @@ def test_remote_client_may_inspect_but_not_change_the_cluster(
                 cluster.group("orders")
             await sim.stop_member(2)
             await asyncio.sleep(1)
-            status = await admin.store_status()
+            with pytest.raises(unisono.Unavailable, match="no majority"):
+                await admin.store_status()
+        async with sim.connect(1) as local:
+            status = await local.admin.store_status()
             assert (status.voters, status.is_available) == (("node1", "node2"), False)
 
     (sim := testing.Cluster(2)).run(main())
