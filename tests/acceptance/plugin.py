@@ -14,6 +14,7 @@ import pytest
 from tests.acceptance.results import RESULTS, Recorder, passed
 
 AREAS: Final = {
+    "containers": r"tests/containers/",
     "guests": r"servers/guests/",
     "packaging": r"servers/|test_distributions",
     "upgrade": r"tests/upgrade/",
