@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -11,7 +12,13 @@ from tests.store.embedded.cluster import unique_addresses
 from unisono import Counter
 from unisono._base.errors import ConfigError
 from unisono.store.embedded import peer_table, running_member
-from unisono.store.embedded.peer_table import NotResolved, Peer, PeerTable
+from unisono.store.embedded.peer_table import (
+    NameResolver,
+    NotResolved,
+    Peer,
+    PeerTable,
+    parse_peers,
+)
 
 KEY = "0123456789abcdef" * 4
 
@@ -117,8 +124,66 @@ async def test_pod_waits_while_its_name_resolves_to_its_former_address(
     else:
         options = {"listen": f"shop-1.shop:{port}"}
     answers = iter([[FORMER]] * 3)
+    monkeypatch.setattr(peer_table, "_look_up_self", lambda _: ())
     monkeypatch.setattr(socket, "gethostname", lambda: "shop-1")
     monkeypatch.setattr(peer_table, "look_up", lambda *_: next(answers, [host]))
     monkeypatch.setattr(running_member, "RESOLVE_RETRY_SECONDS", 0.001)
     async with unisono.embedded("shop", key=KEY, timeout=100, **options):
         assert next(answers, None) is None
+
+
+OWN, OWN_V6, FULL_NAME = "198.51.100.1", "2001:db8::1", "shop-1.shop.prod.svc.cluster.local"
+
+
+@pytest.mark.parametrize(
+    ("full_name", "hosts_file", "dns", "advertise", "expected"),
+    [
+        (FULL_NAME, [OWN], [[ELSEWHERE], []], None, [OWN]),
+        (FULL_NAME, [OWN], [[], []], None, [OWN]),
+        (FULL_NAME, [OWN], [[OWN], [FORMER]], None, [OWN]),
+        (FULL_NAME, [OWN_V6, OWN], [[ELSEWHERE], []], None, [OWN]),
+        (FULL_NAME, [OWN_V6, OWN], [[], []], None, []),
+        (FULL_NAME, [OWN], [[ELSEWHERE], [FORMER]], PODS[1], [FORMER]),
+        (FULL_NAME, [HERE], [[ELSEWHERE], []], None, []),
+        ("shop-1.shopping.example", [OWN], [[ELSEWHERE], []], None, []),
+        ("shop-1", [OWN], [[ELSEWHERE], [FORMER]], None, [FORMER]),
+    ],
+)
+async def test_pod_takes_its_address_from_its_hosts_file(
+    monkeypatch: pytest.MonkeyPatch,
+    full_name: str,
+    hosts_file: list[str],
+    dns: list[list[str]],
+    advertise: str | None,
+    expected: list[str],
+) -> None:
+    """That needs the full name there, one usable address, and no address translation."""
+    table, peers = PeerTable.parse(PODS, None, advertise, None), parse_peers(PODS)
+    answers = {peer.host: answer for peer, answer in zip(peers, dns, strict=True)}
+    entries = [(0, 0, 0, full_name, (each, 0)) for each in hosts_file]
+    monkeypatch.setattr(socket, "gethostname", lambda: "shop-1")
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: entries)
+    monkeypatch.setattr(peer_table, "look_up", lambda name, _: answers[name])
+    monkeypatch.setattr(peer_table, "is_local", {OWN, OWN_V6, HERE}.__contains__)
+    with closing(NameResolver(table.hosts, is_translated=table.is_translated)) as resolver:
+        addresses = await resolver.resolve_all()
+    assert [*addresses[peers[1]]] == expected
+    if expected == [OWN]:
+        table.locate(addresses)
+        assert table.local_name == PODS[1]
+
+
+async def test_waiting_pod_names_what_it_waits_for(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    host, _, port = unique_addresses(1)[0].partition(":")
+    answers = iter([[]] * 2)
+    monkeypatch.setattr(socket, "gethostname", lambda: "shop-1")
+    monkeypatch.setattr(peer_table, "look_up", lambda *_: next(answers, [host]))
+    monkeypatch.setattr(peer_table, "_look_up_self", lambda _: ())
+    monkeypatch.setattr(running_member, "RESOLVE_RETRY_SECONDS", 0.001)
+    caplog.set_level("INFO", "unisono")
+    async with unisono.embedded("shop", peers=[f"shop-1.shop:{port}"], key=KEY, timeout=100):
+        pass
+    (line,) = (each for each in caplog.messages if "Waiting for DNS" in each)
+    assert "shop-1.shop resolves to nothing" in line and "advertise" not in line

@@ -16,7 +16,7 @@ expected_votes in votequorum(5).
 
 import asyncio
 import socket
-from collections.abc import Iterable, Mapping, Sequence, Set
+from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from hashlib import sha256
 from ipaddress import ip_address
 from typing import Final, NamedTuple, Self, TypeAlias
@@ -102,6 +102,7 @@ class Peer(NamedTuple):
 
 Addresses: TypeAlias = Mapping[Peer, Sequence[str]]
 """The numeric addresses of each peer. The sequence is empty if its name does not resolve."""
+_LookUp: TypeAlias = Callable[[str], Sequence[str]]
 
 
 class PeerTable:
@@ -121,6 +122,8 @@ class PeerTable:
         """
         self.hosts = frozenset(filter(None, (*peers, listen, bind)))
         """All hosts that must be resolved."""
+        self.is_translated = bool(listen and bind)
+        """Whether the peers may reach this member at an address that its host does not have."""
         self._bind = bind
         self._bound: Peer | None = None
         self._peers = peers
@@ -197,6 +200,11 @@ class PeerTable:
                     f"{peer.host} resolves to {count} addresses: set `size` to the number of "
                     "members, or use a separate name for each member"
                 )
+
+    def guess_own_host(self) -> str:
+        """Return the host by which the peers probably know this member, without any lookup."""
+        own = self._listen or find_own_name(self._peers, None)
+        return own.host if own else socket.gethostname()
 
     def _choose_name(self, listed: list[Peer], addresses: Addresses) -> Peer:
         """Choose among the peers that resolve here. A pod may have a peer's old address."""
@@ -419,6 +427,8 @@ def find_local_address(peers: Sequence[Peer], listen: Peer | None, addresses: Ad
         is_dual_stack = len(resolved) == len({family_of(candidate.host) for candidate in resolved})
         local += resolved[:1] if is_dual_stack else resolved  # a dual-stack name counts once
     if not local:
+        if own := find_own_name(peers, None):
+            check_is_local(own, addresses)
         raise NotResolved(
             f"none of the peers ({format_peers(peers)}) is an address of this host: set `listen` "
             "to the address and port at which they can reach this member, or `advertise` if that "
@@ -480,16 +490,17 @@ class NameResolver:
     lookup per name runs at a time.
     """
 
-    __slots__ = ("_calls", "_names", "_numeric", "_pending")
+    __slots__ = ("_calls", "_is_translated", "_names", "_numeric", "_pending")
 
-    def __init__(self, peers: Iterable[Peer]) -> None:
+    def __init__(self, peers: Iterable[Peer], *, is_translated: bool = False) -> None:
+        self._is_translated = is_translated
         self._names = [peer for peer in peers if peer.is_name]
         self._numeric = {peer: (peer.host,) for peer in peers if not peer.is_name}
         self._calls = (
             BlockingCalls("unisono-names", CONCURRENT_LOOKUPS_MAX) if self._names else None
         )
-        self._pending: set[Peer] = set()
-        """Peers whose lookup is still running."""
+        self._pending: set[tuple[Peer, _LookUp]] = set()
+        """The lookups that are still running."""
 
     @property
     def has_names(self) -> bool:
@@ -498,37 +509,62 @@ class NameResolver:
 
     async def resolve_all(self) -> Addresses:
         """Resolve all peers concurrently and return their current addresses."""
-        resolved = await asyncio.gather(*map(self._look_up, self._names))
-        return replace_loopback_addresses(
-            {**self._numeric, **dict(zip(self._names, resolved, strict=True))}
-        )
+        resolved = await asyncio.gather(*(self._look_up(x, _look_up_peer) for x in self._names))
+        addresses = {**self._numeric, **dict(zip(self._names, resolved, strict=True))}
+        own = None if self._is_translated else find_own_name(self._names, None)
+        if own and not any(map(is_local, addresses[own])):
+            found = await self._look_up(own, _look_up_self)
+            # With a family that the peers do not use, the member would never meet them.
+            if used := {family_of(host) for hosts in addresses.values() for host in hosts}:
+                found = tuple(host for host in found if family_of(host) in used)
+            if len(found) == 1:
+                addresses[own] = found
+        return replace_loopback_addresses(addresses)
 
-    async def _look_up(self, peer: Peer) -> tuple[str, ...]:
+    async def _look_up(self, peer: Peer, work: _LookUp) -> tuple[str, ...]:
         assert self._calls is not None
-        if peer in self._pending:
+        if (peer, work) in self._pending:
             return ()
-        self._pending.add(peer)
+        self._pending.add((peer, work))
         try:
             async with asyncio.timeout(LOOKUP_TIMEOUT_SECONDS):
-                answer = await self._calls.run(self._resolve_blocking, peer)
+                answer = await self._calls.run(self._resolve_blocking, peer, work)
         except (OSError, UnicodeError):  # includes TimeoutError
             return ()
         except TooManyCalls:
-            self._pending.discard(peer)
+            self._pending.discard((peer, work))
             return ()
         return tuple(dict.fromkeys(answer))
 
-    def _resolve_blocking(self, peer: Peer) -> Sequence[str]:
+    def _resolve_blocking(self, peer: Peer, work: _LookUp) -> Sequence[str]:
         """Resolve one peer. This runs in a worker thread."""
         try:
-            return look_up(peer.host, socket.AF_UNSPEC)
+            return work(peer.host)
         finally:
-            self._pending.discard(peer)
+            self._pending.discard((peer, work))
 
     def close(self) -> None:
         """Shut down the worker threads."""
         if self._calls is not None:
             self._calls.close()
+
+
+def _look_up_peer(name: str) -> Sequence[str]:
+    return look_up(name, socket.AF_UNSPEC)
+
+
+def _look_up_self(name: str) -> Sequence[str]:
+    """Return this host's addresses, if `name` is its full name or an abbreviation of that.
+
+    Kubernetes writes `shop-1.shop.NAMESPACE.svc.cluster.local` to the pod's /etc/hosts long before
+    DNS lists `shop-1.shop`. The host name alone is no proof: `node1.backend` may well be another
+    interface of node1.
+    """
+    host = socket.gethostname()
+    entries = socket.getaddrinfo(host, None, type=socket.SOCK_DGRAM, flags=socket.AI_CANONNAME)
+    if not f"{entries[0][3].lower()}.".startswith(f"{name}."):
+        return ()
+    return [x for x in (str(each[4][0]) for each in entries) if is_local(x) and not is_loopback(x)]
 
 
 def replace_loopback_addresses(addresses: Addresses) -> Addresses:

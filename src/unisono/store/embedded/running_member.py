@@ -159,7 +159,7 @@ class _MemberHandle:
         self._spec = spec
         self._deadline = deadline
         self._log = MemberLog(spec.name)
-        self._resolver = NameResolver(spec.members.hosts)
+        self._resolver = NameResolver(spec.members.hosts, is_translated=spec.members.is_translated)
         self._member: RingMember | None = None
         self._tracker: PeerTracker | None = None
 
@@ -216,9 +216,10 @@ class _MemberHandle:
             except NotResolved as error:  # DNS may take a while to list a new container
                 if not self._resolver.has_names or now() + RESOLVE_RETRY_SECONDS > self._deadline:
                     raise
-                if str(error) != reported:
-                    reported = str(error)
-                    self._log.write(logging.INFO, f"Waiting for name resolution: {reported}")
+                # The remedies after the colon are wrong for a pod, which only has to wait.
+                if (problem := str(error).partition(": ")[0]) != reported:
+                    reported = problem
+                    self._log.write(logging.INFO, f"Waiting for DNS to list this member: {problem}")
                 await asyncio.sleep(RESOLVE_RETRY_SECONDS)
             else:
                 return addresses
