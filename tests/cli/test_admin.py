@@ -201,6 +201,7 @@ def test_level_is_shown_and_raised_after_confirmation(
     assert "no member is running" in store("raise-level", data_dir, "--yes").err
     monkeypatch.setattr(member, "LEVELS", Levels(level, level + 1))
     monkeypatch.setattr(records, "LEVELS", member.LEVELS)
+    monkeypatch.setattr("unisono.store.client.remote.channel.LEVELS", member.LEVELS)
     with blocking.embedded("shop", listen=LISTEN, data_dir=data_dir) as upgraded:
         upgraded.ready()
         status = store("status", data_dir).out

@@ -30,6 +30,11 @@ HEALTHY: dict[str, Any] = {
 }
 
 
+@pytest.fixture(autouse=True)
+def _systemd(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("unisono.cli.doctor.report.has_systemd", lambda: True)
+
+
 def findings_of(commands: Commands = SYSTEMD, **parts: Any) -> Sequence[Finding]:
     """Examine a status without a diagnosis section, as an older daemon returns it."""
     status: Any = HEALTHY | parts
@@ -52,6 +57,12 @@ def test_unresponsive_quorum_device_suggests_restart(device_state: str, count: i
     findings = findings_of(quorum_device=device_state)
     assert len(findings) == count
     assert all("systemctl restart corosync-qdevice" in finding.remedy for finding in findings)
+
+
+def test_remedies_need_no_systemd_where_there_is_none(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("unisono.cli.doctor.report.has_systemd", lambda: False)
+    remedies = SYSTEMD.start, SYSTEMD.restart, SYSTEMD.log
+    assert remedies == ("`unisonod`", "restart unisonod", "the log of unisonod")
 
 
 def test_abstaining_device_is_reported_only_if_all_nodes_are_present() -> None:

@@ -66,7 +66,7 @@ def test_unsafe_unit_degrades_a_healthy_daemon(monkeypatch, tmp_path):
     systemctl.write_text(f"#!/bin/sh\nprintf '{blocks}'\n")
     systemctl.chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
-    monkeypatch.setattr(unit_rules, "SYSTEMD_RUN_DIR", tmp_path)
+    monkeypatch.setattr("unisono._os.systemd.RUN_DIR", tmp_path)
     monkeypatch.setattr(daemons, "check_daemon", lambda *_: Report(State.HEALTHY))
     assert read_units()["sbd"] == {"ActiveState": "active"}
     report = daemons.check_ring(None, None, 0)

@@ -106,7 +106,7 @@ def parser() -> CommandParser:
         help="dump file, or the data directory of a member (default: the newest dump)",
     )
     add_location(parser.add_argument_group("connection"))
-    parser.set_defaults(path=None, timeout=MEMBER_SECONDS_MAX)
+    parser.set_defaults(path=None, offline=False, timeout=MEMBER_SECONDS_MAX)
     parser.add_argument(
         "--daemon",
         choices=("unisonod", *STATE_DIRECTORIES, MEMBER),
@@ -354,6 +354,8 @@ def _ask_member(options: argparse.Namespace) -> tuple[Path | str, bytes]:
     from unisono.cli.admin.requests import reach_member, request
 
     url = find_url(options)
+    if url.data_dir:  # the files are there even if the member hangs or cannot start
+        return _read_member_directory(url.data_dir, is_current=options.request)
     sockets = [Path(x.removeprefix("unix:")) for x in url.addresses if x.startswith("unix:")]
     try:
         with reach_member(options):

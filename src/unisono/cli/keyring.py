@@ -5,7 +5,7 @@ import json
 import os
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -14,17 +14,13 @@ from unisono._base.errors import CsError, UnisonoError, UsageError
 from unisono._base.limits import KEYRING_SECONDS_MAX
 from unisono._os.command import CommandParser, between, printable, report_error
 from unisono._os.linux.key_file import read_key_file
+from unisono.cli.pipes import is_pipe, open_input
 from unisono.engine.client.discovery import stream_endpoint
 from unisono.engine.client.request import KeyringResponse, send_keyring_command
 from unisono.engine.wire.stream_protocol import Verb
 from unisono.store.client.member_options import DEFAULT_NAMESPACE
 from unisono.store.client.url import Url, member_socket
-from unisono.store.commands.client_command import (
-    add_location,
-    connect_blocking,
-    find_url,
-    has_location,
-)
+from unisono.store.commands.client_command import add_location, find_url
 from unisono.store.wire.addresses import UNIX
 
 if TYPE_CHECKING:
@@ -60,6 +56,7 @@ def parser() -> CommandParser:
         "--data-dir", dest="path", type=Path, metavar="DIR", help="use the member that runs here"
     )
     common.set_defaults(timeout=SECONDS_DEFAULT, force=False, generate=False, file=None, kid=b"")
+    common.set_defaults(offline=False)
     common.add_argument("--json", action="store_true", help="print the result as JSON")
     change = argparse.ArgumentParser(add_help=False, parents=[common])
     change.add_argument(
@@ -95,7 +92,7 @@ def parser() -> CommandParser:
         nargs="?",
         type=Path,
         metavar="FILE",
-        help="key file; omit it to resume an interrupted installation",
+        help="key file, or - for standard input; omit it to resume an interrupted installation",
     )
     source.add_argument(
         "--generate", action="store_true", help=f"create a new key of {KEY_BYTES} bytes"
@@ -142,8 +139,6 @@ def run(arguments: Sequence[str]) -> int:
 def _find_daemon(options: argparse.Namespace) -> Url | None:
     """Return the URL of the selected daemon, or None if a member is selected."""
     if options.path is not None:
-        if has_location(options):
-            raise UsageError("pass either --data-dir or the options of a connection, not both")
         return None
     url = find_url(options)
     if url.text:
@@ -203,14 +198,18 @@ def _run_on_member(
 def _ask(
     options: argparse.Namespace, method: str, arguments: tuple[object, ...], result: type[T]
 ) -> T:
-    from unisono.cli.admin.requests import request
+    from unisono.cli.admin.requests import reach_member, request
 
-    with nullcontext() if options.path else connect_blocking(options) as options.client:
+    with reach_member(options):
         return request(options, method, arguments, result)
 
 
 def _read_key(path: Path) -> bytes:
-    if not (key := read_key_file(path, AUTHKEY_BYTES_MAX)):
+    if is_pipe(path):
+        key = open_input().read(AUTHKEY_BYTES_MAX + 1)
+    else:
+        key = read_key_file(path, AUTHKEY_BYTES_MAX)
+    if not key:
         raise UsageError(f"key file {path} is empty")
     return expand_hex_key(key)
 

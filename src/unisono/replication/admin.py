@@ -1,8 +1,8 @@
 """Administration of a running replica: its status, its voters and its backups.
 
 `LogAdmin` answers the requests, which arrive from the store's clients or through the control socket
-in the replica's directory (`serve_admin`). Most have to wait for a majority, and a timeout then
-tells the operator what the replica was waiting for.
+of the AIS daemon. Most have to wait for a majority, and a timeout then tells the operator what the
+replica was waiting for.
 
 The protocol ignores a change of the voters or of the primary that it cannot grant safely. The
 checks here exist only to explain that to the operator, so it does not matter if the cluster changes
@@ -24,12 +24,11 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from msgspec import ValidationError, convert, to_builtins
 
-from unisono._base.errors import ClusterTimeout, StorageError, UnisonoError, UsageError
+from unisono._base.errors import ClusterTimeout, StorageError, UsageError
 from unisono._base.ids import Credentials
 from unisono._base.inline_calls import run_inline
 from unisono._base.levels import Levels
 from unisono._base.limits import KIB
-from unisono._os import forks
 from unisono._os.entropy import random_bytes
 from unisono._os.linux.control_server import OWNER, ControlServer, Response
 from unisono._os.linux.endpoint import Endpoint
@@ -80,11 +79,9 @@ class AdminRequest(NamedTuple):
 REQUESTS: Final = {
     "status": AdminRequest(is_restricted=False),
     "objects": AdminRequest(tuple[bytes], is_restricted=False),
-    "delete_object": AdminRequest(tuple[str]),
     "quota": AdminRequest(is_restricted=False),
     "download": AdminRequest(tuple[bytes, int], is_restricted=False),  # it needs a ticket instead
     "show": AdminRequest(tuple[str]),
-    "flush": AdminRequest(),
     "begin_backup": AdminRequest(tuple[bool]),
     "blackbox": AdminRequest(tuple[bool]),
     "add_member": AdminRequest(tuple[str]),
@@ -153,15 +150,14 @@ class LogAdmin:
             await move_primary(self._driver, name)
         return await self.status()
 
-    async def flush(self, *, timeout: float | None) -> int:
-        """Wait until the member has stored all committed writes, and return the last index."""
+    async def _catch_up(self, timeout: float | None) -> None:
         async with time_limit(self._driver, timeout, "start a backup"):
-            return await flush(self._driver)
+            await catch_up(self._driver)
 
     async def begin_backup(self, is_stale: bool, *, timeout: float | None) -> bytes:
         """Return a ticket for a backup."""
         if not is_stale:
-            await self.flush(timeout=timeout)
+            await self._catch_up(timeout)
         return self._downloads.open(stream_backup(self._driver, self._log_name))
 
     async def backup(
@@ -174,7 +170,7 @@ class LogAdmin:
     ) -> None:
         """Write all objects and the lock table to a file, while the cluster goes on serving."""
         if not stale:
-            await self.flush(timeout=timeout)
+            await self._catch_up(timeout)
         await write_backup(self._driver, self._log_name, Path(path), progress)
 
     async def download(self, ticket: bytes, number: int) -> bytes:
@@ -186,16 +182,13 @@ class LogAdmin:
 
 
 def admin_endpoint(directory: Path) -> Endpoint:
-    """Return the control socket of the member in a directory."""
+    """Return the control socket in the state directory of an AIS daemon."""
     path = directory.absolute() / SOCKET_NAME
     return Endpoint(f"the member in {directory}", path, has_account=True)
 
 
-@asynccontextmanager
-async def serve_admin(
-    directory: Path, admin: LogAdmin, audit: Callable[[str, str], object]
-) -> AsyncGenerator[None, None]:
-    """Serve for the duration of the block. A socket that cannot be created is only logged."""
+def create_admin_server(directory: Path, admin: LogAdmin) -> ControlServer:
+    """Return the server of the control socket, for a replica that has no clients of the store."""
 
     async def execute(request: dict[str, Any], peer: Credentials) -> Response | None:
         fields = [*map(request.get, ("command", "arguments", "timeout"))]
@@ -204,25 +197,11 @@ async def serve_admin(
         except UsageError:
             return None
         if REQUESTS[method].is_restricted:
-            audit(f"unix:{peer.uid} on the control socket", describe_call(method, arguments))
+            call = describe_call(method, arguments)
+            LOG.warning("Administrator unix:%d on the control socket: %s", peer.uid, call)
         return {"result": to_builtins(await admin.call(method, arguments, timeout))}
 
-    server = ControlServer(admin_endpoint(directory), OWNER, execute=execute, levels=ADMIN_LEVELS)
-    process = forks.current()
-    try:
-        try:
-            await asyncio.to_thread(server.listen)
-            server.start()
-        except UnisonoError as error:
-            LOG.warning("Cannot listen for `unisono admin` in %s: %s", directory, error)
-        yield
-    finally:
-        server.stop()
-        if not process.is_ancestor():  # a child has no worker threads, and must leave the socket
-            try:
-                await asyncio.to_thread(server.close)
-            except RuntimeError:  # the interpreter is exiting, and starts no more threads
-                server.close()
+    return ControlServer(admin_endpoint(directory), OWNER, execute=execute, levels=ADMIN_LEVELS)
 
 
 def parse_request(request: object) -> tuple[str, tuple[Any, ...], float | None]:
@@ -449,17 +428,6 @@ def _check_majority(request: Reconfiguration, promoted: int, status: StoreStatus
 
 
 # -- Backups and downloads -------------------------------------------------------------------------
-
-
-async def flush(driver: ReplicaDriver) -> int:
-    """Wait until the store has every write that was committed before the call; return its index.
-
-    A write is committed once a majority has stored it, which need not include this member.
-    """
-    await catch_up(driver)
-    index = driver.core.state.commit
-    await wait_until(driver, lambda: driver.core.state.stored_index >= index)
-    return index
 
 
 async def write_backup(

@@ -146,6 +146,9 @@ def test_interrupted_restore_cannot_be_opened(tmp_path: Path) -> None:
         restore(tmp_path / "backup", tmp_path / "new", interrupt)
     with pytest.raises(StorageError, match="has not finished"):
         load(tmp_path / "new")
+    assert not (tmp_path / "new" / "main.db").exists()
+    restore(tmp_path / "backup", tmp_path / "new")
+    load(tmp_path / "new")
 
 
 def test_member_without_data_is_neither_backed_up_nor_forced(tmp_path: Path) -> None:

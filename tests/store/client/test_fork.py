@@ -39,7 +39,7 @@ async def main(listen, data_dir):
                     assert "after fork()" in str(error), error
                     sys.exit(7)  # leave the `with` block normally
             assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
-            assert os.path.exists(f"{data_dir}.sock") and os.path.exists(f"{data_dir}/admin.sock")
+            assert os.path.exists(f"{data_dir}.sock") and os.path.exists(f"{data_dir}/owner.sock")
             await lock.check()
             await carts.set("bob", 2)
             os.kill(os.getpid(), signal.SIGKILL)

@@ -29,6 +29,7 @@ SOCKETS = {
     "private": "unisono-member/member.sock",
     "instance": "instance/member.sock",
     "named": "named.sock",
+    "owner": "owner.sock",
 }
 ENVIRONMENTS = [
     ({}, "system", "`systemctl enable --now unisono-member`"),
@@ -59,16 +60,25 @@ def run(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
         for module in (aio_node, sync_node):
             monkeypatch.setattr(module, "open_session", refuse)
         monkeypatch.setenv("XDG_RUNTIME_DIR", name)
+        monkeypatch.setattr("unisono._os.systemd.RUN_DIR", name)
         set_environment(monkeypatch, Path(name), {})
         yield Path(name)
 
 
 def set_environment(monkeypatch: pytest.MonkeyPatch, run: Path, values: dict[str, str]) -> None:
-    for name in ("URL", "INSTANCE"):
+    for name in ("URL", "INSTANCE", "MEMBER_DATA_DIR"):
         monkeypatch.setenv(f"UNISONO_{name}", values.get(name, "").format(run))
 
 
-@pytest.mark.parametrize(("environment", "expected", "_start"), ENVIRONMENTS)
+@pytest.mark.parametrize(
+    ("environment", "expected", "_start"),
+    [
+        *ENVIRONMENTS,
+        ({"MEMBER_DATA_DIR": "{}"}, "owner", ""),
+        ({"MEMBER_DATA_DIR": "{}", "URL": "daemon:"}, "system", ""),
+        ({"MEMBER_DATA_DIR": "{}", "INSTANCE": "{}/instance"}, "instance", ""),
+    ],
+)
 def test_only_the_environment_selects_the_store(
     run: Path, monkeypatch: pytest.MonkeyPatch, environment: dict, expected: str, _start: str
 ) -> None:
@@ -102,6 +112,32 @@ def test_member_listens_where_its_clients_look(
     addresses, call = service._choose_addresses(options)
     url = None if expected else ast.literal_eval(call.removeprefix("unisono.connect"))
     assert urls.resolve_url(url, expected or {}).addresses[0] in addresses
+
+
+@pytest.mark.parametrize(
+    ("words", "host"),
+    [
+        ("--peers=shop-0.shop:7000,shop-1.shop:7000", "shop-1.shop"),
+        ("--peers=a:7000,b:7000", "shop-1"),
+        ("--listen=0.0.0.0:7000 --advertise=[fd00::1]:7000", "[fd00::1]"),
+    ],
+)
+def test_member_prints_a_host_in_place_of_a_wildcard(
+    monkeypatch: pytest.MonkeyPatch, words: str, host: str
+) -> None:
+    monkeypatch.setattr(socket, "gethostname", lambda: "shop-1")
+    for wildcard in ("0.0.0.0", "[::]"):
+        arguments = [*words.split(), f"--serve={wildcard}:7001", "--key-file=k", "--data-dir=d"]
+        _, call = service._choose_addresses(member_command.parse(arguments, {}))
+        assert f"'tls://{host}:7001'" in call
+
+
+def test_advice_needs_no_systemd_where_there_is_none(
+    run: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("unisono._os.systemd.RUN_DIR", run / "absent")
+    expected = f"`unisono member --serve unix:{run / SOCKETS['system']}`"
+    assert expected in urls.resolve_url(None, {}).advise()
 
 
 def test_argument_overrides_the_environment(run: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,7 +12,8 @@ from unisono import admin
 from unisono.replication.levels import LEVELS
 from unisono.replication.protocol.log import LogEntry, decode_view_record
 from unisono.replication.protocol.messages import decode_message, encode_message
-from unisono.replication.storage.backup_file import read_backup_file, write_backup_file
+from unisono.replication.storage import maintenance
+from unisono.replication.storage.backup_file import encode_backup, save_backup
 from unisono.replication.storage.records import find_latest, seal
 from unisono.store.state.catalog import Catalog
 from unisono.store.state.object_table import BUILTIN_TYPES
@@ -85,8 +86,8 @@ def test_recorded_files_are_read_and_encoded_as_before(
     manifest = find_latest([files["main.witness"]], tmp_path)
     assert manifest is not None
     assert files["main.witness"].startswith(seal(manifest)), ADVICE
-    log = read_backup_file(backup, lambda *_: None)
-    write_backup_file(backup, log, lambda *_: None)
+    log = maintenance.read_log(backup)
+    save_backup(backup, encode_backup(log), lambda *_: None)
     assert backup.read_bytes() == files["backup"], ADVICE
     # Every replica encodes a view record for itself, and their hash chains must agree.
     views = [each.data for each in log.contents.entries if not each.client]

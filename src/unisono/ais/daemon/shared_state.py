@@ -14,7 +14,7 @@ from math import inf
 from pathlib import Path
 from typing import Final
 
-from unisono._base.errors import CommitUnknown, CsError
+from unisono._base.errors import CommitUnknown, CsError, UnisonoError
 from unisono._base.holds import FAILURE_DETECTION_SECONDS, default_lease
 from unisono._base.inline_calls import run_inline
 from unisono._base.levels import Levels
@@ -77,7 +77,7 @@ from unisono.ais.wire.records import encode
 from unisono.ais.wire.series import split_run
 from unisono.ais.wire.versions import LEVELS, NO_LEVEL, UnsupportedLevel, check_level
 from unisono.engine.values import Gap, View
-from unisono.replication.admin import AIS_LOG_NAME, LOG, NO_OBJECTS, LogAdmin, serve_admin
+from unisono.replication.admin import AIS_LOG_NAME, LOG, NO_OBJECTS, LogAdmin, create_admin_server
 from unisono.replication.driver import ReplicaDriver
 from unisono.replication.events import Synced, Waiting
 from unisono.replication.protocol.executor import SnapshotReceiver
@@ -786,6 +786,14 @@ async def serve_admin_socket(
     if state_dir is None or run_inline.get():  # simulations have no real sockets
         yield
         return
-    admin = LogAdmin(driver, AIS_LOG_NAME, NO_OBJECTS["ais"])
-    async with serve_admin(state_dir, admin, partial(LOG.warning, "Administrator %s: %s")):
+    server = create_admin_server(state_dir, LogAdmin(driver, AIS_LOG_NAME, NO_OBJECTS["ais"]))
+    try:
+        try:
+            await asyncio.to_thread(server.listen)
+            server.start()
+        except UnisonoError as error:
+            LOG.warning("Cannot listen for `unisono admin` in %s: %s", state_dir, error)
         yield
+    finally:
+        server.stop()
+        await asyncio.to_thread(server.close)

@@ -9,11 +9,13 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
 import sys
 from argparse import Namespace
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -29,15 +31,23 @@ from unisono._os.command import (
     report_error,
 )
 from unisono._os.linux.control_client import NotRunning
-from unisono.cli.admin.requests import download, reach_member, request
+from unisono.cli.admin.requests import download, has_member, reach_member, request
 from unisono.cli.doctor.store_rules import format_wait
 from unisono.cli.main import list_commands
+from unisono.cli.pipes import is_pipe, open_input, write_output
 from unisono.replication.admin import NO_OBJECTS
 from unisono.replication.status import StoreStatus
-from unisono.replication.storage.backup_file import save_backup
+from unisono.replication.storage import maintenance
+from unisono.replication.storage.backup_file import (
+    NamedLog,
+    encode_backup,
+    read_backup,
+    save_backup,
+)
 from unisono.replication.storage.layout import OLD_KEYS_NAME
 from unisono.replication.storage.records import storage_errors
-from unisono.store.commands.client_command import add_location
+from unisono.store.client.url import DATA_DIR_VARIABLE
+from unisono.store.commands.client_command import add_location, find_url, has_location
 from unisono.store.server.admin import offline
 from unisono.store.server.admin.json_values import to_json
 from unisono.store.server.admin.overview import MemoryQuota
@@ -60,9 +70,9 @@ _FILE_OPTIONS: Final = {
     "import": "first revoke each entry in FILE, which has one per line",
 }
 _OPERANDS: Final = {
-    "path": ("PATH", "data directory or backup file"),
-    "data_dir": ("DIR", "data directory of a member"),
-    "file": ("FILE", "backup file"),
+    "path": ("PATH", f"data directory, backup, or - for stdin (default: ${DATA_DIR_VARIABLE})"),
+    "directory": ("DIR", f"data directory of a member (default: ${DATA_DIR_VARIABLE})"),
+    "file": ("FILE", "backup file, or - for a pipe"),
     "object": ("OBJECT", "name of the object"),
     "name": ("NAME", "name of the member, as `members` prints it"),
     "holder": ("NAME", "name in the client's credentials, or an entry of `revocations`"),
@@ -82,7 +92,7 @@ _VERBS: Final = {
     "backup": ("write a backup, even while the member runs", "member file", "offline timeout"),
     "restore": (
         "create a data directory from a backup",
-        "file data_dir",
+        "file directory",
         "owner forget-revocations yes",
     ),
     "end-lock-delay": ("grant locks without waiting for earlier holders", "member", "yes timeout"),
@@ -93,7 +103,7 @@ _VERBS: Final = {
     "raise-level": ("complete an upgrade, which rules out a rollback", "member", "yes timeout"),
     "force-new-cluster": (
         "start over from one member's data, without a majority",
-        "data_dir",
+        "directory",
         "salvage yes",
     ),
 }
@@ -110,18 +120,43 @@ class _Outcome(NamedTuple):
 def run(arguments: Sequence[str]) -> int:
     """Run a verb and return the exit status."""
     options = parser().parse_args(arguments)
+    is_piping = options.verb == "backup" and is_pipe(options.file)
     try:
-        if options.offline and options.path is None and options.verb != "backup":
-            raise UsageError("--offline needs the PATH of a data directory or a backup")
+        _choose_path(options)
         with reach_member(options) if "url" in options else nullcontext():
             outcome = _HANDLERS[options.verb](options)
     except UnisonoError as error:
-        return report_error("admin", printable(str(error)), as_json=options.json)
-    if options.json:
-        print(json.dumps(outcome.json, indent=2))
-    else:
-        print("\n".join(map(printable, outcome.lines)))
+        return report_error("admin", printable(str(error)), as_json=options.json and not is_piping)
+    lines = [json.dumps(outcome.json, indent=2)] if options.json else map(printable, outcome.lines)
+    print("\n".join(lines), file=sys.stderr if is_piping else sys.stdout)
     return outcome.exit_status
+
+
+def _choose_path(options: Namespace) -> None:
+    """Default to the directory of the member whose environment this is."""
+    options.needs_member = options.path is None and not options.offline
+    if "url" in options:
+        if not (options.path or has_location(options)):
+            options.path = find_url(options).data_dir
+        if options.offline and options.path is None and options.verb != "backup":
+            raise UsageError("--offline needs the PATH of a data directory or a backup")
+    elif options.path is None:
+        if not (directory := os.environ.get(DATA_DIR_VARIABLE)):
+            raise UsageError(f"pass the data directory, or set {DATA_DIR_VARIABLE}")
+        options.path = Path(directory)
+
+
+def _read_log(path: Path) -> NamedLog:
+    with progress_bar("Reading") as progress:
+        if is_pipe(path):
+            return read_backup(open_input(), Path("/dev/stdin"), progress or (lambda *_: None))
+        return maintenance.read_log(path, progress)
+
+
+def _inspect(path: Path) -> offline.StoreReport:
+    log = _read_log(path)
+    with progress_bar("Verifying") as progress:
+        return offline.inspect_log(log, progress)
 
 
 def _ask(
@@ -131,6 +166,9 @@ def _ask(
     try:
         return None if options.offline else request(options, method, arguments, result)
     except NotRunning:
+        # Stale files must not pass for an answer, unless the user has pointed to them.
+        if options.needs_member and method != "status":
+            raise
         return None
 
 
@@ -188,9 +226,10 @@ def _add_arguments(verb: argparse.ArgumentParser, operands: list[str], options: 
         operands = operands[1:]
     for name in operands:
         metavar, text = _OPERANDS[name]
-        is_path = metavar in {"PATH", "DIR", "FILE"}
+        kind = Path if metavar in {"PATH", "DIR", "FILE"} else _printable_text
+        count = "?" if metavar in {"PATH", "DIR"} else None
         verb.add_argument(
-            name, type=Path if is_path else _printable_text, metavar=metavar, help=text
+            "path" if count else name, nargs=count, type=kind, metavar=metavar, help=text
         )
     for name in options:
         if name in _FLAGS:
@@ -231,16 +270,15 @@ def _get_status(options: Namespace) -> tuple[StoreStatus, bool]:
     """Return the status, and whether it comes from a running member."""
     if status := _ask(options, "status", (), StoreStatus):
         return status, True
-    with progress_bar("Reading") as progress:
-        return offline.read_status(options.path, progress=progress), False
+    return offline.describe_log(_read_log(options.path)), False
 
 
 def _status(options: Namespace) -> _Outcome:
     status, is_live = _get_status(options)
     is_complete = len(status.voters) >= status.size and not status.missing_voters
-    exit_status = EXIT_UNAVAILABLE if is_live and not (status.is_available and is_complete) else 0
+    is_wanting = (is_live or options.needs_member) and not (status.is_available and is_complete)
     lines = format_status(status, is_live=is_live)
-    return _Outcome({"is_live": is_live, **asdict(status)}, lines, exit_status)
+    return _Outcome({"is_live": is_live, **asdict(status)}, lines, EXIT_UNAVAILABLE * is_wanting)
 
 
 def _members(options: Namespace) -> _Outcome:
@@ -261,8 +299,7 @@ def _read_pages(options: Namespace) -> Sequence[ObjectInfo] | None:
 def _objects(options: Namespace) -> _Outcome:
     objects = _read_pages(options)
     if objects is None:
-        with progress_bar("Reading") as progress:
-            report = offline.inspect_store(options.path, progress=progress)
+        report = _inspect(options.path)
         if report.problems:
             raise StorageError(f"{options.path}: {report.problems[0]}")
         if report.service != "store":
@@ -284,11 +321,9 @@ def _show(options: Namespace) -> _Outcome:
 def _delete_object(options: Namespace) -> _Outcome:
     name = options.object
     confirm(f"This deletes the object {name!r} and all its data.", is_confirmed=options.yes)
-    if options.path is None:  # a write takes effect once, even if it has to be sent again
-        existed = options.client.delete(name)
-    else:
-        existed = request(options, "delete_object", (name,), bool)
-    if not existed:
+    if options.client is None:
+        raise UsageError(f"no member of the store is running in {options.path}: start it first")
+    if not options.client.delete(name):
         raise UsageError(f"there is no object named {name!r}")
     return _Outcome({"deleted": name}, [f"Deleted {name!r}."])
 
@@ -303,8 +338,7 @@ def _quota(options: Namespace) -> _Outcome:
 
 
 def _verify(options: Namespace) -> _Outcome:
-    with progress_bar("Verifying") as progress:
-        report = offline.inspect_store(options.path, progress=progress)
+    report = _inspect(options.path)
     summary = {
         "is_intact": not report.problems,
         "problems": report.problems,
@@ -325,18 +359,25 @@ def _verify(options: Namespace) -> _Outcome:
 
 
 def _backup(options: Namespace) -> _Outcome:
-    is_live = not options.offline
-    if options.path and _ask(options, "flush", (), int) is None:
-        is_live = False
+    if options.path and not is_pipe(options.file):
+        maintenance.check_is_outside(options.path, options.file)
+    if options.path:
+        ticket = _ask(options, "begin_backup", (False,), bytes)
+    else:
+        ticket = request(options, "begin_backup", (options.offline,), bytes)
+    is_live = bool(ticket) and not options.offline
     with progress_bar("Backing up") as progress:
-        if not options.path:
-            parts = download(options, request(options, "begin_backup", (options.offline,), bytes))
+        if ticket:
+            parts = download(options, ticket)
+        else:
+            parts = encode_backup(maintenance.collect_directory(options.path, progress))
+        if is_pipe(options.file):
+            size, name = write_output(parts), "the backup to standard output"
+        else:
             with storage_errors("write", options.file):
                 save_backup(options.file, parts, progress or (lambda *_: None))
-        else:  # reading its files spares the member the work
-            offline.backup_store(options.path, options.file, progress=progress)
-    size = options.file.stat().st_size
-    lines = [f"Wrote {options.file} ({size:,} bytes)."]
+            size, name = options.file.stat().st_size, options.file
+    lines = [f"Wrote {name} ({size:,} bytes)."]
     if not is_live:
         lines.append("It was made offline, so it lacks any writes that this member has missed.")
     return _Outcome({"file": str(options.file), "bytes": size, "is_live": is_live}, lines)
@@ -345,25 +386,23 @@ def _backup(options: Namespace) -> _Outcome:
 def _restore(options: Namespace) -> _Outcome:
     if options.file.is_dir():
         raise UsageError(f"{options.file} is a directory, not a backup: the backup comes first")
-    if options.data_dir.is_dir() and any(options.data_dir.glob("*.db")):
-        raise UsageError(f"{options.data_dir} is not empty: restore into a new directory")
-    with progress_bar("Reading") as progress:
-        status = offline.read_status(options.file, progress=progress)
+    if options.path.is_dir() and any(options.path.glob("*.db")):
+        raise UsageError(f"{options.path} is not empty: restore into a new directory")
+    if is_pipe(options.file) and not options.yes:
+        raise UsageError("not confirmed: standard input has the backup; use --yes to confirm")
+    status = offline.describe_log(log := _read_log(options.file))
     confirm(
         f"This starts a new cluster from {options.file}. All writes after {_position(status)} are "
         "lost. Unless this is a drill, all members of the old cluster must have been stopped.",
         is_confirmed=options.yes,
     )
     with progress_bar("Restoring") as progress:
-        offline.restore_backup(
-            options.file,
-            options.data_dir,
-            owner=options.owner,
-            forget_revocations=options.forget_revocations,
-            progress=progress,
+        list_keys = partial(offline.list_old_keys, forget_revocations=options.forget_revocations)
+        maintenance.restore(
+            log, options.path, progress, owner=options.owner, list_old_keys=list_keys
         )
-    outcome, hints = _describe_new_cluster(options.data_dir, status), []
-    if (options.data_dir / OLD_KEYS_NAME).exists():
+    outcome, hints = _describe_new_cluster(options.path, status), []
+    if (options.path / OLD_KEYS_NAME).exists():
         hints.append(
             "The members need a newly generated key. With any that the old cluster has ever had, "
             "credentials that were revoked after the backup would work again."
@@ -373,7 +412,7 @@ def _restore(options: Namespace) -> _Outcome:
             f"With fewer than {voters} voters it counts as a drill, which running clients do not "
             "follow, unless you also run `force-new-cluster` on it."
         )
-    if not (options.owner or options.data_dir.stat().st_uid):
+    if not (options.owner or options.path.stat().st_uid):
         hints.append("It belongs to root. For another user, pass --owner, or run `chown -R` on it.")
     return outcome._replace(lines=[*outcome.lines, *hints])
 
@@ -389,11 +428,10 @@ def _end_lock_delay(options: Namespace) -> _Outcome:
 
 
 def _force_new_cluster(options: Namespace) -> _Outcome:
-    data_dir = options.path = options.data_dir
-    if _ask(options, "status", (), StoreStatus):
+    data_dir, options.client = options.path, None
+    if _ask(options, "status", (), StoreStatus) is not None or has_member(data_dir):
         raise UsageError(f"the member in {data_dir} is running: stop all members first")
-    with progress_bar("Reading") as progress:
-        status = offline.read_status(data_dir, progress=progress)
+    status = offline.describe_log(_read_log(data_dir))
     salvage = ", and so is everything after the first damaged entry" if options.salvage else ""
     confirm(
         f"This starts a new cluster from {data_dir}, whose log ends at {_position(status)}. Any "

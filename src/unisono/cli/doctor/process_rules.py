@@ -19,9 +19,7 @@ CLIENT_DESCRIPTORS: Final = 9
 THROTTLED_SHARE_MIN: Final = 0.2
 SMALL_CPU_QUOTA: Final = 0.25
 """A quota below this share of a processor delays the token even if it causes no long pause."""
-_RAISE_LIMIT: Final = (
-    "Raise the limit in the daemon's unit or container (`systemctl edit`, `prlimit`)"
-)
+_RAISE_LIMIT: Final = "Raise the limit in the daemon's unit or container, or with `prlimit`"
 
 
 def describe_process(pid: int) -> str:

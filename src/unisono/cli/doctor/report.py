@@ -14,6 +14,8 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from unisono._os.systemd import has_systemd
+
 TOOL_SECONDS_MAX: Final = 10
 
 
@@ -116,28 +118,33 @@ def report_running(
 
 
 class Commands(NamedTuple):
-    """How remedies refer to a daemon, which systemd manages unless it is an `instance`."""
+    """How remedies refer to a daemon."""
 
     name: str
     unit: str
     instance: Path | None = None
 
     @property
+    def is_unit(self) -> bool:
+        """Whether systemd manages the daemon."""
+        return not self.instance and has_systemd()
+
+    @property
     def start(self) -> str:
         """The command that starts the daemon."""
         if self.instance:
             return f"`{self.name} --instance {self.instance} ...`"
-        return f"`systemctl start {self.unit}`"
+        return f"`systemctl start {self.unit}`" if self.is_unit else f"`{self.name}`"
 
     @property
     def restart(self) -> str:
         """The instruction to restart the daemon."""
-        return f"restart {self.name}" if self.instance else f"run `systemctl restart {self.unit}`"
+        return f"run `systemctl restart {self.unit}`" if self.is_unit else f"restart {self.name}"
 
     @property
     def log(self) -> str:
         """Where to read the daemon's log."""
-        return f"the log of {self.name}" if self.instance else f"`journalctl -u {self.unit}`"
+        return f"`journalctl -u {self.unit}`" if self.is_unit else f"the log of {self.name}"
 
 
 @contextmanager

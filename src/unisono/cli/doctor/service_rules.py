@@ -38,9 +38,10 @@ def examine_ais(status: dict[str, Any], commands: Commands) -> Report:
 
 def _ais_remedy(reason: str, commands: Commands) -> str:
     if "to be fenced" in reason:
+        pair = Commands("`unisono admin pair`", "unisono-pair", commands.instance)
         return (
             "Bring the other node back, or fence it; if it has been fenced, check "
-            "`journalctl -u unisono-pair`, or run `unisono fence confirm HOST`"
+            f"{pair.log}, or run `unisono fence confirm HOST`"
         )
     if "without its data" in reason or "without their own intact data" in reason:
         return "Bring back the missing state directory, or force a new cluster if it is lost"

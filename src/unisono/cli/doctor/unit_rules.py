@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from xml.etree import ElementTree
 
 from unisono._base.errors import UnisonoError
+from unisono._os.systemd import has_systemd
 from unisono.cli.doctor.report import Cause, Finding, ToolError, attempt, find_tool, run_tool
 
 if TYPE_CHECKING:
@@ -27,7 +28,6 @@ if TYPE_CHECKING:
 
 Units: TypeAlias = Mapping[str, Mapping[str, str]]
 """The properties of each unit, by its name without `.service`."""
-SYSTEMD_RUN_DIR: Final = Path("/run/systemd/system")
 DLM_LOCKSPACES: Final = Path("/sys/kernel/dlm")
 """Exists once the DLM module is loaded. Pacemaker starts dlm_controld without its unit."""
 SBD_FILES: Final = (Path("/etc/default/sbd"), Path("/etc/sysconfig/sbd"))
@@ -94,7 +94,7 @@ def read_units() -> Units:
     Raises:
         UnisonoError: If systemd does not answer.
     """
-    if not SYSTEMD_RUN_DIR.is_dir():
+    if not has_systemd():
         return {}
     command = ["systemctl", "show", f"--property={_PROPERTIES}"]
     command += [f"{name}.service" for name in _UNIT_NAMES]

@@ -3,6 +3,7 @@
 import os
 from collections.abc import Iterable, Iterator
 from enum import IntEnum
+from itertools import takewhile
 from pathlib import Path
 from struct import Struct as Layout
 from tempfile import mkstemp
@@ -12,6 +13,7 @@ from zlib import crc32
 from msgspec import msgpack
 
 from unisono._base.errors import StorageError
+from unisono._base.limits import MIB
 from unisono._os.linux.files import sync_directory, sync_file, unknown_format
 from unisono.replication.protocol.log import LogEntry
 from unisono.replication.protocol.storage import Contents, Metadata, SnapshotHeader
@@ -48,13 +50,8 @@ class _Kind(IntEnum):
     END = 4
 
 
-def write_backup_file(path: Path, log: NamedLog, progress: Progress) -> None:
-    """Atomically create or replace a backup. `progress` counts bytes, with a total of 0."""
-    save_backup(path, encode_backup(log), progress)
-
-
 def save_backup(path: Path, parts: Iterable[bytes], progress: Progress) -> None:
-    """Write the output of `encode_backup` like `write_backup_file`."""
+    """Atomically create or replace a backup. `progress` counts bytes, with a total of 0."""
     if path.exists() and not (path.is_file() and read_start(path, len(MAGIC)) in {MAGIC, b""}):
         raise StorageError(f"{path} exists and is not a backup: choose another name")
     descriptor, temporary = mkstemp(prefix=f".{path.name}.", dir=path.parent)
@@ -91,12 +88,16 @@ def _encode(log: NamedLog) -> Iterator[tuple[_Kind, bytes]]:
     yield _Kind.END, b""
 
 
-def read_backup_file(path: Path, progress: Progress) -> NamedLog:
-    """Return the log in a backup. Raises StorageError unless it is complete and intact."""
+def read_backup(file: BinaryIO, path: Path, progress: Progress) -> NamedLog:
+    """Return the log in a backup, which may be a pipe. `path` is its name in messages.
+
+    Raises:
+        StorageError: Unless the backup is complete and intact.
+    """
     log: NamedLog | None = None
     chunks: list[bytes] = []
     entries: list[LogEntry] = []
-    with path.open("rb") as file, known_encoding(path):
+    with known_encoding(path):
         _check_preamble(file, path)
         for kind, payload in _read_frames(file, path, progress):
             if kind == _Kind.LOG and log is None:
@@ -127,16 +128,21 @@ def _check_preamble(file: BinaryIO, path: Path) -> None:
 
 
 def _read_frames(file: BinaryIO, path: Path, progress: Progress) -> Iterable[tuple[int, bytes]]:
-    size, checksum = os.fstat(file.fileno()).st_size, 0
+    size, done, checksum = os.fstat(file.fileno()).st_size, len(MAGIC) + _UINT32.size, 0
     while len(header := file.read(_FRAME.size)) == _FRAME.size:
         kind, length = _FRAME.unpack(header)
-        payload = file.read(min(length, size))
+        # A damaged length must not allocate more memory than there is data.
+        pieces = (file.read(min(MIB, length - start)) for start in range(0, length, MIB))
+        payload = b"".join(takewhile(bool, pieces))
         checksum = crc32(payload, crc32(header, checksum))
         if file.read(_UINT32.size) != _UINT32.pack(checksum):
             break
-        progress(file.tell(), size)
+        done += _FRAME.size + length + _UINT32.size
+        progress(done, size)
         if kind != _Kind.END:
             yield kind, payload
-        elif file.tell() == size:
+        elif file.read(1):
+            break
+        else:
             return
     raise StorageError(f"the backup {path} is incomplete or damaged: use another one")

@@ -44,7 +44,12 @@ from unisono.replication.protocol.storage import (
     cut_into_chunks,
 )
 from unisono.replication.protocol.view_change import MERGEABLE_CLUSTER
-from unisono.replication.storage.backup_file import NamedLog, read_backup_file, write_backup_file
+from unisono.replication.storage.backup_file import (
+    NamedLog,
+    encode_backup,
+    read_backup,
+    save_backup,
+)
 from unisono.replication.storage.layout import (
     LOCK_NAME,
     OLD_KEYS_NAME,
@@ -91,7 +96,8 @@ def read_log(path: Path, progress: Progress | None = None) -> NamedLog:
     progress = progress or _ignore_progress
     with storage_errors("read", path):
         if not path.is_dir():
-            return read_backup_file(path, progress)
+            with path.open("rb") as file:
+                return read_backup(file, path, progress)
         stored = read_directory(path, progress)
         return NamedLog(_name(stored), stored.to_contents())
 
@@ -151,17 +157,26 @@ def _is_mergeable(contents: Contents) -> bool:
 
 
 def backup(data_dir: Path, file: Path, progress: Progress | None = None) -> None:
-    """Write a backup of a data directory, whose member may be running.
+    """Write a backup of a data directory. `file` is replaced if it is an earlier backup."""
+    check_is_outside(data_dir, file)
+    _write_log(file, collect_directory(data_dir, progress), progress)
 
-    The backup has the whole log, because the stored commit index may lag behind writes that have
-    been acknowledged. `file` is replaced if it is an earlier backup.
-    """
+
+def check_is_outside(data_dir: Path, file: Path) -> None:
+    """Raise StorageError if a backup would be lost together with the data."""
     if file.parent.resolve() == data_dir.resolve():
         raise StorageError(f"cannot write {file}: keep backups outside the data directory")
+
+
+def collect_directory(data_dir: Path, progress: Progress | None = None) -> NamedLog:
+    """Return a data directory, whose member may be running, as the log of a backup.
+
+    That is the whole log, because the stored commit index may lag behind acknowledged writes.
+    """
     log = read_log(data_dir, progress)
     if problem := find_problem(log):
         raise StorageError(f"cannot back up {data_dir}: {problem}; use another member")
-    _write_log(file, _anonymize(log), progress)
+    return _anonymize(log)
 
 
 def write_backup(
@@ -186,11 +201,11 @@ def _anonymize(log: NamedLog) -> NamedLog:
 
 def _write_log(file: Path, log: NamedLog, progress: Progress | None) -> None:
     with storage_errors("write", file):
-        write_backup_file(file, log, progress or _ignore_progress)
+        save_backup(file, encode_backup(log), progress or _ignore_progress)
 
 
 def restore(
-    file: Path,
+    file: Path | NamedLog,
     data_dir: Path,
     progress: Progress | None = None,
     *,
@@ -203,10 +218,11 @@ def restore(
     `list_old_keys` returns the lines of `OLD_KEYS_NAME`.
     """
     progress = progress or _ignore_progress
-    with storage_errors("read", file):
-        name, contents = read_backup_file(file, progress)
+    if isinstance(file, Path) and file.is_dir():
+        raise StorageError(f"{file} is a directory, not a backup")
+    name, contents = read_log(file, progress) if isinstance(file, Path) else file
     if not _has_view(contents):
-        raise StorageError(f"{file} has no usable data: use another backup")
+        raise StorageError("the backup has no usable data: use another one")
     is_mergeable = _is_mergeable(contents)  # it has no cluster from which to detach
     restored = _as_new_member(contents) if is_mergeable else _force(contents, is_restored=True)
     old_keys = "\n".join(list_old_keys(NamedLog(name, contents))).encode()
@@ -214,12 +230,19 @@ def restore(
         create_for(data_dir, owner)
         with lock_for_maintenance(data_dir):
             check_is_empty(data_dir)
-            marker = data_dir / RESTORE_MARKER
-            write_atomically(marker, b"", mode=0o600)
+            # Until this is gone, the member refuses to start, instead of starting without data.
+            (staging := data_dir / RESTORE_MARKER).mkdir(0o700, exist_ok=True)
+            sync_directory(data_dir)
+            for path in staging.iterdir():
+                path.unlink()
+            _restore_log(files := LogFiles(staging), name, restored, progress)
             if old_keys:
-                write_atomically(data_dir / OLD_KEYS_NAME, old_keys, mode=0o600)
-            _restore_log(LogFiles(data_dir), name, restored, progress)
-            marker.unlink()
+                write_atomically(staging / OLD_KEYS_NAME, old_keys, mode=0o600)
+            # Scripts take the database for the sign of a complete restore, so it comes last.
+            for path in sorted(staging.iterdir(), key=files.database.__eq__):
+                path.rename(data_dir / path.name)
+            sync_directory(data_dir)
+            staging.rmdir()
             sync_directory(data_dir)
 
 
@@ -447,7 +470,7 @@ def create_for(directory: Path, user: str | None) -> None:
 
 def check_is_empty(directory: Path) -> None:
     """Raise StorageError if a restore would mix its files with others."""
-    if any(path.name not in {"lost+found", LOCK_NAME} for path in directory.iterdir()):
+    if {path.name for path in directory.iterdir()} - {"lost+found", LOCK_NAME, RESTORE_MARKER}:
         raise StorageError(f"{directory} is not empty: restore into a new directory")
 
 

@@ -16,10 +16,11 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypedDict, TypeVar
 from urllib.parse import quote, unquote
 
 from unisono._base.errors import UsageError
+from unisono._os.systemd import has_systemd
 from unisono._os.trusted_path import find_own_directory
 from unisono.engine.client.instance import find_instance
 from unisono.store.client.member_options import DEFAULT_NAMESPACE, parse_member_options
-from unisono.store.wire.addresses import UNIX, parse_address
+from unisono.store.wire.addresses import OWNER_SOCKET, UNIX, is_tcp, parse_address
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -29,6 +30,7 @@ T = TypeVar("T")
 URL_VARIABLE: Final = "UNISONO_URL"
 TEST_URL_VARIABLE: Final = "UNISONO_TEST_URL"
 """Set by the pytest plugin. It overrides the settings of Django and Celery, in subprocesses too."""
+DATA_DIR_VARIABLE: Final = "UNISONO_MEMBER_DATA_DIR"
 CREDENTIALS_VARIABLE: Final = "UNISONO_CREDENTIALS"
 SCHEME: Final = "unisono://"
 DAEMON: Final = "daemon:"
@@ -92,6 +94,8 @@ class Url(NamedTuple):
     credentials: str | None = None
     lease: float | None = None
     timeout: float | None = None
+    data_dir: Path | None = None
+    """The member's directory, if the process has found the member through its environment."""
 
     def choose_timeout(self, given: T) -> T | float:
         """Return the timeout that the user has given, or else the URL's, or else the default."""
@@ -104,6 +108,10 @@ class Url(NamedTuple):
 
     def advise(self) -> str:
         """Return what to do if no member answers."""
+        if self.data_dir:
+            return f"the member of {DATA_DIR_VARIABLE} is starting or has stopped: see its log"
+        if any(map(is_tcp, self.addresses)):  # they are elsewhere, and usually just restarting
+            return f"if the members are running, check the URL {self.text} and the network"
         start = f"start one with `{self._format_command()}`"
         if self.text:
             return f"the URL is {self.text}: {start}, or correct the argument or {URL_VARIABLE}"
@@ -114,12 +122,10 @@ class Url(NamedTuple):
 
     def _format_command(self) -> str:
         address, words = self.addresses[0], ["unisono", "member"]
-        if address == f"{UNIX}{SYSTEM_MEMBER_SOCKET}":
+        if address == f"{UNIX}{SYSTEM_MEMBER_SOCKET}" and has_systemd():
             return "systemctl enable --now unisono-member"
-        if self.has_daemon:
+        if self.instance or (self.has_daemon and self.namespace):
             words += ["--daemon", *(["--instance", str(self.instance)] if self.instance else [])]
-        elif not address.startswith(UNIX):
-            words += ["--serve", address, "--key-file", "FILE"]
         elif self.text.removeprefix(SCHEME).partition("?")[0] != UNIX:
             words += ["--serve", address]
         return shlex.join([*words, *(["--namespace", self.namespace] if self.namespace else [])])
@@ -180,7 +186,7 @@ def resolve_url(url: str | os.PathLike[str] | None, options: Mapping[str, Any]) 
         UsageError: If the URL or an option is invalid.
     """
     default = os.environ.get(URL_VARIABLE) or SCHEME
-    parsed = _parse(SCHEME if url is None else url, lambda: _parse(default, _find_daemon))
+    parsed = _parse(SCHEME if url is None else url, lambda: _parse(default, _find_local))
     given = {k: v for k, v in options.items() if v is not None or k not in _OPTIONS}
     parsed = _apply_options(parsed, given)
     namespace = DEFAULT_NAMESPACE if parsed.namespace is None else parsed.namespace
@@ -208,9 +214,13 @@ def _parse(url: object, find_default: Callable[[], Url]) -> Url:
     return _apply_options(parsed, {name: _parse_option(name, text) for name, _, text in pairs})
 
 
-def _find_daemon() -> Url:
-    instance = find_instance(None)
-    return _describe_instance(instance) if instance else Url("", (), has_daemon=True)
+def _find_local() -> Url:
+    if instance := find_instance(None):
+        return _describe_instance(instance)
+    if not (directory := os.environ.get(DATA_DIR_VARIABLE)):
+        return Url("", (), has_daemon=True)
+    address = owner_address(Path(directory))
+    return Url(format_url([address]), (address,), data_dir=Path(directory))
 
 
 def _describe_instance(instance: Path) -> Url:
@@ -263,8 +273,13 @@ def _invalid(description: str) -> UsageError:
 
 def format_url(addresses: Sequence[str]) -> str:
     """Return the URL of the members at some addresses, each `unix:PATH` or `HOST:PORT`."""
-    quoted = [quote(each, safe="/:[]") for each in addresses]
+    quoted = [quote(each, safe="/:[]", errors="surrogateescape") for each in addresses]
     return ",".join(each if each.startswith(UNIX) else TLS + each for each in quoted)
+
+
+def owner_address(data_dir: Path) -> str:
+    """Return the address at which the member in a directory serves its own user and root."""
+    return f"{UNIX}{data_dir.absolute() / OWNER_SOCKET}"
 
 
 def member_socket(directory: Path | None, namespace: str) -> Path:

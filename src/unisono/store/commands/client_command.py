@@ -18,6 +18,7 @@ from unisono._base.errors import (
 from unisono._os.command import EXIT_USAGE, add_instance, between, printable, report_error
 from unisono.engine.client.instance import INSTANCE_VARIABLE
 from unisono.store.client.url import (
+    DATA_DIR_VARIABLE,
     DEFAULT_TIMEOUT,
     SYSTEM_MEMBER_SOCKET,
     URL_VARIABLE,
@@ -46,7 +47,7 @@ def add_location(group: argparse._ArgumentGroup) -> None:
         "--url",
         metavar="URL",
         help=f"tls://HOST:PORT,..., unix:PATH or daemon: (default: ${URL_VARIABLE}, or the member "
-        f"of ${INSTANCE_VARIABLE}, or unix:{SYSTEM_MEMBER_SOCKET})",
+        f"of ${INSTANCE_VARIABLE} or ${DATA_DIR_VARIABLE}, or unix:{SYSTEM_MEMBER_SOCKET})",
     )
     group.add_argument(
         "--credentials",

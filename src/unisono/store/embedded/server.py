@@ -8,11 +8,12 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncGenerator, Callable, Iterable
-from contextlib import AsyncExitStack, asynccontextmanager, closing
+from contextlib import AsyncExitStack, asynccontextmanager, closing, nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
 from unisono._base.errors import ClusterError, CsError, UsageError
+from unisono._base.inline_calls import run_inline
 from unisono._os.linux.key_file import choose_key
 from unisono.engine.client.aio.node import Node
 from unisono.replication.host import Host, create_host
@@ -110,6 +111,7 @@ class Server:
         return host
 
     async def _start_member(self, stack: AsyncExitStack, data_dir: Path) -> Member:
+        from unisono.store.server.gateway.owner import serve_owner
         from unisono.store.server.member import Member, MemberSettings, choose_lease
 
         host = await self._open_host(stack)
@@ -130,7 +132,8 @@ class Server:
         member.driver.on_vote = host.report_vote
         stack.callback(asyncio.create_task(host.send_votes()).cancel)
         try:
-            await member.start()
+            # Simulations have no real sockets.
+            await member.start(nullcontext() if run_inline.get() else serve_owner(member))
         except ClusterError as error:
             if error.code is not CsError.EXIST:
                 raise

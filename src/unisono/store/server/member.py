@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Iterator
-from contextlib import AsyncExitStack, contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from hashlib import blake2b
@@ -27,7 +27,6 @@ from unisono._base.inline_calls import run_inline
 from unisono._base.limits import GROUP_NAME_BYTES_MAX, MIB, REPLICA_GROUP_PREFIX
 from unisono._os import forks
 from unisono._os.linux.memory import read_memory_limit, read_resident_bytes
-from unisono.replication.admin import serve_admin
 from unisono.replication.driver import LOG, ReplicaDriver
 from unisono.replication.events import Synced
 from unisono.replication.host import Host
@@ -201,11 +200,14 @@ class Member:
 
     # -- starting and stopping ---------------------------------------------------------------------
 
-    async def start(self) -> None:
-        """Load the data and join the group, without waiting for the other members."""
+    async def start(self, listening: AbstractAsyncContextManager[None]) -> None:
+        """Load the data and join the group, without waiting for the other members.
+
+        `listening` is entered for as long as the member holds the lock on its data directory.
+        """
         await self.accept_keys(self.keyring.keys.values())
         started = self._loop.create_future()
-        self._task = asyncio.create_task(self._run(started))
+        self._task = asyncio.create_task(self._run(started, listening))
         forks.watch(self)
         try:
             await asyncio.wait([started, self._task], return_when=asyncio.FIRST_COMPLETED)
@@ -225,16 +227,14 @@ class Member:
 
         return MembersGroup(self.host, self.log_name)
 
-    async def _run(self, started: asyncio.Future[None]) -> None:
+    async def _run(
+        self, started: asyncio.Future[None], listening: AbstractAsyncContextManager[None]
+    ) -> None:
         try:
-            async with self.driver.run(self.host, self._create_group()), AsyncExitStack() as stack:
-                stack.enter_context(self.capacity.running())
-                # Only the holder of the directory's lock may replace the socket in it.
-                if not run_inline.get():  # simulations have no real sockets
-                    control = serve_admin(self.settings.data_dir, self.admin, self.audit.record)
-                    await stack.enter_async_context(control)
-                started.set_result(None)
-                await self._closing.wait()
+            async with self.driver.run(self.host, self._create_group()), listening:
+                with self.capacity.running():
+                    started.set_result(None)
+                    await self._closing.wait()
         except Exception as error:  # noqa: BLE001  # `error` reports it
             if started.done() and self._task is not None:  # not in a forked child
                 LOG.error("The replica of %s has stopped: %s", self._label, error)

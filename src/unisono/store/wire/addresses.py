@@ -6,6 +6,8 @@ from unisono._base.errors import UsageError
 
 UNIX: Final = "unix:"
 PORT_MAX: Final = 65_535
+OWNER_SOCKET: Final = "owner.sock"
+"""The socket in a member's data directory, which only its user and root can use."""
 
 
 class TcpAddress(NamedTuple):

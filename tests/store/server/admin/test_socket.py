@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+import unisono
 from unisono import ClusterError, UsageError
 from unisono._base.control import REQUEST_BYTES_MAX, make_header
 from unisono._base.errors import WireError
@@ -20,14 +21,16 @@ from unisono._os.linux import control_server
 from unisono._os.linux.control_client import ControlError, NotRunning, read_response, send_request
 from unisono._os.linux.control_server import CONNECTIONS_MAX, OWNER, ControlServer
 from unisono._os.linux.endpoint import shorten_path
+from unisono.ais.daemon.shared_state import serve_admin_socket
 from unisono.replication.admin import (
     DOWNLOADS_MAX,
     PART_BYTES,
     SOCKET_NAME,
     Downloads,
     admin_endpoint,
-    serve_admin,
 )
+from unisono.store.server.gateway import owner
+from unisono.store.wire.addresses import OWNER_SOCKET
 
 ECHO = json.dumps({**make_header(), "command": "echo", "text": "x"}).encode()
 
@@ -141,8 +144,30 @@ async def test_unusable_socket_is_only_logged(
 ) -> None:
     (tmp_path / SOCKET_NAME).mkdir()
     unused: Any = None
-    async with serve_admin(tmp_path, unused, unused):
+    async with serve_admin_socket(tmp_path, unused):
         assert "Cannot listen" in caplog.text
+
+
+async def test_member_runs_without_its_owners_socket(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    (tmp_path / OWNER_SOCKET).touch()
+    async with unisono.embedded("shop", data_dir=tmp_path) as cluster:
+        await cluster.ready()
+        assert "Cannot listen" in caplog.text
+
+
+async def test_owners_socket_is_private(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    path, other = tmp_path / OWNER_SOCKET, SimpleNamespace(uid=os.geteuid() + 1, pid=1)
+    async with unisono.embedded("shop", data_dir=tmp_path):
+        assert path.stat().st_mode & 0o777 == 0o600
+        async with unisono.connect(f"unix:{path}") as cluster:
+            await cluster.admin.set_quota(2**21)
+        monkeypatch.setattr(owner, "peer_credentials", lambda _: other)
+        with pytest.raises(unisono.PermissionDenied, match="permission denied for user"):
+            async with unisono.connect(f"unix:{path}"):
+                pass
+    assert not path.exists()
 
 
 async def test_request_of_another_release_is_refused_with_both_releases(tmp_path: Path) -> None:

@@ -170,6 +170,8 @@ class Roster:
         self.on_replaced: Callable[[Channel], object] = lambda channel: None
         self.poll_credentials: Callable[[], int] = int
         """Returns a number that changes when the client has been given other credentials."""
+        self.describe: Callable[[str, int], str] = lambda address, _turn: address
+        """Returns the name of a `Target` in messages."""
         self.advice = ""
         """What to tell the user if no member answers."""
         self.versions = LEVELS, VERSION
@@ -304,7 +306,7 @@ class Channel:
             problems[self.target] = "no answer yet"
         if self.is_greeted:
             problems[self.target] = self.status.problem or _STOPPING
-        reasons = sorted({f"{each.address}: {text}" for each, text in problems.items()})
+        reasons = sorted({f"{self._roster.describe(*x)}: {text}" for x, text in problems.items()})
         if self._roster.advice and not self.is_greeted and self._responders.isdisjoint(problems):
             reasons.append(self._roster.advice)
         return "; ".join(reasons)

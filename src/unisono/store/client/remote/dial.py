@@ -189,6 +189,15 @@ class Dialer:
         """Return the number of members that are known to be behind an address."""
         return len(self._resolved.get(address, ())) or 1
 
+    def describe(self, address: str, turn: int) -> str:
+        """Return how messages refer to one of the members behind an address."""
+        if self.count(address) == 1:
+            return address
+        return f"{address} ({self._choose(self._resolved[address], turn)[-1][0]})"
+
+    def _choose(self, candidates: Sequence[T], turn: int) -> T:
+        return candidates[(self._offset + os.getpid() + turn) % len(candidates)]
+
     def poll_credentials(self) -> int:
         """Return a number that changes soon after the credentials file has been replaced."""
         if (file := self._file) is None:
@@ -254,7 +263,7 @@ class Dialer:
         from unisono.store.wire import tls
 
         candidates = yield from self._resolve(address, target)
-        family, *_, peer = candidates[(self._offset + os.getpid() + turn) % len(candidates)]
+        family, *_, peer = self._choose(candidates, turn)
         stream = _create_socket(family, opened)
         yield from _connect_tcp(stream, peer)
         secured = tls.TlsStream(stream, context, target.host, renews=renews)
@@ -293,8 +302,11 @@ class Dialer:
         self._resolved[address] = sorted({*found})
 
     def _connect_unix(self, path: str, stream: socket.socket) -> RawSocket:
+        from unisono._os.linux.endpoint import shorten_path  # Windows cannot import it
+
         try:
-            stream.connect(path)  # a Unix socket connects immediately or not at all
+            with shorten_path(Path(path)) as short:
+                stream.connect(str(short))  # a Unix socket connects immediately or not at all
         except PermissionError as error:
             remedy = "the member has to admit this user, and its directory must be accessible"
             raise PermissionDenied(f"permission denied: {remedy}") from error

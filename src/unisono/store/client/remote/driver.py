@@ -87,6 +87,7 @@ class BaseDriver(ABC):
         roster = Roster(self.addresses, self._namespace, count_peers, self._connect)
         if isinstance(self._dial, Dialer):
             roster.poll_credentials = self._dial.poll_credentials
+            roster.describe = self._dial.describe
         roster.advice = self._advice
         self._core = ClientCore(self, roster, self.step, self._lease or 0, self.timeout or inf)
         self._core.keeper.is_inherited = forks.current().is_ancestor

@@ -39,7 +39,8 @@ def connect(
 
     Args:
         url: The cluster's URL, or the path of a daemon's instance directory. The default is the
-            environment variable `UNISONO_URL`, or else `daemon:`.
+            environment variable `UNISONO_URL`, or else the member in `UNISONO_MEMBER_DATA_DIR`, or
+            else `daemon:`.
         credentials: For TLS, the file from `unisono auth credentials`, or an `ssl.SSLContext` for
             your own PKI. The default is the file that `UNISONO_CREDENTIALS` names.
         timeout: The deadline of each call, in seconds, except for calls whose purpose is to wait.

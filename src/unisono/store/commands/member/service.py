@@ -43,12 +43,14 @@ from unisono.store.client.url import (
     member_socket,
     private_socket,
 )
+from unisono.store.embedded.peer_table import WILDCARDS, Peer, PeerTable
 from unisono.store.embedded.server import Server
 from unisono.store.metrics import measure_status, measure_store
 from unisono.store.server.clients import ServeOptions
 from unisono.store.server.keyring import refuse_old_list
 from unisono.store.server.member import Member
 from unisono.store.server.queries.monitoring import measure_replica, summarize_member
+from unisono.store.wire.addresses import is_tcp, parse_address
 
 T = TypeVar("T")
 STATUS_POLL_SECONDS: Final = 0.25
@@ -247,16 +249,24 @@ def _choose_addresses(options: argparse.Namespace) -> tuple[list[str], str]:
         path = member_socket(None, options.namespace)
         addresses = [*dict.fromkeys([*addresses, f"{UNIX}{path}"])]
     if addresses:
-        credentials = "" if _is_local(addresses[0]) else ", credentials=FILE"
-        return addresses, f"unisono.connect({format_url(addresses[:1])!r}{credentials})"
+        credentials = ", credentials=FILE" if is_tcp(addresses[0]) else ""
+        return (
+            addresses,
+            f"unisono.connect({format_url([_publish(addresses[0], options)])!r}{credentials})",
+        )
     path = private_socket(create=True)
     path.parent.mkdir(mode=0o700, exist_ok=True)
     check_instance_directory(path.parent)
     return [f"{UNIX}{path}"], f"unisono.connect({UNIX!r})"
 
 
-def _is_local(address: str) -> bool:
-    return address.startswith(UNIX)
+def _publish(address: str, options: argparse.Namespace) -> str:
+    """Replace a wildcard, which no client can dial, with the host by which the peers know this."""
+    target = parse_address(address)
+    if isinstance(target, str) or target.host not in WILDCARDS.values():
+        return address
+    table = PeerTable.parse(options.peers, options.listen, options.advertise, options.size)
+    return str(Peer(table.guess_own_host(), target.port))
 
 
 def choose_data_dir(options: argparse.Namespace) -> Path:

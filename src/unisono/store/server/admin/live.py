@@ -44,7 +44,7 @@ from unisono.store.server.admin.overview import MemoryQuota
 from unisono.store.server.keyring import KeyReport, Keyring
 from unisono.store.state.catalog import Catalog, ObjectPage
 from unisono.store.state.lease_records import LeaseRecord
-from unisono.store.state.operations import Delete, EndDelay, Revoke, SetQuota, encode_operation
+from unisono.store.state.operations import EndDelay, Revoke, SetQuota, encode_operation
 
 caller: Final[ContextVar[str]] = ContextVar("unisono_caller", default="")
 """The certificate of the client for which the current task works. Its operations carry that."""
@@ -57,7 +57,7 @@ _ANSWER_SHARE: Final = 0.9
 _ROTATION_VERBS: Final = {"install": Verb.INSTALL, "use": Verb.USE, "remove": Verb.REMOVE}
 _KEYS_FOLLOW_DAEMON: Final = (
     "this member is on a daemon, and follows its key file. If that is the daemon's, run the "
-    "command on a node, without --url. Otherwise change the files on each node, as "
+    "command on a node, with --url daemon:. Otherwise change the files on each node, as "
     "docs/how-to/rotate-keys.md describes"
 )
 
@@ -113,14 +113,6 @@ class StoreAdmin(LogAdmin):
         """Return a page of the objects whose names have one of `prefixes`, sorted by name."""
         catalog = await self._read_catalog(timeout)
         return _read_page(catalog, start, prefixes)
-
-    async def delete_object(self, name: str, *, timeout: float | None) -> bool:
-        """Delete an object without a session, and return True if it existed."""
-        async with time_limit(self._driver, timeout, "confirm the deletion"):
-            catalog = await self._read_catalog(None)
-            if exists := name.encode() in catalog.objects:
-                await self._driver.commit(encode_operation(Delete(name.encode(), caller.get())))
-            return exists
 
     async def quota(self, *, timeout: float | None = TIMEOUT_SECONDS) -> MemoryQuota:
         """Return the memory that the objects occupy, and the cluster's limit for it."""

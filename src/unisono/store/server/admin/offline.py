@@ -3,6 +3,7 @@
 import os
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any, Literal, TypeAlias, cast
 
@@ -63,7 +64,11 @@ def inspect_store(path: StrPath, *, progress: Progress | None = None) -> StoreRe
         StorageError: If `path` is unreadable, is neither a data directory nor a backup, or is a
             backup that is incomplete or damaged.
     """
-    log = maintenance.read_log(Path(path), progress)
+    return inspect_log(maintenance.read_log(Path(path), progress), progress)
+
+
+def inspect_log(log: NamedLog, progress: Progress | None) -> StoreReport:
+    """Do the work of `inspect_store` on a log that has been read."""
     problems = [*filter(None, [maintenance.find_problem(log)])]
     objects: list[ObjectInfo] = []
     service = _identify(log)
@@ -72,12 +77,7 @@ def inspect_store(path: StrPath, *, progress: Progress | None = None) -> StoreRe
             objects = _replay(log, progress).describe()
         except StorageError as error:
             problems.append(str(error))
-    return StoreReport(_describe(log), tuple(objects), tuple(problems), service)
-
-
-def read_status(path: StrPath, *, progress: Progress | None = None) -> StoreStatus:
-    """Return the `status` of `inspect_store`, without replaying the log."""
-    return _describe(maintenance.read_log(Path(path), progress))
+    return StoreReport(describe_log(log), tuple(objects), tuple(problems), service)
 
 
 def read_object(path: StrPath, name: str, *, progress: Progress | None = None) -> Any:
@@ -145,14 +145,14 @@ def restore_backup(
             or `data_dir` is not empty or not writable.
         UsageError: If `owner` is unknown, or the directory cannot be given to that user.
     """
+    list_keys = partial(list_old_keys, forget_revocations=forget_revocations)
+    maintenance.restore(Path(file), Path(data_dir), progress, owner=owner, list_old_keys=list_keys)
 
-    def list_old_keys(log: NamedLog) -> list[str]:
-        has_credentials = _identify(log) == "store" and not forget_revocations
-        return _replay(log, progress).revocations.keys if has_credentials else []
 
-    maintenance.restore(
-        Path(file), Path(data_dir), progress, owner=owner, list_old_keys=list_old_keys
-    )
+def list_old_keys(log: NamedLog, *, forget_revocations: bool) -> list[str]:
+    """Return the keys that a member must refuse after it has been restored from `log`."""
+    has_credentials = _identify(log) == "store" and not forget_revocations
+    return _replay(log, None).revocations.keys if has_credentials else []
 
 
 def force_new_cluster(
@@ -200,7 +200,8 @@ def _replay(log: NamedLog, progress: Progress | None) -> Catalog:
     return catalog
 
 
-def _describe(log: NamedLog) -> StoreStatus:
+def describe_log(log: NamedLog) -> StoreStatus:
+    """Return the status of a log that has been read, without replaying it."""
     metadata = log.contents.metadata
     _, configuration = maintenance.find_last_view(log.contents)
     reason = "the status was read from files"
