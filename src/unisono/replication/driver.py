@@ -124,7 +124,12 @@ class ReplicaDriver:
         self.on_status: Callable[[], object] = lambda: None
         """Called when `is_synced` or `storage_error` has changed."""
         self.on_vote: Callable[[int], object] = lambda quorum: None
-        """Called with `core.voting_quorum` when that has changed."""
+        """Called with `core.voting_quorum`, or 0 while it abstains, when that has changed."""
+        self.makes_way = False
+        """Whether to report no vote while in sync, so that the ring takes another voter instead.
+
+        Once the replica is out of sync, it offers its vote again, in case the other one has none.
+        """
         self._voting_quorum = 0
         self.on_note: Callable[[bytes], object] = lambda note: None
         """Called with what any replica in the group has passed to `send_note`."""
@@ -429,7 +434,8 @@ class ReplicaDriver:
                 self.poll()
             if not self._has_sent_last:
                 self._attract_token()
-            self._report_vote(0 if self._is_disconnected else self.core.voting_quorum)
+            abstains = self._is_disconnected or (self.makes_way and self.is_synced)
+            self._report_vote(0 if abstains else self.core.voting_quorum)
 
     def _report_vote(self, quorum: int) -> None:
         if quorum != self._voting_quorum:

@@ -15,6 +15,7 @@ import pytest
 import unisono
 from tests.mutants.mutant import Mutant
 from tests.store.support.simulated_members import Members
+from unisono._base.ids import NodeId
 from unisono._base.limits import KIB, MIB
 from unisono.replication.protocol.local_state import WriteQueue
 from unisono.replication.protocol.settings import ReplicaSettings, Space, Tuning
@@ -229,5 +230,83 @@ def test_deletion_frees_the_volume_without_further_writes() -> None:
         await world.client.delete("items")
         await asyncio.sleep(3)
         assert world.held[1] < before / 8
+
+    world.run(scenario)
+
+
+class BrokenLink(SmallDiskCluster):
+    """Members 1 and 3 cannot reach each other, so the ring has only one of them."""
+
+    def __init__(self, seed: int) -> None:
+        super().__init__(seed, [2**30] * 3)
+        self.cluster = Cluster(3, seed=seed, failover_timeout=0.4)
+        self.members = Members(self.cluster)
+        self.members.url = "tls://node2:7000"
+
+    async def cut(self) -> tuple[int, int]:
+        """Break the link. Return the end that the ring keeps, and the other one."""
+        await self.write(0)
+        self.cluster.cut(1, 3)
+        self.cluster.cut(3, 1)
+        await asyncio.sleep(5)
+        return (1, 3) if 1 in self.ring else (3, 1)
+
+    @property
+    def ring(self) -> set[int]:
+        return {node for node, _ in self.members.gateways[2].member.driver._group_members}
+
+    async def fill(self, *nodes: int) -> None:
+        """Leave these members next to no room, and check that the ring comes to rest."""
+        self.rooms.update(dict.fromkeys(nodes, 400 * KIB))
+        await asyncio.sleep(15)
+        catalog = self.members.gateways[2].member.catalog
+        view = catalog.view_index
+        await asyncio.sleep(30)
+        assert catalog.view_index == view
+
+
+@pytest.mark.long
+def test_member_without_room_makes_way() -> None:
+    world = BrokenLink(1)
+
+    async def scenario() -> None:
+        kept, other = await world.cut()
+        await world.fill(kept)
+        assert world.ring == {2, other}
+        for key in range(100):
+            await world.write(key)
+
+    world.run(scenario)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("trouble", ["both ends", "all", "failed disk", "crash"])
+def test_full_member_serves_if_nobody_can_replace_it(trouble: str) -> None:
+    world = BrokenLink(1)
+
+    async def scenario() -> None:
+        kept, other = await world.cut()
+        if trouble == "failed disk":
+            world.cluster._disks[NodeId(other)].is_full = True
+        elif trouble == "crash":
+            world.members.kill(other)
+        await world.fill(*{"both ends": (1, 3), "all": (1, 2, 3)}.get(trouble, (kept,)))
+        assert "the store is full" in await world.grow()
+        await world.check()
+
+    world.run(scenario)
+
+
+@pytest.mark.long
+@pytest.mark.xfail(strict=True, reason="a member outside the ring cannot report its new capacity")
+def test_member_returns_after_regaining_room() -> None:
+    world = BrokenLink(1)
+
+    async def scenario() -> None:
+        kept, other = await world.cut()
+        await world.fill(kept)
+        world.rooms[kept] = world.rooms[other]
+        await world.fill(other)
+        assert world.ring == {2, kept}
 
     world.run(scenario)

@@ -39,7 +39,7 @@ from unisono.replication.protocol.settings import ReplicaSettings, Space
 from unisono.replication.protocol.storage import Volume
 from unisono.replication.status import StoreStatus, StoreWait, list_waits
 from unisono.replication.store import open_store
-from unisono.store.limits import REMOTE_LEASE_SECONDS_MAX
+from unisono.store.limits import PRODUCER_PERCENT_MAX, REMOTE_LEASE_SECONDS_MAX
 from unisono.store.server.admin.live import StoreAdmin
 from unisono.store.server.audit import Audit
 from unisono.store.server.clients import ClientInfo
@@ -63,6 +63,8 @@ _HOLDER_SHARE: Final = 0.7
 _HASH_BYTES: Final = 16
 VOLUME_POLL_SECONDS: Final = 1.0
 REFRESH_SECONDS_MAX: Final = 0.2
+_HEADROOM_BYTES: Final = MIB
+"""With less room than one large write needs, a member counts as full."""
 MEMORY_POLL_SECONDS: Final = 10.0
 DISK_FACTOR: Final = 5
 """Two snapshots, as much log, and the watch histories, results and locks in each of the four."""
@@ -656,10 +658,26 @@ class CapacityMonitor:
         was_short, self._is_short = self._is_short, old < quota and old <= catalog.used_bytes
         if self._is_short and not was_short:
             LOG.warning("Short of space: %s", describe_shortage(report))
+        self._driver.makes_way = self._is_in_the_way(report)
         has_changed = abs(new - old) > _CAPACITY_TOLERANCE * old or old < new == quota
         if has_changed and self._driver.is_synced and not self._is_reporting:
             self._is_reporting = True
             self._driver.submit((encode_operation(report),), self._on_reported)
+
+    def _is_in_the_way(self, own: Capacity) -> bool:
+        """Return True if this member has no room for writes that a quorum of others could take.
+
+        Members that made way regardless would displace each other forever once all were full.
+        """
+        catalog, view = self._catalog, self._driver.core.view
+        needed = (catalog.used_bytes + _HEADROOM_BYTES) * 100 // PRODUCER_PERCENT_MAX
+        needed = min(needed, catalog.quota_bytes)
+        if view is None or max(own.bytes_max, catalog.budget_bytes) >= needed:
+            return False
+        configuration, reports = view.record.configuration, catalog.capacities.reports
+        full = {own.member, *(x.member for x in reports.values() if x.bytes_max < needed)}
+        others = set(configuration.current_ids) - full
+        return len(others) >= configuration.quorum_size
 
     def _on_reported(self, _unknown: Exception | None) -> None:
         self._is_reporting = False
