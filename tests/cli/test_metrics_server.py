@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from unisono._daemon import http_server as server_module
-from unisono._daemon.http_server import HTTP_REQUEST_BYTES_MAX, HTTP_REQUESTS_MAX, Server
+from unisono._daemon.http_server import HTTP_REQUEST_BYTES_MAX, Server
 from unisono._daemon.metrics import Measured
 from unisono._daemon.scrape import serve_scrapes
 from unisono._os.linux import acceptor
@@ -23,6 +23,7 @@ from unisono.cli.metrics import StatusCache
 from unisono.store.metrics import measure_down, measure_status
 
 SECONDS_MAX = 30
+LOBBY_SIZE = 8
 GET = b"GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n"
 
 
@@ -133,9 +134,44 @@ async def test_unread_response_times_out(tmp_path: Path, monkeypatch: pytest.Mon
         assert 0 < await _send_and_stall(path, GET) < size
 
 
+@pytest.fixture
+def small_lobby(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(server_module, "HTTP_REQUESTS_MAX", LOBBY_SIZE)
+
+
+@pytest.mark.usefixtures("small_lobby")
+@pytest.mark.parametrize("flood", [b"", b"GET /", GET])
+async def test_flood_does_not_evict_a_request_that_is_being_answered(
+    tmp_path: Path, flood: bytes
+) -> None:
+    started, finish = asyncio.Event(), asyncio.Event()
+
+    async def page(accept: str) -> tuple[bytes, str]:
+        started.set()
+        if not accept:
+            await finish.wait()
+        return b"page", "text/plain"
+
+    async with _serving(tmp_path, page) as path:
+        slow = asyncio.create_task(_exchange(path, GET))
+        await started.wait()
+        pairs = []
+        for _ in range(4 * LOBBY_SIZE):
+            pairs.append(await asyncio.open_unix_connection(path))
+            pairs[-1][1].write(flood)
+        assert (await _exchange(path, GET[:-2] + b"Accept: a/b\r\n\r\n")).endswith(b"page")
+        finish.set()
+        assert (await slow).endswith(b"page")
+        assert await pairs[2 * LOBBY_SIZE][0].read() == b""
+        for _reader, writer in pairs:
+            writer.close()
+            await writer.wait_closed()
+
+
+@pytest.mark.usefixtures("small_lobby")
 async def test_oldest_connection_is_evicted_at_limit(tmp_path: Path) -> None:
     async with _serving(tmp_path) as path:
-        pairs = [await asyncio.open_unix_connection(path) for _ in range(HTTP_REQUESTS_MAX)]
+        pairs = [await asyncio.open_unix_connection(path) for _ in range(LOBBY_SIZE)]
         assert (await _exchange(path, GET)).endswith(b"page")
         assert await pairs[0][0].read() == b""
         for reader, writer in pairs[1:]:

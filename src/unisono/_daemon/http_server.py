@@ -1,7 +1,7 @@
 """A minimal HTTP/1.1 server that answers one GET request per connection. h11 parses the request.
 
 Slow or malicious clients cannot exhaust it. A connection is limited to `HTTP_REQUEST_SECONDS_MAX`
-and `HTTP_REQUEST_BYTES_MAX`, and beyond `HTTP_REQUESTS_MAX` connections the oldest one is closed.
+and `HTTP_REQUEST_BYTES_MAX`, and waits in a `Lobby` until it has sent its request.
 """
 
 import asyncio
@@ -9,15 +9,16 @@ import socket
 from collections.abc import Awaitable, Callable
 from functools import partial
 from http import HTTPStatus
-from typing import Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import h11
 
 from unisono._base.limits import KIB
 from unisono._os.linux.acceptor import Acceptor
+from unisono._os.lobby import Lobby, limit_descriptors, source_of
 
-HTTP_REQUESTS_MAX: Final = 8
-"""Maximum number of concurrent HTTP connections. A new one evicts the oldest."""
+HTTP_REQUESTS_MAX: Final = 128
+"""The size of the lobby, and the number of requests that can be answered outside it."""
 HTTP_REQUEST_BYTES_MAX: Final = 8 * KIB
 """Maximum size of an HTTP request line and its headers."""
 HTTP_REQUEST_SECONDS_MAX: Final = 5
@@ -59,35 +60,47 @@ Handler: TypeAlias = Callable[[Request], Awaitable[Response]]
 class Server:
     """An HTTP server that runs in the caller's task group until it is closed."""
 
-    __slots__ = ("_acceptor", "_handler", "_loop", "_open", "_tasks")
+    __slots__ = ("_acceptor", "_answering", "_handler", "_lobby", "_loop", "_tasks")
 
     def __init__(self, listener: socket.socket, handler: Handler, tasks: asyncio.TaskGroup) -> None:
         self._handler = handler
         self._tasks = tasks
-        self._open: dict[socket.socket, asyncio.Task[None]] = {}
-        """The open connections and their tasks, oldest first."""
+        self._lobby: Lobby[asyncio.Task[None]] = Lobby(limit_descriptors(HTTP_REQUESTS_MAX, 1 / 32))
+        self._answering: set[asyncio.Task[None]] = set()
         self._loop = asyncio.get_running_loop()
-        self._acceptor = Acceptor(listener, self._on_accept, batch_max=1)
+        listener.listen(socket.SOMAXCONN)  # a dropped SYN would cost a probe its whole timeout
+        self._acceptor = Acceptor(listener, self._on_accept, batch_max=self._lobby.batch_max)
         self._acceptor.start()
 
     def close(self) -> None:
         """Stop accepting connections and cancel the open ones."""
         self._acceptor.stop()
-        for task in self._open.values():
+        for task in (*self._lobby.sources, *self._answering):
             task.cancel()
 
     # -- connections -------------------------------------------------------------------------------
 
-    def _on_accept(self, stream: socket.socket, _address: object) -> None:
-        if len(self._open) >= HTTP_REQUESTS_MAX:
-            oldest = next(iter(self._open))
-            self._open.pop(oldest).cancel()
-        task = self._open[stream] = self._tasks.create_task(self._serve(stream))
+    def _on_accept(self, stream: socket.socket, address: Any) -> None:
+        task = self._tasks.create_task(self._serve(stream))
         task.add_done_callback(partial(self._on_done, stream))
+        host = address[0] if isinstance(address, tuple) else ""
+        if victim := self._lobby.enter(task, source_of(host)):
+            victim.cancel()
 
-    def _on_done(self, stream: socket.socket, _task: object) -> None:
-        self._open.pop(stream, None)
+    def _on_done(self, stream: socket.socket, task: asyncio.Task[None]) -> None:
+        self._lobby.leave(task)
+        self._answering.discard(task)
         stream.close()
+
+    def _protect(self) -> None:
+        """Take the current request out of the lobby, or else leave it to be answered there.
+
+        Anybody can send requests. Refusing those beyond the limit would let a flood fail a probe.
+        """
+        task = asyncio.current_task()
+        if task is not None and len(self._answering) < self._lobby.count_max:
+            self._lobby.leave(task)
+            self._answering.add(task)
 
     async def _serve(self, stream: socket.socket) -> None:
         try:
@@ -101,7 +114,9 @@ class Server:
 
     async def _build_response(self, stream: socket.socket) -> bytes:
         try:
-            response = await self._handler(await self._read_request(stream))
+            request = await self._read_request(stream)
+            self._protect()
+            response = await self._handler(request)
         except HttpError as error:
             return _encode(error.status, Response(f"{error}\n".encode(), PLAIN_TEXT))
         return _encode(200, response)

@@ -3,6 +3,7 @@
 import asyncio
 import hashlib
 import os
+import resource
 import socket
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
@@ -170,6 +171,44 @@ async def test_a10_a11_per_vm_key_determines_permissions(
     harness.multicast.received(make_request(key=key), AGENT)
     assert await complete_callback(harness, key) == result
     assert bool(harness.machines.operations) == (result == b"\0")
+
+
+async def test_idle_connections_neither_evict_nor_lock_out_a_request(
+    serve: Factory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """They get an eighth of the descriptors, and none of the places for requests."""
+    monkeypatch.setattr(resource, "getrlimit", lambda _kind: (64, 64))
+    harness = serve(configure(TCP, 'requests_max = "2";'))
+    strangers: list[tuple[socket.socket, socket.socket]] = []
+
+    async def flood() -> None:
+        for number in range(20):
+            strangers.append(socket.socketpair(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK))
+            harness.stream.accepted(strangers[-1][0], f"198.51.100.{number}")
+        await asyncio.sleep(0.01)
+        assert sum(ours.fileno() >= 0 for ours, _ in strangers) == 8
+
+    await flood()
+    harness.stream.accepted(harness.connection(), AGENT)
+    await harness.send(make_tcp_request())
+    await asyncio.sleep(2)  # a slow agent, which could be evicted by another request
+    await flood()
+    assert await harness.authenticate()
+    assert await harness.read(1) == b"\0"
+    for _, theirs in strangers:
+        theirs.close()
+
+
+async def test_stream_request_beyond_the_limit_is_dropped(serve: Factory) -> None:
+    harness = serve(configure(TCP, 'requests_max = "1";'))
+    for _ in range(2):
+        first, harness.agent = harness.agent, None
+        harness.stream.accepted(harness.connection(), AGENT)
+        await harness.send(make_tcp_request())
+        await asyncio.sleep(0.01)
+    assert (await harness.read(1), harness.statistics.dropped["busy"]) == (b"", 1)
+    assert first is not None
+    first.close()
 
 
 async def test_unresolved_vm_fails_instead_of_being_denied(

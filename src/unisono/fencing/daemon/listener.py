@@ -23,6 +23,7 @@ from typing import Any, Final, Protocol, TypeAlias
 from unisono._base.log_events import Log, LogEvent
 from unisono._os.linux.acceptor import Acceptor
 from unisono._os.linux.sockets import family_of
+from unisono._os.lobby import Lobby, limit_descriptors, source_of
 from unisono.fencing.core.admission import (
     Admission,
     Admitted,
@@ -47,8 +48,9 @@ from unisono.fencing.wire.protocol import BLOCK_BYTES, REQUEST_BYTES, SUCCESS, a
 REQUEST_SECONDS_MAX: Final = 1.0
 """Time allowed between accepting a connection and receiving its complete request."""
 BACKLOG: Final = 512
-ACCEPTS_MAX: Final = 64
-"""Maximum number of connections accepted per event-loop iteration."""
+LOBBY_MAX: Final = 512
+"""Maximum number of connections, on all listeners, that have not sent a valid request yet."""
+TOO_MANY_REQUESTS: Final = "too many concurrent requests (see requests_max)"
 Work: TypeAlias = Callable[[], Coroutine[Any, Any, bool]]
 """Serves one request and returns whether the response was sent."""
 
@@ -178,8 +180,9 @@ class StreamListener(SignedListener):
         """Start listening, unless the socket is already open."""
         if self._socket is None:
             self._socket = _listen(self.settings)
+            batch_max = self._context.sessions.lobby.batch_max
             self._acceptor = Acceptor(
-                self._socket, self._on_accept, batch_max=ACCEPTS_MAX, on_backoff=self._on_backoff
+                self._socket, self._on_accept, batch_max=batch_max, on_backoff=self._on_backoff
             )
             self._acceptor.start()
 
@@ -203,10 +206,11 @@ class StreamListener(SignedListener):
     def accepted(self, stream: socket.socket, source: str) -> None:
         """Start a session for a connection; `source` is an IP address or vsock context ID."""
         sessions, work = self._context.sessions, partial(self._serve, stream, source)
-        if not sessions.start(source, work, lambda _is_answered: stream.close()):
-            stream.close()
-            text = "too many concurrent requests (see requests_max)"
-            self._context.drop(self.settings.name, source, DropReason.BUSY, text)
+        task = sessions.spawn(work, lambda _is_answered: stream.close())
+        if victim := sessions.lobby.enter(task, source_of(source)):
+            victim.cancel()
+            text = "too many connections without a request: closed the busiest address's oldest"
+            self._context.drop(self.settings.name, "unknown peer", DropReason.BUSY, text)
 
     async def _serve(self, stream: socket.socket, source: str) -> bool:
         context, name = self._context, self.settings.name
@@ -222,7 +226,10 @@ class StreamListener(SignedListener):
             return False
         is_answered = False
         try:
-            is_answered = bool(await self._serve_connection(stream, admitted))
+            if context.sessions.promote(source):
+                is_answered = bool(await self._serve_connection(stream, admitted))
+            else:
+                context.drop(name, source, DropReason.BUSY, TOO_MANY_REQUESTS)
         except OSError as error:
             context.drop(name, source, DropReason.PROOF, f"connection lost: {error.strerror}")
         finally:
@@ -255,6 +262,9 @@ class Sessions:
     Each runs in its own task, with global and per-source concurrency limits. When a limit is
     reached, the oldest session that has been slow to authenticate is evicted. Authenticated
     sessions are never evicted.
+
+    A connection waits in `lobby` until its request has passed admission, so that peers without the
+    key can neither take the place of a request nor evict one.
     """
 
     def __init__(
@@ -264,6 +274,7 @@ class Sessions:
         self.total_max = total_max
         self.source_max = source_max
         self.on_failure = on_failure
+        self.lobby: Lobby[asyncio.Task[bool]] = Lobby(limit_descriptors(LOBBY_MAX, 1 / 8))
         self._sources: dict[asyncio.Task[bool], str] = {}
         """The source address of each session's task, oldest first."""
         self._counts: Counter[str] = Counter()
@@ -272,7 +283,7 @@ class Sessions:
         self._loop = asyncio.get_running_loop()
 
     def __len__(self) -> int:
-        return len(self._sources)
+        return len(self._sources) + len(self.lobby.sources)
 
     def start(self, source: str, work: Work, on_done: Callable[[bool], None]) -> bool:
         """Start a session; return False if a limit is reached and no session can be evicted.
@@ -280,17 +291,24 @@ class Sessions:
         When the session ends, `on_done` is called with whether the response was sent, even if the
         task was cancelled before it ran.
         """
-        if self._counts[source] >= self.source_max:
-            if not self._evict_oldest(source):
-                return False
-        elif len(self._sources) >= self.total_max and not self._evict_oldest():
-            return False
+        if has_room := self._make_room(source):
+            self._add(self.spawn(work, on_done), source)
+        return has_room
+
+    def spawn(self, work: Work, on_done: Callable[[bool], None]) -> asyncio.Task[bool]:
+        """Create a session's task, which the caller must put in the lobby."""
         task = asyncio.create_task(work())
-        self._sources[task] = source
-        self._counts[source] += 1
-        self._unauthenticated[task] = self._loop.time()
         task.add_done_callback(partial(self._on_done, on_done))
-        return True
+        return task
+
+    def promote(self, source: str) -> bool:
+        """Move the current task out of the lobby; return False if there is no room for it."""
+        task = asyncio.current_task()
+        assert task is not None
+        if has_room := self._make_room(source):
+            self.lobby.leave(task)
+            self._add(task, source)
+        return has_room
 
     def mark_authenticated(self) -> None:
         """Mark the current task's session as authenticated, which protects it from eviction."""
@@ -300,11 +318,21 @@ class Sessions:
 
     async def close(self) -> None:
         """Cancel all sessions and wait for them to finish."""
-        tasks = list(self._sources)
+        tasks = [*self._sources, *self.lobby.sources]
         for task in tasks:
             task.cancel()
         if tasks:
             await asyncio.wait(tasks)
+
+    def _make_room(self, source: str) -> bool:
+        if self._counts[source] >= self.source_max:
+            return self._evict_oldest(source)
+        return len(self._sources) < limit_descriptors(self.total_max, 1 / 2) or self._evict_oldest()
+
+    def _add(self, task: asyncio.Task[bool], source: str) -> None:
+        self._sources[task] = source
+        self._counts[source] += 1
+        self._unauthenticated[task] = self._loop.time()
 
     def _evict_oldest(self, source: str | None = None) -> bool:
         latest = self._loop.time() - FENCING_EVICTION_GRACE_SECONDS
@@ -325,6 +353,7 @@ class Sessions:
             self.on_failure(error)
 
     def _remove(self, task: asyncio.Task[bool]) -> None:
+        self.lobby.leave(task)
         self._unauthenticated.pop(task, None)
         source = self._sources.pop(task, None)
         if source is not None:

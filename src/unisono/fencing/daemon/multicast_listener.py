@@ -38,7 +38,7 @@ from unisono.fencing.core.last_runs import (
 )
 from unisono.fencing.core.schema import MulticastSettings
 from unisono.fencing.daemon.interfaces import Interfaces, numeric_host
-from unisono.fencing.daemon.listener import ListenerContext, SignedListener
+from unisono.fencing.daemon.listener import TOO_MANY_REQUESTS, ListenerContext, SignedListener
 from unisono.fencing.limits import FENCING_CONNECT_SECONDS_MAX, FENCING_SOURCES_MAX
 
 JOIN_SECONDS: Final = 2.0
@@ -217,8 +217,7 @@ class MulticastListener(SignedListener):
         sessions, on_done = self._context.sessions, partial(self._end, admitted)
         if not sessions.start(source, partial(self._serve, admitted), on_done):
             on_done(False)
-            text = "too many concurrent requests (see requests_max)"
-            self._context.drop(self.settings.name, source, DropReason.BUSY, text)
+            self._context.drop(self.settings.name, source, DropReason.BUSY, TOO_MANY_REQUESTS)
 
     def _end(self, admitted: Admitted, is_answered: bool) -> None:
         now = self._context.clock()

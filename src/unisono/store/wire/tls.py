@@ -14,6 +14,7 @@ import stat
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property, lru_cache
+from math import inf
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -38,6 +39,8 @@ RENEWALS_PREFIX: Final = "renewals."
 READ_BYTES: Final = 32 * KIB
 RECORD_BYTES_MAX: Final = 16 * KIB
 WRITE_BYTES: Final = 64 * KIB
+_SIMPLE_HELLO_BYTES_MAX: Final = 4 * KIB
+"""Twice the size of a ClientHello with a post-quantum key share."""
 SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0)
 
 
@@ -66,6 +69,8 @@ class TlsStream:
         self._unsent: bytes | memoryview = b""
         self._accepted = 0
         """The size of the plaintext from which `_unsent` was made."""
+        self.handshake_bytes = 0
+        """How much `handshake` has read."""
 
     @property
     def is_write_blocked(self) -> bool:
@@ -99,15 +104,18 @@ class TlsStream:
         names = self._certificate.get("subjectAltName", ())
         return [value for kind, value in names if kind == "URI"]
 
-    def handshake(self) -> None:
-        """Continue the handshake, and return if it is complete."""
+    def handshake(self, bytes_max: float = inf) -> None:
+        """Continue the handshake, and return if it is complete. The peer may send `bytes_max`."""
         self._flush()
-        is_open = self._fill(memoryview(b"")) != 0
+        received = self._fill(memoryview(b""))
+        self.handshake_bytes += received or 0
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
-            if not is_open:
+            if received == 0:
                 raise ConnectionError("the connection was closed during the handshake") from None
+            if self.handshake_bytes >= bytes_max:
+                raise ConnectionError(f"the handshake exceeds {bytes_max} bytes") from None
             self._flush()
             raise BlockingIOError from None
         except ssl.SSLError:
@@ -191,6 +199,16 @@ class TlsStream:
             unsent = self._unsent = self._unsent or self._outgoing.read()
             count = self._stream.send(unsent, SEND_FLAGS)
             self._unsent = memoryview(unsent)[count:] if count < len(unsent) else b""
+
+
+def is_simple_hello(start: bytes, size: int) -> bool:
+    """Return True if `size` bytes that begin with `start` are one small record with one message.
+
+    See RFC 8446, sections 4 and 5.1.
+    """
+    record_end, message_end = 5 + int.from_bytes(start[3:5]), 9 + int.from_bytes(start[6:9])
+    is_whole = record_end == message_end == size <= _SIMPLE_HELLO_BYTES_MAX
+    return is_whole and start.startswith(b"\x16\x03")
 
 
 def create_context(*, is_server: bool) -> ssl.SSLContext:

@@ -31,6 +31,15 @@ class Share(NamedTuple):
 
 # -- before authentication -------------------------------------------------------------------------
 HANDSHAKES_MAX: Final = 1_024
+BEGUN_HANDSHAKES_MAX: Final = 256
+"""How many of them may have a TLS session, which takes about 50 KiB."""
+IRREGULAR_HANDSHAKES_MAX: Final = 24
+"""How many of those may wait after anything but a simple ClientHello. Real clients rarely do.
+
+OpenSSL allocates what a message's header announces, so nine bytes can take another 170 KiB.
+"""
+HANDSHAKE_BYTES_MAX: Final = 32 * KIB
+"""What a peer may send before it is authenticated. Real clients send about 2 KiB."""
 HANDSHAKE_SECONDS_MAX: Final = 10.0
 HANDSHAKE_SHARE: Final = Share(0.5, 0.05)
 """The elapsed time for all TLS handshakes, which take one to several milliseconds each.

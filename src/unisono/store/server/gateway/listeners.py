@@ -14,7 +14,6 @@ import asyncio
 import grp
 import os
 import pwd
-import resource
 import socket
 import ssl
 import stat
@@ -44,6 +43,7 @@ from unisono._os.linux.endpoint import peer_credentials, peer_groups
 from unisono._os.linux.files import protect_from_cleaning
 from unisono._os.linux.listen_socket import Listener, ListenError, PathSocket
 from unisono._os.linux.syscalls import memfd_create
+from unisono._os.lobby import Lobby, limit_descriptors, source_of
 from unisono._os.socket_driver import Socket, WatchedSocket
 from unisono._os.trusted_path import Role, check_path
 from unisono._os.wall_clock import wall_time
@@ -72,13 +72,13 @@ from unisono.store.wire.tls import (
     TlsStream,
     check_context,
     create_context,
+    is_simple_hello,
     name_authority,
 )
 
 SOCKET_POLL_SECONDS: Final = 0.5
 REMEMBERED_MAX: Final = 1024
 """How many credentials of past clients are kept, to warn before their key is removed."""
-_IPV6_PREFIX_BYTES: Final = 8
 _TCP_ESTABLISHED: Final = 1
 Listen: TypeAlias = Callable[[Gateway, ServeOptions], AbstractAsyncContextManager[None]]
 listener: Final[ContextVar[Listen | None]] = ContextVar("unisono_listener", default=None)
@@ -94,9 +94,8 @@ def listen(gateway: Gateway, options: ServeOptions) -> AbstractAsyncContextManag
 @asynccontextmanager
 async def _listen(gateway: Gateway, options: ServeOptions) -> AsyncGenerator[None, None]:
     # Clients must leave enough descriptors for the ring, the store and the application.
-    descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    gateway.connections_max = min(budget.CONNECTIONS_MAX, descriptors * 5 // 8)
-    handshakes_max = min(budget.HANDSHAKES_MAX, descriptors // 8)
+    gateway.connections_max = limit_descriptors(budget.CONNECTIONS_MAX, 5 / 8)
+    handshakes_max = limit_descriptors(budget.HANDSHAKES_MAX, 1 / 8)
     targets = {address: parse_address(address) for address in options.addresses}
     async with AsyncExitStack() as stack:
         await _listen_locally(gateway, options, targets, stack)
@@ -462,7 +461,8 @@ class Handshakes:
     """Turns accepted TCP connections into authenticated streams, bounded in number, time and cost.
 
     Source addresses take turns, and the one with the most handshakes loses its oldest when there is
-    no room. A flood therefore slows down only the clients that share its address.
+    no room. A flood therefore slows down only the clients that share its address. The more memory
+    a stage of the handshake can take, the fewer peers may wait in it.
 
     Each source's newest message is handled first (Maurer, "Fail at Scale", 2015). In the order of
     arrival, a backlog would make every handshake too late for its client, which would then add
@@ -481,36 +481,23 @@ class Handshakes:
         self.on_authenticated = on_authenticated
         self.counters, self.audit = host.counters, host.member.audit
         self.budget = Budget(budget.HANDSHAKE_SHARE, Demand(), is_lifo=True)
-        self._count_max = count_max
-        self._count = 0
-        self._by_source: dict[object, dict[_Handshake, None]] = {}
+        self.connected: Lobby[_Handshake] = Lobby(count_max)
+        self.begun: Lobby[_Handshake] = Lobby(budget.BEGUN_HANDSHAKES_MAX)
+        self.irregular: Lobby[_Handshake] = Lobby(budget.IRREGULAR_HANDSHAKES_MAX)
 
     def accept(self, stream: socket.socket, address: Any) -> None:
         """Start a handshake."""
-        if self._count >= self._count_max:
-            busiest = max(self._by_source.values(), key=len)
-            next(iter(busiest)).fail("dropped_handshakes")
-        handshake = _Handshake(self, stream, address[0])
-        self._by_source.setdefault(handshake.source, {})[handshake] = None
-        self._count += 1
-
-    def remove(self, handshake: _Handshake) -> None:
-        """Discard a handshake that has ended."""
-        siblings = self._by_source[handshake.source]
-        del siblings[handshake]
-        self._count -= 1
-        if not siblings:
-            del self._by_source[handshake.source]
+        _Handshake(self, stream, address[0]).enter(self.connected)
 
     def close(self) -> None:
         """Abort all handshakes."""
-        for handshake in [each for group in self._by_source.values() for each in group]:
+        for handshake in [*self.connected.sources]:
             handshake.fail("dropped_handshakes")
 
 
 class _Handshake:
     def __init__(self, owner: Handshakes, stream: socket.socket, host: str) -> None:
-        self.source = _source_of(host)
+        self.source = source_of(host)
         self._host = host
         self._renews = False
         self._owner = owner
@@ -530,6 +517,10 @@ class _Handshake:
         """Renewals, and handshakes that have begun, have turns of their own within a source."""
         return self.source, self._renews, self._tls is None
 
+    def enter(self, lobby: Lobby[_Handshake]) -> None:
+        if victim := lobby.enter(self, self.source):
+            victim.fail("dropped_handshakes")
+
     def fail(self, counter: str) -> None:
         self._owner.counters[counter] += 1
         self._end()
@@ -542,7 +533,8 @@ class _Handshake:
         self._timer.cancel()
         self._unwatch()
         self._owner.budget.cancel(self._continue, self._party)
-        self._owner.remove(self)
+        for lobby in self._owner.connected, self._owner.begun, self._owner.irregular:
+            lobby.leave(self)
 
     def _unwatch(self) -> None:
         self._loop.remove_reader(self._descriptor)
@@ -557,15 +549,19 @@ class _Handshake:
         self._owner.budget.wait(self._continue, self._party)
 
     def _continue(self) -> None:
-        started_at, owner = monotonic(), self._owner
+        started_at, owner, hello = monotonic(), self._owner, b""
         try:
             if self._tls is None:
                 _check_established(self._stream)
                 self._stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                hello = self._stream.recv(RECORD_BYTES_MAX, socket.MSG_PEEK)
                 self._tls = TlsStream(self._stream, owner.choose_context(self._stream), None)
-            self._tls.handshake()
+            self._tls.handshake(budget.HANDSHAKE_BYTES_MAX)
             self._tls.sendmsg([ACCEPTED], (), 0)
         except BlockingIOError:
+            self.enter(owner.begun)
+            if not (self._tls and is_simple_hello(hello, self._tls.handshake_bytes)):
+                self.enter(owner.irregular)
             if self._tls is not None and self._tls.is_write_blocked:
                 self._loop.add_writer(self._descriptor, self._on_ready)
             else:
@@ -588,10 +584,3 @@ def _check_established(stream: socket.socket) -> None:
     option = getattr(socket, "TCP_INFO", None)
     if option and stream.getsockopt(socket.IPPROTO_TCP, option, 1)[0] != _TCP_ESTABLISHED:
         raise ConnectionAbortedError
-
-
-def _source_of(host: str) -> object:
-    """Return an IPv4 address, or the /64 of an IPv6 address, all of which one host may own."""
-    if "." in host:
-        return host
-    return socket.inet_pton(socket.AF_INET6, host.partition("%")[0])[:_IPV6_PREFIX_BYTES]
