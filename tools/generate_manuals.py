@@ -157,7 +157,7 @@ class Program:
 
 def arguments(parser: argparse.ArgumentParser) -> list[argparse.Action]:
     """Return the arguments of a parser, except `--help`."""
-    return [action for action in parser._actions if action.dest != "help"]
+    return [x for x in parser._actions if x.dest != "help" and x.help != argparse.SUPPRESS]
 
 
 def group_parser(name: str) -> CommandParser:
