@@ -35,7 +35,7 @@ from unisono._os.linux.endpoint import Endpoint
 from unisono.replication.protocol.configuration import Reconfiguration, majority
 from unisono.replication.status import StoreStatus, describe_cluster, find_slow_disks, list_waits
 from unisono.replication.storage import maintenance
-from unisono.replication.storage.backup_file import encode_backup
+from unisono.replication.storage.backup_file import encode_backup, save_backup
 from unisono.replication.storage.records import Progress
 
 if TYPE_CHECKING:  # `unisono admin` imports this module, and has no use for a replica
@@ -59,8 +59,6 @@ RETRY_SECONDS: Final = 0.5
 """The delay between attempts, each of which pauses all writers for a view change."""
 START_SECONDS_MAX: Final = 5.0
 """How long an unknown member is assumed to be starting, before its name counts as a mistake."""
-BATCH_BYTES: Final = 256 * KIB
-"""The size of the records that are encoded before the event loop gets control again."""
 CHECK_INTERVAL_SECONDS: Final = 1.0
 PART_BYTES: Final = 256 * KIB
 DOWNLOADS_MAX: Final = 4
@@ -434,76 +432,38 @@ async def write_backup(
     driver: ReplicaDriver, name: bytes, file: Path, progress: Progress | None
 ) -> None:
     """Back up the current state of a running replica, which goes on executing writes meanwhile."""
-    with _Worker(progress) as worker:
-        header, records = _take_snapshot(driver)
-        snapshot = header, worker.fetch(iter(records))
-        await asyncio.to_thread(maintenance.write_backup, file, name, snapshot, worker.report)
+    parts, loop = _cut(stream_backup(driver, name)), asyncio.get_running_loop()
+    is_inline, is_abandoned = run_inline.get(), False
+
+    def produce(part: Future[bytes]) -> None:
+        try:
+            part.set_result(next(parts, b""))
+        except Exception as error:  # noqa: BLE001  # raised again in the thread
+            part.set_exception(error)
+
+    def fetch() -> bytes:
+        """Return the next part, which the event loop must encode, because it owns the objects."""
+        loop.call_soon_threadsafe(produce, part := Future[bytes]())
+        while not is_abandoned:  # the loop may have stopped for good
+            if wait([part], CHECK_INTERVAL_SECONDS).done and not is_abandoned:
+                return part.result()
+        raise StorageError("the backup was cancelled")
+
+    def report(done: int, total: int) -> None:
+        if progress is not None:
+            loop.call_soon_threadsafe(progress, done, total)
+
+    try:
+        await asyncio.to_thread(save_backup, file, parts if is_inline else iter(fetch, b""), report)
+    finally:
+        is_abandoned = True
 
 
 def stream_backup(driver: ReplicaDriver, name: bytes) -> Iterator[bytes]:
     """Return the contents of a backup file, which are encoded as they are consumed."""
-    return encode_backup(maintenance.collect_snapshot(name, _take_snapshot(driver)))
-
-
-def _take_snapshot(driver: ReplicaDriver) -> maintenance.Snapshot:
     if driver.core.state.is_damaged:
         raise StorageError("cannot back up this member: its data is being repaired")
-    return driver.core.state.executor.snapshot()
-
-
-class _Worker:
-    """The link from a worker thread to the event loop. Leaving the block aborts the thread."""
-
-    def __init__(self, progress: Progress | None) -> None:
-        self._loop = asyncio.get_running_loop()
-        self._is_inline = run_inline.get()
-        self._progress = progress
-        self._is_abandoned = False
-
-    def __enter__(self) -> _Worker:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._is_abandoned = True
-
-    def report(self, done: int, total: int) -> None:
-        """Pass a progress report on to the event loop."""
-        self._check()
-        if self._progress is not None:
-            self._loop.call_soon_threadsafe(self._progress, done, total)
-
-    def fetch(self, records: Iterator[bytes]) -> Iterator[bytes]:
-        """Yield records that only the event loop may produce, because it owns the objects."""
-        while batch := _take_batch(records) if self._is_inline else self._request_batch(records):
-            yield from batch
-
-    def _request_batch(self, records: Iterator[bytes]) -> list[bytes]:
-        batch: Future[list[bytes]] = Future()
-
-        def produce() -> None:
-            try:
-                batch.set_result(_take_batch(records))
-            except Exception as error:  # noqa: BLE001  # raised again in the thread
-                batch.set_exception(error)
-
-        self._loop.call_soon_threadsafe(produce)
-        while not wait([batch], CHECK_INTERVAL_SECONDS).done:
-            self._check()  # the loop may have stopped for good
-        return batch.result()
-
-    def _check(self) -> None:
-        if self._is_abandoned:
-            raise StorageError("the backup was cancelled")
-
-
-def _take_batch(records: Iterator[bytes]) -> list[bytes]:
-    batch, size = [], 0
-    for record in records:
-        batch.append(record)
-        size += len(record)
-        if size >= BATCH_BYTES:
-            break
-    return batch
+    return encode_backup(maintenance.collect_snapshot(name, driver.core.state.executor.snapshot()))
 
 
 class Downloads:

@@ -16,6 +16,7 @@ from unisono.replication.host import Host
 from unisono.replication.protocol.configuration import Configuration
 from unisono.replication.replica import _Adapter, create_driver
 from unisono.replication.storage import maintenance
+from unisono.replication.storage.backup_file import encode_backup, save_backup
 from unisono.replication.store import open_store
 from unisono.testing import Cluster
 
@@ -177,7 +178,7 @@ def test_restore_starts_a_new_cluster(
                 maintenance.backup(members.directory(1), file)
             else:
                 snapshot = members.drivers[1].core.state.executor.snapshot()
-                maintenance.write_backup(file, NAME, snapshot)
+                save_backup(file, encode_backup(maintenance.collect_snapshot(NAME, snapshot)))
             await members.write(1, b"too late")
         inspected = Words()
         maintenance.replay(maintenance.read_log(file).contents, _Adapter(inspected, None))

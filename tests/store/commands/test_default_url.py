@@ -119,6 +119,7 @@ def test_member_listens_where_its_clients_look(
     [
         ("--peers=shop-0.shop:7000,shop-1.shop:7000", "shop-1.shop"),
         ("--peers=a:7000,b:7000", "shop-1"),
+        ("--size=3", "shop-1"),
         ("--listen=0.0.0.0:7000 --advertise=[fd00::1]:7000", "[fd00::1]"),
     ],
 )

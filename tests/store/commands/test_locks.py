@@ -11,7 +11,7 @@ import pytest
 from tests.rigs.processes.members import member
 from unisono import blocking
 from unisono.store.commands.lock import listing
-from unisono.store.server.gateway.listeners import UnixAccounts
+from unisono.store.server.gateway.local import UnixAccounts
 
 
 def test_locks_are_listed_and_broken(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -374,8 +374,7 @@ def _backup(options: Namespace) -> _Outcome:
         if is_pipe(options.file):
             size, name = write_output(parts), "the backup to standard output"
         else:
-            with storage_errors("write", options.file):
-                save_backup(options.file, parts, progress or (lambda *_: None))
+            save_backup(options.file, parts, progress)
             size, name = options.file.stat().st_size, options.file
     lines = [f"Wrote {name} ({size:,} bytes)."]
     if not is_live:

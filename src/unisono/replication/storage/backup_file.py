@@ -27,6 +27,7 @@ from unisono.replication.storage.records import (
     decode_entries,
     known_encoding,
     refuse_other_level,
+    storage_errors,
 )
 
 MAGIC: Final = b"Unisono backup\n\0"
@@ -50,22 +51,24 @@ class _Kind(IntEnum):
     END = 4
 
 
-def save_backup(path: Path, parts: Iterable[bytes], progress: Progress) -> None:
+def save_backup(path: Path, parts: Iterable[bytes], progress: Progress | None = None) -> None:
     """Atomically create or replace a backup. `progress` counts bytes, with a total of 0."""
-    if path.exists() and not (path.is_file() and read_start(path, len(MAGIC)) in {MAGIC, b""}):
-        raise StorageError(f"{path} exists and is not a backup: choose another name")
-    descriptor, temporary = mkstemp(prefix=f".{path.name}.", dir=path.parent)
-    try:
-        with os.fdopen(descriptor, "wb") as file:
-            for part in parts:
-                file.write(part)
-                progress(file.tell(), 0)
-            file.flush()
-            sync_file(descriptor)
-        Path(temporary).replace(path)
-    finally:
-        Path(temporary).unlink(missing_ok=True)
-    sync_directory(path.parent)
+    with storage_errors("write", path):
+        if path.exists() and not (path.is_file() and read_start(path, len(MAGIC)) in {MAGIC, b""}):
+            raise StorageError(f"{path} exists and is not a backup: choose another name")
+        descriptor, temporary = mkstemp(prefix=f".{path.name}.", dir=path.parent)
+        try:
+            with os.fdopen(descriptor, "wb") as file:
+                for part in parts:
+                    file.write(part)
+                    if progress is not None:
+                        progress(file.tell(), 0)
+                file.flush()
+                sync_file(descriptor)
+            Path(temporary).replace(path)
+        finally:
+            Path(temporary).unlink(missing_ok=True)
+        sync_directory(path.parent)
 
 
 def encode_backup(log: NamedLog) -> Iterator[bytes]:

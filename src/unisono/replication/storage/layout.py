@@ -126,7 +126,7 @@ def read_start(path: Path, size: int) -> bytes:
 def check_layout(directory: Path) -> None:
     """Raise StorageError after an interrupted restore, or for unknown data without a log."""
     if exists(directory / RESTORE_MARKER):
-        raise StorageError(f"the restore into {directory} has not finished: empty it and try again")
+        raise StorageError(f"the restore into {directory} has not finished: run it again")
     if not has_log(directory):
         refuse_unknown_files(directory, _LEFTOVERS)
 

@@ -159,7 +159,7 @@ def _is_mergeable(contents: Contents) -> bool:
 def backup(data_dir: Path, file: Path, progress: Progress | None = None) -> None:
     """Write a backup of a data directory. `file` is replaced if it is an earlier backup."""
     check_is_outside(data_dir, file)
-    _write_log(file, collect_directory(data_dir, progress), progress)
+    save_backup(file, encode_backup(collect_directory(data_dir, progress)), progress)
 
 
 def check_is_outside(data_dir: Path, file: Path) -> None:
@@ -179,13 +179,6 @@ def collect_directory(data_dir: Path, progress: Progress | None = None) -> Named
     return _anonymize(log)
 
 
-def write_backup(
-    file: Path, name: bytes, snapshot: Snapshot, progress: Progress | None = None
-) -> None:
-    """Write a backup from the snapshot of a running replica of the log `name`."""
-    _write_log(file, collect_snapshot(name, snapshot), progress)
-
-
 def collect_snapshot(name: bytes, snapshot: Snapshot) -> NamedLog:
     """Return a snapshot as the log of a backup, without consuming its records."""
     header, records = snapshot
@@ -197,11 +190,6 @@ def _anonymize(log: NamedLog) -> NamedLog:
     if not _has_view(log.contents):
         raise StorageError("there is nothing to back up: this member has not joined a cluster yet")
     return NamedLog(log.name, _as_new_member(log.contents, member=b""))
-
-
-def _write_log(file: Path, log: NamedLog, progress: Progress | None) -> None:
-    with storage_errors("write", file):
-        save_backup(file, encode_backup(log), progress or _ignore_progress)
 
 
 def restore(

@@ -201,11 +201,6 @@ class PeerTable:
                     "members, or use a separate name for each member"
                 )
 
-    def guess_own_host(self) -> str:
-        """Return the host by which the peers probably know this member, without any lookup."""
-        own = self._listen or find_own_name(self._peers, None)
-        return own.host if own else socket.gethostname()
-
     def _choose_name(self, listed: list[Peer], addresses: Addresses) -> Peer:
         """Choose among the peers that resolve here. A pod may have a peer's old address."""
         own = find_own_name(self._peers, self._listen)

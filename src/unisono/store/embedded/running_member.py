@@ -219,7 +219,7 @@ class _MemberHandle:
                 # The remedies after the colon are wrong for a pod, which only has to wait.
                 if (problem := str(error).partition(": ")[0]) != reported:
                     reported = problem
-                    self._log.write(logging.INFO, f"Waiting for DNS to list this member: {problem}")
+                    self._log.write(logging.INFO, f"Waiting for DNS: {problem}")
                 await asyncio.sleep(RESOLVE_RETRY_SECONDS)
             else:
                 return addresses

@@ -111,7 +111,7 @@ class Server:
         return host
 
     async def _start_member(self, stack: AsyncExitStack, data_dir: Path) -> Member:
-        from unisono.store.server.gateway.owner import serve_owner
+        from unisono.store.server.gateway.local import serve_owner
         from unisono.store.server.member import Member, MemberSettings, choose_lease
 
         host = await self._open_host(stack)

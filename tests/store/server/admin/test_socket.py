@@ -29,7 +29,7 @@ from unisono.replication.admin import (
     Downloads,
     admin_endpoint,
 )
-from unisono.store.server.gateway import owner
+from unisono.store.server.gateway import local
 from unisono.store.wire.addresses import OWNER_SOCKET
 
 ECHO = json.dumps({**make_header(), "command": "echo", "text": "x"}).encode()
@@ -158,13 +158,13 @@ async def test_member_runs_without_its_owners_socket(
 
 
 async def test_owners_socket_is_private(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    path, other = tmp_path / OWNER_SOCKET, SimpleNamespace(uid=os.geteuid() + 1, pid=1)
+    path, other = tmp_path / OWNER_SOCKET, SimpleNamespace(uid=os.geteuid() + 1, gid=1, pid=1)
     async with unisono.embedded("shop", data_dir=tmp_path):
         assert path.stat().st_mode & 0o777 == 0o600
         async with unisono.connect(f"unix:{path}") as cluster:
             await cluster.admin.set_quota(2**21)
-        monkeypatch.setattr(owner, "peer_credentials", lambda _: other)
-        with pytest.raises(unisono.PermissionDenied, match="permission denied for user"):
+        monkeypatch.setattr(local, "peer_credentials", lambda _: other)
+        with pytest.raises(unisono.PermissionDenied, match="may not use this member"):
             async with unisono.connect(f"unix:{path}"):
                 pass
     assert not path.exists()

@@ -34,7 +34,7 @@ from unisono.store.client.keeper import Keeper
 from unisono.store.client.remote import dial
 from unisono.store.commands import credentials as command
 from unisono.store.server.certificates import NEVER, Authority
-from unisono.store.server.gateway import budget, listeners, server
+from unisono.store.server.gateway import budget, listeners, local, server
 from unisono.store.server.gateway.budget import Budget
 from unisono.store.server.gateway.listeners import Handshakes, _Handshake
 from unisono.store.server.gateway.server import Gateway
@@ -346,7 +346,7 @@ async def test_name_is_resolved_for_each_attempt(
 async def test_other_users_need_to_be_listed(
     site: Site, monkeypatch: pytest.MonkeyPatch, options: dict[str, Any], is_admitted: bool
 ) -> None:
-    monkeypatch.setattr(listeners, "peer_credentials", lambda _: Credentials(Pid(1), 4242, 77))
+    monkeypatch.setattr(local, "peer_credentials", lambda _: Credentials(Pid(1), 4242, 77))
     async with site.serve(**options):
         mode = site.pem.with_name("m.sock").stat().st_mode & 0o777
         assert mode == (0o666 if options else 0o600)

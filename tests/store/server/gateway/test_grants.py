@@ -18,8 +18,8 @@ from unisono._base.ids import Credentials, Pid
 from unisono.store.commands import credentials as command
 from unisono.store.server.certificates import NEVER, Authority, read_permissions
 from unisono.store.server.clients import EMBEDDED_NAME, name_certificate
-from unisono.store.server.gateway import connection, listeners, writes
-from unisono.store.server.gateway.listeners import UnixAccounts
+from unisono.store.server.gateway import connection, local, writes
+from unisono.store.server.gateway.local import UnixAccounts
 from unisono.store.state.operations import Evict
 from unisono.store.wire import tls
 from unisono.store.wire.permissions import READ_WRITE, UNRESTRICTED, Permissions, parse_uris
@@ -98,8 +98,8 @@ async def test_expired_client_raises_while_a_member_is_down(
 async def test_grants_of_a_user_and_its_groups_add_up(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(listeners, "peer_credentials", lambda _: Credentials(Pid(1), 4242, 4242))
-    monkeypatch.setattr(listeners, "peer_groups", lambda _: [77])
+    monkeypatch.setattr(local, "peer_credentials", lambda _: Credentials(Pid(1), 4242, 4242))
+    monkeypatch.setattr(local, "peer_groups", lambda _: [77])
     options = {"users": ["4242:read=a:admin", 4243], "groups": ["77:write=v", "78:admin"]}
     async with site.serve(**options) as gateway, unisono.connect(site.local) as client:
         await visit(client)

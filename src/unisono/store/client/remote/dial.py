@@ -41,6 +41,7 @@ REFRESH_SECONDS: Final = 0.05
 POLL_SECONDS_MIN: Final = 0.0005
 POLL_SECONDS_MAX: Final = 0.02
 CREDENTIALS_POLL_SECONDS: Final = 1.0
+SOCKET_PATH_BYTES: Final = 108
 _UCRED: Final = Struct("=iII")
 
 
@@ -302,11 +303,14 @@ class Dialer:
         self._resolved[address] = sorted({*found})
 
     def _connect_unix(self, path: str, stream: socket.socket) -> RawSocket:
-        from unisono._os.linux.endpoint import shorten_path  # Windows cannot import it
+        try:  # a Unix socket connects immediately or not at all
+            if sys.platform == "linux" and len(os.fsencode(path)) >= SOCKET_PATH_BYTES:
+                from unisono._os.linux.endpoint import shorten_path
 
-        try:
-            with shorten_path(Path(path)) as short:
-                stream.connect(str(short))  # a Unix socket connects immediately or not at all
+                with shorten_path(Path(path)) as short:
+                    stream.connect(str(short))
+            else:
+                stream.connect(path)
         except PermissionError as error:
             remedy = "the member has to admit this user, and its directory must be accessible"
             raise PermissionDenied(f"permission denied: {remedy}") from error

@@ -12,6 +12,7 @@ import asyncio
 import json
 import logging
 import os
+import socket
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from functools import partial
@@ -43,7 +44,7 @@ from unisono.store.client.url import (
     member_socket,
     private_socket,
 )
-from unisono.store.embedded.peer_table import WILDCARDS, Peer, PeerTable
+from unisono.store.embedded.peer_table import WILDCARDS, Peer, find_own_name, parse_peers
 from unisono.store.embedded.server import Server
 from unisono.store.metrics import measure_status, measure_store
 from unisono.store.server.clients import ServeOptions
@@ -265,8 +266,9 @@ def _publish(address: str, options: argparse.Namespace) -> str:
     target = parse_address(address)
     if isinstance(target, str) or target.host not in WILDCARDS.values():
         return address
-    table = PeerTable.parse(options.peers, options.listen, options.advertise, options.size)
-    return str(Peer(table.guess_own_host(), target.port))
+    peers = parse_peers([options.advertise] if options.advertise else options.peers)
+    own = peers[0] if options.advertise else find_own_name(peers, None)
+    return str(Peer(own.host if own else socket.gethostname(), target.port))
 
 
 def choose_data_dir(options: argparse.Namespace) -> Path:

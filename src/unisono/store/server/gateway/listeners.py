@@ -1,7 +1,7 @@
 """The sockets on which a member accepts clients, and the rules by which it admits them.
 
 `listen` opens the sockets, and passes each authenticated client to the gateway. On a Unix socket,
-the kernel reports the client's user and groups, and `UnixAccounts` has their permissions. Over TCP,
+`UnixDoor` judges the user and the groups that the kernel reports for the client. Over TCP,
 `Handshakes` limits the work for peers that are not authenticated yet, and `TlsDoor` judges their
 certificates.
 
@@ -11,14 +11,12 @@ The simulator substitutes its own `listener`.
 from __future__ import annotations
 
 import asyncio
-import grp
 import os
-import pwd
 import socket
 import ssl
 import stat
 import sys
-from collections.abc import AsyncGenerator, Callable, Collection, Container, Iterable, Mapping
+from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import (
     AbstractAsyncContextManager,
     AsyncExitStack,
@@ -35,11 +33,8 @@ from typing import Any, Final, TypeAlias
 
 from unisono._base.errors import ConfigError, UsageError
 from unisono._base.holds import CLOCK_RATE_RATIO_MAX
-from unisono._base.ids import Credentials, Pid
 from unisono._os import forks
 from unisono._os.exhaustion import EXHAUSTED
-from unisono._os.linux.acceptor import Acceptor
-from unisono._os.linux.endpoint import peer_credentials, peer_groups
 from unisono._os.linux.files import protect_from_cleaning
 from unisono._os.linux.listen_socket import Listener, ListenError, PathSocket
 from unisono._os.linux.syscalls import memfd_create
@@ -54,15 +49,12 @@ from unisono.store.server.clients import Principal, ServeOptions, name_certifica
 from unisono.store.server.gateway import budget
 from unisono.store.server.gateway.budget import Budget, Demand
 from unisono.store.server.gateway.host import Host
+from unisono.store.server.gateway.local import Accepting, UnixDoor
 from unisono.store.server.gateway.server import Gateway
 from unisono.store.server.keyring import OWN_AUTHORITY, Keyring, KeyUser, refuse_old_list
 from unisono.store.state.leases import LOCK_TABLE
 from unisono.store.wire.addresses import TcpAddress, parse_address
 from unisono.store.wire.permissions import (
-    READ_WRITE,
-    UNRESTRICTED,
-    Permissions,
-    parse_account,
     parse_uris,
 )
 from unisono.store.wire.tls import (
@@ -106,34 +98,8 @@ async def _listen(gateway: Gateway, options: ServeOptions) -> AsyncGenerator[Non
             stack.callback(handshakes.close)
             for target in remote:
                 for stream in await _bind_tcp(target, stack):
-                    stack.enter_context(closing(_Accepting(stream, handshakes.accept)))
+                    stack.enter_context(closing(Accepting(stream, handshakes.accept)))
         yield
-
-
-class _Accepting:
-    """A listening socket. A forked child closes its copy, which would strand new clients."""
-
-    def __init__(
-        self,
-        stream: socket.socket,
-        on_accept: Callable[[socket.socket, Any], None],
-        release: Callable[[], None] = lambda: None,
-    ) -> None:
-        self._stream, self._release = stream, release
-        stream.listen(socket.SOMAXCONN)
-        self.acceptor = Acceptor(
-            stream, on_accept, batch_max=budget.ACCEPTS_PER_TURN_MAX, watches_path=False
-        )
-        self.acceptor.start()
-        forks.watch(self)
-
-    def close(self) -> None:
-        if self._stream.fileno() >= 0:
-            self.acceptor.stop()
-            self._release()
-
-    def disown(self) -> None:
-        self._stream.close()
 
 
 # -- Unix sockets ----------------------------------------------------------------------------------
@@ -145,13 +111,13 @@ async def _listen_locally(
     targets: Mapping[str, str | TcpAddress],
     stack: AsyncExitStack,
 ) -> None:
-    door = await asyncio.to_thread(_UnixDoor, gateway, options)
+    door = await asyncio.to_thread(UnixDoor, gateway, options)
     for address in (name for name, each in targets.items() if isinstance(each, str)):
         try:
             bound = await asyncio.to_thread(Listener, address, mode=door.mode)
         except ListenError as error:
             raise ConfigError(f"cannot listen on {error}") from error
-        accepting = _Accepting(bound.socket, door.admit, bound.close)
+        accepting = Accepting(bound.socket, door.admit, bound.close)
         stack.callback(accepting.close)
         assert isinstance(bound.socket, PathSocket)
         keeper = await asyncio.to_thread(SocketKeeper, gateway, bound.socket)
@@ -160,94 +126,6 @@ async def _listen_locally(
         stack.push_async_callback(asyncio.wait, [task])
         stack.callback(task.cancel)
     stack.push_async_callback(outlast_holders, gateway)
-
-
-class _UnixDoor:
-    """Admits local processes by the credentials that the kernel reports.
-
-    Without SO_PEERCRED, the socket must be private. Its mode then shows that a client runs as the
-    member's user or as root, who have the same permissions.
-    """
-
-    def __init__(self, gateway: Gateway, options: ServeOptions) -> None:
-        self._gateway = gateway
-        self._accounts = UnixAccounts(options.users, options.groups)
-        self.mode = 0o600 if self._accounts.is_private else 0o666
-        # OpenBSD has the option too, but with the group in the place of the user.
-        self._knows_peers = sys.platform == "linux" and hasattr(socket, "SO_PEERCRED")
-        if not (self._knows_peers or self._accounts.is_private):
-            raise ConfigError("admitting other users on a Unix socket needs Linux: use TLS")
-
-    def admit(self, stream: socket.socket, _address: object) -> None:
-        if self._knows_peers:
-            peer, groups = peer_credentials(stream), peer_groups(stream)
-        else:
-            peer, groups = Credentials(Pid(0), os.geteuid(), os.getegid()), []
-        gateway, watched = self._gateway, WatchedSocket(stream)
-        granted = self._accounts.find_permissions(peer.uid, {peer.gid, *groups})
-        name = self._accounts.name(peer.uid)
-        client = Principal(name, granted or Permissions(), gateway.host_name, peer.pid)
-        client = client._replace(is_owner=peer.uid in {0, os.geteuid()})
-        if granted is None:
-            gateway.reject(watched, client, f"user {peer.uid} may not use this member")
-        else:
-            gateway.accept(watched, client)
-
-
-class UnixAccounts:
-    """The local users and groups that a member admits. Only the constructor blocks."""
-
-    def __init__(self, users: Iterable[str | int], groups: Iterable[str | int]) -> None:
-        """Resolve the arguments of `parse_account`. Raises UsageError."""
-        self._users = _resolve_accounts("user", users, lambda name: pwd.getpwnam(name).pw_uid)
-        self._groups = _resolve_accounts("group", groups, lambda name: grp.getgrnam(name).gr_gid)
-        self.is_private = not (self._users or self._groups)
-        owners = {0, os.geteuid()}
-        for uid, permissions in self._users:
-            if uid in owners and permissions not in (None, UNRESTRICTED):
-                raise UsageError(
-                    f"cannot restrict user {uid}: root and the member's own user have all "
-                    "permissions; run the client as another user"
-                )
-        self._users += [(uid, UNRESTRICTED) for uid in owners]
-        self._names = _find_user_names({uid for uid, _ in self._users}, dict(self._groups))
-
-    def name(self, uid: int) -> str:
-        """Return the name under which a user's clients are shown."""
-        return f"unix:{self._names.get(uid, uid)}"
-
-    def find_permissions(self, uid: int, gids: Container[int]) -> Permissions | None:
-        """Return all that a user and its groups have been granted, or None if none is admitted."""
-        found = [each or READ_WRITE for number, each in self._users if number == uid]
-        found += [each or READ_WRITE for number, each in self._groups if number in gids]
-        if len(found) <= 1:
-            return found[0] if found else None
-        return Permissions.from_grants(grant for each in found for grant in each.grants)
-
-
-def _resolve_accounts(
-    kind: str, accounts: Iterable[str | int], find: Callable[[str], int]
-) -> list[tuple[int, Permissions | None]]:
-    if isinstance(accounts, str | int):
-        raise UsageError(f"expected a list of {kind}s, got {accounts!r}: use [{accounts!r}]")
-    if isinstance(accounts, Mapping):  # its values would be ignored
-        raise UsageError(f"expected a list of {kind}s, such as ['NAME:read=PREFIX'], got a mapping")
-    resolved = []
-    for name, permissions in map(parse_account, map(str, accounts)):
-        try:
-            resolved.append((int(name) if name.isdecimal() else find(name), permissions))
-        except KeyError:
-            raise UsageError(f"unknown {kind} {name!r}") from None
-    return resolved
-
-
-def _find_user_names(uids: Iterable[int], gids: Collection[int]) -> dict[int, str]:
-    """Look names up in advance, since a directory service could stall the event loop."""
-    names = {each.pw_uid: each.pw_name for each in pwd.getpwall()} if gids else {}
-    for uid in uids:
-        with suppress(KeyError):
-            names[uid] = pwd.getpwuid(uid).pw_name
-    return names
 
 
 class SocketKeeper:
