@@ -147,6 +147,21 @@ def test_view_and_python_find_the_member() -> None:
             assert cluster.open("config", Dict).get("colour") == "green"
 
 
+@pytest.mark.parametrize("has_peers", [True, False])
+def test_banner_has_a_host_in_place_of_a_wildcard(
+    name: str, monkeypatch: pytest.MonkeyPatch, has_peers: bool
+) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as unused:
+        port = unused.getsockname()[1]
+    if not has_peers:
+        monkeypatch.delenv("UNISONO_MEMBER_LISTEN")
+    host = name.partition(":")[0] if has_peers else socket.gethostname()
+    words = *UNISONO[1:], "member", f"--serve=0.0.0.0:{port}"
+    with running(*words, fork=True, stdout=subprocess.PIPE, text=True) as process:
+        assert process.stdout and "Serving" in process.stdout.readline()
+        assert f"'tls://{host}:{port}'" in process.stdout.readline()
+
+
 def test_commands_work_before_the_first_majority(name: str) -> None:
     with member("--peers", name, name.replace("1:", "2:"), name.replace("1:", "3:")):
         check(WITHOUT_MAJORITY, name)

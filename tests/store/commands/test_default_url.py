@@ -114,25 +114,6 @@ def test_member_listens_where_its_clients_look(
     assert urls.resolve_url(url, expected or {}).addresses[0] in addresses
 
 
-@pytest.mark.parametrize(
-    ("words", "host"),
-    [
-        ("--peers=shop-0.shop:7000,shop-1.shop:7000", "shop-1.shop"),
-        ("--peers=a:7000,b:7000", "shop-1"),
-        ("--size=3", "shop-1"),
-        ("--listen=0.0.0.0:7000 --advertise=[fd00::1]:7000", "[fd00::1]"),
-    ],
-)
-def test_member_prints_a_host_in_place_of_a_wildcard(
-    monkeypatch: pytest.MonkeyPatch, words: str, host: str
-) -> None:
-    monkeypatch.setattr(socket, "gethostname", lambda: "shop-1")
-    for wildcard in ("0.0.0.0", "[::]"):
-        arguments = [*words.split(), f"--serve={wildcard}:7001", "--key-file=k", "--data-dir=d"]
-        _, call = service._choose_addresses(member_command.parse(arguments, {}))
-        assert f"'tls://{host}:7001'" in call
-
-
 def test_advice_needs_no_systemd_where_there_is_none(
     run: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

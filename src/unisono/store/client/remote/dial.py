@@ -10,7 +10,7 @@ import socket
 import sys
 import time
 from collections.abc import Awaitable, Callable, Generator, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from contextvars import ContextVar
 from functools import partial
 from math import inf
@@ -303,14 +303,13 @@ class Dialer:
         self._resolved[address] = sorted({*found})
 
     def _connect_unix(self, path: str, stream: socket.socket) -> RawSocket:
-        try:  # a Unix socket connects immediately or not at all
-            if sys.platform == "linux" and len(os.fsencode(path)) >= SOCKET_PATH_BYTES:
-                from unisono._os.linux.endpoint import shorten_path
-
-                with shorten_path(Path(path)) as short:
-                    stream.connect(str(short))
-            else:
-                stream.connect(path)
+        try:
+            with ExitStack() as stack:
+                target = path
+                if sys.platform == "linux" and len(os.fsencode(path)) >= SOCKET_PATH_BYTES:
+                    stack.callback(os.close, descriptor := os.open(path, os.O_PATH))
+                    target = f"/proc/self/fd/{descriptor}"
+                stream.connect(target)  # a Unix socket connects immediately or not at all
         except PermissionError as error:
             remedy = "the member has to admit this user, and its directory must be accessible"
             raise PermissionDenied(f"permission denied: {remedy}") from error

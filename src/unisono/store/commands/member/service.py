@@ -44,14 +44,13 @@ from unisono.store.client.url import (
     member_socket,
     private_socket,
 )
-from unisono.store.embedded.peer_table import WILDCARDS, Peer, find_own_name, parse_peers
 from unisono.store.embedded.server import Server
 from unisono.store.metrics import measure_status, measure_store
 from unisono.store.server.clients import ServeOptions
 from unisono.store.server.keyring import refuse_old_list
 from unisono.store.server.member import Member
 from unisono.store.server.queries.monitoring import measure_replica, summarize_member
-from unisono.store.wire.addresses import is_tcp, parse_address
+from unisono.store.wire.addresses import is_tcp
 
 T = TypeVar("T")
 STATUS_POLL_SECONDS: Final = 0.25
@@ -164,7 +163,8 @@ class _Service:
             member = (await stack.enter_async_context(server.serve(admission))).member
             await stack.enter_async_context(self._keep_blackbox())
             url = probe.display_address if probe else ""
-            announce(self._addresses, self._python_call, self._data_dir, url, as_json=options.json)
+            call = _replace_wildcard(self._python_call, member.settings.name)
+            announce(self._addresses, call, self._data_dir, url, as_json=options.json)
             try:
                 await self._work(member, probe)
             except* UnisonoError as errors:
@@ -253,7 +253,7 @@ def _choose_addresses(options: argparse.Namespace) -> tuple[list[str], str]:
         credentials = ", credentials=FILE" if is_tcp(addresses[0]) else ""
         return (
             addresses,
-            f"unisono.connect({format_url([_publish(addresses[0], options)])!r}{credentials})",
+            f"unisono.connect({format_url(addresses[:1])!r}{credentials})",
         )
     path = private_socket(create=True)
     path.parent.mkdir(mode=0o700, exist_ok=True)
@@ -261,14 +261,10 @@ def _choose_addresses(options: argparse.Namespace) -> tuple[list[str], str]:
     return [f"{UNIX}{path}"], f"unisono.connect({UNIX!r})"
 
 
-def _publish(address: str, options: argparse.Namespace) -> str:
-    """Replace a wildcard, which no client can dial, with the host by which the peers know this."""
-    target = parse_address(address)
-    if isinstance(target, str) or target.host not in WILDCARDS.values():
-        return address
-    peers = parse_peers([options.advertise] if options.advertise else options.peers)
-    own = peers[0] if options.advertise else find_own_name(peers, None)
-    return str(Peer(own.host if own else socket.gethostname(), target.port))
+def _replace_wildcard(call: str, name: str) -> str:
+    """Put a member's host in place of a wildcard, which no client can dial."""
+    host = name.rpartition(":")[0] or socket.gethostname()  # a name may also be `local` or a node's
+    return call.replace("//0.0.0.0:", f"//{host}:").replace("//[::]:", f"//{host}:")
 
 
 def choose_data_dir(options: argparse.Namespace) -> Path:
