@@ -156,7 +156,10 @@ def test_destructive_commands_need_confirmation(
     node.admin.backup(tmp_path / "backup")
     node.close()
     files = read_files(data_dir)
-    commands = [("force-new-cluster", data_dir), ("restore", tmp_path / "backup", tmp_path / "new")]
+    commands = [
+        ("force-new-cluster", data_dir),
+        ("restore", "--new-key", tmp_path / "backup", tmp_path / "new"),
+    ]
     for words in commands:
         for stdin in (io.StringIO("yes\n"), Terminal("y\n")):
             monkeypatch.setattr(sys, "stdin", stdin)

@@ -191,7 +191,7 @@ def test_backup_goes_through_pipes(monkeypatch: pytest.MonkeyPatch) -> None:
             assert (result.returncode, result.stderr.count(b"\n")) == (1, 1), result
     assert b"--yes" in run("admin restore -", input=backup).stderr
     assert not Path("restored").exists()
-    assert run("admin restore - --yes", input=backup).returncode == 0
+    assert run("admin restore - --new-key --yes", input=backup).returncode == 0
     assert "green" in command("admin", "show", "restored", "config").stdout
     assert not Path("-").exists()
 

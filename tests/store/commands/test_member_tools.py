@@ -89,7 +89,7 @@ def test_administrator_needs_only_a_url_and_credentials(
         refused = command("admin", "backup", "stolen", "--url", url, "--credentials", "web.pem")
         assert refused.returncode == 1 and not Path("stolen").exists()
         assert "not both" in command("admin", "status", "data", *ops).stderr
-    admin.restore_backup("backup", "restored")
+    admin.restore_backup("backup", "restored", new_key=True)
     assert admin.read_object("restored", "big") == items
 
 

@@ -100,7 +100,8 @@ def test_restore_needs_a_new_key_or_consent(address: str) -> None:
         run("revoke", "data", "early")
         run("backup", "data", "backup")
         run("revoke", "data", "late")
-    assert "newly generated key" in run("restore", "backup", "fresh", "--yes")
+    run("restore", "backup", "fresh", "--yes", "--new-key")
+    assert "client can connect again" in command("admin", "force-new-cluster", "fresh").stderr
     run("force-new-cluster", "fresh", "--yes")
     for key in OLD, ROTATED:
         refusal = command("member", "--name", "drill", *describe(key, "fresh"))
@@ -115,6 +116,24 @@ def test_restore_needs_a_new_key_or_consent(address: str) -> None:
         assert (is_admitted(address, "late"), is_admitted(address, "early")) == (True, False)
 
 
+def test_restore_never_assumes_that_an_unknown_key_is_new(
+    address: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The cluster may have got its key, and revoked clients, after the backup."""
+    with blocking.embedded("shop", data_dir="data") as node:
+        node.ready()
+        node.admin.backup("backup")
+    with pytest.raises(UsageError, match=r"either --new-key, .* or --forget-revocations"):
+        admin.restore_backup("backup", "restored")
+    for flags in (), ("--new-key", "--forget-revocations"):
+        result = command("admin", "restore", "backup", "restored", "--yes", *flags)
+        assert result.returncode == 1 and "either --new-key" in result.stderr
+    assert not Path("restored").exists()
+    monkeypatch.setenv("UNISONO_RESTORE_NEW_KEY", "1")
+    run("restore", "backup", "restored", "--yes")
+    run("restore", "backup", "same", "--yes", "--forget-revocations")
+
+
 def test_restore_distrusts_a_separate_key_and_an_own_authority(address: str) -> None:
     choices = {"key_file": "key"}, {"tls": create_member_context(NEW)}
     with blocking.embedded("shop", data_dir="data") as node:
@@ -122,7 +141,7 @@ def test_restore_distrusts_a_separate_key_and_an_own_authority(address: str) -> 
             with node.admin.serve(address, **options):
                 node.ready()
         node.admin.backup("backup")
-    admin.restore_backup("backup", "restored")
+    admin.restore_backup("backup", "restored", new_key=True)
     with blocking.embedded("shop", data_dir="restored") as node:
         for options in choices:
             with pytest.raises(StorageError, match="revoked later"):

@@ -23,7 +23,7 @@ def restore(data_dir: Path) -> None:
     file = data_dir.with_suffix(".backup")
     admin.backup_store(data_dir, file)
     shutil.rmtree(data_dir)
-    admin.restore_backup(file, data_dir)
+    admin.restore_backup(file, data_dir, forget_revocations=True)
 
 
 @pytest.mark.long

@@ -15,7 +15,6 @@ from argparse import Namespace
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import asdict
-from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -44,7 +43,6 @@ from unisono.replication.storage.backup_file import (
     read_backup,
     save_backup,
 )
-from unisono.replication.storage.layout import OLD_KEYS_NAME
 from unisono.replication.storage.records import storage_errors
 from unisono.store.client.url import DATA_DIR_VARIABLE
 from unisono.store.commands.client_command import add_location, find_url, has_location
@@ -55,10 +53,13 @@ from unisono.store.state.catalog import ObjectInfo, ObjectPage
 
 EXIT_UNAVAILABLE: Final = 3
 TIMEOUT_SECONDS: Final = 30.0
+NEW_KEY_VARIABLE: Final = "UNISONO_RESTORE_NEW_KEY"
 _FLAGS: Final = {
     "forget-revocations": "keep the old key, although credentials that were revoked after the "
     "backup then work again",
     "json": "print the result as JSON",
+    "new-key": "confirm that the members get a newly generated key, or none (default: whether "
+    f"${NEW_KEY_VARIABLE} is 1)",
     "offline": "read the files even if the member is running; this needs no majority, but may miss "
     "recent writes",
     "salvage": "if the data is damaged, keep its intact part and lose the rest",
@@ -93,7 +94,7 @@ _VERBS: Final = {
     "restore": (
         "create a data directory from a backup",
         "file directory",
-        "owner forget-revocations yes",
+        "owner new-key forget-revocations yes",
     ),
     "end-lock-delay": ("grant locks without waiting for earlier holders", "member", "yes timeout"),
     "add-member": ("make a running member a voter", "member name", "timeout"),
@@ -390,22 +391,19 @@ def _restore(options: Namespace) -> _Outcome:
     if is_pipe(options.file) and not options.yes:
         raise UsageError("not confirmed: standard input has the backup; use --yes to confirm")
     status = offline.describe_log(log := _read_log(options.file))
+    forgets = options.forget_revocations
+    new_key = options.new_key or (os.environ.get(NEW_KEY_VARIABLE) == "1" and not forgets)
+    keys = offline.list_old_keys(log, new_key=new_key, forget_revocations=forgets)
     confirm(
         f"This starts a new cluster from {options.file}. All writes after {_position(status)} are "
         "lost. Unless this is a drill, all members of the old cluster must have been stopped.",
         is_confirmed=options.yes,
     )
     with progress_bar("Restoring") as progress:
-        list_keys = partial(offline.list_old_keys, forget_revocations=options.forget_revocations)
         maintenance.restore(
-            log, options.path, progress, owner=options.owner, list_old_keys=list_keys
+            log, options.path, progress, owner=options.owner, list_old_keys=lambda _: keys
         )
     outcome, hints = _describe_new_cluster(options.path, status), []
-    if (options.path / OLD_KEYS_NAME).exists():
-        hints.append(
-            "The members need a newly generated key. With any that the old cluster has ever had, "
-            "credentials that were revoked after the backup would work again."
-        )
     if (voters := len(status.voters)) > 1:
         hints.append(
             f"With fewer than {voters} voters it counts as a drill, which running clients do not "
@@ -434,8 +432,9 @@ def _force_new_cluster(options: Namespace) -> _Outcome:
     salvage = ", and so is everything after the first damaged entry" if options.salvage else ""
     confirm(
         f"This starts a new cluster from {data_dir}, whose log ends at {_position(status)}. Any "
-        f"writes and revocations that only other members have are lost{salvage}. Those members "
-        "must have been stopped, and must not start again with their old data.",
+        f"writes that only other members have are lost{salvage}. If a revocation is among them, "
+        "that client can connect again until you revoke it again. The other members must have "
+        "been stopped, and must not start again with their old data.",
         is_confirmed=options.yes,
     )
     with progress_bar("Rewriting") as progress:

@@ -35,7 +35,7 @@ def test_live_backup_restores_every_acknowledged_write(tmp_path: Path) -> None:
         old = await fleet[1].store_status()
         await fleet.stop(1, 2, 3)
 
-        admin.restore_backup(file, tmp_path / "new2")
+        admin.restore_backup(file, tmp_path / "new2", forget_revocations=True)
         is_restored, fleet.acknowledged = True, acknowledged
         await fleet.start(1, 2, 3)
         await fleet.check()
@@ -129,7 +129,9 @@ def test_new_cluster_raises_tokens_and_rejects_old_data(tmp_path: Path, origin: 
         else:
             directories[1] = tmp_path / "new1"
             for number in (1, 2):
-                admin.restore_backup(tmp_path / "backup", directories[number])
+                admin.restore_backup(
+                    tmp_path / "backup", directories[number], forget_revocations=True
+                )
         await fleet.start(1, 2)
         async with fleet.nodes[2].lock("job") as lock:
             assert lock.token > lost_token

@@ -123,36 +123,51 @@ def restore_backup(
     data_dir: StrPath,
     *,
     owner: str | None = None,
+    new_key: bool = False,
     forget_revocations: bool = False,
     progress: Progress | None = None,
 ) -> None:
     """Create a data directory from a backup, as the origin of a new cluster.
 
     Stop all members of the old cluster first. The other members of the new one must start with
-    empty data directories, or with the same backup restored. Later writes are lost.
+    empty data directories, or with the same backup restored. Later writes are lost, and so are
+    later revocations: a backup of the store needs either `new_key` or `forget_revocations`.
 
     Args:
         file: The backup file.
         data_dir: The directory to create. If it exists, it must be empty.
         owner: The name or ID of the user that the member runs as. By default, root leaves the files
             to the owner of `data_dir` or, if that is new, to the owner of its parent.
+        new_key: Confirms that the members get a newly generated key, or none. The restored member
+            refuses the keys from before the backup, but cannot recognise one from after it.
         forget_revocations: Whether to accept credentials that were revoked after the backup.
-            Otherwise the members need a newly generated key, and refuse those in the backup.
         progress: As in `inspect_store`.
 
     Raises:
         StorageError: If the backup is damaged or has a format that this release does not support,
             or `data_dir` is not empty or not writable.
-        UsageError: If `owner` is unknown, or the directory cannot be given to that user.
+        UsageError: If `owner` is unknown, or the directory cannot be given to that user, or not
+            exactly one of `new_key` and `forget_revocations` is set.
     """
-    list_keys = partial(list_old_keys, forget_revocations=forget_revocations)
+    list_keys = partial(list_old_keys, new_key=new_key, forget_revocations=forget_revocations)
     maintenance.restore(Path(file), Path(data_dir), progress, owner=owner, list_old_keys=list_keys)
 
 
-def list_old_keys(log: NamedLog, *, forget_revocations: bool) -> list[str]:
-    """Return the keys that a member must refuse after it has been restored from `log`."""
-    has_credentials = _identify(log) == "store" and not forget_revocations
-    return _replay(log, None).revocations.keys if has_credentials else []
+def list_old_keys(log: NamedLog, *, new_key: bool, forget_revocations: bool) -> list[str]:
+    """Return the keys that a member must refuse after it has been restored from `log`.
+
+    Only the operator can tell a new key from one that was installed after the backup.
+    """
+    if _identify(log) != "store":
+        return []
+    keys = _replay(log, None).revocations.keys
+    if new_key == forget_revocations:
+        raise UsageError(
+            "a backup lacks later revocations, so pass either --new-key, if the members get a "
+            "newly generated key or none, or --forget-revocations, to keep the key and let those "
+            "clients back in"
+        )
+    return keys if new_key else []
 
 
 def force_new_cluster(
