@@ -244,10 +244,14 @@ class ClientCore:
         writer, unsent = self.writer, self._unsent
         if not self.channel.is_ready:
             is_open = self.channel.is_greeted and not self.channel.status.is_stopping
-            is_open &= not is_tcp(self.channel.target.address)
             if is_open and (self._has_news or unsent[-1].kind == _ADMIN):
                 for query in [each for each in unsent if each.kind == _ADMIN]:
-                    self._ask(query)
+                    if not is_tcp(self.channel.target.address):
+                        self._ask(query)
+                    elif self.channel.lacks_majority and not query.waits:
+                        query.fail(Unavailable(self.channel.explain()))  # all that it can learn
+                    else:
+                        continue
                     unsent.remove(query)
         elif not writer.sent or writer.has_session:
             while unsent and not (writer.queue and writer.queue[0].order < unsent[0].order):

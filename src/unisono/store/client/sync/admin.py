@@ -237,7 +237,7 @@ class Admin:
         """Return the state of the store as the member sees it.
 
         This waits up to two seconds for the outcome of a view change, or for a member's slow disk.
-        Except over TLS, the member answers even without a majority.
+        The member answers even without a majority. Over TLS, it then gives only the reason.
 
         Raises:
             Unavailable: If no member answers in time.
@@ -539,7 +539,8 @@ class Admin:
             )
             return value
         session, request = self._route.session, (method, arguments, seconds)
-        reply = session.read("admin", "", "store", request, waits=True, timeout=seconds)
+        waits = method != "status"  # which reports a lost majority instead
+        reply = session.read("admin", "", "store", request, waits=waits, timeout=seconds)
         return msgpack.decode(reply, type=result)
 
     def _call_locally(
