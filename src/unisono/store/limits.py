@@ -52,8 +52,8 @@ QUOTA_BYTES: Final = 1_024 * MIB
 QUOTA_BYTES_MIN: Final = MIB
 QUOTA_BYTES_MAX: Final = 2**50
 REVOCATIONS_MAX: Final = 4_096
-REVOCATION_BYTES_MAX: Final = 128
-"""A common name of 64 characters, a colon and a serial number of 20 bytes in hexadecimal fit."""
+REVOCATION_BYTES_MAX: Final = 320
+"""A common name of any 64 characters, a colon and a 20-byte serial number in hexadecimal fit."""
 KNOWN_KEYS_MAX: Final = 256
 """The number of cluster keys that a restore recognises. Each rotation adds one."""
 TABLE_BYTES_MIN: Final = 2 * MIB

@@ -14,7 +14,7 @@ from tests.store.support.simulated_members import Members, in_listed_order
 from unisono import Counter, Dict, PermissionDenied, QuotaExceeded, Unavailable, UsageError
 from unisono._base.ids import NodeId
 from unisono.store import limits
-from unisono.store.server.clients import Principal
+from unisono.store.server.clients import Principal, name_certificate
 from unisono.store.server.gateway.server import Gateway
 from unisono.store.state.operations import Connect, EndDelay, Revoke, SetQuota, encode_operation
 from unisono.store.wire import messages
@@ -197,6 +197,38 @@ async def test_valid_client_learns_why_and_moves_on(site: Site) -> None:
 
 
 @simulated
+async def test_status_reports_a_lost_majority_without_waiting_for_it(site: Site) -> None:
+    site.cluster.partition([1], [2], [3])
+    await until(lambda: all(each.member.lacks_majority for each in site.gateways.values()))
+    for url in "tls://node3:7000", site.url:
+        client = unisono.connect(url, timeout=3_000)
+        async with asyncio.timeout(30):
+            for call in client.admin.store_status, client.admin.status:
+                with pytest.raises(Unavailable, match="no majority"):
+                    await call()
+        await client.close()
+    client = unisono.connect(site.url)
+    waiting = asyncio.ensure_future(client.admin.revocations(timeout=None))
+    await asyncio.sleep(30)
+    site.cluster.heal()
+    assert await waiting == ()
+    await client.close()
+
+
+@simulated
+async def test_names_from_other_authorities_can_be_revoked_as_they_are_shown(site: Site) -> None:
+    """Logs and listings show such a name with percent escapes."""
+    for name in "svc:web", "unix:ann", "Zo\u00eb", "100%41":
+        site.certificate = f"{name}:1f"
+        client = await RawClient.connect(2)
+        await site.admin.revoke(name_certificate(name))
+        await until(lambda client=client: not client.link.is_open)
+        await site.admin.revoke(name_certificate(name), undo=True)
+    assert await site.admin.revocations() == ()
+    await site.admin.revoke("\U00020000" * 64 + ":" + "f" * 40)
+
+
+@simulated
 async def test_only_administrators_of_the_cluster_see_or_change_the_list(site: Site) -> None:
     await site.admin.revoke("cron")
     for site.permissions in READ_WRITE, Permissions.from_grants([("admin", b"own/")]):
@@ -229,7 +261,7 @@ async def test_list_is_bounded_and_needs_no_room_in_the_store(site: Site) -> Non
             await site.admin.revoke(name)
         with pytest.raises(UsageError, match="too many revocations"):
             await site.admin.revoke("c")
-    for name in "", "x" * 129, "a\nb", "unix:ann", 5:
+    for name in "", "x" * 321, "a\nb", "unix:ann", 5:
         with pytest.raises(UsageError):
             await site.admin.revoke(name)
     assert await site.admin.revocations() == ("a", "b")

@@ -16,6 +16,7 @@ from heapq import merge
 from itertools import groupby, islice, takewhile
 from operator import methodcaller
 from typing import Any, Final
+from urllib.parse import unquote
 
 from msgspec import DecodeError, Struct, msgpack
 from msgspec.structs import replace
@@ -135,9 +136,10 @@ class StoreAdmin(LogAdmin):
 
     async def revoke(self, entry: str, *, timeout: float | None) -> None:
         """Refuse a client's name, or one certificate."""
-        await self._commit(Revoke(_check_entry(entry), True, caller.get()), timeout, "revoke")
+        for each in (spellings := _read_entry(entry)):
+            await self._commit(Revoke(each, True, caller.get()), timeout, "revoke")
         entries = self._catalog.revocations.entries
-        if entry not in entries and len(entries) >= limits.REVOCATIONS_MAX:
+        if len(entries) >= limits.REVOCATIONS_MAX and not entries.keys() >= {*spellings}:
             raise UsageError(
                 f"too many revocations (maximum {limits.REVOCATIONS_MAX}): undo those of "
                 "credentials that have expired, or whose key has been removed"
@@ -145,8 +147,8 @@ class StoreAdmin(LogAdmin):
 
     async def unrevoke(self, entry: str, *, timeout: float | None) -> None:
         """Undo `revoke`."""
-        operation = Revoke(_check_entry(entry), False, caller.get())
-        await self._commit(operation, timeout, "undo the revocation")
+        for each in _read_entry(entry):
+            await self._commit(Revoke(each, False, caller.get()), timeout, "undo the revocation")
 
     async def keys(self, *, timeout: float | None) -> KeyCensus:
         """Return the key fingerprints of all members, and of their clients."""
@@ -238,13 +240,14 @@ def _read_page(catalog: Catalog, start: bytes, prefixes: tuple[bytes, ...]) -> O
     return ObjectPage(rows, next(names, None))
 
 
-def _check_entry(entry: object) -> str:
+def _read_entry(entry: object) -> list[str]:
+    """Return what an entry may mean: a name as in the certificate, or as members show it."""
     size_max = limits.REVOCATION_BYTES_MAX
     if not (isinstance(entry, str) and entry.isprintable() and 0 < len(entry.encode()) <= size_max):
         raise UsageError(f"expected a client's name of 1 to {size_max} bytes, got {entry!r:.200}")
     if entry.startswith("unix:"):
         raise UsageError(f"{entry} has no credentials: change --allow-user or --allow-group")
-    return entry
+    return sorted({entry, unquote(entry)})
 
 
 # -- Key rotation ----------------------------------------------------------------------------------
