@@ -17,8 +17,8 @@ OLD, NEW, OTHER = (letter * 128 for letter in (b"x", b"y", b"z"))
 def test_piped_credentials_have_the_members_active_key(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    def check(key: bytes) -> None:
-        assert credentials.run(["web", "-o", "-"]) == 0
+    def check(key: bytes, file: str = "-") -> None:
+        assert credentials.run(["web", "-o", file]) == 0
         output, messages = capsys.readouterr()
         assert output.startswith("-----BEGIN")
         assert output.endswith(Authority(key).certificate.decode())
@@ -28,6 +28,7 @@ def test_piped_credentials_have_the_members_active_key(
     monkeypatch.setenv("UNISONO_MEMBER_DATA_DIR", "data")
     monkeypatch.setenv("UNISONO_KEY", OTHER.decode())
     check(OTHER)
+    check(OTHER, "/dev/stdout")
     write_key_file(tmp_path / "key", OLD, replace=False)
     monkeypatch.setenv("UNISONO_MEMBER_KEY_FILE", "key")
     check(OLD)
@@ -39,3 +40,4 @@ def test_piped_credentials_have_the_members_active_key(
     assert sorted(each.name for each in tmp_path.iterdir()) == ["data", "key"]
     monkeypatch.delenv("UNISONO_MEMBER_KEY_FILE")
     check(OTHER)
+    check(OTHER, "/dev/stdout")

@@ -74,6 +74,8 @@ def test_old_list_is_refused_until_it_has_been_imported(
         running.stop()
     with member(*options, address):
         assert [is_admitted(address, each) for each in ("web", "leaked", "cron")] == [0, 0, 1]
+        issue("cron.pem", "cron")
+        assert "NAME --only cron.pem" in command("admin", "revoke", "data", "cron.pem").stderr
         assert "not of 'web'" in command("admin", "revoke", "data", "web", "--only", "cron").stderr
         assert run("revoke", "data", "cron", "--only", "leaked", "--undo") == "REVOKED\nweb\n"
         assert is_admitted(address, "leaked")

@@ -463,6 +463,8 @@ def _revoke(options: Namespace) -> _Outcome:
     entry = options.holder
     if options.source:
         entry = name_credentials(options.source, entry)
+    elif entry.endswith(".pem") and os.path.lexists(entry) and not options.undo:
+        raise UsageError(f"{entry} is a file: pass the client's name, or `NAME --only {entry}`")
     request(options, "unrevoke" if options.undo else "revoke", (entry,), type(None))
     return _list_revocations(options)
 

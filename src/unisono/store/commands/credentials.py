@@ -100,6 +100,8 @@ def run(arguments: Sequence[str]) -> int:
     """Run the command and return its exit status."""
     command = parser()
     options = command.parse_args(arguments)
+    if options.output == "/dev/stdout":  # `--force` would replace that link with a file
+        options.output = "-"
     try:
         check_client_name(options.name)
     except UnisonoError as error:

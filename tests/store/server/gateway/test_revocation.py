@@ -220,9 +220,10 @@ async def test_names_from_other_authorities_can_be_revoked_as_they_are_shown(sit
     """Logs and listings show such a name with percent escapes."""
     for name in "svc:web", "unix:ann", "Zo\u00eb", "100%41":
         site.certificate = f"{name}:1f"
-        client = await RawClient.connect(2)
+        await RawClient.connect(2)
+        assert site.gateways[2].connections
         await site.admin.revoke(name_certificate(name))
-        await until(lambda client=client: not client.link.is_open)
+        await until(lambda: not site.gateways[2].connections)
         await site.admin.revoke(name_certificate(name), undo=True)
     assert await site.admin.revocations() == ()
     await site.admin.revoke("\U00020000" * 64 + ":" + "f" * 40)
