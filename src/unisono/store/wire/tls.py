@@ -85,7 +85,7 @@ class TlsStream:
     def peer_name(self) -> str:
         """The common name in the peer's certificate, or else its serial number."""
         subject = self._certificate.get("subject")
-        fields = dict(each[0] for each in subject) if isinstance(subject, tuple) else {}
+        fields = dict(x for each in subject for x in each) if isinstance(subject, tuple) else {}
         return str(fields.get("commonName") or self._certificate.get("serialNumber"))
 
     @property

@@ -53,6 +53,14 @@ def test_certificates_of_other_authorities_fail_closed() -> None:
     assert all(name_certificate(each) != each for each in ("unix:root", EMBEDDED_NAME, "a\nb"))
 
 
+def test_common_name_is_found_in_a_multi_valued_component() -> None:
+    """Otherwise, revoking that name would have no effect."""
+    stream = object.__new__(tls.TlsStream)
+    subject = ((("organizationName", "shop"), ("commonName", "web")),)
+    vars(stream)["_certificate"] = {"subject": subject, "serialNumber": "1F"}
+    assert stream.peer_name == "web"
+
+
 async def test_blocking_client_has_what_its_file_grants(site: Site, tmp_path: Path) -> None:
     def work() -> None:
         with blocking.connect(f"tls://{site.address}", credentials=site.pem) as client:
