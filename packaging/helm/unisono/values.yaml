@@ -34,6 +34,8 @@ backup:
 # These need the Prometheus operator. The alerts cover all clusters, so enable them only once.
 monitoring: {serviceMonitor: false, alerts: false, labels: {}}
 
+# A new pod serves clients at once, but counts as ready only when DNS caches must have its address.
+dnsCacheSeconds: 30
 # A member stays pending rather than share a node while another has fewer. ScheduleAnyway relaxes that.
 spread: DoNotSchedule
 nodeSelector: {}

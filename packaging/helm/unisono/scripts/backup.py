@@ -19,6 +19,7 @@ def run(*arguments: str | Path) -> None:
 def main(url: str, keep: int) -> None:
     """Point `latest` at a new backup. Nothing is deleted unless that has been verified."""
     new = Path("unverified")
+    new.unlink(missing_ok=True)
     with TemporaryDirectory() as directory:
         # Stored credentials would expire one day, and end the backups.
         credentials = Path(directory, "backup.pem")

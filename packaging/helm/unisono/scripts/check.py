@@ -3,17 +3,21 @@
 import re
 import sys
 from collections.abc import Mapping, Set
-from typing import Any, Literal, TypeAlias
+from typing import Any, Final, Literal, TypeAlias
 
 from common import call_api, read_metrics
 
+ADVICE: Final = (
+    "Helm's --no-hooks skips this check. If this was a rollback, Helm refuses upgrades until you "
+    "roll back to the last revision that `helm history` shows as deployed."
+)
 State: TypeAlias = Literal["ready", "starting", "down"]
 """A pod is "starting" while its start-up probe is trying to get it a vote."""
 
 
 def explain_shrink(release: str, wanted: int, pods: Mapping[int, State], voters: Set[int]) -> str:
     """Return why the pods from ordinal `wanted` onwards must stay, or "" if they may go."""
-    if not voters:
+    if not voters and any(each >= wanted for each in pods):
         return "no member with a majority answers, so the voters are unknown"
     if surplus := sorted((each for each in voters if each >= wanted), reverse=True):
         command = f"kubectl exec {release}-0 -- unisono admin remove-member"
@@ -59,17 +63,14 @@ def read_voters(release: str, pods: Mapping[int, State]) -> set[int]:
 
 def main(release: str, wanted: int) -> None:
     """Exit with the reason if the change is unsafe."""
-    spec = call_api("apis/apps/v1", f"statefulsets/{release}")["spec"]
-    selector = ",".join(map("=".join, spec["selector"]["matchLabels"].items()))
+    selector = f"app.kubernetes.io/instance={release},app.kubernetes.io/component=member"
     pods = {
         int(pod["metadata"]["name"].rpartition("-")[2]): read_state(pod)
-        for pod in call_api("api/v1", f"pods?labelSelector={selector}")["items"]
+        for pod in call_api(f"pods?labelSelector={selector}")["items"]
     }
-    problem = ""
-    if wanted < spec["replicas"]:
-        problem = explain_shrink(release, wanted, pods, read_voters(release, pods))
+    problem = explain_shrink(release, wanted, pods, read_voters(release, pods))
     if problem := problem or explain_restart(release, wanted, pods):
-        sys.exit(f"Refusing this change, because {problem}\nHelm's --no-hooks skips this check.")
+        sys.exit(f"Refusing this change, because {problem}\n{ADVICE}")
 
 
 if __name__ == "__main__":

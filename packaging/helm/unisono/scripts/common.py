@@ -13,12 +13,12 @@ KEY_FILE: Final = "/key/key"
 TIMEOUT_SECONDS: Final = 5
 
 
-def call_api(group: str, resource: str, patch: object = None) -> Any:
+def call_api(resource: str, patch: object = None) -> Any:
     """Read a resource in the pod's namespace, or merge `patch` into it. Raises OSError."""
     host, port = os.environ["KUBERNETES_SERVICE_HOST"], os.environ["KUBERNETES_SERVICE_PORT"]
     server = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     namespace, token = ((ACCOUNT / name).read_text() for name in ("namespace", "token"))
-    request = Request(f"https://{server}/{group}/namespaces/{namespace}/{resource}")
+    request = Request(f"https://{server}/api/v1/namespaces/{namespace}/{resource}")
     request.add_header("Authorization", f"Bearer {token}")
     if patch is not None:
         request.method, request.data = "PATCH", json.dumps(patch).encode()

@@ -12,7 +12,7 @@ def main(release: str, clients: dict[str, list[str]]) -> None:
     for name, options in clients.items():
         issue = ["unisono", "auth", "credentials", name, *options, "-k", KEY_FILE, "-o", "-"]
         patch = {"stringData": {"credentials.pem": subprocess.check_output(issue, text=True)}}
-        call_api("api/v1", f"secrets/{release}-client-{name}", patch)
+        call_api(f"secrets/{release}-client-{name}", patch)
 
 
 if __name__ == "__main__":

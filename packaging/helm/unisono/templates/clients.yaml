@@ -53,6 +53,7 @@ metadata:
     helm.sh/hook-output-log-policy: hook-failed
 spec:
   backoffLimit: 1
+  ttlSecondsAfterFinished: 3600
   template:
     metadata:
       labels: {{- $labels | nindent 8 }}

@@ -46,8 +46,6 @@ spec:
   replicas: {{ .Values.replicas }}
   # The first member cannot become ready on its own.
   podManagementPolicy: Parallel
-  # CoreDNS caches addresses for 30 s. Clients must know a new pod's before the next one stops.
-  minReadySeconds: 30
   selector:
     matchLabels: {{- $labels | nindent 6 }}
   template:
@@ -103,6 +101,9 @@ spec:
             timeoutSeconds: 5
           readinessProbe:
             httpGet: {path: /readyz, port: probes}
+            # Replacing all pods before DNS lists the first would leave clients no address that
+            # works. `minReadySeconds` would hold back only an upgrade, and not a drain.
+            initialDelaySeconds: {{ add .Values.dnsCacheSeconds 3 }}
             periodSeconds: 2
             timeoutSeconds: 2
           volumeMounts:
@@ -113,7 +114,7 @@ spec:
       volumes:
         - {{ include "unisono.keyVolume" . }}
         - {{ include "unisono.scriptsVolume" . }}
-        - {name: tmp, emptyDir: {}}
+        - {name: tmp, emptyDir: {medium: Memory}}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec: {{- include "unisono.claim" .Values.storage | nindent 8 }}
