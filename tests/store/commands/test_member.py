@@ -77,12 +77,11 @@ def test_invalid_options_are_refused(arguments: str, environment: dict[str, str]
         parse(arguments.split(), environment)
 
 
-@in_one_test("page", ["containers.md", "run-a-member.md"])
-def test_documented_variables_are_valid(page: str) -> None:
-    for block in re.findall(r"```(?:yaml|sh)\n(.*?)```", (DOCS / page).read_text(), re.DOTALL):
-        pattern = r'(UNISONO_MEMBER_\w+)(?:=|: |, value: )"?([^"}\n]+)'
-        environment = dict(re.findall(pattern, block))
-        unit = {"UNISONO_MEMBER_DATA_DIR": "data"} if page == "run-a-member.md" else {}
+def test_documented_variables_are_valid() -> None:
+    """`tests/containers` checks those of the Compose file and the chart."""
+    for block in re.findall(r"```sh\n(.*?)```", (DOCS / "run-a-member.md").read_text(), re.DOTALL):
+        environment = dict(re.findall(r"(UNISONO_MEMBER_\w+)=(.+)", block))
+        unit = {"UNISONO_MEMBER_DATA_DIR": "data"}
         options = parse([], unit | environment | {"UNISONO_KEY": KEY})
         for name in environment:
             assert getattr(options, name.removeprefix("UNISONO_MEMBER_").lower()), name
