@@ -57,7 +57,7 @@ daemons spin guests:
 	@bash tools/setup.sh $@
 
 setup: dev daemons spin
-	@bash tools/setup.sh libvirt "$(VENV)"
+	@for what in libvirt helm; do bash tools/setup.sh "$$what" "$(VENV)" || exit; done
 	@for what in prometheus $(BROWSER); do bash tools/setup.sh "$$what"; done
 
 demo: run

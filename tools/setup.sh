@@ -8,6 +8,7 @@
 #   setup.sh spin          install spin and gcc, to check the model of the replication protocol
 #   setup.sh browser       install Chromium, for the tests of the web pages
 #   setup.sh prometheus    install Prometheus and promtool, for the tests of the alerting rules
+#   setup.sh helm    VENV  add Helm from conda-forge, for the tests of the chart, unless it is on PATH
 #   setup.sh guests        install what builds and boots the Debian 13 guests of the acceptance tests
 #   setup.sh postgresql    install PostgreSQL, for the acceptance tests of the Patroni adapter
 #
@@ -195,19 +196,31 @@ libvirt() { # build libvirt-python in an existing environment, if its build depe
   fi
 }
 
-what=${1:?run, dev, daemons, libvirt, spin, browser, prometheus, guests or postgresql}
+install_helm() { # Debian has no package of Helm
+  if [ -x "$venv/bin/helm" ] || command -v helm >/dev/null; then return; fi
+  if command -v micromamba >/dev/null; then
+    say "installing Helm from conda-forge into $venv"
+    micromamba create -qy --override-channels -c conda-forge -p "$(realpath "$venv")/helm" kubernetes-helm=4.2.0 </dev/null
+    ln -sf ../helm/bin/helm "$venv/bin/helm"
+  else
+    say "the tests of the Helm chart will be skipped; to enable them, put helm or micromamba on PATH"
+  fi
+}
+
+what=${1:?run, dev, daemons, libvirt, spin, browser, prometheus, helm, guests or postgresql}
 case $what in
-  run | dev | libvirt) venv=${2:?path of the virtual environment} ;;&
+  run | dev | libvirt | helm) venv=${2:?path of the virtual environment} ;;&
   run | dev) environment "$what" ;;
   daemons) install_packages "${daemons[@]}" ;;
   libvirt) libvirt ;;
   spin) install_packages spin gcc libc6-dev ;;
   browser) install_packages chromium ;;
   prometheus) install_packages prometheus ;;
+  helm) install_helm ;;
   guests) install_packages e2fsprogs mmdebstrap qemu-system-x86 qemu-utils systemd-container ;;
   postgresql) install_packages postgresql ;;
   *)
-    say "unknown command $what: expected run, dev, daemons, libvirt, spin, browser, prometheus, guests or postgresql"
+    say "unknown command $what: expected run, dev, daemons, libvirt, spin, browser, prometheus, helm, guests or postgresql"
     exit 2
     ;;
 esac

@@ -1,0 +1,186 @@
+"""The Helm chart without a cluster: what it renders, and what its scripts decide."""
+
+import importlib
+import os
+import shutil
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from types import ModuleType
+from typing import Any, Final
+
+import pytest
+import yaml
+
+import unisono
+from tests.containers.release import procedure
+from tests.rigs.debian import ROOT
+from tests.support.cases import in_one_test
+from unisono.store.commands.member.command import parse
+
+CHART: Final = ROOT / "packaging" / "helm" / "unisono"
+EVERYTHING: Final = (
+    "replicas=5,restore=true,keySecret=own,storage.class=fast,backup.schedule=@daily,"
+    "monitoring.serviceMonitor=true,monitoring.alerts=true,monitoring.labels.release=metrics,"
+    "clients.billing={--write,billing/},nodeSelector.disk=ssd,env.UNISONO_MEMBER_NAMESPACE=shop"
+)
+VALUES: Final = ["", "replicas=1,admissionPolicy=false,clients.app=null,user=null", EVERYTHING]
+RESTRICTED_VOLUMES: Final = {"configMap", "emptyDir", "persistentVolumeClaim", "secret"}
+
+
+def helm(*arguments: object, values: str = "") -> subprocess.CompletedProcess[str]:
+    program = shutil.which("helm", path=f"{Path(sys.executable).parent}:{os.environ['PATH']}")
+    if program is None:
+        assert not os.environ.get("CI"), "CI must check the chart, but `make setup` found no Helm"
+        pytest.skip("needs helm on PATH, or micromamba for `make setup` to install it")
+    command = [program, *map(str, arguments), CHART, "--set=image=unisono:dev", f"--set={values}"]
+    return subprocess.run(command, capture_output=True, text=True)
+
+
+def render(values: str = "") -> list[dict[str, Any]]:
+    result = helm("template", "shop", values=values)
+    assert result.returncode == 0, result.stderr
+    return [*filter(None, yaml.safe_load_all(result.stdout))]
+
+
+def find_pods(node: object) -> Iterator[dict[str, Any]]:
+    if isinstance(node, dict):
+        if "containers" in node:
+            yield node
+        for child in node.values():
+            yield from find_pods(child)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("values", VALUES, ids=["default", "least", "most"])
+def test_chart_passes_lint_and_pod_security(values: str) -> None:
+    lint = helm("lint", "--strict", values=values)
+    assert lint.returncode == 0, lint.stdout + lint.stderr
+    resources = render(values)
+    pods = [pod for each in resources for pod in find_pods(each)]
+    workloads = {"StatefulSet", "Deployment", "Job", "CronJob"}
+    assert len(pods) == sum(each["kind"] in workloads for each in resources) >= 2
+    for pod in pods:
+        assert not {"hostNetwork", "hostPID", "hostIPC", "initContainers"} & pod.keys()
+        assert pod["securityContext"]["runAsNonRoot"]
+        assert pod["securityContext"].get("runAsUser") != 0
+        assert pod["securityContext"]["seccompProfile"] == {"type": "RuntimeDefault"}
+        assert all(volume.keys() & RESTRICTED_VOLUMES for volume in pod["volumes"])
+        for container in pod["containers"]:
+            assert container["securityContext"] == {
+                "allowPrivilegeEscalation": False,
+                "readOnlyRootFilesystem": True,
+                "capabilities": {"drop": ["ALL"]},
+            }
+            assert not any("hostPort" in port for port in container.get("ports", ()))
+            assert container["resources"]["requests"].keys() == {"cpu", "memory"}
+
+
+@pytest.mark.long
+def test_optional_resources_follow_the_values() -> None:
+    resources = render(EVERYTHING)
+    specs = {each["kind"]: each.get("spec") for each in resources}
+    alerts = ROOT / "packaging" / "prometheus" / "alerts.yml"
+    assert specs["PrometheusRule"] == yaml.safe_load(alerts.read_text())
+    assert specs["ServiceMonitor"]["selector"]["matchLabels"] == specs["Service"]["selector"]
+    rules = [rule for each in resources for rule in each.get("rules", ())]
+    assert [x["resourceNames"] for x in rules if "secrets" in x["resources"]] == [
+        ["shop-client-app", "shop-client-billing"]
+    ]
+    (member,) = specs["StatefulSet"]["template"]["spec"]["containers"]
+    variables = {each["name"]: each["value"] for each in member["env"]}
+    options = parse([], variables)
+    assert all(getattr(options, x.removeprefix("UNISONO_MEMBER_").lower()) for x in variables)
+    assert options.peers == [f"shop-{each}.shop:7000" for each in range(5)]
+
+
+@pytest.mark.long
+def test_rendering_without_a_cluster_generates_no_key() -> None:
+    secrets = [each["metadata"]["name"] for each in render() if each["kind"] == "Secret"]
+    assert secrets == ["shop-client-app"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("values", ["image=", "replicas=2", "replica=3", "backup.keep=0"])
+def test_invalid_values_are_refused(values: str) -> None:
+    result = helm("template", "shop", values=values)
+    assert result.returncode and values.partition("=")[0].split(".")[-1] in result.stderr
+
+
+def test_chart_has_the_version_of_the_project() -> None:
+    chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
+    assert chart["version"] == chart["appVersion"] == unisono.__version__
+
+
+# -- the scripts -----------------------------------------------------------------------------------
+
+
+def load(name: str) -> ModuleType:
+    """Import a script, without leaving its modules under their generic names."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.syspath_prepend(CHART / "scripts")
+        module = importlib.import_module(name)
+    del sys.modules[name], sys.modules["common"]
+    return module
+
+
+def states(text: str) -> dict[int, str]:
+    names = {"+": "ready", "s": "starting", "-": "down"}
+    return {ordinal: names[each] for ordinal, each in enumerate(text) if each != " "}
+
+
+@in_one_test(
+    ("pods", "voters", "wanted", "reason"),
+    [
+        ("+++", {0}, 1, ""),
+        ("+--", {0}, 1, ""),
+        ("+++", {0, 1}, 1, "remove-member shop-1.shop:7000"),
+        ("+++  ", {0, 1, 2, 4}, 3, "remove-member shop-4.shop:7000"),
+        ("+++s-", {0, 1, 2}, 3, "shop-3 is about to get a vote"),
+        ("---", set(), 1, "the voters are unknown"),
+        ("---", set(), 3, ""),
+    ],
+)
+def test_shrinking_stops_no_voter(pods: str, voters: set[int], wanted: int, reason: str) -> None:
+    problem = load("check").explain_shrink("shop", wanted, states(pods), voters)
+    assert reason in problem and bool(reason) == bool(problem)
+
+
+@in_one_test(
+    ("pods", "wanted", "is_safe"),
+    [
+        ("+", 1, True),
+        ("+", 3, True),
+        ("+++", 3, True),
+        ("++-", 3, True),  # the rollback of an image that does not start
+        ("---", 3, True),
+        ("+s+", 3, False),
+        (" ++", 3, False),
+        ("-++++", 5, True),
+        ("-++++", 3, False),
+        ("-+-++", 5, False),
+    ],
+)
+def test_restart_keeps_the_majority(pods: str, wanted: int, is_safe: bool) -> None:
+    assert bool(load("check").explain_restart("shop", wanted, states(pods))) != is_safe
+
+
+@pytest.mark.parametrize(
+    ("age", "has_majority", "count"), [(0, False, 1), (3600, False, 0), (0, True, 0)]
+)
+def test_request_to_force_applies_at_most_once(
+    age: int, has_majority: bool, count: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    start, commands = load("start"), []
+    monkeypatch.setenv("UNISONO_MEMBER_PEERS", "shop-0.shop:7000,shop-1.shop:7000")
+    monkeypatch.setattr(start, "read_metrics", lambda _: {"ready": has_majority})
+    monkeypatch.setattr(subprocess, "run", lambda command, **_: commands.append(command))
+    monkeypatch.setattr(os, "sync", lambda: None)
+    request = tmp_path / Path(procedure("Recover from two lost volumes")[1].split()[-1]).name
+    request.touch()
+    os.utime(request, (time.time() - age,) * 2)
+    for _ in range(2):
+        start.force_if_requested(tmp_path / "member")
+    assert len(commands) == count and not request.exists()
