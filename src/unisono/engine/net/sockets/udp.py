@@ -56,7 +56,61 @@ def open_transport(
     return plain(settings, receive, on_log=on_log, loop=loop)
 
 
-class UdpTransport:
+class _PlainTransport:
+    """What udp and udpu share: the addresses of the nodes, and unicasts to them."""
+
+    __slots__ = (
+        "_addresses", "_me", "_on_log", "_port", "_sender", "_sources", "_targets", "counters",
+    )  # fmt: skip
+
+    _sender: Sender
+
+    def __init__(
+        self, settings: Settings, on_log: OnLog, own: tuple[str, int] | None = None
+    ) -> None:
+        """Index the nodelist. `own` is the source address and port of our own multicasts."""
+        config = settings.transport
+        self.counters = TransportCounters()
+        self._on_log = on_log
+        self._me = settings.node_id
+        self._port = config.port
+        self._addresses = {node.node_id: node.addresses[0] for node in settings.nodes}
+        self._sources = Sources({}, block_unlisted=config.block_unlisted_ips, own=own)
+        self._rebuild_index()
+
+    def send_to(self, node: NodeId, datagram: bytes) -> None:
+        address = self._targets.get(node)
+        if address is None:
+            self.counters.send_errors += 1
+            self._on_log(Log(LogEvent.TARGET_UNKNOWN, node))
+            return
+        self._sender.send(datagram, address)
+
+    def readdress(self, node: NodeId, link: int, address: str) -> None:
+        """Change a peer's address. This transport has only link 0."""
+        if link == 0 and node != self._me and node in self._addresses:
+            self._addresses[node] = address
+            self._rebuild_index()
+
+    def reconfigure(self, settings: Settings) -> None:
+        self._sources.block_unlisted = settings.transport.block_unlisted_ips
+        self._addresses = {node.node_id: node.addresses[0] for node in settings.nodes}
+        self._rebuild_index()
+
+    def _rebuild_index(self) -> None:
+        self._sources.learn({address: node for node, address in self._addresses.items()})
+        self._targets = {
+            node: socket_address(address, self._port) for node, address in self._addresses.items()
+        }
+
+    def announce_shutdown(self) -> None:
+        """Do nothing; the ring's leave message is the only shutdown notification."""
+
+    def status(self) -> "TransportStatus":
+        return {}
+
+
+class UdpTransport(_PlainTransport):
     """The `Transport` for `transport: udp`.
 
     As in Corosync's exec/totemudp.c, multicasts arrive at group:port and tokens at local:port, and
@@ -66,23 +120,15 @@ class UdpTransport:
     """
 
     __slots__ = (
-        "_addresses",
         "_group",
         "_interface_index",
         "_poll_timer",
         "_loop",
-        "_me",
         "_multicasts",
-        "_on_log",
-        "_port",
         "_receive",
-        "_sender",
         "_sending",
         "_settings",
-        "_sources",
-        "_targets",
         "_tokens",
-        "counters",
     )
 
     def __init__(
@@ -95,22 +141,10 @@ class UdpTransport:
     ) -> None:
         """Bind the sockets, join the multicast group and start reading, or raise `ConfigError`."""
         config = settings.transport
-        self.counters = TransportCounters()
+        super().__init__(settings, on_log, own=(config.bind_address, config.port - 1))
         self._settings = settings
-        self._on_log = on_log
         self._loop = loop
         self._receive = receive
-        self._me = settings.node_id
-        self._port = config.port
-        self._addresses = {node.node_id: node.addresses[0] for node in settings.nodes}
-        self._targets: dict[NodeId, SocketAddress] = {
-            node: socket_address(address, config.port) for node, address in self._addresses.items()
-        }
-        self._sources = Sources(
-            {address: node for node, address in self._addresses.items()},
-            block_unlisted=config.block_unlisted_ips,
-            own=(config.bind_address, config.port - 1),
-        )
         entry = interface_of(config.bind_address)
         if entry is None:
             raise ConfigError(
@@ -162,43 +196,15 @@ class UdpTransport:
                 break
         self._receive(datagrams, source, has_more=has_more)
 
-    def send_to(self, node: NodeId, datagram: bytes) -> None:
-        address = self._targets.get(node)
-        if address is None:
-            self.counters.send_errors += 1
-            self._on_log(Log(LogEvent.TARGET_UNKNOWN, node))
-            return
-        self._sender.send(datagram, address)
-
     def send_all(self, datagrams: Sequence[bytes]) -> None:
         self._sender.send_each(datagrams, (self._group,))
 
     def discard_unread(self) -> int:
         return self._multicasts.discard() + self._tokens.discard()
 
-    def readdress(self, node: NodeId, link: int, address: str) -> None:
-        """Change a peer's address. This transport has only link 0."""
-        if link == 0 and node != self._me and node in self._addresses:
-            self._addresses[node] = address
-            self._rebuild_index()
-
     def reconfigure(self, settings: Settings) -> None:
         self._settings = settings
-        self._sources.block_unlisted = settings.transport.block_unlisted_ips
-        self._addresses = {node.node_id: node.addresses[0] for node in settings.nodes}
-        self._rebuild_index()
-
-    def _rebuild_index(self) -> None:
-        self._sources.learn({address: node for node, address in self._addresses.items()})
-        self._targets = {
-            node: socket_address(address, self._port) for node, address in self._addresses.items()
-        }
-
-    def announce_shutdown(self) -> None:
-        """Do nothing; the ring's leave message is the only shutdown notification."""
-
-    def status(self) -> "TransportStatus":
-        return {}
+        super().reconfigure(settings)
 
     def close(self) -> None:
         self._poll_timer.cancel()
@@ -256,25 +262,14 @@ def _with_port(address: SocketAddress, port: int) -> SocketAddress:
     return (address[0], port, *address[2:])
 
 
-class UdpuTransport:
+class UdpuTransport(_PlainTransport):
     """The `Transport` for `transport: udpu`.
 
     Corosync's exec/totemudpu.c binds an extra send socket per member. Peers check only the source
     address, so we use one socket for everything, which also preserves the order.
     """
 
-    __slots__ = (
-        "_addresses",
-        "_me",
-        "_on_log",
-        "_others",
-        "_port",
-        "_reader",
-        "_sender",
-        "_sources",
-        "_targets",
-        "counters",
-    )  # fmt: skip
+    __slots__ = ("_others", "_reader")
 
     def __init__(
         self,
@@ -285,66 +280,24 @@ class UdpuTransport:
         loop: asyncio.AbstractEventLoop,
     ) -> None:
         """Bind the socket and start reading, or raise `ConfigError`."""
+        super().__init__(settings, on_log)
         config = settings.transport
-        self.counters = TransportCounters()
-        self._on_log = on_log
-        self._me = settings.node_id
-        self._port = config.port
-        self._addresses = {node.node_id: node.addresses[0] for node in settings.nodes}
-        self._targets: dict[NodeId, SocketAddress] = {}
-        self._others: list[SocketAddress] = []
-        self._update_targets()
         local = own_address(config.bind_address, config.port)
         sock = bind_ring_socket(local, on_log=on_log, dscp=config.dscp)
-        self._sources = Sources(
-            {address: node for node, address in self._addresses.items()},
-            block_unlisted=config.block_unlisted_ips,
-        )
         self._reader = DatagramReader(
             sock, receive, sources=self._sources, counters=self.counters, on_log=on_log, loop=loop
         )
         self._sender = Sender(sock, self.counters, on_log)
 
-    def send_to(self, node: NodeId, datagram: bytes) -> None:
-        address = self._targets.get(node)
-        if address is None:
-            self.counters.send_errors += 1
-            self._on_log(Log(LogEvent.TARGET_UNKNOWN, node))
-            return
-        self._sender.send(datagram, address)
-
     def send_all(self, datagrams: Sequence[bytes]) -> None:
         self._sender.send_each(datagrams, self._others)
 
-    def _update_targets(self) -> None:
-        self._targets = {
-            node: socket_address(address, self._port) for node, address in self._addresses.items()
-        }
+    def _rebuild_index(self) -> None:
+        super()._rebuild_index()
         self._others = [address for node, address in self._targets.items() if node != self._me]
 
     def discard_unread(self) -> int:
         return self._reader.discard()
-
-    def readdress(self, node: NodeId, link: int, address: str) -> None:
-        """Change a peer's address. This transport has only link 0."""
-        if link == 0 and node != self._me and node in self._addresses:
-            self._addresses[node] = address
-            self._rebuild_index()
-
-    def reconfigure(self, settings: Settings) -> None:
-        self._sources.block_unlisted = settings.transport.block_unlisted_ips
-        self._addresses = {node.node_id: node.addresses[0] for node in settings.nodes}
-        self._rebuild_index()
-
-    def _rebuild_index(self) -> None:
-        self._sources.learn({address: node for node, address in self._addresses.items()})
-        self._update_targets()
-
-    def announce_shutdown(self) -> None:
-        """Do nothing; the ring's leave message is the only shutdown notification."""
-
-    def status(self) -> "TransportStatus":
-        return {}
 
     def close(self) -> None:
         self._reader.close()
