@@ -36,6 +36,11 @@ OPEN = encode_message(OpenCheckpoint(b"x", 7, CheckpointAttributes(1, 9, 0, 1, 9
 ASK = encode_message(GetLimits())
 
 
+def has_waiting_queries(requests: Requests) -> bool:
+    """Return True if any client is waiting for a TICK."""
+    return any(not requests._clients[connection].unsent for connection in requests._waiting)
+
+
 def test_users_are_served_round_robin() -> None:
     queue = OperationQueue()
     for number in range(10):
@@ -85,7 +90,7 @@ def test_query_sees_earlier_write() -> None:
     for sequence, body in enumerate((OPEN, ASK, OPEN), 1):
         requests.add(ME, sequence, body)
     assert [item.sequence for item in written] == [1]
-    assert not requests.has_waiting_queries  # its operation must be sent first
+    assert not has_waiting_queries(requests)  # its operation must be sent first
     requests.written(written[0])
     assert requests.take_waiting() == [ME]
     state.apply(encode_operation(written[0]))
@@ -151,7 +156,7 @@ def test_requests_wait_until_connect_is_applied() -> None:
     requests.begin(ME, ANN)
     requests.add(ME, 1, OPEN)
     assert requests.dry_run(requests.take_waiting()) == []
-    assert requests.has_waiting_queries
+    assert has_waiting_queries(requests)
     (refused,) = requests.refuse(CsError.TRY_AGAIN, b"")
     assert refused.sequence == 1
 

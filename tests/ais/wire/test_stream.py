@@ -43,7 +43,7 @@ def test_frames_are_reassembled_from_chunks(piece: int) -> None:
         frame for at in range(0, len(data), piece) for frame in reader.feed(data[at : at + piece])
     ]
     assert [(frame.kind, decode_body(frame), frame.sequence) for frame in found] == list(FRAMES)
-    assert not reader.has_partial_frame
+    assert not reader._data
 
 
 @pytest.mark.parametrize("piece", [1, 7, 100, 10_000])

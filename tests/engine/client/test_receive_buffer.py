@@ -91,9 +91,9 @@ def test_buffer_grows_only_under_load() -> None:
     buffer = ReceiveBuffer()
     for _ in range(100):
         read(buffer, frame(1_000))
-    assert buffer.capacity_bytes == SMALL_BYTES
+    assert len(buffer._view) == SMALL_BYTES
     read(buffer, frame(1_000) * 100)
-    assert buffer.capacity_bytes == NORMAL_BYTES
+    assert len(buffer._view) == NORMAL_BYTES
     whole = buffer.space()
     read(buffer, frame(1_000) * 300)
     assert buffer.space().obj is whole.obj
@@ -103,14 +103,14 @@ def test_buffer_shrinks_after_large_frames_stop() -> None:
     buffer = ReceiveBuffer()
     large, small = frame(STREAM_FRAME_BYTES_MAX, 7), frame(100, 9)
     assert read(buffer, large + large[:50]) == [large]
-    assert buffer.capacity_bytes == STREAM_FRAME_BYTES_MAX
+    assert len(buffer._view) == STREAM_FRAME_BYTES_MAX
     for _ in range(SHRINK_READS):
         assert read(buffer, large[50:] + large[:50]) == [large]
-    assert buffer.capacity_bytes == STREAM_FRAME_BYTES_MAX
+    assert len(buffer._view) == STREAM_FRAME_BYTES_MAX
     assert read(buffer, large[50:] + small[:50]) == [large]
     for _ in range(SHRINK_READS):
         assert read(buffer, small[50:] + small[:50]) == [small]
-    assert buffer.capacity_bytes == NORMAL_BYTES
+    assert len(buffer._view) == NORMAL_BYTES
     assert read(buffer, small[50:]) == [small]
 
 

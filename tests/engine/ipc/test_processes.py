@@ -109,7 +109,7 @@ async def daemon(tmp_path: Path) -> AsyncIterator[Daemon]:
     yield daemon
     for server in daemon.servers:
         server.close()
-    assert daemon.processes.descriptor_count == 0
+    assert len(daemon.processes._descriptors) == 0
 
 
 @pytest.mark.long
@@ -125,13 +125,13 @@ async def test_killed_client_is_served_and_dropped_despite_forked_child(
     assert process.stdout is not None
     await daemon.until("connected", 2)
     assert await process.stdout.readline() == b"forked\n"
-    assert (daemon.handler.gone, daemon.processes.descriptor_count) == (0, 1)
+    assert (daemon.handler.gone, len(daemon.processes._descriptors)) == (0, 1)
     if kind != "socket":  # datagram requests do not travel on the stream that signals EOF
         for server in daemon.servers:
             server.pause()
     process.terminate()
     with anyio.fail_after(SECONDS_MAX):
-        while daemon.processes.descriptor_count:
+        while daemon.processes._descriptors:
             await anyio.sleep(0.001)
     for server in daemon.servers:
         server.resume()

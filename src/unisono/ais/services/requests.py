@@ -120,11 +120,6 @@ class Requests:
     def __contains__(self, connection: ConnectionId) -> bool:
         return connection in self._clients
 
-    @property
-    def has_waiting_queries(self) -> bool:
-        """Whether any client is waiting for a TICK."""
-        return any(not self._clients[connection].unsent for connection in self._waiting)
-
     def begin(self, connection: ConnectionId, account: Account) -> None:
         """Register a new connection of the given user."""
         self._clients[connection] = _ClientQueue(account)

@@ -199,11 +199,6 @@ class FrameReader:
         self.bytes_max = bytes_max
         self.batchable = batchable
 
-    @property
-    def has_partial_frame(self) -> bool:
-        """Whether an incomplete frame is buffered."""
-        return bool(self._data)
-
     def feed(self, data: bytes) -> Iterator[Frame]:
         """Yield the frames that `data` completes.
 

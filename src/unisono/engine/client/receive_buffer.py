@@ -33,11 +33,6 @@ class ReceiveBuffer:
         self.frames: list[memoryview] = []
         """The complete frames found by the last call of `add`."""
 
-    @property
-    def capacity_bytes(self) -> int:
-        """The allocated size of the buffer."""
-        return len(self._view)
-
     def space(self) -> memoryview:
         """Return a non-empty buffer for the next read. This invalidates all earlier frames."""
         start, end, size = self._start, self._end, len(self._view)

@@ -400,11 +400,6 @@ class ClientProcesses:
         self._descriptors: dict[Pid, tuple[int, int]] = {}
         """Each process's pidfd and the uid that it is charged to."""
 
-    @property
-    def descriptor_count(self) -> int:
-        """The number of open pidfds, which is one per monitored process."""
-        return len(self._descriptors)
-
     def watch(self, connection: SocketConnection) -> None:
         """Arrange for the connection to close when the process that opened it exits."""
         pid, loop = connection.credentials.pid, connection.owner.loop
