@@ -176,7 +176,6 @@ class State:
             node: The node for whose clients outputs are produced, or 0 for all nodes.
             rules: The node rules, which apply until a daemon announces its own.
         """
-        self._node = node
         self._rules = rules
         self.level = NO_LEVEL
         """The format level. The caller must stop applying operations if it does not support it."""

@@ -10,7 +10,7 @@ import os
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
@@ -27,12 +27,11 @@ from unisono.engine.net.sockets.secure_factory import SecureOwner, open_secure_t
 from unisono.engine.net.ust.context import Context, Keyring
 from unisono.engine.net.ust.rotation import Rotation
 from unisono.engine.net.ust.sender_keys import CIPHERS
+from unisono.engine.net.ust.wire import BOOT_BYTES
 from unisono.engine.ring_interface import KeyringDelivered, KeyringRequested, KeyringView, NodeDown
 
 if TYPE_CHECKING:
     from unisono._base.control import DiskWriteStatus
-
-BOOT_BYTES: Final = 16
 
 
 class SecureNetwork:

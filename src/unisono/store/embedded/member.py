@@ -110,7 +110,6 @@ class RingMember:
         self.direct: DirectChannels | None = None
         """The channels that bypass the ring, which are available after `start`."""
         self._totem = components.totem
-        self._services = components.services
         self._driver = components.driver
         self._network = components.network
         self._network.key_store = key_store

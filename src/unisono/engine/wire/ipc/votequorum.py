@@ -13,9 +13,6 @@ from unisono._base.errors import CsError, WireError
 from unisono._base.ids import NodeId, RingId, RingSeq
 from unisono.engine.wire.ipc import qb
 
-NAME_BYTES_MAX: Final = 254
-"""Maximum length of a quorum device name, excluding the terminating NUL."""
-
 
 class Request(IntEnum):
     """Votequorum request IDs (enum req_votequorum_types)."""

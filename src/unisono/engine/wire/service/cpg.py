@@ -57,7 +57,6 @@ assert _PARTIAL.size == PARTIAL_BYTES
 assert _DOWNLIST.size == 1568
 assert _JOINLIST.size == 24
 assert _JOINLIST_ENTRY.size == 144
-_OK: Final = 1
 
 
 class Process(NamedTuple):
