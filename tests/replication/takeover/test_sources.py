@@ -172,6 +172,13 @@ async def test_confirm_command_returns_its_fencing_or_raises(
         assert await command.read(HOST) == found
 
 
+@pytest.mark.long
+async def test_pipes_are_closed_if_the_output_never_ends(tmp_path: Path) -> None:
+    """The writer has left the command's process group, so only a closed pipe stops it."""
+    with pytest.raises(OSError, match="output exceeds"):
+        await Command(f"'{program(tmp_path, 'setsid yes; exit')}'").read(HOST)
+
+
 # -- Fence agents ----------------------------------------------------------------------------------
 
 

@@ -539,6 +539,7 @@ async def _execute(arguments: Sequence[str], seconds: float, given: bytes = b"")
                 os.killpg(process.pid, signal.SIGKILL)
             with suppress(TimeoutError):  # `wait` also waits for pipes that are no longer read
                 await asyncio.wait_for(process.wait(), 1)
+            process._transport.close()  # type: ignore[attr-defined]  # or such pipes stay open
     return result
 
 
