@@ -142,7 +142,7 @@ def test_malformed_slice_is_rejected() -> None:
 
 
 def test_slices_are_kept_for_the_earliest_gaps_only() -> None:
-    slices, store = Slices(SETTINGS), SortQueue(RING)
+    slices, store = Slices(Ring(1).machines[ONE]._context), SortQueue(RING)
     for seq in range(100, 0, -1):
         assert slices.receive(wire.Slice(RING, seq, 1, 2, b"b"), store) is None
     assert slices.receive(wire.Slice(RING, 1, 0, 2, b"a"), store) == b"ab"

@@ -516,12 +516,12 @@ class Retransmission:
         """The time of the last request for each missing message, and the delay until the next."""
         self._fail_count = 0
         self._fail_since = 0
-        self.slices = Slices(context.settings)
+        self.slices = Slices(context)
         self._may_slice = False
 
     def begin(self, now: Nanos, *, may_slice: bool) -> None:
         """Reset the state for a new ring. `may_slice` means that all members accept slices."""
-        self.slices = Slices(self._context.settings)
+        self.slices = Slices(self._context)
         self._may_slice = may_slice
         self._miss_counts = {}
         self._last_requests = {}
@@ -652,15 +652,12 @@ class Slices:
     make a healthy one declare that it has failed to receive.
     """
 
-    __slots__ = (
-        "_attempts", "_is_measured", "_narrow_ns", "_narrow_until", "_oldest", "received", "unsent",
-    )  # fmt: skip
+    __slots__ = ("_attempts", "_context", "_narrow_until", "_oldest", "received", "unsent")
 
-    def __init__(self, settings: RingSettings) -> None:
-        self._is_measured = settings.has_leases
+    def __init__(self, context: Context) -> None:
+        self._context = context
         self._oldest = self._attempts = 0
         """The frame that holds the aru down, and how often this node has retransmitted it."""
-        self._narrow_ns = settings.token_timeout_ns
         self._narrow_until = 0
         self.unsent: dict[int, deque[bytes]] = {}
         self.received: dict[int, dict[int, bytes]] = {}
@@ -670,13 +667,14 @@ class Slices:
 
         The suspicion lasts for a while, so that not every frame has to fail repeatedly first.
         """
-        if self._is_measured or len(message.datagram) <= NARROW_SLICE_BYTES:
+        settings = self._context.settings
+        if settings.has_leases or len(message.datagram) <= NARROW_SLICE_BYTES:
             return False
         if message.seq == seq_add(token.aru, 1):
             self._attempts = self._attempts + 1 if message.seq == self._oldest else 1
             self._oldest = message.seq
             if self._attempts >= WHOLE_ATTEMPTS_MAX:
-                self._narrow_until = now + self._narrow_ns
+                self._narrow_until = now + settings.token_timeout_ns
         return now < self._narrow_until
 
     def try_queue(self, message: Mcast, me: NodeId) -> bool:
