@@ -210,8 +210,13 @@ def test_queue_that_becomes_unusable_is_not_a_lost_connection(channel: Any) -> N
 def test_unusable_queue_does_not_reorder_another(channel: Any) -> None:
     for number in range(2):
         channel.Producer().publish(number, routing_key="b")
-    received = consume(channel, *map(Queue, "ab"))
+    consumer = channel.Consumer([Queue("a")])
+    consumer.consume()
+    received = consume(channel, Queue("b"))
     find_connection().open("celery/queue/a", blocking.Dict).set("key", 1)
+    with pytest.raises(blocking.UsageError, match="Dict"):
+        drain(channel)
+    consumer.cancel()
     drain(channel, 2)
     assert [each.payload for each in received] == [0, 1]
 
