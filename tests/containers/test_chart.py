@@ -97,6 +97,29 @@ def test_optional_resources_follow_the_values() -> None:
 
 
 @pytest.mark.long
+def test_check_can_run_before_the_release_exists() -> None:
+    """Argo CD runs the hooks of an upgrade before its first sync."""
+    weights, hooks = {}, {}
+    for each in render():
+        annotations = each["metadata"].get("annotations", {})
+        if "pre-upgrade" in annotations.get("helm.sh/hook", ""):
+            hooks[each["kind"]] = each
+            weights[each["kind"]] = int(annotations.get("helm.sh/hook-weight", 0))
+    assert weights == {
+        "ConfigMap": -1,
+        "ServiceAccount": -1,
+        "Role": -1,
+        "RoleBinding": -1,
+        "Job": 0,
+    }
+    (pod,) = find_pods(hooks["Job"])
+    assert pod["serviceAccountName"] == hooks["ServiceAccount"]["metadata"]["name"]
+    (volume,) = pod["volumes"]
+    assert volume["configMap"]["name"] == hooks["ConfigMap"]["metadata"]["name"]
+    assert hooks["ConfigMap"]["data"].keys() == {"check.py", "common.py"}
+
+
+@pytest.mark.long
 def test_rendering_without_a_cluster_generates_no_key() -> None:
     secrets = [each["metadata"]["name"] for each in render() if each["kind"] == "Secret"]
     assert secrets == ["shop-client-app"]
@@ -146,6 +169,30 @@ def states(text: str) -> dict[int, str]:
 def test_shrinking_stops_no_voter(pods: str, voters: set[int], wanted: int, reason: str) -> None:
     problem = load("check").explain_shrink("shop", wanted, states(pods), voters)
     assert reason in problem and bool(reason) == bool(problem)
+
+
+@in_one_test(
+    ("node", "container", "expected"),
+    [
+        ("", None, "down"),
+        ("a", None, "starting"),
+        ("a", {"state": {"waiting": {"reason": "ContainerCreating"}}}, "starting"),
+        ("a", {"state": {"waiting": {"reason": "ImagePullBackOff"}}}, "down"),
+        ("a", {"state": {"terminated": {}}}, "down"),
+        ("a", {"state": {"running": {}}, "started": False}, "starting"),
+        ("a", {"state": {"running": {}}, "started": True, "ready": False}, "down"),
+        ("a", {"state": {"running": {}}, "started": True, "ready": True}, "ready"),
+    ],
+)
+def test_pod_is_starting_while_it_may_get_a_vote(
+    node: str, container: dict[str, Any] | None, expected: str
+) -> None:
+    pod = {
+        "metadata": {},
+        "spec": {"nodeName": node} if node else {},
+        "status": {"containerStatuses": [container]} if container else {},
+    }
+    assert load("check").read_state(pod) == expected
 
 
 @in_one_test(

@@ -12,7 +12,7 @@ ADVICE: Final = (
     "roll back to the last revision that `helm history` shows as deployed."
 )
 State: TypeAlias = Literal["ready", "starting", "down"]
-"""A pod is "starting" while its start-up probe is trying to get it a vote."""
+"""A pod is "starting" from the moment it has a node until its start-up probe has got it a vote."""
 
 
 def explain_shrink(release: str, wanted: int, pods: Mapping[int, State], voters: Set[int]) -> str:
@@ -44,7 +44,12 @@ def explain_restart(release: str, wanted: int, pods: Mapping[int, State]) -> str
 def read_state(pod: Mapping[str, Any]) -> State:
     """Return the state of a pod in the API's format."""
     container = (pod["status"].get("containerStatuses") or [{}])[0]
-    if "deletionTimestamp" in pod["metadata"] or "running" not in container.get("state", {}):
+    if "deletionTimestamp" in pod["metadata"] or "nodeName" not in pod["spec"]:
+        return "down"
+    state = container.get("state", {})
+    # A container that is being created may get its vote between this check and the change.
+    is_due = not state or state.get("waiting", {}).get("reason") == "ContainerCreating"
+    if not (is_due or "running" in state):
         return "down"
     if not container.get("started"):
         return "starting"

@@ -1,16 +1,32 @@
 {{- $name := print .Release.Name "-check" }}
 {{- $labels := include "unisono.labels" (list . "check") }}
+{{- /*
+Argo CD runs this hook before the first sync too, when nothing of the release exists. All that the
+job needs is therefore a hook of lower weight.
+*/}}
+{{- $needed := dict "helm.sh/hook" "pre-upgrade,pre-rollback" "helm.sh/hook-weight" "-1" }}
+{{- $_ := set $needed "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}
+  labels: {{- $labels | nindent 4 }}
+  annotations: {{- toYaml $needed | nindent 4 }}
+data: {{- (.Files.Glob "scripts/{check,common}.py").AsConfig | nindent 2 }}
+---
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: {{ $name }}
   labels: {{- $labels | nindent 4 }}
+  annotations: {{- toYaml $needed | nindent 4 }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: {{ $name }}
   labels: {{- $labels | nindent 4 }}
+  annotations: {{- toYaml $needed | nindent 4 }}
 rules:
   - {apiGroups: [""], resources: [pods], verbs: [list]}
 ---
@@ -19,6 +35,7 @@ kind: RoleBinding
 metadata:
   name: {{ $name }}
   labels: {{- $labels | nindent 4 }}
+  annotations: {{- toYaml $needed | nindent 4 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }} }
 subjects:
   - {kind: ServiceAccount, name: {{ $name }} }
@@ -51,7 +68,7 @@ spec:
           volumeMounts:
             - {name: scripts, mountPath: /scripts}
       volumes:
-        - {{ include "unisono.scriptsVolume" . }}
+        - {name: scripts, configMap: {name: {{ $name }} }}
 {{- if .Values.admissionPolicy }}
 {{- $policy := printf "%s.%s.unisono" .Release.Name .Release.Namespace }}
 ---
