@@ -14,6 +14,7 @@ admissionPolicy: true
 resources:
   requests: {cpu: 100m, memory: 256Mi}
   limits: {memory: 512Mi}
+# Kubernetes refuses to change this later. Enlarge the claims themselves instead.
 storage: {size: 1Gi, class: ""}
 
 # An existing Secret with the cluster key under `key`. By default, `helm install` generates
@@ -36,7 +37,8 @@ monitoring: {serviceMonitor: false, alerts: false, labels: {}}
 
 # A new pod serves clients at once, but counts as ready only when DNS caches must have its address.
 dnsCacheSeconds: 30
-# A member stays pending rather than share a node while another has fewer. ScheduleAnyway relaxes that.
+# A member stays pending rather than share a node while another has fewer, even one that is
+# cordoned or tainted. With fewer usable nodes than members, choose ScheduleAnyway.
 spread: DoNotSchedule
 nodeSelector: {}
 tolerations: []
