@@ -367,7 +367,7 @@ complete -c unisono -n '_shtab_unisono_using admin backup; and test $_shtab_unis
 complete -c unisono -n '_shtab_unisono_using admin; and test $_shtab_unisono_npos -eq 0' -a restore -d 'Create a data directory from a backup.'
 complete -c unisono -n '_shtab_unisono_using admin restore' -s h -l help -d 'show this help message and exit'
 complete -c unisono -n '_shtab_unisono_using admin restore' -l json -d 'print the result as JSON'
-complete -c unisono -n '_shtab_unisono_using admin restore' -l new-key -d 'confirm that the members get a newly generated key, or none (default: whether $UNISONO_RESTORE_NEW_KEY is 1)'
+complete -c unisono -n '_shtab_unisono_using admin restore' -l new-key -d 'confirm that the members get a newly generated key, or none'
 complete -c unisono -n '_shtab_unisono_using admin restore' -l forget-revocations -d 'keep the old key, although credentials that were revoked after the backup then work again'
 complete -c unisono -n '_shtab_unisono_using admin restore' -l yes -d 'do not ask for confirmation'
 complete -c unisono -n '_shtab_unisono_using admin restore' -l owner -x -d 'the user that the member runs as (default: the owner of DIR, or of its parent)'

@@ -118,9 +118,7 @@ def test_restore_needs_a_new_key_or_consent(address: str) -> None:
         assert (is_admitted(address, "late"), is_admitted(address, "early")) == (True, False)
 
 
-def test_restore_never_assumes_that_an_unknown_key_is_new(
-    address: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_restore_never_assumes_that_an_unknown_key_is_new(address: str) -> None:
     """The cluster may have got its key, and revoked clients, after the backup."""
     with blocking.embedded("shop", data_dir="data") as node:
         node.ready()
@@ -131,8 +129,7 @@ def test_restore_never_assumes_that_an_unknown_key_is_new(
         result = command("admin", "restore", "backup", "restored", "--yes", *flags)
         assert result.returncode == 1 and "either --new-key" in result.stderr
     assert not Path("restored").exists()
-    monkeypatch.setenv("UNISONO_RESTORE_NEW_KEY", "1")
-    run("restore", "backup", "restored", "--yes")
+    run("restore", "backup", "restored", "--yes", "--new-key")
     run("restore", "backup", "same", "--yes", "--forget-revocations")
 
 

@@ -43,7 +43,7 @@ def wait_for_backup(data: Path) -> None:
     they have data, this member has merely lost its volume, and must not wait for a backup.
     """
     if not has_data(data):
-        print("Waiting for a backup: run `unisono admin restore - --yes` here", flush=True)
+        print("Waiting for a backup: pipe it into `unisono admin restore -` here", flush=True)
     while not (has_data(data) or ask_peers("commit_index")):
         time.sleep(1)
 

@@ -76,9 +76,6 @@ spec:
             - {name: UNISONO_MEMBER_DATA_DIR, value: /data/member}
             - {name: UNISONO_MEMBER_SERVE, value: "0.0.0.0:7001"}
             - {name: UNISONO_MEMBER_PROBE, value: "0.0.0.0:7002"}
-            {{- if and .Values.restore (include "unisono.generatesKey" .) }}
-            - {name: UNISONO_RESTORE_NEW_KEY, value: "1"}
-            {{- end }}
             {{- range $variable, $value := .Values.env }}
             - {name: {{ $variable }}, value: {{ $value | quote }} }
             {{- end }}

@@ -53,13 +53,11 @@ from unisono.store.state.catalog import ObjectInfo, ObjectPage
 
 EXIT_UNAVAILABLE: Final = 3
 TIMEOUT_SECONDS: Final = 30.0
-NEW_KEY_VARIABLE: Final = "UNISONO_RESTORE_NEW_KEY"
 _FLAGS: Final = {
     "forget-revocations": "keep the old key, although credentials that were revoked after the "
     "backup then work again",
     "json": "print the result as JSON",
-    "new-key": "confirm that the members get a newly generated key, or none (default: whether "
-    f"${NEW_KEY_VARIABLE} is 1)",
+    "new-key": "confirm that the members get a newly generated key, or none",
     "offline": "read the files even if the member is running; this needs no majority, but may miss "
     "recent writes",
     "salvage": "if the data is damaged, keep its intact part and lose the rest",
@@ -392,8 +390,7 @@ def _restore(options: Namespace) -> _Outcome:
         raise UsageError("not confirmed: standard input has the backup; use --yes to confirm")
     status = offline.describe_log(log := _read_log(options.file))
     forgets = options.forget_revocations
-    new_key = options.new_key or (os.environ.get(NEW_KEY_VARIABLE) == "1" and not forgets)
-    keys = offline.list_old_keys(log, new_key=new_key, forget_revocations=forgets)
+    keys = offline.list_old_keys(log, new_key=options.new_key, forget_revocations=forgets)
     confirm(
         f"This starts a new cluster from {options.file}. All writes after {_position(status)} are "
         "lost. Unless this is a drill, all members of the old cluster must have been stopped.",
