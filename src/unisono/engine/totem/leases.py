@@ -8,9 +8,9 @@ A token that returns has visited every member since it left, and so renews the l
 node sends requests only while the token is late.
 
 With Corosync's timers, a node may report quorum for the token plus consensus timeout after its ring
-has broken. Beyond that it is in overtime and needs grants, for which it asks from the start. Where
-there are none, a join stands in for its sender's grant. Corosync keeps quorum until the next ring
-has formed, so that is never the longer overlap.
+has broken. Beyond that it is in overtime and needs grants, whose round trip it measures from the
+start. Where there are none, a join stands in for its sender's grant. Corosync keeps quorum until
+the next ring has formed, so that is never the longer overlap.
 """
 
 from collections.abc import Collection, Mapping
@@ -305,7 +305,7 @@ class Leases:
         # The others may have formed their new ring up to one network delay before ours ended.
         limit_ns = self._timers_ns - self._context.settings.token_timeout_ns // DELAYS_PER_TOKEN
         self._ring_due = min(self._ring_due, now + min(self._grace_ns, limit_ns))
-        # A slow node's first grant has expired on arrival, and only shows what term to ask for.
+        # The first requests only show how long a term a slow node's grant needs.
         ask_at = NEVER if self._trusts_joins else now + self._request_tick_ns
         self._ask_at = min(ask_at, self._ring_due - TICKS_PER_TIMEOUT * self._request_tick_ns)
         self._schedule()
@@ -381,7 +381,7 @@ class Leases:
         if not self._tick_ns:  # another failure can make quorum depend on the slowest node
             self._round_trip_ns = round_trip_ns = max(self._round_trip_ns, round_trip_ns)
         until = grant.requested_at + _usable_ns(grant.term_ns)
-        if until <= max(self._valid_until, self._grants.get(node, 0)):
+        if not grant.term_ns or until <= max(self._valid_until, self._grants.get(node, 0)):
             return
         self._grants[node] = until
         if (until := self._vouched_until(self._grants)) > self._valid_until:
@@ -393,6 +393,9 @@ class Leases:
     def expire(self, now: Nanos) -> None:
         """Ask all nodes for a lease, and wake up again no later than the current one ends."""
         term_ns = TERM_TICKS * self._request_tick_ns + self._round_trip_ns
+        lead_ns = TICKS_PER_TIMEOUT * self._request_tick_ns + self._round_trip_ns
+        if not self._tick_ns and now < self._ring_due - lead_ns:
+            term_ns = 0  # only measure the round trip: a promise would delay a ring without us
         self._send(NO_NODE, Lease(LeaseKind.REQUEST, self._installed[0], now, term_ns))
         if self._trusts_joins:
             self._joins_due = self._vouched_until(self._joins)
