@@ -14,7 +14,7 @@ import pwd
 import socket
 import sys
 from collections.abc import AsyncGenerator, Callable, Collection, Container, Iterable, Mapping
-from contextlib import ExitStack, asynccontextmanager, closing, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from typing import Any, Final
 
 from unisono._base.errors import ConfigError, UnisonoError, UsageError
@@ -45,17 +45,26 @@ async def serve_owner(member: Member) -> AsyncGenerator[None, None]:
         with shorten_path(member.settings.data_dir / OWNER_SOCKET) as path:
             return door, Listener(f"{UNIX}{path}", mode=door.mode)
 
-    with closing(Gateway(member, is_public=False)) as gateway, ExitStack() as stack:
+    async with AsyncExitStack() as stack:
+        gateway = stack.enter_context(closing(Gateway(member, is_public=False)))
         gateway.connections_max = OWNER_CONNECTIONS_MAX
         try:
             door, bound = await asyncio.to_thread(bind)
         except (UnisonoError, OSError) as error:
             LOG.warning("Cannot listen for commands in %s: %s", member.settings.data_dir, error)
         else:
-            stack.callback(
-                Accepting(bound.socket, door.admit, bound.close, watches_path=True).close
-            )
+            stack.push_async_callback(_remove_socket, bound)
+            stack.callback(Accepting(bound.socket, door.admit, watches_path=True).close)
         yield
+
+
+async def _remove_socket(bound: Listener) -> None:
+    """Close a listener in a thread, because the disk that holds its path may hang."""
+    if bound.socket.fileno() >= 0:  # a forked child has closed its copy, and has no worker threads
+        try:
+            await asyncio.to_thread(bound.close)
+        except RuntimeError:  # the interpreter is exiting, and starts no more threads
+            bound.close()
 
 
 class Accepting:
