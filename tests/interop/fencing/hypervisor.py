@@ -95,18 +95,26 @@ def receive(connection: socket.socket) -> bytes:
         return b""
 
 
-def node(directory: Path, sockets: Path) -> str:
-    """Return the URI of a libvirt test driver with two VMs; vm-a's devices are in `sockets`."""
+def describe_guests(sockets: Path) -> dict[str, str]:
+    """Return the XML of two test driver VMs, by name; vm-a's devices are in `sockets`."""
     devices = f"""
         <serial type='unix'><source mode='bind' path='{sockets}/serial'/></serial>
         <channel type='unix'><source mode='bind' path='{sockets}/vmchannel'/>
           <target type='guestfwd' address='10.0.2.179' port='1229'/></channel>"""
+    guests = {}
     for digit, name, parts in (("1", "vm-a", devices), ("2", "vm-b", "")):
         uuid = "-".join((digit * 8, digit * 4, f"4{digit * 3}", f"8{digit * 3}", digit * 12))
-        (directory / name).write_text(
+        guests[name] = (
             f"<domain type='test'><name>{name}</name><uuid>{uuid}</uuid><memory>8192</memory>"
             f"<os><type>hvm</type></os><devices>{parts}</devices></domain>"
         )
-    files = "".join(f'<domain file="{directory}/{name}"/>' for name in ("vm-a", "vm-b"))
+    return guests
+
+
+def snapshot(directory: Path, guests: dict[str, str]) -> str:
+    """Return a URI at which each connection has a private copy of `guests`, all running."""
+    for name, description in guests.items():
+        (directory / name).write_text(description)
+    files = "".join(f'<domain file="{directory}/{name}"/>' for name in guests)
     (directory / "node.xml").write_text(f"<node>{files}</node>")
     return f"test://{directory}/node.xml"

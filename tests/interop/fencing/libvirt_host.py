@@ -6,7 +6,7 @@ together. See libvirtd(8) and virsh(1).
 
 import os
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, Self
@@ -17,6 +17,8 @@ from tests.rigs.processes.programs import wait_until
 
 TOOLS: Final = ("libvirtd", "virsh", "qemu-system-x86_64")
 URI: Final = "qemu:///system"
+SIMULATED_URI: Final = "test+unix:///default"
+"""libvirtd's test driver. Its connections share one state, unlike those to a test driver file."""
 _CONFIGURATION: Final = {
     "libvirtd.conf": 'auth_unix_rw = "none"\nlisten_tls = 0\nlisten_tcp = 1\nauth_tcp = "none"\n',
     "qemu.conf": 'user = "root"\ngroup = "root"\nsecurity_driver = "none"\nstdio_handler = "file"\n'
@@ -106,6 +108,30 @@ class Libvirtd:
         )
         for arguments in (("define", str(file)), ("start", name), ("suspend", name)):
             self.virsh(*arguments)
+
+    @contextmanager
+    def simulating_guests(self, guests: Mapping[str, str]) -> Iterator[None]:
+        """Run only `guests` (XML by name) at `SIMULATED_URI` during the block."""
+        commands = ["destroy test", "undefine test"]  # the driver's built-in VM
+        for name, description in guests.items():
+            (file := self._directory / f"{name}.xml").write_text(description)
+            commands += [f"define '{file}'", f"start {name}"]
+        # The driver forgets its state when its last connection closes, so this one stays open.
+        commands.append("event --event lifecycle --loop")
+        virsh = ("virsh", "-c", SIMULATED_URI)
+        with self._host.start(*virsh, "; ".join(commands), log=self._log) as holder:
+            try:
+                wait_until(
+                    lambda: (
+                        set(self._host.run(*virsh, "list", "--name").stdout.split()) == set(guests)
+                    ),
+                    process=holder,
+                    log=self._log,
+                    pause=0.1,
+                )
+                yield
+            finally:
+                holder.kill()
 
     def virsh(self, *arguments: str) -> str:
         """Run a virsh command that must succeed, and return its output."""

@@ -13,7 +13,7 @@ import pytest
 from tests.interop.fencing import libvirt_host
 from tests.interop.fencing.agents import AGENT_TOOLS, Agents
 from tests.interop.fencing.fencing_host import OURS, THEIRS, FencingHost
-from tests.interop.fencing.hypervisor import Hypervisor, node
+from tests.interop.fencing.hypervisor import Hypervisor, describe_guests, snapshot
 from tests.interop.requirements import skip_without
 from tests.rigs.namespaces.network import Network
 
@@ -117,19 +117,33 @@ def test_agents_agree_over_tcp(start: Start) -> None:
 
 
 @pytest.mark.parametrize("mode", ["serial", "vmchannel"])
-def test_agents_agree_over_serial_port_and_channel(start: Start, mode: str, tmp_path: Path) -> None:
+def test_agents_agree_over_serial_port_and_channel(
+    program: Sequence[str], mode: str, tmp_path: Path
+) -> None:
+    skip_without(*AGENT_TOOLS, *libvirt_host.TOOLS)
     sockets = tmp_path / "sockets"
     sockets.mkdir()
-    uri = node(tmp_path, sockets)
-    with Hypervisor(sockets / mode) as hypervisor:
-        listener = f'uri = "{uri}"; path = "{sockets}"; mode = "{mode}";'
-        agents = start("serial", listener, uri, OWN_GROUP)
+    uri, guests = libvirt_host.SIMULATED_URI, describe_guests(sockets)
+    # fence_virtd closes a VM's port when it sees the VM stop, which races with its response to
+    # "off vm-a". Its listener, which only looks for ports, must therefore not see that event.
+    ports_uri = snapshot(tmp_path, guests) if program is THEIRS else uri
+    listener = f'uri = "{ports_uri}"; path = "{sockets}"; mode = "{mode}";'
+    text = configuration("serial", listener, uri, OWN_GROUP)
+    with (
+        closing(Network(2)) as network,
+        libvirt_host.Libvirtd(network.host(1), tmp_path) as libvirtd,
+        libvirtd.simulating_guests(guests),
+        Hypervisor(sockets / mode) as hypervisor,
+        FencingHost(tmp_path, text, program, network) as host,
+    ):
+        agents = Agents(host, tmp_path)
         agents.is_outside = True
         options = {
             "serial": ("-D", hypervisor.terminal),
             "vmchannel": ("-A", "127.0.0.1", "-p", str(hypervisor.port)),
         }[mode]
         ask_all(agents, "fence_virt", GUEST_REQUESTS, *options)
+        assert network.host(1).run("virsh", "-c", uri, "list", "--name").stdout.split() == ["vm-b"]
 
 
 def test_off_terminates_qemu_process(tmp_path: Path, program: Sequence[str]) -> None:
