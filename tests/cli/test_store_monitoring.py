@@ -17,6 +17,7 @@ from tests.rigs.processes.members import SECONDS_MAX, command, member
 from tests.rigs.processes.programs import running, wait_until
 from tests.store.embedded.cluster import unique_addresses
 from unisono import Dict, blocking
+from unisono.store.wire.addresses import OWNER_SOCKET
 
 PATIENTLY = f"--timeout={SECONDS_MAX}"
 
@@ -172,10 +173,19 @@ def test_doctor_explains_why_a_new_cluster_does_not_form(tmp_path: Path) -> None
     assert f"{peers[1]} is absent" in doctor.stdout
 
 
+NEEDS_MAJORITY = pytest.mark.xfail(
+    reason="without a majority, a member cannot rule out that a TLS client has been revoked",
+    raises=AssertionError,
+    strict=True,
+)
+
+
 @pytest.mark.slow
-def test_tools_name_the_missing_voters(tmp_path: Path) -> None:
+@pytest.mark.parametrize("door", ["local", pytest.param("tls", marks=NEEDS_MAJORITY)])
+def test_tools_name_the_missing_voters(tmp_path: Path, door: str) -> None:
     with run_store(tmp_path, 3) as store:
-        healthy = await_output("healthy", "status", *store.options)
+        options = store.options if door == "tls" else [f"--url=unix:{tmp_path}/0/{OWNER_SOCKET}"]
+        healthy = await_output("healthy", "status", *options)
         assert (healthy.returncode, "missing" in healthy.stdout) == (0, False)
         for index, verdict, state in (
             (2, "degraded", "degraded"),
@@ -183,11 +193,11 @@ def test_tools_name_the_missing_voters(tmp_path: Path) -> None:
         ):
             store.kill(index)
             absent = f"The voter {store.peers[index]} is absent"
-            assert await_output(absent, "status", *store.options).returncode == 3
-            await_output(verdict, "status", *store.options)
-            doctor = await_output(state, "doctor", *store.options)
+            assert await_output(absent, "status", *options).returncode == 3
+            await_output(verdict, "status", *options)
+            doctor = await_output(state, "doctor", *options)
             assert (doctor.returncode, absent in doctor.stdout) == (1, True)
             assert "unisonod" not in doctor.stdout and "systemctl" not in doctor.stdout
             assert await_output("absent", "admin", "status", tmp_path / "0").returncode == 3
-        await_output('unisono_store_waiting{kind="majority"} 1', "metrics", *store.options)
+        await_output('unisono_store_waiting{kind="majority"} 1', "metrics", *options)
         assert "unisono_store_ready 0" in store.scrape()
