@@ -103,7 +103,7 @@ def compare_checkouts(
         print(f"baseline: {names[0]}; figures are messages/s or latency in us; speed > 1 is better")
         print(
             f"{'':26} {'client':10} {'build':20} {'first':>10} {'build':>10}"
-            f"  speed (quartiles)       processor"
+            f"  speed (range)           processor"
         )
         for row in table:
             for client_name in next(iter(builds.values())):

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from bench.engine.ring import form
+from bench.pairs import Ratio, alternate
 
 COMMANDS: Final = (
     "corosync-cfgtool -s",
@@ -34,18 +35,9 @@ def cpu_ms(argv: list[str]) -> float:
     return (usage.ru_utime + usage.ru_stime) * 1000
 
 
-def alternate(programs: list[list[str]], rounds: int) -> list[list[float]]:
-    """Return the times of each program. The order is reversed in every round after a warm-up."""
-    runs: list[tuple[list[str], list[float]]] = [(argv, []) for argv in programs]
-    for number in range(rounds + 1):
-        for argv, times in reversed(runs) if number % 2 else runs:
-            times.append(cpu_ms(argv))
-    return [times[1:] for _, times in runs]
-
-
-def summary(values: list[float], digits: int) -> str:
+def summary(values: list[float]) -> str:
     """Format the median and the range."""
-    median, low, high = (f"{f(values):.{digits}f}" for f in (statistics.median, min, max))
+    median, low, high = (f"{f(values):.1f}" for f in (statistics.median, min, max))
     return f"{median} ({low} to {high})"
 
 
@@ -55,11 +47,12 @@ def report(directories: list[Path], rounds: int) -> None:
     for command in COMMANDS:
         name, *arguments = command.split()
         programs = [[str(path / name), *arguments] for path in (*directories, COROSYNC_DIR)]
-        runs = alternate([*programs, [sys.executable, "-S", "-c", "pass"]], rounds)
+        programs.append([sys.executable, "-S", "-c", "pass"])
+        runs = alternate(dict(enumerate(programs)), cpu_ms, rounds)
         print(command)
-        for label, times in zip(labels, runs, strict=True):
-            ratios = [ours / first for ours, first in zip(times, runs[0], strict=True)]
-            print(f"  {label:<32} {summary(times, 1):>24} ms   ratio {summary(ratios, 2)}")
+        for label, times in zip(labels, runs.values(), strict=True):
+            ratio = Ratio.of(times, runs[0]).describe()
+            print(f"  {label:<32} {summary(times):>24} ms   {ratio}")
 
 
 def main() -> int:
