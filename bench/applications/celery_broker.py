@@ -1,4 +1,7 @@
-"""Measure Celery on three members, and on a Redis primary with two replicas."""
+"""Measure Celery on three members, and on a Redis primary with two replicas.
+
+`measure` provides the table "celery". As a program, this also reports what that table leaves out.
+"""
 
 import argparse
 import os
@@ -8,12 +11,15 @@ import subprocess
 import sys
 import time
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from bench.applications.systems import DATA, SECONDS_MAX, Launcher, Servers, read_line
+from bench.applications import report
+from bench.applications.systems import DATA, SECONDS_MAX, Launcher, Plan, Servers, read_line
 from bench.jobs import prepare_process
+from bench.pairs import ROUNDS, Ratio, alternate
 from bench.results import ROOT
 from tests.rigs.processes.downloads import DOWNLOADS
 from tests.rigs.processes.programs import Process, running
@@ -24,7 +30,8 @@ APP: Final = "bench.applications.celery_app"
 WORKERS: Final = 2
 CONCURRENCY: Final = 4
 CALLERS: Final = 4
-LOADS: Final = {"groups of 100": 100, "one at a time": 1}
+LOADS: Final = {"groups of 100": 100, report.ONE_TASK: 1}
+RUN_SECONDS: Final = 2.0
 IDLE_SECONDS: Final = 20
 FIRST_SEND_ROUNDS: Final = 15
 SETTLE_SECONDS: Final = 15
@@ -88,12 +95,12 @@ def _wait_for_lines(file: Path, count: int, patience: float) -> float:
     return time.monotonic() - start
 
 
-def deploy(stack: ExitStack, product: str, options: argparse.Namespace, *flags: str) -> Deployment:
+def deploy(stack: ExitStack, product: str, plan: Plan, *flags: str) -> Deployment:
     """Start a product's servers, and Celery on top of them."""
-    directory = Path(stack.enter_context(TemporaryDirectory(dir=options.data)))
+    directory = Path(stack.enter_context(TemporaryDirectory(dir=plan.data)))
     launcher = Launcher(stack, directory)
-    if product == "redis":
-        servers = launcher.redis_servers(options.programs.resolve())
+    if product != report.CURRENT:
+        servers = launcher.redis_servers(plan.programs, durable=product == report.REDIS)
         return Deployment(stack, servers, [f"redis://127.0.0.1:{servers.addresses[0]}"], *flags)
     servers = launcher.members(tls=False)
     for address in servers.addresses:
@@ -104,34 +111,44 @@ def deploy(stack: ExitStack, product: str, options: argparse.Namespace, *flags: 
     return Deployment(stack, servers, urls, *flags)
 
 
-def report_rates(options: argparse.Namespace) -> None:
+def measure(plan: Plan) -> report.Results:
+    """Return the tasks per second in paired rounds, and print each role's CPU time."""
+    results = {}
     with ExitStack() as stack:
-        systems = {name: deploy(stack, name, options) for name in ("redis", "unisono")}
+        products = report.CURRENT, report.REDIS, report.DEFAULT_REDIS
+        systems = {name: deploy(stack, name, plan) for name in products}
         for load, size in LOADS.items():
-            turns = [
-                {name: each.measure_rate(size, options.seconds) for name, each in systems.items()}
-                for _ in range(options.repeats)
-            ]
-            ratios = sorted(x["unisono"]["tasks/s"] / x["redis"]["tasks/s"] for x in turns)
-            print(f"{load}: {statistics.median(ratios):.2f}x ({ratios[0]:.2f} to {ratios[-1]:.2f})")
-            for name, units in turns[0].items():
-                medians = {x: statistics.median(turn[name][x] for turn in turns) for x in units}
-                print(f"  {name:8}", *(f"{figure:6.0f} {unit}" for unit, figure in medians.items()))
+            run = partial(Deployment.measure_rate, size=size, seconds=plan.seconds)
+            runs = alternate(systems, run, plan.rounds)
+            for name, turns in runs.items():
+                medians = (f"{statistics.median(x[u] for x in turns):6.0f} {u}" for u in turns[0])
+                print(f"{load:18} {name:15}", *medians, file=sys.stderr)
+            rates = {name: [each["tasks/s"] for each in runs[name]] for name in runs}
+            results[load] = report.collect("/s", rates)
+    return results
+
+
+def report_rates(options: argparse.Namespace) -> None:
+    results = measure(options.plan)
+    print(report.comparison(results))
+    print(report.targets_table(report.list_targets({"celery": results})))
 
 
 def report_takeover(options: argparse.Namespace) -> None:
-    cases = ("unisono", signal.SIGKILL), ("unisono", signal.SIGSTOP), ("redis", signal.SIGKILL)
+    kill, stop = signal.SIGKILL, signal.SIGSTOP
+    cases = (report.CURRENT, kill), (report.CURRENT, stop), (report.REDIS, kill)
     for name, number in cases:
         with ExitStack() as stack:
             file = Path(stack.enter_context(TemporaryDirectory()), "runs")
-            outcome = deploy(stack, name, options).measure_takeover(file, number, options.patience)
+            deployment = deploy(stack, name, options.plan)
+            outcome = deployment.measure_takeover(file, number, options.patience)
             print(f"{name}: after {number.name}, the task runs again in {outcome}", flush=True)
 
 
 def report_idle(options: argparse.Namespace) -> None:
     for flags in ["--without-heartbeat"], []:
         with ExitStack() as stack:
-            address = deploy(stack, "unisono", options, *flags).servers.addresses[0]
+            address = deploy(stack, report.CURRENT, options.plan, *flags).servers.addresses[0]
             cluster, indexes = stack.enter_context(blocking.connect(address)), []
             for seconds in SETTLE_SECONDS, IDLE_SECONDS:
                 time.sleep(seconds)
@@ -157,18 +174,16 @@ def compare_first_sends(urls: dict[str, str], library: Path) -> None:
     """Print the CPU time of a new process's first send, with and without importing the client."""
     variables = os.environ | {"PYTHONPATH": f"{library}:{ROOT}", "PYTHONDONTWRITEBYTECODE": ""}
     command = [sys.executable, "-m", "bench.applications.celery_first_send"]
-    command += [str(1 + FIRST_SEND_ROUNDS), *urls.values()]
-    # The first round compiles the modules and declares the queue.
-    _, *lines = subprocess.check_output(command, env=variables).splitlines()
+    command += [str(FIRST_SEND_ROUNDS), *urls.values()]
+    lines = subprocess.check_output(command, env=variables).splitlines()
     cases = [(name, state) for state in ("new", "imported") for name in urls]
-    turns = [dict(zip(cases, map(float, line.split()), strict=True)) for line in lines]
+    times = {case: [*map(float, line.split())] for case, line in zip(cases, lines, strict=True)}
     for case in cases:
-        milliseconds = 1e3 * statistics.median(turn[case] for turn in turns)
+        milliseconds = 1e3 * statistics.median(times[case])
         print(f"first send, {case[0]}, client {case[1]}: {milliseconds:.0f} ms", end="")
         for state in ("new", "imported") if case[0] != "redis" else ():
-            ratios = sorted(turn[case] / turn["redis", state] for turn in turns)
-            spread = f"{statistics.median(ratios):.2f}x ({ratios[0]:.2f} to {ratios[-1]:.2f})"
-            print(f"; {spread} of Redis's with its client {state}", end="")
+            ratio = Ratio.of(times[case], times["redis", state])
+            print(f"; to Redis's with its client {state}: {ratio.describe()}", end="")
         print()
 
 
@@ -181,14 +196,16 @@ def main() -> None:
     }
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--only", choices=reports, nargs="+", default=[*reports])
-    parser.add_argument("--seconds", type=float, default=4, help="length of one run")
-    parser.add_argument("--repeats", type=int, default=5)
+    parser.add_argument("--seconds", type=float, default=RUN_SECONDS, help="length of one run")
+    parser.add_argument("--repeats", type=int, default=ROUNDS)
     parser.add_argument(
         "--patience", type=float, default=120, help="seconds to wait for a takeover"
     )
     parser.add_argument("--data", type=Path, default=DATA, help="parent of the data directories")
     parser.add_argument("--programs", type=Path, default=DOWNLOADS, help="where Redis is unpacked")
     options = parser.parse_args()
+    programs, data = options.programs.resolve(), options.data.resolve()
+    options.plan = Plan(programs, data, 0, options.seconds, options.repeats)
     prepare_process()
     for name in options.only:
         reports[name](options)

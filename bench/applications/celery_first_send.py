@@ -1,7 +1,7 @@
 """Send tasks as Airflow does: each from a new child of a process that has imported Celery.
 
-The arguments are the number of rounds and the URLs. Each round prints a line of CPU seconds: one
-figure for each URL, and then one for each with the client imported beforehand.
+The arguments are the number of rounds and the URLs. It prints a line with the CPU seconds of all
+rounds for each URL, and then one for each with the client imported beforehand.
 """
 
 import os
@@ -10,6 +10,8 @@ import time
 from importlib import import_module
 
 from celery import Celery
+
+from bench.pairs import alternate
 
 
 def send(url: str, *, is_imported: bool) -> float:
@@ -23,16 +25,23 @@ def send(url: str, *, is_imported: bool) -> float:
     return time.process_time() - start
 
 
+def send_from_child(url: str, is_imported: bool) -> str:
+    reader, writer = os.pipe()
+    if not os.fork():
+        os.write(writer, b"%f" % send(url, is_imported=is_imported))
+        os._exit(0)
+    os.close(writer)
+    with os.fdopen(reader) as output:
+        if os.wait()[1]:
+            sys.exit(f"cannot send to {url}")
+        return output.read()
+
+
 def main(rounds: str, *urls: str) -> None:
-    for _ in range(int(rounds)):
-        for is_imported in False, True:
-            for url in urls:
-                if not os.fork():
-                    print(send(url, is_imported=is_imported), end=" ", flush=True)
-                    os._exit(0)
-                if os.wait()[1]:
-                    sys.exit(f"cannot send to {url}")
-        print(flush=True)
+    cases = dict(enumerate((url, is_imported) for is_imported in (False, True) for url in urls))
+    # The warm-up compiles the modules and declares the queue.
+    for times in alternate(cases, lambda case: send_from_child(*case), int(rounds)).values():
+        print(*times)
 
 
 if __name__ == "__main__":

@@ -4,16 +4,19 @@ from collections.abc import Iterable
 
 from bench.applications import report
 from bench.applications.systems import Plan, System, measure_row, open_launcher
-from bench.applications.workloads import HAND_OVER, ROWS, TRANSFER, Row
+from bench.applications.workloads import HAND_OVER, PUBLISHED_ROWS, ROWS, Row
 
 
 def measure(plan: Plan) -> report.Results:
-    """Measure the table "clients", without the rows that take the other libraries minutes."""
-    rows = [row for row in ROWS if not row.relative_to and row is not TRANSFER]
+    """Measure the table "clients"."""
     with open_launcher(plan) as launcher:
-        systems = {report.UNIX: launcher.client(tls=False), report.TLS: launcher.client(tls=True)}
-        systems |= {name: launcher.etcd(plan.programs, name) for name in report.ETCDS}
-        return _measure_rows(plan, systems | {report.REDIS: launcher.redis(plan.programs)}, rows)
+        systems = {
+            report.CURRENT: launcher.client(tls=False),
+            report.TLS: launcher.client(tls=True),
+            report.ETCD: launcher.etcd(plan.programs),
+            report.REDIS: launcher.redis(plan.programs),
+        }
+        return _measure_rows(plan, systems, PUBLISHED_ROWS)
 
 
 def measure_beside(plan: Plan, commit: str, client: str, rows: Iterable[Row]) -> report.Results:
@@ -35,4 +38,4 @@ def _measure_rows(plan: Plan, systems: dict[str, System], rows: Iterable[Row]) -
     for system in systems.values():
         system.measure(HAND_OVER, 0.1)  # fails unless the lock excludes
         system.measure(ROWS[0], 2 * plan.seconds)  # lets a client find the primary
-    return {row.name: measure_row(row, systems, plan.seconds, plan.repeats) for row in rows}
+    return {row.name: measure_row(row, systems, plan) for row in rows}

@@ -1,110 +1,133 @@
 """The names of systems and rows, the targets, and the Markdown tables."""
 
-from collections.abc import Iterable, Sequence
+import statistics
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from bench.applications.workloads import ROWS
+from bench.applications.workloads import JOB, ROWS, TRANSFER
+from bench.pairs import Ratio
 
 CURRENT: Final = "Unisono"
-TIED: Final = "Unisono, tied"
-UNIX: Final = "Unisono, Unix socket"
 TLS: Final = "Unisono, TLS"
-OLD_ETCD: Final = "etcd 3.4"
-ETCD: Final = "etcd 3.5"
-ETCDS: Final = (OLD_ETCD, ETCD)
-REDIS: Final = "Redis"
+KNET: Final = "Unisono on knet"
+POSTGRES: Final = "PostgreSQL"
+ETCD: Final = "etcd"
+REDIS: Final = "Redis, durable"
+DEFAULT_REDIS: Final = "Redis, defaults"
 COROSYNC: Final = "Corosync"
 
-RATE: Final = "requests"
-WORKER_CPU: Final = "worker's CPU time per request"
-ALONE: Final = "median latency of one worker alone"
+RATE: Final = "12 workers: requests"
+P99: Final = "99th percentile of the latency"
+SERVER_CPU: Final = "servers' CPU time"
+WORKER_CPU: Final = "worker's CPU time"
+ALONE: Final = "one worker: median latency"
+DETAILS: Final = (P99, SERVER_CPU, WORKER_CPU)
+"""The rows that are shown without a ratio."""
 LOSS: Final = 0.01
-STREAM: Final = "one node sends 1 kB messages"
-LOSSY: Final = f"{STREAM}, {LOSS:.0%} packet loss"
-WAITING: Final = "all nodes send and wait: time per round"
+OFFLOADED: Final = "1 kB messages, with receive offload"
+STREAM: Final = "1 kB messages, without receive offload"
+LOSSY: Final = f"1 kB messages, {LOSS:.0%} packet loss"
+WAITING: Final = "every node waits for each message it sends"
+ONE_TASK: Final = "one task at a time"
 
 NOISE: Final = 1.25
 """The factor by which a row may be worse than at an earlier commit."""
 CROWDING: Final = 1.5
 """The factor by which many waiters or held locks may slow a hand-over down."""
-TIE: Final = 1.1
-"""The factor within which the summary calls neither system faster."""
 
-FLEET_TARGETS: Final = (
-    ("12 workers that know all members: requests", RATE, CURRENT, REDIS, 1.0),
-    ("12 workers, four tied to each member: requests", RATE, TIED, OLD_ETCD, 3.0),
-    ("one worker: median latency", ALONE, CURRENT, OLD_ETCD, 0.6),
-    ("a worker's CPU time per request", WORKER_CPU, CURRENT, REDIS, 0.35),
-)
-"""A title, a row of the table "fleet", two of its columns, and the bound on their ratio."""
-SUMMARY: Final = (
-    ("12 web workers read and write sessions", "fleet", RATE, (ETCD, REDIS)),
-    ("One web worker", "fleet", ALONE, (ETCD, REDIS)),
-    ("A libcpg program sends 1 kB messages", "corosync", STREAM, (COROSYNC,)),
-    (f"The same with {LOSS:.0%} packet loss", "corosync", LOSSY, (COROSYNC,)),
-    ("Every node waits for each message it sends", "corosync", WAITING, (COROSYNC,)),
-)
-"""The README's rows: a title, a table, one of its rows, and the systems to compare with."""
+TARGETS: Final = {
+    "fleet": {(RATE, POSTGRES): 1.0},
+    "corosync": {(STREAM, COROSYNC): 1.4, (LOSSY, COROSYNC): 2.0},
+    "celery": {(ONE_TASK, REDIS): 0.85},
+}
+"""For each table, the bound on Unisono's figure in a row divided by that of another system."""
+COMMIT_TARGETS: Final = {
+    (RATE, "a4034880"): 1.4,
+    (WORKER_CPU, "a4034880"): 0.6,
+    (JOB.name, "dd8eaf24"): 1.0,
+    (TRANSFER.name, "dd8eaf24"): 1.0,
+}
+"""The bounds that replace `NOISE` beside certain commits."""
+STORES: Final = {
+    POSTGRES: "PostgreSQL with a synchronous standby",
+    ETCD: "etcd",
+    REDIS: "Redis that syncs every write",
+    DEFAULT_REDIS: "Redis with its defaults, which can lose acknowledged writes",
+}
+"""The README's names of the other stores."""
+MISSING: Final = "not measured yet"
 
 Results: TypeAlias = dict[str, dict[str, Any]]
-"""For each row: `unit`, and `figures` and possibly `cpu_us` or `p99_ms` by system."""
+"""For each row: `unit`, and `rounds`, which holds each system's figure in every round."""
+
+
+def collect(unit: str, rounds: Mapping[str, Iterable[float]]) -> dict[str, Any]:
+    """Return a row of `Results`."""
+    return {"unit": unit, "rounds": {name: [round(x, 2) for x in rounds[name]] for name in rounds}}
 
 
 class Target(NamedTuple):
-    """A bound on the ratio of Unisono's figure to another."""
+    """A bound on the median ratio of Unisono's figures to others."""
 
     title: str
     unit: str
-    figure: float
+    figures: Sequence[float]
     other: str
-    other_figure: float
+    other_figures: Sequence[float]
     bound: float
 
     @property
-    def ratio(self) -> float:
-        return self.figure / self.other_figure
+    def ratio(self) -> Ratio:
+        return Ratio.of(self.figures, self.other_figures)
 
     @property
     def is_met(self) -> bool:
-        return self.ratio >= self.bound if self.unit == "/s" else self.ratio <= self.bound
+        median = self.ratio.median
+        return median >= self.bound if self.unit == "/s" else median <= self.bound
 
 
-def list_fleet_targets(results: Results) -> list[Target]:
-    """Return the targets of the table "fleet"."""
-    targets = []
-    for title, row, ours, other, bound in FLEET_TARGETS:
-        unit, figures = results[row]["unit"], results[row]["figures"]
-        targets.append(Target(title, unit, figures[ours], other, figures[other], bound))
-    return targets
+def _target(results: Results, row: str, other: str, bound: float) -> Target:
+    unit, rounds = results[row]["unit"], results[row]["rounds"]
+    return Target(row, unit, rounds[CURRENT], other, rounds[other], bound)
+
+
+def list_targets(tables: Mapping[str, Results]) -> list[Target]:
+    """Return the targets of the tables that have been measured."""
+    return [
+        _target(results, row, other, bound)
+        for table, results in tables.items()
+        for (row, other), bound in TARGETS.get(table, {}).items()
+    ]
 
 
 def list_commit_targets(results: Results, commit: str) -> list[Target]:
     """Return the targets of the comparison with an earlier commit."""
-    targets = []
-    for row in (each for each in ROWS if each.name in results):
-        figures = results[row.name]["figures"]
-        ours = row.name, row.unit, figures[CURRENT]
-        bound = 1 / NOISE if row.unit == "/s" else NOISE
-        targets.append(Target(*ours, commit, figures[commit], bound))
-        if row.relative_to in results:
-            uncrowded = results[row.relative_to]["figures"][CURRENT]
-            targets.append(Target(*ours, row.relative_to, uncrowded, CROWDING))
+    targets, uncrowded = [], {row.name: row.relative_to for row in ROWS}
+    for row, result in results.items():
+        bound = COMMIT_TARGETS.get((row, commit), 1 / NOISE if result["unit"] == "/s" else NOISE)
+        targets.append(target := _target(results, row, commit, bound))
+        if (other := uncrowded.get(row)) in results:
+            usual = [statistics.median(results[other]["rounds"][CURRENT])] * len(target.figures)
+            targets.append(target._replace(other=other, other_figures=usual, bound=CROWDING))
     return targets
 
 
-def format_figure(figure: float | None, unit: str) -> str:
-    """Return a figure with three significant digits and its unit."""
-    if figure is None:
+def format_figure(figures: Sequence[float], unit: str) -> str:
+    """Return the median with three significant digits and its unit."""
+    if not figures:
         return "not run"
-    return f"{float(f'{figure:.3g}'):,.0f}{'' if unit in ('/s', '%') else ' '}{unit}"
+    return f"{float(f'{statistics.median(figures):.3g}'):,.0f}{'' if unit == '/s' else ' '}{unit}"
 
 
-def _figures(result: dict[str, Any], systems: Iterable[str]) -> list[str]:
-    return [format_figure(result["figures"].get(name), result["unit"]) for name in systems]
-
-
-def _list_systems(results: Results) -> list[str]:
-    return [*next(iter(results.values()))["figures"]]
+def describe_speed(result: dict[str, Any], other: str) -> str:
+    """Say how Unisono compares with another system, with a loss in bold."""
+    ours, theirs = result["rounds"][CURRENT], result["rounds"][other]
+    if result["unit"] != "/s":
+        ours, theirs = theirs, ours
+    speed = Ratio.of(ours, theirs)
+    if speed.high < 1:
+        return f"**{Ratio.of(theirs, ours).describe('slower')}**"
+    return speed.describe("faster")
 
 
 def targets_table(targets: Iterable[Target]) -> str:
@@ -112,52 +135,48 @@ def targets_table(targets: Iterable[Target]) -> str:
     lines = [
         [
             each.title,
-            format_figure(each.figure, each.unit),
-            f"{each.other}: {format_figure(each.other_figure, each.unit)}",
-            f"{each.ratio:.2f}",
-            f"{'at least' if each.unit == '/s' else 'at most'} {each.bound:g}",
-            "met" if each.is_met else "missed",
+            format_figure(each.figures, each.unit),
+            f"{each.other}: {format_figure(each.other_figures, each.unit)}",
+            each.ratio.describe() if len(each.figures) > 1 else f"{each.ratio.median:.2f}, one run",
+            f"{'at least' if each.unit == '/s' else 'at most'} {each.bound:g}: "
+            + ("met" if each.is_met else "missed"),
         ]
         for each in targets
     ]
-    return _table(["Workload", CURRENT, "Compared with", "Ratio", "Target", "Verdict"], lines)
-
-
-def sweep_table(results: Results) -> str:
-    """Return the rates and the tail latencies by number of workers."""
-    systems = _list_systems(results)
-    lines = [
-        [workers, *_figures(result, systems), *(f"{result['p99_ms'][s]:.1f} ms" for s in systems)]
-        for workers, result in results.items()
-    ]
-    return _table(["Workers", *systems, *(f"{name}, p99" for name in systems)], lines)
+    return _table(["Workload", CURRENT, "Compared with", "Ratio", "Target"], lines)
 
 
 def comparison(results: Results) -> str:
-    """Return a table with a column for each system."""
-    systems = _list_systems(results)
-    lines = [[name, *_figures(result, systems)] for name, result in results.items()]
-    return _table(["Measurement", *systems], lines)
+    """Return a table with a column for each system, and the ratios below the figures."""
+    systems, lines = [*next(iter(results.values()))["rounds"]], []
+    for row, result in results.items():
+        figures = [result["rounds"].get(name, ()) for name in systems]
+        lines.append([row, *(format_figure(each, result["unit"]) for each in figures)])
+        if row not in DETAILS:
+            speeds = ("" if x.startswith(CURRENT) else describe_speed(result, x) for x in systems)
+            lines.append([f"*{CURRENT} is*", *speeds])
+    return _table(["", *systems], lines)
 
 
-def describe_speed(result: dict[str, Any], other: str) -> str:
-    """Say how Unisono compares with another system, with a loss in bold."""
-    ratio = result["figures"][CURRENT] / result["figures"][other]
-    speed = ratio if result["unit"] == "/s" else 1 / ratio
-    if speed > TIE:
-        return f"{speed:.1f}\N{MULTIPLICATION SIGN} faster than {other}"
-    if speed < 1 / TIE:
-        return f"**{1 / speed:.1f}\N{MULTIPLICATION SIGN} slower** than {other}"
-    return f"level with {other}"
+def summary(tables: Mapping[str, Results]) -> str:
+    """Return the README's tables."""
 
+    def describe(table: str, row: str, other: str) -> str:
+        return describe_speed(tables[table][row], other) if table in tables else MISSING
 
-def summary_table(tables: dict[str, Results]) -> str:
-    """Return the README's table."""
-    lines = []
-    for title, table, row, others in SUMMARY:
-        verdicts = [describe_speed(tables[table][row], each) for each in others if table in tables]
-        lines.append([title, ", ".join(verdicts) or "not measured yet"])
-    return _table(["Workload", "Unisono is"], lines)
+    stores = [
+        [title, describe("fleet", RATE, name), describe("fleet", ALONE, name)]
+        for name, title in STORES.items()
+    ]
+    rings = [
+        [row[0].upper() + row[1:], describe("corosync", row, COROSYNC)]
+        for row in (OFFLOADED, STREAM, LOSSY, WAITING)
+    ]
+    return (
+        _table(["Unisono, compared with", "12 web workers", "One web worker"], stores)
+        + "\n"
+        + _table(["A libcpg program", "Unisono, compared with Corosync"], rings)
+    )
 
 
 def _table(header: Sequence[str], lines: Iterable[Sequence[str]]) -> str:

@@ -10,7 +10,7 @@ import random
 import signal
 import sys
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 from functools import partial
 from importlib import import_module
@@ -20,6 +20,7 @@ from bench.applications import report
 from bench.applications.etcd_store import Etcd
 from bench.applications.worker import LIFETIME_SECONDS
 from bench.applications.workloads import RECORDS_PER_UPDATE
+from tests.rigs.processes.programs import wait_until
 
 SESSION_CHARS: Final = 500
 
@@ -30,60 +31,65 @@ class Sessions(NamedTuple):
     read: Callable[[str], str]
     set: Callable[[str, str], object]
     update: Callable[[dict[str, str]], object]
+    """Creates sessions."""
     lock: Callable[[str], AbstractContextManager[object]] = nullcontext
     """Holds a lock, and raises if it is lost. Only Unisono is put to this test."""
 
 
-def open_unisono(
-    blocking: Any, addresses: Sequence[str], stack: ExitStack, name: str = "sessions"
-) -> Sessions:
+def open_unisono(blocking: Any, addresses: Sequence[str], stack: ExitStack) -> Sessions:
     cluster = stack.enter_context(blocking.connect(",".join(addresses)))
-    items = cluster.open(name, blocking.Dict)
+    items = cluster.open("sessions", blocking.Dict)
     return Sessions(items.get, items.set, items.update, cluster.lock)
 
 
-def open_tied(blocking: Any, addresses: Sequence[str], stack: ExitStack) -> Sessions:
-    return open_unisono(blocking, addresses[:1], stack, "tied")
+def open_postgres(psycopg: Any, addresses: Sequence[str], stack: ExitStack) -> Sessions:
+    execute = stack.enter_context(psycopg.connect(addresses[0], autocommit=True)).execute
+    standbys = "SELECT FROM pg_stat_replication WHERE sync_state = 'quorum'"
+    wait_until(lambda: execute(standbys).rowcount == 2)
+
+    def insert(items: dict[str, str]) -> None:
+        execute("CREATE TABLE IF NOT EXISTS sessions (key text PRIMARY KEY, value text)")
+        columns = [*items], [*items.values()]
+        execute("INSERT INTO sessions SELECT * FROM unnest(%s::text[], %s::text[])", columns)
+
+    return Sessions(
+        lambda key: execute("SELECT value FROM sessions WHERE key = %s", [key]).fetchone()[0],
+        lambda key, value: execute("UPDATE sessions SET value = %s WHERE key = %s", [value, key]),
+        insert,
+    )
 
 
 def open_etcd(aetcd: Any, ports: Sequence[str], stack: ExitStack) -> Sessions:
     run = stack.enter_context(asyncio.Runner()).get_loop().run_until_complete
-    clients = [aetcd.Client("127.0.0.1", int(port)) for port in ports]
-    stack.callback(lambda: run(clients[0].close()))
-
-    def call(operation: Callable[[Any], Awaitable[Any]]) -> Any:
-        """Move to the next member after an error, which aetcd does not do by itself."""
-        while True:
-            try:
-                return run(operation(clients[0]))
-            except aetcd.ClientError:
-                run(clients.pop(0).close())
-
+    client = aetcd.Client("127.0.0.1", int(ports[0]))
+    stack.callback(lambda: run(client.close()))
+    store = Etcd(client)
     return Sessions(
-        lambda key: call(lambda client: client.get(key.encode())).value.decode(),
-        lambda key, value: call(lambda client: Etcd(client).set(key, value)),
-        lambda items: call(lambda client: Etcd(client).update(items)),
+        lambda key: run(client.get(key.encode())).value.decode(),
+        lambda key, value: run(store.set(key, value)),
+        lambda items: run(store.update(items)),
     )
 
 
-def open_redis(redis: Any, ports: Sequence[str], stack: ExitStack) -> Sessions:
+def open_redis(redis: Any, ports: Sequence[str], stack: ExitStack, *, wait: bool) -> Sessions:
     client = stack.enter_context(redis.Redis("127.0.0.1", int(ports[0]), decode_responses=True))
 
     def write(items: dict[str, str], replicas: int) -> None:
         _, reached = client.pipeline(transaction=False).mset(items).wait(replicas, 0).execute()
         assert reached >= replicas
 
-    return Sessions(
-        client.get, lambda key, value: write({key: value}, 1), partial(write, replicas=2)
-    )
+    def set_and_wait(key: str, value: str) -> None:
+        write({key: value}, 1)
+
+    return Sessions(client.get, set_and_wait if wait else client.set, partial(write, replicas=2))
 
 
-PRODUCTS: Final = {
+PRODUCTS: Final[dict[str, tuple[str, Callable[[Any, Sequence[str], ExitStack], Sessions]]]] = {
     report.CURRENT: ("unisono.blocking", open_unisono),
-    report.TIED: ("unisono.blocking", open_tied),
-    report.OLD_ETCD: ("aetcd", open_etcd),
+    report.POSTGRES: ("psycopg", open_postgres),
     report.ETCD: ("aetcd", open_etcd),
-    report.REDIS: ("redis", open_redis),
+    report.REDIS: ("redis", partial(open_redis, wait=True)),
+    report.DEFAULT_REDIS: ("redis", partial(open_redis, wait=False)),
 }
 
 
@@ -107,12 +113,10 @@ class Worker:
         for start in range(0, sessions, RECORDS_PER_UPDATE):
             store.update({key: session(key, 0) for key in keys[start : start + RECORDS_PER_UPDATE]})
 
-    def open(self) -> float:
-        """Connect and read a session. Return the seconds that this took."""
-        start = time.perf_counter()
+    def open(self) -> None:
+        """Connect and read a session."""
         self._store = self._connect()
         self._check("0", 0)
-        return time.perf_counter() - start
 
     def serve(self, number: int, workers: int, sessions: int, seconds: float) -> list[float]:
         """Serve requests for this worker's share of the sessions, and return their durations."""
@@ -151,7 +155,6 @@ def main(product: str, *addresses: str) -> None:
     """Execute requests until the standard input is closed."""
     signal.alarm(LIFETIME_SECONDS)
     library, connect = PRODUCTS[product]
-    getattr(import_module(library), "connect", None)  # Unisono imports its client on first use
     with ExitStack() as stack:
         worker = Worker(partial(connect, import_module(library), addresses, stack))
         print("[]", flush=True)

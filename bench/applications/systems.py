@@ -12,27 +12,32 @@ import urllib.request
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
+from itertools import cycle
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final, NamedTuple
 
-from bench.applications import report
+from bench.applications import postgres, report
 from bench.applications.workloads import MEMORY, Row
 from bench.baseline import export_baseline
+from bench.pairs import alternate
 from bench.results import ROOT, first_output_line
-from tests.rigs.namespaces.network import Network
 from tests.rigs.processes.downloads import find_redis
 from tests.rigs.processes.programs import Process, free_ports, running, wait_until
 from tests.rigs.processes.usage import cpu_seconds, resident_mb
 
 MEMBER_LOG: Final = ROOT / "build" / "applications.log"
 DATA: Final = Path("/var/tmp")  # noqa: S108  # unlike /tmp, it is normally on a disk
-ETCD_PORTS: Final = {report.OLD_ETCD: 23790, report.ETCD: 23795}
+ETCD_SERIES: Final = "3.5"
+ETCD_PORTS: Final = range(23795, 23798)
 DEBIAN_SUITES: Final = ("bookworm", "trixie", "sid")
 DEBIAN_KEYS: Final = "/usr/share/keyrings/debian-archive-keyring.gpg"
 UNISONO: Final = (sys.executable, "-m", "unisono")
 SECONDS_MAX: Final = 30.0
-CLIENT_LIBRARIES: Final = ("redis==8.2.1", "aetcd==1.0.0", "grpcio==1.86.1", "protobuf==7.37.1")
+CLIENT_LIBRARIES: Final = (
+    *("redis==8.2.1", "aetcd==1.0.0", "grpcio==1.86.1", "protobuf==7.37.1"),
+    *("psycopg==3.3.11", "psycopg-binary==3.3.11"),
+)
 
 
 class Plan(NamedTuple):
@@ -43,7 +48,7 @@ class Plan(NamedTuple):
     data: Path
     sessions: int
     seconds: float
-    repeats: int
+    rounds: int
 
 
 class Measurement(NamedTuple):
@@ -62,8 +67,6 @@ class Servers(NamedTuple):
     """The addresses or ports that accept writes, starting with the leader's if there is one."""
     library: Path
     """The directory that holds the client library."""
-    network: Network | None = None
-    """The hosts of the servers, unless they share the loopback interface."""
 
 
 class System(NamedTuple):
@@ -86,21 +89,20 @@ class System(NamedTuple):
         return Measurement(figure, (sum(map(cpu_seconds, pids)) - cpu) * 1e6 / operations)
 
 
-def measure_row(row: Row, systems: dict[str, System], seconds: float, repeats: int) -> Any:
-    """Measure the systems alternately, and return their median figures and CPU times."""
-    names = [*systems]
-    runs: dict[str, list[Measurement]] = {name: [] for name in names}
-    for turn in range(repeats if row.is_repeated else 1):
-        for name in names:
-            runs[name].append(systems[name].measure(row, seconds, turn))
-        names.reverse()
-    figures, cpu_us = {}, {}
+def measure_row(row: Row, systems: dict[str, System], plan: Plan) -> dict[str, Any]:
+    """Measure the systems in paired rounds, and return a row of `report.Results`."""
+    turns = {name: (each, cycle(range(len(each.workers)))) for name, each in systems.items()}
+    runs = alternate(
+        turns,
+        lambda each: each[0].measure(row, plan.seconds, next(each[1])),
+        plan.rounds if row.is_repeated else 1,
+        warm_up=row.is_repeated,
+    )
     for name, samples in runs.items():
-        figures[name] = round(statistics.median(each.figure for each in samples), 1)
-        cpu_us[name] = round(statistics.median(each.cpu_us for each in samples), 1)
-        figure = f"{figures[name]:,.0f} {row.unit}"
-        print(f"{row.name:34} {name:21} {figure:>12} {cpu_us[name]:9} µs CPU", file=sys.stderr)
-    return {"unit": row.unit, "figures": figures, "cpu_us": cpu_us}
+        figure = report.format_figure([each.figure for each in samples], row.unit)
+        cpu_us = statistics.median(each.cpu_us for each in samples)
+        print(f"{row.name:34} {name:21} {figure:>12} {cpu_us:9.1f} µs CPU", file=sys.stderr)
+    return report.collect(row.unit, {name: [each.figure for each in runs[name]] for name in runs})
 
 
 class Launcher:
@@ -137,7 +139,7 @@ class Launcher:
             first = number % len(servers.addresses)
             addresses = servers.addresses[first:] + servers.addresses[:first]
             command = [sys.executable, "-m", "bench.applications.sessions", product, *addresses]
-            workers.append(self._start(_on_host(servers.network, first, command), servers.library))
+            workers.append(self._start(command, servers.library))
         for worker in workers:
             read_line(worker)
         return workers
@@ -155,22 +157,19 @@ class Launcher:
             read_line(member)
         return System(members, members)
 
-    def members(self, *, tls: bool, network: Network | None = None) -> Servers:
-        """Start three standalone members, on the hosts of `network` if one is given."""
+    def members(self, *, tls: bool) -> Servers:
+        """Start three standalone members."""
         peers, members = _free_addresses(), []
-        if network:
-            peers = [f"{network.addresses(n)[0]}:7001" for n in network.numbers]
         served = _free_addresses() if tls else [f"unix:{self._directory}/{n}.sock" for n in "abc"]
         MEMBER_LOG.parent.mkdir(exist_ok=True)
         log = self._stack.enter_context(MEMBER_LOG.open("a"))
         cluster = ["--name", "applications", "--key-file", self._key]
-        for index, (peer, address) in enumerate(zip(peers, served, strict=True)):
+        for peer, address in zip(peers, served, strict=True):
             command = [*UNISONO, "member", *cluster, "--listen", peer, "--peers", *peers]
             command += ["--serve", address]
             command += ["--data-dir", self._directory / peer]
-            command = _on_host(network, index, command)
             members.append(self._start(command, self._source, errors=log.fileno()))
-        return Servers(members, served, self._source, network)
+        return Servers(members, served, self._source)
 
     def issue_credentials(self, name: str) -> Path:
         """Create a file with which a client can reach the members over TLS."""
@@ -195,15 +194,15 @@ class Launcher:
 
     # -- other products ----------------------------------------------------------------------------
 
-    def etcd(self, programs: Path, name: str) -> System:
+    def etcd(self, programs: Path) -> System:
         """Start three etcd members and a client of the leader."""
-        servers = self.etcd_servers(programs, name)
+        servers = self.etcd_servers(programs)
         return self._connect("etcd_store", servers, port=servers.addresses[0])
 
-    def etcd_servers(self, programs: Path, name: str) -> Servers:
+    def etcd_servers(self, programs: Path) -> Servers:
         """Start three etcd members."""
-        binary, first = find_etcd(programs, name), ETCD_PORTS[name]
-        peers = {port: f"http://127.0.0.1:{port + 10}" for port in range(first, first + 3)}
+        binary = find_etcd(programs)
+        peers = {port: f"http://127.0.0.1:{port + 10}" for port in ETCD_PORTS}
         cluster, members = ",".join(f"m{port}={peer}" for port, peer in peers.items()), {}
         for port, peer in peers.items():
             options = {
@@ -228,19 +227,24 @@ class Launcher:
         servers = self.redis_servers(programs)
         return self._connect("redis_store", servers, port=servers.addresses[0])
 
-    def redis_servers(self, programs: Path) -> Servers:
-        """Start a Redis primary with two replicas."""
+    def redis_servers(self, programs: Path, *, durable: bool = True) -> Servers:
+        """Start a Redis primary with two replicas, which sync every write if `durable`."""
         ports, servers = free_ports(3), []
         for port in ports:
             directory = self._directory / f"redis-{port}"
             directory.mkdir()
-            command = [*find_redis(programs), "--bind", "127.0.0.1", "--port", port, "--save", ""]
+            command = [*find_redis(programs), "--bind", "127.0.0.1", "--port", port]
             command += ["--dir", directory, "--logfile", "log", "--repl-diskless-sync-delay", 0]
-            command += ["--appendonly", "yes", "--appendfsync", "always"]
+            command += ["--save", "", "--appendonly", "yes", "--appendfsync", "always"] * durable
             command += ["--replicaof", "127.0.0.1", ports[0]] * (port != ports[0])
             servers.append(self._start(command))
             wait_until(partial(_is_listening, port), SECONDS_MAX, process=servers[-1])
         return Servers(servers, ports[:1], client_libraries(programs))
+
+    def postgres_servers(self, programs: Path) -> Servers:
+        """Start a PostgreSQL primary with two standbys."""
+        servers, address = postgres.start(self._stack, self._directory.parent)
+        return Servers(servers, [address], client_libraries(programs))
 
 
 @contextmanager
@@ -254,19 +258,14 @@ def open_launcher(plan: Plan, commit: str | None = None) -> Iterator[Launcher]:
         yield Launcher(stack, Path(directory), Path(directory if commit else ROOT, "src"))
 
 
-def _on_host(network: Network | None, index: int, command: list[Any]) -> list[Any]:
-    return network.host(index + 1).command(*map(str, command)) if network else command
-
-
-def find_etcd(programs: Path, name: str) -> Path:
-    """Return Debian's latest build of a series such as "etcd 3.5", downloaded on first use.
+def find_etcd(programs: Path) -> Path:
+    """Return Debian's latest build of `ETCD_SERIES`, downloaded on first use.
 
     apt gets package lists of its own for this, so the host's sources do not change.
     """
-    series = name.removeprefix("etcd ")
-    directory = programs / f"etcd-{series}"
+    directory = programs / f"etcd-{ETCD_SERIES}"
     if not directory.exists():
-        print(f"fetching {name} into {directory}", file=sys.stderr)
+        print(f"fetching etcd into {directory}", file=sys.stderr)
         programs.mkdir(parents=True, exist_ok=True)
         mirror = os.environ.get("MIRROR", "http://deb.debian.org/debian")
         lines = [f"deb [signed-by={DEBIAN_KEYS}] {mirror} {each} main\n" for each in DEBIAN_SUITES]
@@ -276,19 +275,24 @@ def find_etcd(programs: Path, name: str) -> Path:
             apt = ["apt-get", "-qq", f"-oDir::Cache={state}", f"-oDir::State::Lists={state}/lists"]
             apt += [f"-oDir::Etc::SourceList={state}/sources.list", "-oDir::Etc::SourceParts=-"]
             subprocess.run([*apt, "update"], check=True)
-            subprocess.run([*apt, "download", f"etcd-server={series}.*"], cwd=state, check=True)
+            package = f"etcd-server={ETCD_SERIES}.*"
+            subprocess.run([*apt, "download", package], cwd=state, check=True)
             subprocess.run(["dpkg", "-x", *Path(state).glob("*.deb"), directory], check=True)
     return directory / "usr/bin/etcd"
 
 
 def find_versions(programs: Path) -> list[str]:
     """Return the name and the version of each of the other products."""
-    commands = [("etcd", [str(find_etcd(programs, each)), "--version"]) for each in report.ETCDS]
-    commands += [("Redis", [*find_redis(programs), "-v"]), ("Corosync", ["corosync", "-v"])]
+    commands = {
+        "PostgreSQL": [str(postgres.find_programs() / "postgres"), "--version"],
+        "etcd": [str(find_etcd(programs)), "--version"],
+        "Redis": [*find_redis(programs), "-v"],
+        "Corosync": ["corosync", "-v"],
+    }
     return [
         f"{name} {match[0]}"
-        for name, command in commands
-        if (match := re.search(r"\d+\.\d+\.\d+", first_output_line(*command)))
+        for name, command in commands.items()
+        if (match := re.search(r"\d+(\.\d+)+", first_output_line(*command)))
     ]
 
 

@@ -194,16 +194,20 @@ TRANSFER: Final = Row(
     "transfer", "/s", partial(rate, lambda store, n: store.transfer(str(n % ACCOUNTS), "7", 1))
 )
 """A contended transaction."""
-ROWS: Final = (
+JOB: Final = _rate("queue job", lambda store, n: store.run_job(n))
+PUBLISHED_ROWS: Final = (
     _latency("one write", lambda store, _: store.set("k", "x" * 100)),
     _latency("linearizable read", lambda store, _: store.read("k")),
     _latency("lock and unlock", lock_and_unlock),
     _rate("set a string", lambda store, n: store.set(str(n % 1000), "x" * 100)),
+    JOB,
+)
+ROWS: Final = (
+    *PUBLISHED_ROWS,
     _rate("set a nested record", lambda store, n: store.set(str(n % 1000), record(n))),
     _rate("set 10 kB of bytes", lambda store, n: store.set(str(n % 100), bytes(10_000))),
     _rate("counter", lambda store, _: store.increment()),
     TRANSFER,
-    _rate("queue job", lambda store, n: store.run_job(n)),
     MEMORY,
     HAND_OVER,
     Row("lock hand-over, 1,000 waiters", "µs", partial(hand_over, 1000), HAND_OVER.name),

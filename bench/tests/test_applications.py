@@ -1,16 +1,20 @@
 """Tests of the checks and verdicts in `bench.applications`."""
 
 import asyncio
+import json
 import re
 from contextlib import AbstractAsyncContextManager, nullcontext
+from itertools import count
+from pathlib import Path
 from typing import Any
 
 import pytest
 
-from bench.applications import pages, plot, report
+from bench.applications import pages, report
 from bench.applications.__main__ import TABLES
 from bench.applications.sessions import Sessions, Worker
 from bench.applications.workloads import hand_over
+from bench.pairs import Ratio, alternate
 
 
 class Locks:
@@ -30,30 +34,66 @@ async def test_lock_that_does_not_exclude_is_not_timed() -> None:
         await hand_over(3, broken, 0)
 
 
+def test_rounds_alternate_after_a_warm_up() -> None:
+    clock = count()
+    assert alternate({"a": 0, "b": 0}, lambda _: next(clock), 3) == {"a": [3, 4, 7], "b": [2, 5, 6]}
+
+
+def test_ratio_is_taken_within_each_round() -> None:
+    """The ratio of the medians would be 1."""
+    assert Ratio.of([2, 4, 16], [1, 4, 8]) == (2, 1, 2)
+
+
+@pytest.mark.parametrize(
+    ("ours", "expected"),
+    [
+        ([110, 150, 200], "1.50x faster (1.10-2.00)"),
+        ([99, 150, 200], "about equal (1.50x, 0.99-2.00)"),
+        ([50, 80, 100], "about equal (0.80x, 0.50-1.00)"),
+        ([20, 25, 50], "**4.00x slower (2.00-5.00)**"),
+    ],
+)
+def test_a_difference_must_show_in_every_round(ours: list[float], expected: str) -> None:
+    result = report.collect("/s", {report.CURRENT: ours, "other": [100] * 3})
+    text = report.describe_speed(result, "other")
+    assert text.replace("\N{MULTIPLICATION SIGN}", "x").replace("\N{EN DASH}", "-") == expected
+
+
 def test_rates_must_be_higher_and_times_lower() -> None:
-    figures = {"other": 100, report.CURRENT: 300}
-    results: report.Results = {
-        "linearizable read": {"unit": "µs", "figures": figures},
-        "counter": {"unit": "/s", "figures": figures},
+    rounds = {"other": [100], report.CURRENT: [300]}
+    results = {
+        "linearizable read": report.collect("µs", rounds),
+        "counter": report.collect("/s", rounds),
     }
     assert [each.is_met for each in report.list_commit_targets(results, "other")] == [False, True]
     read, counter = (report.describe_speed(each, "other") for each in results.values())
-    assert re.search(r"3\.0. slower", read) and re.search(r"3\.0. faster", counter)
+    assert re.search(r"3\.00. slower", read) and re.search(r"3\.00. faster", counter)
 
 
 def test_target_that_was_not_run_has_no_verdict() -> None:
-    records = pages.read_published()
-    results = records.pop("fleet")["applications"]["fleet"]
-    files = pages.render_files(records)
+    files = pages.render_files({})
     assert "targets -->\n\nNot measured yet.\n\n<!-- end -->" in files[pages.PAGE]
-    assert "| One web worker | not measured yet |" in files[pages.README]
+    assert "| etcd | not measured yet | not measured yet |" in files[pages.README]
     assert not report.list_commit_targets({}, "other")
 
-    del results[report.ALONE]["figures"][report.CURRENT]  # a default of 0 would meet the target
+    results = {report.RATE: report.collect("/s", {report.POSTGRES: [100]})}
     with pytest.raises(KeyError, match=report.CURRENT):
-        pages.render_table("fleet", results)
+        report.list_targets({"fleet": results})
 
 
+def test_only_the_latest_paired_record_is_published(tmp_path: Path) -> None:
+    records = [
+        {"published": True, "rounds": 7, "applications": {"fleet": "earlier"}},
+        {"published": True, "rounds": 7, "applications": {"fleet": "latest"}},
+        {"published": False, "rounds": 7, "applications": {"fleet": "trial"}},
+        {"published": True, "repeats": 3, "applications": {"corosync": "unpaired"}},
+    ]
+    file = tmp_path / "results.jsonl"
+    file.write_text("\n".join(map(json.dumps, records)))
+    assert pages.read_published(file) == {"fleet": records[1]}
+
+
+@pytest.mark.xfail(not pages.read_published(), reason="no paired run has been published yet")
 def test_all_published_tables_were_measured_at_one_commit() -> None:
     records, remedy = pages.read_published(), "run `python -m bench.applications --write-docs`"
     assert records.keys() == TABLES.keys(), remedy
@@ -64,14 +104,6 @@ def test_manual_and_readme_show_the_published_results() -> None:
     assert "<!-- bench.applications: summary -->" in pages.README.read_text()
     for path, text in pages.render_files(pages.read_published()).items():
         assert path.read_text() == text, "run `python -m bench.applications.pages`"
-
-
-def test_plot_has_logarithmic_axes() -> None:
-    results = {
-        str(n): dict.fromkeys(plot.PANELS, dict.fromkeys(plot.STYLES, n)) for n in (1, 8, 64)
-    }
-    lines = re.findall(r'points="(.*?)"', plot.draw_sweep(results))
-    assert lines == ["60,256 220,157 380,57"] * 6
 
 
 def open_worker(items: dict[str, str]) -> Worker:
