@@ -17,7 +17,7 @@ from unisono.store.state.commands import CommandContext, command
 from unisono.store.state.dictionary import DictState
 from unisono.store.state.leases import LeaseTable
 from unisono.store.state.tables import UNSET, KeyTable, NumberTable, Table
-from unisono.store.state.tracked_values import Journal
+from unisono.store.state.tracked_values import CLOSED_UNDO_LOG, Journal
 from unisono.store.wire.plain_values import decode, encode
 
 STRINGS = sorted({*map("".join, product(["", *"\0\1\2a\xff\ud800\U0010ffff"], repeat=2))})
@@ -91,7 +91,7 @@ def test_table_matches_a_dict_across_rollbacks_and_images(
     monkeypatch.setattr(tables, "IMAGE_RECORD_BYTES", 150)
     random, table, model, images = Random(seed), load(cls, []), Model(), []
     for step in range(60):
-        table._journal.open()
+        table._journal.undo = []
         before, grows = deepcopy(model), step % 30 < 12
         for key in random.choices(KEYS if cls is KeyTable else range(60), k=10):
             change_key(random, table, model, key, grows=grows)
@@ -110,9 +110,9 @@ def test_table_matches_a_dict_across_rollbacks_and_images(
 
 def test_changes_outside_a_command_are_rejected() -> None:
     table = KeyTable(journal := Journal())
-    journal.open()
+    journal.undo = []
     table["a"] = b"1"
-    journal.close()
+    journal.undo = CLOSED_UNDO_LOG
     for key in "ab":
         with pytest.raises(UsageError, match="outside a command"):
             table[key] = b"2"
@@ -123,7 +123,7 @@ def test_changes_outside_a_command_are_rejected() -> None:
 
 def test_records_are_bounded_and_sparse_pages_are_merged() -> None:
     table = NumberTable(journal := Journal())
-    journal.open()
+    journal.undo = []
     values = [b""] * 2_000 + [bytes(100_000)] * 20 + [b""] * 2_000
     table.extend([*range(len(values))], values)
     assert max(map(len, table.snapshot())) <= IMAGE_RECORD_BYTES

@@ -339,7 +339,8 @@ class Member:
     def _perform(self, pending: list[effects.Effect]) -> None:
         for effect in pending:
             if type(effect) is effects.Wake:  # `match` takes several times as long
-                self.changes.wake(effect.topic)
+                if effect.topic in self.changes.topics:
+                    self.changes.wake(effect.topic)
             elif type(effect) is effects.LeaseRenewed:
                 self.expiry.on_renewal(effect.lease)
             elif type(effect) is effects.TimersChanged:
@@ -359,7 +360,8 @@ class Member:
                     self.key_expiry.on_restored()
                 self.expiry.on_reset()
                 self._expel_revoked()
-                self.changes.wake(None)
+                for topic in [*self.changes.topics]:
+                    self.changes.wake(topic)
         if heap.discarded and not self._is_freeing:
             self._free_memory()
 

@@ -44,11 +44,12 @@ class Changes:
     """Waiters by topic. The topic of an object is its name."""
 
     def __init__(self) -> None:
-        self._topics: dict[Hashable, dict[Release, Waiters]] = {}
+        self.topics: dict[Hashable, dict[Release, Waiters]] = {}
+        """Only the topics that are being waited for."""
 
     def has_waiters(self) -> bool:
         """Return True if any topic is being waited for."""
-        return bool(self._topics)
+        return bool(self.topics)
 
     async def wait(
         self, topic: Hashable, seconds: float | None = None, release: Release = release_all
@@ -57,7 +58,7 @@ class Changes:
         loop = asyncio.get_running_loop()
         waiter: asyncio.Future[bool] = loop.create_future()
         timer = None if seconds is None else loop.call_later(seconds, complete, waiter, False)
-        parties = self._topics.setdefault(topic, {})
+        parties = self.topics.setdefault(topic, {})
         waiters = parties.setdefault(release, OrderedDict())
         waiters[waiter] = None
         try:
@@ -66,19 +67,15 @@ class Changes:
             if timer is not None:
                 timer.cancel()
             waiters.pop(waiter, None)
-            if not waiters and self._topics.get(topic) is parties:
+            if not waiters and self.topics.get(topic) is parties:
                 del parties[release]
                 if not parties:
-                    del self._topics[topic]
+                    del self.topics[topic]
 
     def wake(self, topic: Hashable) -> None:
-        """End the waits for `topic`, or all waits if it is None."""
-        if topic is None:
-            for each in [*self._topics]:
-                self.wake(each)
-        elif parties := self._topics.pop(topic, None):
-            for release, waiters in parties.items():
-                release(waiters)
+        """End the waits for `topic`."""
+        for release, waiters in self.topics.pop(topic, {}).items():
+            release(waiters)
 
 
 # -- Watches of a Dict -----------------------------------------------------------------------------

@@ -101,6 +101,8 @@ _OBJECT_COST: Final = 16
 """The number of holdings that take as long to remove as an object takes to unpack and visit."""
 _HOLDINGS_SEARCHED_MAX: Final = 32
 """The number of a session's latest holdings among which a write looks for a reserved job."""
+_TABLE_KINDS: Final = frozenset({"locks", "leases", "objects"})
+"""The kinds of request that concern one of the catalog's own tables, rather than an object."""
 _PRODUCER_NOTE: Final = (
     f" (new jobs are refused from {limits.PRODUCER_PERCENT_MAX}%, so that consumers can catch up)"
 )
@@ -177,6 +179,8 @@ class Catalog:
         """Keep results, lock requests and histories from taking the room of a checkpoint."""
         self.budget_bytes = min(self.quota_bytes, self.capacities.bytes_max)
         """The effective limit for `used_bytes`: the quota, lowered by volumes and memory."""
+        self._withheld_bytes = (100 - limits.PRODUCER_PERCENT_MAX) * (self.budget_bytes // 100)
+        """The part of the budget that new jobs may not use."""
         size = max(self.capacities.bytes_max // 2, limits.TABLE_BYTES_MIN)
         self.leases.room_bytes = self.locks.room_bytes = size
         self._history_bytes_min = min(size, limits.WATCH_HISTORIES_BYTES_MIN)
@@ -193,11 +197,12 @@ class Catalog:
         used_bytes, self.leases.index = self.used_bytes, entry.index
         request = outcome = None
         self._keys_touched = 0
+        self._effects.clear()
         may_sweep = False  # a tiny operation can remove thousands of holdings or timers
         try:
             operation = decode_entry(entry.data)
             if type(operation) is ClientWrite:
-                request, outcome = operation, self._run_request(entry, operation)
+                request, outcome = operation, self._run_request(operation)
                 may_sweep = operation.kind == "leases"
             else:
                 self._maintain(entry, operation)
@@ -207,7 +212,7 @@ class Catalog:
         growth = self.used_bytes - used_bytes
         is_small = -limits.FREED_BYTES_PER_TURN <= growth <= limits.ADDED_BYTES_PER_TURN
         is_small &= self._keys_touched <= limits.NAMED_KEYS_PER_TURN
-        return Applied(self._take_effects(), request, outcome, may_sweep or not is_small)
+        return Applied(self._effects.copy(), request, outcome, may_sweep or not is_small)
 
     def _maintain(self, entry: LogEntry, operation: object) -> None:
         """Execute an operation that a member has composed."""
@@ -248,6 +253,7 @@ class Catalog:
 
     def start_view(self, index: int, view: ViewRecord) -> list[Effect]:
         """Execute a view record."""
+        self._effects.clear()
         self.view_index = self.leases.index = index
         token_base, self.leases.token_base = self.token_base, view.configuration.token_base
         self.level = view.configuration.level
@@ -259,16 +265,11 @@ class Catalog:
             self.objects.follow_token_base(self.objects[name])
         if view.is_forced:
             self._end_sessions()
-        return [*self._take_effects(), ViewApplied()]
-
-    def _take_effects(self) -> list[Effect]:
-        effects = self._effects.copy()
-        self._effects.clear()
-        return effects
+        return [*self._effects, ViewApplied()]
 
     # -- clients' requests -------------------------------------------------------------------------
 
-    def _run_request(self, entry: LogEntry, request: ClientWrite) -> Outcome | None:
+    def _run_request(self, request: ClientWrite) -> Outcome | None:
         """Execute a request if it is the next one of its session's latest connection."""
         # A request that the client has sent again would otherwise take effect twice, and one that
         # an earlier connection delivers late would take effect after the client had given it up.
@@ -281,18 +282,24 @@ class Catalog:
             return None
         session.number = request.number
         self.leases.renew(session)
-        outcome = self._decide(entry, session, request)
+        outcome = self._decide(session, request)
         if not session.has_ended:
             self.leases.remember(session, request.received, outcome)
         return outcome
 
-    def _decide(self, entry: LogEntry, session: LeaseRecord, request: ClientWrite) -> Outcome:
+    def _decide(self, session: LeaseRecord, request: ClientWrite) -> Outcome:
         if request.refusal:
             return False, request.refusal
         try:
             if request.fences:
                 self._check_fences(request.fences)
-            return True, encode_results(self._run(entry, session, request) if request.runs else [])
+            if not request.runs:
+                return True, encode_results([])
+            if not (runs := decode_runs(request.runs)):
+                raise WireError("malformed batch")
+            if request.kind in _TABLE_KINDS:
+                return True, encode_results(self._run_on_table(session, request, runs))
+            return True, encode_results(self._run_on_object(session, request, runs))
         except WireError:  # its text may depend on the version of a library
             self.malformed_operations += 1
             return False, encode_error(UsageError("the commands are malformed"))
@@ -306,18 +313,16 @@ class Catalog:
                 text = f"the lock with fencing token {token} is no longer held"
                 raise LeaseLost(f"the write was rejected: {text}")
 
-    def _run(self, entry: LogEntry, session: LeaseRecord, request: ClientWrite) -> list[Any]:
-        if not (runs := decode_runs(request.runs)):
-            raise WireError("malformed batch")
+    def _run_on_table(
+        self, session: LeaseRecord, request: ClientWrite, runs: list[Run]
+    ) -> list[Any]:
         if request.kind == "locks":
             return _run_each(partial(self.locks.execute, session, request.name), runs)
         if request.kind == "leases":
             results = _run_each(partial(self._run_lease_command, session), runs)
             self._sweep()
             return results
-        if request.kind == "objects":
-            return _run_each(partial(self._run_object_command, request.name), runs)
-        return self._run_on_object(entry, session, request, runs)
+        return _run_each(partial(self._run_object_command, request.name), runs)
 
     def _run_object_command(self, name: bytes, command: str, arguments: Sequence[Any]) -> bool:
         if command != "delete" or arguments:
@@ -366,30 +371,30 @@ class Catalog:
     # -- objects -----------------------------------------------------------------------------------
 
     def _run_on_object(
-        self, entry: LogEntry, session: LeaseRecord, request: ClientWrite, runs: list[Run]
+        self, session: LeaseRecord, request: ClientWrite, runs: list[Run]
     ) -> list[Any]:
         """Run commands on an object, which comes to exist only if they change it."""
-        target = self._find_object(request.kind, request.name)
-        is_new, is_queue = target is None, request.kind == QueueState.kind
-        target = target or self._create_object(request.kind, request.name)
-        context = CommandContext(entry.index, self.leases.token_base, session.id, request.time)
-        room = self._find_room(session, target.row)
+        context = CommandContext(
+            self.leases.index, self.leases.token_base, session.id, request.time
+        )
+        target, empty = self.objects.get(request.name, request.kind), None
+        if target is None:
+            target = self._create_object(request.kind, request.name)
+            context.creation_bytes, empty = target.measure(), [*target.state.snapshot()]
+        state, room = target.state, self.budget_bytes - self.used_bytes
         if self.budget_bytes < self.quota_bytes:
             context.refusal = self.capacities.refusal
-        if is_queue:
+        if type(state) is QueueState:
             context.last_job = self.last_job
             context.refusal += _PRODUCER_NOTE
-            if all(name == "follow_up" for name, _, _ in runs):
-                room = max(room, self.budget_bytes - self.used_bytes)
-        if is_new:
-            context.creation_bytes = target.measure()
-        empty = [*target.state.snapshot()] if is_new else []
-        results = target.state.run_commands(context, runs, self.level, room)
+        if room < BATCH_GROWTH_BYTES_MAX + self._withheld_bytes:
+            room = self._ration_room(session, target.row, runs)
+        results = state.run_commands(context, runs, self.level, room)
         self._keys_touched = context.keys_named + context.keys_evicted
-        if type(target.state) is QueueState:
-            self.last_job = max(self.last_job, target.state.last_id)
-        if is_new:
-            if [*target.state.snapshot()] == empty:
+        if type(state) is QueueState:
+            self.last_job = max(self.last_job, state.last_id)
+        if empty is not None:
+            if [*state.snapshot()] == empty:
                 return results
             if room <= 0:
                 raise QuotaExceeded(context.refusal)
@@ -397,33 +402,27 @@ class Catalog:
         self._settle(target)
         return results
 
-    def _find_room(self, session: LeaseRecord, row: ObjectRow) -> int:
-        """Return by how much a client may grow an object.
+    def _ration_room(self, session: LeaseRecord, row: ObjectRow, runs: list[Run]) -> int:
+        """Return by how much a client may grow an object, when the budget is nearly used up.
 
         Producers are refused first and consumers last. A backlog could otherwise take the room that
         its own jobs need for their results, and would never drain.
         """
-        room, percent = self.budget_bytes - self.used_bytes, self.budget_bytes // 100
+        free, percent = self.budget_bytes - self.used_bytes, self.budget_bytes // 100
         is_queue = row.kind == QueueState.kind
-        withheld = (100 - limits.PRODUCER_PERCENT_MAX) * percent if is_queue else 0
-        if room - withheld >= BATCH_GROWTH_BYTES_MAX or not self._has_reservation(session):
-            return room - withheld
-        room += limits.CONSUMER_EXTRA_PERCENT * percent
-        # A short queue takes a consumer's jobs regardless, or a pipeline would stop at that stage.
-        return max(room - withheld, min(room - percent, percent - row.charged_bytes))
+        withheld = self._withheld_bytes if is_queue else 0
+        room = free - withheld
+        if room < BATCH_GROWTH_BYTES_MAX and self._has_reservation(session):
+            extended = free + limits.CONSUMER_EXTRA_PERCENT * percent
+            # A short queue takes a consumer's jobs regardless, or a pipeline would stop there.
+            room = max(extended - withheld, min(extended - percent, percent - row.charged_bytes))
+        is_follow_up = is_queue and all(name == "follow_up" for name, _, _ in runs)
+        return max(room, free) if is_follow_up else room
 
     def _has_reservation(self, session: LeaseRecord) -> bool:
         names = islice(reversed(session.holdings), _HOLDINGS_SEARCHED_MAX)
         rows = (self.objects.peek(name) for name in names if name != LOCK_TABLE)
         return any(row.kind == QueueState.kind for row in rows)
-
-    def _find_object(self, kind: str, name: bytes) -> CatalogObject | None:
-        """Return an object, if it exists. Raises UsageError if it has another type."""
-        target = self.objects.get(name)
-        if target is not None and target.row.kind != kind:
-            problem = f"this name is used for a {target.row.kind}, not a {kind}"
-            raise UsageError(f"{problem}: choose another name")
-        return target
 
     def _create_object(self, kind: str, name: bytes) -> CatalogObject:
         """Return an empty object that is not in the catalog yet. Raises UsageError."""
@@ -442,9 +441,10 @@ class Catalog:
 
     def _settle(self, target: CatalogObject) -> None:
         """Update the quota, the leases and the waiting queries after an object has changed."""
-        size, name, state = target.measure(), target.row.name, target.state
-        self.used_bytes += size - target.row.charged_bytes
-        target.row.charged_bytes = size
+        row, state = target.row, target.state
+        name, size = row.name, target.fixed_bytes + state.measure()
+        self.used_bytes += size - row.charged_bytes
+        row.charged_bytes = size
         if marked := state.leases.marked:
             for lease in marked:
                 if not state.has_lease(lease):
@@ -452,7 +452,8 @@ class Catalog:
                 elif lease in self.leases.live:
                     self.leases.attach(lease, name)
             marked.clear()
-        if (has_timers := target.has_timers) or target.had_timers:
+        has_timers = state.timers is not None and state.timers.count > 0
+        if has_timers or target.had_timers:
             self._effects.append(TimersChanged(name))
             target.had_timers = has_timers
         history_bytes = state.history.size_bytes if type(state) is DictState else 0
@@ -569,7 +570,7 @@ class Catalog:
 
     def read_builtin(self, kind: str, name: bytes) -> Any:
         """Return the state of an object, or an empty one. Raises UsageError."""
-        target = self._find_object(kind, name) or self._empty.get(kind)
+        target = self.objects.get(name, kind) or self._empty.get(kind)
         if target is None:
             target = self._empty[kind] = self._create_object(kind, name)
         return target.state

@@ -74,7 +74,7 @@ class SetState(ObjectState):
 
     def measure(self) -> int:
         """Return the approximate memory of the elements."""
-        return self._items.measure()
+        return self._items.memory_bytes
 
     def check_invariants(self) -> None:
         """Assert that the table is consistent."""

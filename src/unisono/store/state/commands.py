@@ -6,7 +6,7 @@ the gateway requires write permission on the object's name for every command, an
 for every query.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from itertools import chain
@@ -18,7 +18,7 @@ from unisono._base.errors import QuotaExceeded, UsageError, WireError
 from unisono.store.state.leases import LeaseTable, ObjectLeases
 from unisono.store.state.operations import Tick
 from unisono.store.state.timers import Timer, Timers
-from unisono.store.state.tracked_values import Collection, Journal, Tracked
+from unisono.store.state.tracked_values import CLOSED_UNDO_LOG, Collection, Journal, Tracked
 from unisono.store.wire.payloads import Failure, Run, split_run, split_runs
 from unisono.store.wire.plain_values import are_atom_types, decode, decode_unchecked, encode
 
@@ -150,7 +150,7 @@ class ObjectState(Tracked):
         return sorted(name for name, spec in cls.commands.items() if spec.level <= level)
 
     def run_commands(
-        self, context: CommandContext, runs: list[Run], level: int, room_bytes: int
+        self, context: CommandContext, runs: Iterable[Run], level: int, room_bytes: int
     ) -> list[Any]:
         """Execute commands, and return a result or a `Failure` for each.
 
@@ -162,43 +162,42 @@ class ObjectState(Tracked):
         """
         results: list[Any] = []
         object.__setattr__(self, "_context", context)  # it needs no undo record
-        self._journal.open()
+        if room_bytes < BATCH_GROWTH_BYTES_MAX:
+            runs = self._split_near_quota(runs, room_bytes)
+        journal = self._journal
+        journal.undo = undo = []
         try:
-            if room_bytes < BATCH_GROWTH_BYTES_MAX:
-                self._run_near_quota(runs, level, room_bytes, results)
-                return results
-            for name, width, arguments in runs:
-                spec = self._find_command(name, level)
-                if len(arguments) == width > 0:
-                    self._run_each(spec, (arguments,), results)
-                elif not self._run_in_bulk(spec, width, arguments, results):
-                    self._run_each(spec, split_run(width, arguments), results)
+            for name, width, flat in runs:
+                spec = self.commands.get(name)
+                if spec is None or spec.level > level:  # each call's error repeats the name
+                    spec = CommandSpec(partial(_refuse, name[:NAME_CHARS_MAX]), level, None)
+                if len(flat) > width and self._run_in_bulk(spec, width, flat, results):
+                    continue
+                for arguments in (flat,) if len(flat) == width > 0 else split_run(width, flat):
+                    try:
+                        results.append(spec.function(self, *arguments))
+                    except Exception as error:  # noqa: BLE001  # re-raised in the caller
+                        results.append(self._roll_back(error))
+                    undo.clear()
         finally:
-            self._journal.close()
+            journal.undo = CLOSED_UNDO_LOG
         return results
 
-    def _run_near_quota(self, runs: list[Run], level: int, room: int, results: list[Any]) -> None:
-        """Check the quota before each command, as if it had been sent alone."""
-        context, size_max = self._context, self.measure() + room
+    def _split_near_quota(self, runs: Iterable[Run], room_bytes: int) -> Iterator[Run]:
+        """Yield a run for each command, and check the quota as if it had been sent alone."""
+        context, size_max = self._context, self.measure() + room_bytes
         empty = [*self.snapshot()] if context.creation_bytes else None
         for name, arguments in split_runs(runs):
             context.is_full = self.measure() >= size_max
-            self._run_each(self._find_command(name, level), [arguments], results)
+            yield name, len(arguments), [*arguments] or [None]
             if context.creation_bytes and [*self.snapshot()] != empty:
                 size_max, context.creation_bytes = size_max - context.creation_bytes, 0
-
-    def _find_command(self, name: str, level: int) -> CommandSpec:
-        spec = self.commands.get(name)
-        if spec is None or spec.level > level:
-            refuse = partial(_refuse, name[:NAME_CHARS_MAX])  # each call's error repeats it
-            return CommandSpec(refuse, level, None)
-        return spec
 
     def _run_in_bulk(
         self, spec: CommandSpec, width: int, arguments: list[Any], results: list[Any]
     ) -> bool:
         """Run many calls as one. Return False if they have to run individually."""
-        if spec.bulk is None or not len(arguments) > width > 0:
+        if spec.bulk is None or not width:
             return False
         try:
             results += spec.bulk(self, *(arguments[column::width] for column in range(width)))
@@ -208,20 +207,11 @@ class ObjectState(Tracked):
         self._journal.undo.clear()
         return True
 
-    def _run_each(
-        self, spec: CommandSpec, calls: Iterable[Sequence[Any]], results: list[Any]
-    ) -> None:
-        journal, function = self._journal, spec.function
-        for arguments in calls:
-            try:
-                result = function(self, *arguments)
-            except Exception as error:  # noqa: BLE001  # re-raised in the caller
-                journal.roll_back()
-                # The frames would keep the whole batch in memory.
-                error.__traceback__ = error.__context__ = error.__cause__ = None
-                result = Failure(error)
-            journal.undo.clear()
-            results.append(result)
+    def _roll_back(self, error: Exception) -> Failure:
+        self._journal.roll_back()
+        # The frames would keep the whole batch in memory.
+        error.__traceback__ = error.__context__ = error.__cause__ = None
+        return Failure(error)
 
     def _require_room(self, growth: int) -> None:
         """Raise QuotaExceeded if the object is about to grow although the quota is used up."""
@@ -234,11 +224,11 @@ class ObjectState(Tracked):
     def _changing(self, index: int, token_base: int) -> Iterator[None]:
         """Allow changes, as a command could make them. Nothing rolls them back."""
         self._context = CommandContext(index, token_base)
-        self._journal.open()
+        self._journal.undo = []
         try:
             yield
         finally:
-            self._journal.close()
+            self._journal.undo = CLOSED_UNDO_LOG
 
     def tick(self, tick: Tick, member: bytes, index: int, token_base: int) -> None:
         """Advance the clock of an object that has `timers`, and handle those that run out."""

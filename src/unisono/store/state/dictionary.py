@@ -148,7 +148,7 @@ class DictState(ObjectState):
     def entry(self, clock_ms: float, key: StoredKey) -> list[Any] | None:
         """Return a key's row as `scan` does, or None if it is missing."""
         check_stored_key(key)
-        return self._read_row(key, clock_ms) if key in self._items else None
+        return self._read_row(key, clock_ms)
 
     @query()
     def contains(self, key: StoredKey) -> bool:
@@ -179,9 +179,11 @@ class DictState(ObjectState):
         check_stored_key(start)
         return [*self._items.read_page(check_prefix(prefix), start)]
 
-    def _read_row(self, key: Any, clock_ms: float) -> list[Any]:
+    def _read_row(self, key: Any, clock_ms: float) -> list[Any] | None:
         """Return a key with its record, and with the seconds that remain of its TTL or None."""
-        stored, cells = self._items[key], self._items.read_cells(key)
+        if (stored := self._items.read(key)) is None:
+            return None
+        cells = self._items.read_cells(key)
         created = cells[_CREATED] & ~_PINNED
         header = HEADER.pack(*_REVISION.unpack_from(stored), created, _find_lease(cells))
         timer = Timer.from_cells(cells)
@@ -192,7 +194,7 @@ class DictState(ObjectState):
     def _put_all(self, keys: list[Any], values: list[bytes]) -> list[int]:
         items, token_base = self._items, self._context.token_base
         if self._bytes_max is not None:  # a later write must not make room for an earlier one
-            self._check_limits(0, items.measure() + self._measure_puts(keys, values))
+            self._check_limits(0, items.memory_bytes + self._measure_puts(keys, values))
         first = self.history.next_revision(token_base)
         revisions, leased = range(first, first + len(keys)), self._measure_leased(keys)
         for key, value, revision in zip(keys, values, revisions, strict=True):
@@ -244,8 +246,8 @@ class DictState(ObjectState):
         self._charge_keys(len(required) + len(puts) + len(deletes), len(expiries))
         if not _check_dict(puts).keys().isdisjoint(_check_dict(deletes)):
             raise UsageError("a transaction cannot both put and delete a key")
-        renewed = {key: each for key, each in _check_dict(expiries).items() if key not in puts}
-        for key, (ttl_ms, lease) in renewed.items():
+        for key in filterfalse(puts.__contains__, _check_dict(expiries)):
+            ttl_ms, lease = expiries[key]
             validate_key(key)
             validate_ttl(ttl_ms)
             if lease is not None:
@@ -254,8 +256,9 @@ class DictState(ObjectState):
             check_stored_key(key)
         for key in deletes:
             validate_key(key)
-        if any(self._revision_of(key) != each for key, each in required.items()):
-            return None
+        for key, revision in required.items():
+            if self._revision_of(key) != revision:
+                return None
         for key in puts:
             validate_key(key)
         remaining = {
@@ -263,7 +266,7 @@ class DictState(ObjectState):
             for key, each in expiries.items()
             if key in puts or (key in self._items and key not in deletes)
         }
-        return self._commit(puts, remaining, [key for key in deletes if key in self._items])
+        return self._commit(puts, remaining, [*filter(self._items.__contains__, deletes)])
 
     @command(level=3)
     def increment(self, key: Any, amount: int, ttl_ms: int | None, creates: bool) -> int | None:
@@ -420,21 +423,22 @@ class DictState(ObjectState):
         of `expiries` must exist or be put. Changing only expiries takes no revision.
         """
         context, history = self._context, self.history
-        changed = [*puts, *(key for key in expiries if key not in puts)] if expiries else [*puts]
-        if changed:
-            for value in puts.values():
-                if type(value) is not bytes:
-                    raise UsageError(f"expected an encoded value, got {type(value).__name__}")
-            if expiries:
-                self._validate_expiries(expiries)
-            if context.is_full or self._keys_max is not None or self._bytes_max is not None:
-                deletes = [*deletes, *self._make_room(puts, expiries, deletes)]
+        for value in puts.values():
+            if type(value) is not bytes:
+                raise UsageError(f"expected an encoded value, got {type(value).__name__}")
+        changed: Mapping[Any, object] = puts
+        if expiries:
+            self._validate_expiries(expiries)
+            changed = {**puts, **expiries}
+        is_limited = context.is_full or self._keys_max is not None or self._bytes_max is not None
+        if is_limited and changed:
+            deletes = [*deletes, *self._make_room(puts, expiries, deletes)]
         has_events = puts or deletes
         revision = history.next_revision(context.token_base) if has_events else history.revision
         leased = self._measure_leased(changed, deletes) if self._leased_bytes else 0
         if deletes:
             self._discard(deletes)
-            changed = [key for key in changed if key in puts or key in self._items]
+            changed = {key: None for key in changed if key in puts or key in self._items}
         for key in changed:
             if key in puts and not self._items.overwrite(key, _REVISION.pack(revision) + puts[key]):
                 self._create(key, puts[key], revision)
@@ -579,7 +583,7 @@ class DictState(ObjectState):
         excess_keys, excess_bytes = self._find_excess(keys, size)
         excess = min(excess_keys, keys), min(excess_bytes, size)
         if max(excess) > 0 and not self._evicts:
-            self._check_limits(len(items) + keys, self._items.measure() + size)
+            self._check_limits(len(items) + keys, self._items.memory_bytes + size)
         victims = self._choose_victims(*excess, {*replaced}, count_max)
         if context.is_full:
             growth -= sum(map(items.measure_stored, victims))
@@ -623,7 +627,7 @@ class DictState(ObjectState):
             keys, size = keys - len(self._leased), size - self._leased_bytes
         return (
             0 if self._keys_max is None else len(self._items) + keys - self._keys_max,
-            0 if self._bytes_max is None else self._items.measure() + size - self._bytes_max,
+            0 if self._bytes_max is None else self._items.memory_bytes + size - self._bytes_max,
         )
 
     def _check_limits(self, keys: int, size: int) -> None:
@@ -656,11 +660,11 @@ class DictState(ObjectState):
 
     def measure(self) -> int:
         """Return the approximate memory of the keys, their leases and their timers."""
-        size = self._items.measure()
+        size = self._items.memory_bytes
         if self.timers.count:
             size += self.timers.measure()
         if self._leased.size_bytes:
-            size += self._leased.measure() + LEASE_BYTES * len(self._lease_counts)
+            size += self._leased.memory_bytes + LEASE_BYTES * len(self._lease_counts)
         return size
 
     def check_invariants(self) -> None:

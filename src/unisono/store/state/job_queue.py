@@ -240,7 +240,7 @@ class QueueState(ObjectState):
 
     def measure(self) -> int:
         """Return the approximate memory of the jobs and their timers."""
-        size = self._items.measure() + self._rows.measure()
+        size = self._items.memory_bytes + self._rows.memory_bytes
         size += _MOVED_JOB_BYTES * len(self.indexes.moved)
         return size + JOB_OVERHEAD_BYTES * len(self._items) + self.timers.measure()
 

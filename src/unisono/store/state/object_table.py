@@ -15,7 +15,7 @@ from weakref import ref
 
 from msgspec import Struct, msgpack
 
-from unisono._base.errors import WireError
+from unisono._base.errors import UsageError, WireError
 from unisono._base.limits import KIB
 from unisono.replication.protocol.storage import LastInChunk
 from unisono.store import limits
@@ -72,23 +72,20 @@ class CatalogObject:
         """Create an empty object of a type that exists, whose numbers start above `floor`."""
         self.row = row
         self.state = BUILTIN_TYPES[row.kind](leases, floor)
+        self.fixed_bytes = limits.OBJECT_BYTES + 2 * len(row.name)
+        """What it counts against the quota besides its contents."""
         self.had_timers = True
         """False if it is known to have had no timers after its previous change."""
 
     def measure(self) -> int:
         """Return the approximate memory of the object, which is the same on every member."""
-        return limits.OBJECT_BYTES + 2 * len(self.row.name) + self.state.measure()
-
-    @property
-    def has_timers(self) -> bool:
-        """Whether the members have to advance its clock."""
-        return self.state.timers is not None and self.state.timers.count > 0
+        return self.fixed_bytes + self.state.measure()
 
     @property
     def is_packable(self) -> bool:
         """Whether the object may be kept in encoded form. All members agree on that."""
-        size = self.row.charged_bytes + self.row.history_bytes
-        return size <= limits.PACKED_BYTES_MAX and not self.has_timers
+        size, timers = self.row.charged_bytes + self.row.history_bytes, self.state.timers
+        return size <= limits.PACKED_BYTES_MAX and not (timers and timers.count)
 
 
 _decode_object: Final = msgpack.Decoder(ObjectRecord).decode
@@ -131,13 +128,15 @@ class ObjectTable(MutableMapping[bytes, CatalogObject]):
             raise KeyError(name)
         return target
 
-    def get(self, name: bytes) -> CatalogObject | None:  # type: ignore[override]  # no default
-        """Return an object, if it exists, and unpack it if necessary."""
+    def get(self, name: bytes, kind: str | None = None) -> CatalogObject | None:  # type: ignore[override]  # no default
+        """Return an object, if it exists. Raises UsageError if it is not of the type `kind`."""
         if self._images and name in self:
             self._preserve(name)
-        if name in self.running:
-            return self.running[name]
-        return self._unpack(name) if name in self._packed else None
+        target = self.running.get(name) or (self._unpack(name) if name in self._packed else None)
+        if target is not None and target.row.kind != kind and kind is not None:
+            problem = f"this name is used for a {target.row.kind}, not a {kind}"
+            raise UsageError(f"{problem}: choose another name")
+        return target
 
     def __setitem__(self, name: bytes, target: CatalogObject) -> None:
         if name in self:

@@ -89,6 +89,8 @@ class Table(Collection, Mapping[Any, bytes]):
     def __init__(self, journal: Journal, columns: int = 0, ranked: tuple[int, ...] = ()) -> None:
         self.size_bytes = 0
         """The total length of the entries."""
+        self.memory_bytes = 0
+        """The approximate memory of the entries, which exceeds the size of an image."""
         self.overhead_bytes = ENTRY_BYTES + CELL_BYTES * columns
         self._journal = journal
         self.width = columns
@@ -112,16 +114,12 @@ class Table(Collection, Mapping[Any, bytes]):
         """Return the key of an entry or a head."""
         raise NotImplementedError
 
-    def measure(self) -> int:
-        """Return the approximate memory of the entries, which exceeds the size of an image."""
-        return self.size_bytes + self.overhead_bytes * self._count
-
     def measure_entry(self, key: Any, value_bytes: int = 0) -> int:
-        """Return what an entry adds to `measure`."""
+        """Return what an entry adds to `memory_bytes`."""
         return len(self.pack(key)) + value_bytes + self.overhead_bytes
 
     def measure_stored(self, key: Any) -> int:
-        """Return what the entry of a key adds to `measure`, or 0 if there is none."""
+        """Return what the entry of a key adds to `memory_bytes`, or 0 if there is none."""
         entry = self._locate(key)[3]
         return 0 if entry is None else len(entry) + self.overhead_bytes
 
@@ -261,6 +259,7 @@ class Table(Collection, Mapping[Any, bytes]):
         page = self._pages[number]
         page.size_bytes += growth
         self.size_bytes += growth
+        self.memory_bytes = self.size_bytes + self.overhead_bytes * self._count
         count, size = len(page.entries), page.size_bytes
         if count > PAGE_ENTRIES_MAX or (size > IMAGE_RECORD_BYTES and count > 1):
             self._rebuild(number, number + 1)
@@ -401,6 +400,7 @@ class Table(Collection, Mapping[Any, bytes]):
         self._pages[start:], self._bounds[start:] = [page], [bound]
         self._count += len(entries)
         self.size_bytes += page.size_bytes
+        self.memory_bytes = self.size_bytes + self.overhead_bytes * self._count
         self._last_key = _NO_KEY
         for column in self._rankings:
             self._mark_stale(column, bound)

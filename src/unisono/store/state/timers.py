@@ -78,7 +78,7 @@ class Timers(Tracked):
 
     def measure(self) -> int:
         """Return the approximate memory of the clock and of the timers that wait for a tick."""
-        return CLOCK_BYTES + self._unstarted.measure() if self.count else 0
+        return CLOCK_BYTES + self._unstarted.memory_bytes if self.count else 0
 
     def find(self, key: Any) -> Timer | None:
         """Return the timer of a key, if it has one."""

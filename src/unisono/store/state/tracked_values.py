@@ -31,15 +31,7 @@ class Journal:
 
     def __init__(self) -> None:
         self.undo: list[UndoRecord] = CLOSED_UNDO_LOG
-        """The running command's changes, oldest first."""
-
-    def open(self) -> None:
-        """Allow changes."""
-        self.undo = []
-
-    def close(self) -> None:
-        """Reject further changes."""
-        self.undo = CLOSED_UNDO_LOG
+        """The running command's changes, oldest first. Only a list of its own allows changes."""
 
     def roll_back(self) -> None:
         """Undo the running command's changes."""

@@ -124,7 +124,7 @@ def split_run(width: int, arguments: list[Any]) -> Iterable[tuple[Any, ...]]:
     return zip(*[iter(arguments)] * width, strict=True) if width else repeat((), len(arguments))
 
 
-def split_runs(runs: list[Run]) -> Iterator[tuple[str, tuple[Any, ...]]]:
+def split_runs(runs: Iterable[Run]) -> Iterator[tuple[str, tuple[Any, ...]]]:
     """Yield the command name and the arguments of each call, in order."""
     for name, width, arguments in runs:
         for each in split_run(width, arguments):

@@ -239,7 +239,7 @@ async def test_long_polls_leave_nothing_behind(members: Members) -> None:
     assert len(connection.reads._open) == 300
     client.link.close()
     await asyncio.sleep(0.1)
-    assert (connection.identity.poll_bytes, gateway.member.changes._topics) == (0, {})
+    assert (connection.identity.poll_bytes, gateway.member.changes.topics) == (0, {})
 
 
 @on_members(1)

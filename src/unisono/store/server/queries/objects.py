@@ -19,7 +19,7 @@ from unisono.store.wire.keys import check_prefix, validate_number
 def _run_query(spec: QuerySpec, query: Query, *arguments: Any) -> Any:
     if spec.reads_clock:
         arguments = query.member.key_expiry.estimate_ms(query.name), *arguments
-    return spec.function(query.find(), *arguments)
+    return spec.function(query.catalog.read_builtin(query.kind, query.name), *arguments)
 
 
 def _register_queries() -> None:
