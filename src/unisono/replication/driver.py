@@ -826,10 +826,10 @@ class DiskWriter:
     def start(self) -> None:
         """Begin writing the next transaction, if there is one and none is in flight."""
         if self._transaction is None and self._is_running:
-            if self._is_closing or self._core.state.writes.is_checkpointing:
+            if not self._is_closing:
+                self._write(self._core.take_transaction(may_checkpoint=False))
+            if self._transaction is None:  # `run` encodes a checkpoint in slices
                 self._wake.set()
-            else:
-                self._write(self._core.take_transaction())
 
     def close(self) -> None:
         """Make `run` write the final transactions and return."""

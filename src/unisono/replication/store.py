@@ -88,7 +88,8 @@ class ThreadedStore:
 
     def begin_write(self, transaction: Transaction, done: _Done) -> None:
         """Start a `write`, and have the loop call `done` with its error or None."""
-        forks.check()
+        if not forks.IS_CHECKED[0]:
+            forks.check()
         if (thread := self._thread) is not None:
             thread.on_written = done
             thread.jobs.put(transaction)

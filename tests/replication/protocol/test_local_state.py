@@ -39,6 +39,7 @@ from unisono.replication.protocol.storage import (
     Contents,
     InstallSnapshot,
     RecordAssembler,
+    StageChunk,
     cut_into_chunks,
 )
 from unisono.replication.protocol.transfer import CatchUp, Donation, Fetch, is_busy
@@ -199,6 +200,23 @@ def test_checkpoint_keeps_the_later_entries() -> None:
     install = transaction.changes[-1]
     assert isinstance(install, InstallSnapshot)
     assert (install.header.position.index, install.discards_log) == (2, False)
+
+
+def test_caller_can_decline_to_encode_a_checkpoint() -> None:
+    assert local_state(b"1", commit=1).take_transaction(may_checkpoint=False)
+    state = local_state(b"1", b"2", commit=2, checkpoint_bytes=1)
+    assert state.take_transaction(may_checkpoint=False) is None
+    assert state.take_transaction()
+
+
+def test_backlog_counts_changes_until_they_are_stored() -> None:
+    state = local_state(b"1", commit=1)
+    written = state.writes.backlog_bytes
+    state.take_transaction()
+    state.writes.stage(StageChunk(0, bytes(100)))
+    assert state.writes.backlog_bytes == written + 100 > 100
+    state.on_stored()
+    assert state.writes.backlog_bytes == 100
 
 
 def test_entries_wait_for_a_checkpoint_whose_room_they_would_take() -> None:

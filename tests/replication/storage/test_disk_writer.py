@@ -21,8 +21,9 @@ class Harness:
     """A writer with a real store, and a core that always has a transaction."""
 
     def __init__(self, directory: Path) -> None:
-        self.core = Mock(take_transaction=Model().take, close=Mock(return_value=[]))
-        self.core.state.writes = Mock(is_dirty=False, is_checkpointing=False, measure_state=int)
+        take = Model().take
+        self.core = Mock(take_transaction=lambda **_: take(), close=Mock(return_value=[]))
+        self.core.state.writes = Mock(is_dirty=False, measure_state=int)
         self.core.state.prepare_transaction = list
         self.polled = asyncio.Semaphore(0)
         self.store = open_store(directory, NAME)

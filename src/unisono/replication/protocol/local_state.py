@@ -386,16 +386,20 @@ class LocalState:
         while self.writes.advance_checkpoint():
             yield
 
-    def take_transaction(self) -> Transaction | None:
-        """Return the next transaction, or None if there is none or one is still being written."""
+    def take_transaction(self, *, may_checkpoint: bool = True) -> Transaction | None:
+        """Return the next transaction, or None if there is none or one is still being written.
+
+        Without `may_checkpoint`, also return None during a checkpoint, which is slow to encode.
+        """
         if self._writing is not None or not self._settings.is_durable:
             return None
         if self.writes.needs_checkpoint:
             self.begin_checkpoint()
-        if not self.writes.is_dirty:
+        is_checkpointing = self.writes.checkpoint is not None
+        if not self.writes.is_dirty or (is_checkpointing and not may_checkpoint):
             return None
         self.disk.on_write_started()
-        if self._stored is not None and (chunks := self.writes.take_urgent_chunks()):
+        if is_checkpointing and self._stored and (chunks := self.writes.take_urgent_chunks()):
             self._writing = self._stored  # newer metadata would describe entries that are held back
             return Transaction(self._writing, chunks)
         self._writing = Metadata(
@@ -511,17 +515,14 @@ class WriteQueue:
         self.log_bytes = 0
         """The size of the entries that follow the installed snapshot."""
         self.snapshot_bytes = 0
+        self.backlog_bytes = 0
+        """The size of the changes that are not durable yet."""
         self._changes: list[Change] = []
-        self._queued_bytes = self._writing_bytes = self._staged_bytes = 0
-        self._queued_checkpoint_bytes = 0
+        self._queued_bytes = self._queued_checkpoint_bytes = self._staged_bytes = 0
         self._covered_bytes = self._expected_bytes = 0
         """`log_bytes` and the size of the state when the current checkpoint began."""
-        self._checkpoint: Iterator[StageChunk | InstallSnapshot] | None = None
-
-    @property
-    def backlog_bytes(self) -> int:
-        """The size of the changes that are not durable yet."""
-        return self._queued_bytes + self._writing_bytes
+        self.checkpoint: Iterator[StageChunk | InstallSnapshot] | None = None
+        """The rest of the current checkpoint, which is encoded on demand."""
 
     @property
     def is_overrun(self) -> bool:
@@ -533,7 +534,7 @@ class WriteQueue:
     @property
     def needs_checkpoint(self) -> bool:
         """Whether most of the store is obsolete, or the log has taken half of its room."""
-        if not self.log_bytes or self._checkpoint is not None or self.is_receiving:
+        if not self.log_bytes or self.checkpoint is not None or self.is_receiving:
             return False
         tuning, stored_bytes = self._tuning, self.snapshot_bytes + self.log_bytes
         if stored_bytes <= tuning.checkpoint_bytes and 2 * stored_bytes <= tuning.window_bytes:
@@ -542,20 +543,13 @@ class WriteQueue:
         live_bytes = min(state_bytes, self.snapshot_bytes)
         if tuning.checkpoint_bytes < stored_bytes - live_bytes > live_bytes:
             return True
-        return 2 * self.log_bytes > self._find_log_limit(state_bytes)
-
-    def _find_log_limit(self, state_bytes: int) -> int:
-        return self.space.find_log_limit(state_bytes, self.snapshot_bytes, self._tuning)
+        limit = self.space.find_log_limit(state_bytes, self.snapshot_bytes, tuning)
+        return 2 * self.log_bytes > limit
 
     def find_needed_space(self) -> Space:
         """Return the room that the current checkpoint and all later ones need."""
-        state_bytes = max(self.measure_state(), self._expected_bytes if self._checkpoint else 0)
+        state_bytes = max(self.measure_state(), self._expected_bytes if self.checkpoint else 0)
         return Space.needed_for(state_bytes, self.snapshot_bytes + self.log_bytes, self._tuning)
-
-    @property
-    def is_checkpointing(self) -> bool:
-        """Whether the next transaction includes part of a checkpoint, which is slow to encode."""
-        return self._checkpoint is not None or self.needs_checkpoint
 
     def append(self, entry: LogEntry) -> None:
         """Queue an entry."""
@@ -568,12 +562,13 @@ class WriteQueue:
             self._changes.append(AppendEntries([entry]))
         size = len(entry.data) + ENTRY_OVERHEAD_BYTES
         self._queued_bytes += size
+        self.backlog_bytes += size
         self.log_bytes += size
         self.is_dirty = True
 
     def begin_receiving(self) -> None:
         """Reserve the staging area for a peer's snapshot, abandoning any checkpoint."""
-        self.is_receiving, self._checkpoint = True, None
+        self.is_receiving, self.checkpoint = True, None
 
     def stage(self, chunk: StageChunk) -> None:
         """Queue a chunk of a snapshot."""
@@ -581,6 +576,7 @@ class WriteQueue:
             self._changes.append(chunk)
             self._staged_bytes = len(chunk.data) + (self._staged_bytes if chunk.number else 0)
             self._queued_bytes += len(chunk.data)
+            self.backlog_bytes += len(chunk.data)
             self.is_dirty = True
 
     def install(self, change: InstallSnapshot) -> None:
@@ -589,7 +585,7 @@ class WriteQueue:
             self._changes.append(change)
             self.snapshot_bytes, self._staged_bytes = self._staged_bytes, 0
             self.log_bytes = 0 if change.discards_log else self.log_bytes - self._covered_bytes
-            self._checkpoint = None
+            self.checkpoint = None
             self.is_dirty = True
 
     def replace(self, header: SnapshotHeader, chunks: Iterable[bytes]) -> None:
@@ -601,18 +597,18 @@ class WriteQueue:
 
     def begin_checkpoint(self, header: SnapshotHeader, chunks: Iterable[bytes]) -> None:
         """Start writing a snapshot of the local state in the background."""
-        self._checkpoint = _checkpoint_changes(header, chunks)
+        self.checkpoint = _checkpoint_changes(header, chunks)
         self._covered_bytes, self._expected_bytes = self.log_bytes, self.measure_state()
         self.is_dirty = True
 
     def advance_checkpoint(self) -> bool:
         """Queue the next part of the checkpoint. Return False if the transaction has enough."""
         # Write as much of the checkpoint as of the log, or the log could outgrow it.
-        if self._checkpoint is None or 2 * self._queued_checkpoint_bytes > self._queued_bytes:
+        if self.checkpoint is None or 2 * self._queued_checkpoint_bytes > self._queued_bytes:
             return False
         if self._queued_checkpoint_bytes and self._queued_bytes >= self.space.transaction_bytes:
             return False
-        change = next(self._checkpoint)
+        change = next(self.checkpoint)
         if isinstance(change, StageChunk):
             self.stage(change)
             self._queued_checkpoint_bytes += len(change.data)
@@ -621,35 +617,34 @@ class WriteQueue:
         return True
 
     def take_urgent_chunks(self) -> list[Change]:
-        """Return only the checkpoint's next chunks, if the queued entries would take its room.
+        """During a checkpoint, return only its next chunks if the entries would take its room.
 
         Only a complete checkpoint frees space, so a volume that filled up first would stay full.
         """
-        if self._checkpoint is None or self.log_bytes <= self._find_log_limit(self._expected_bytes):
+        limit = self.space.find_log_limit(self._expected_bytes, self.snapshot_bytes, self._tuning)
+        if self.log_bytes <= limit:
             return []
         self.advance_checkpoint()
         if any(type(each) is InstallSnapshot for each in self._changes):
             return []
         chunks = [each for each in self._changes if type(each) is StageChunk]
         self._changes = [each for each in self._changes if type(each) is not StageChunk]
-        self._writing_bytes = sum(len(each.data) for each in chunks)
-        self._queued_bytes -= self._writing_bytes
+        self._queued_bytes -= sum(len(each.data) for each in chunks)
         self._queued_checkpoint_bytes = 0
         return [*chunks]
 
     def take(self) -> list[Change]:
         """Return the changes for the next transaction."""
-        while self._checkpoint is not None and self.advance_checkpoint():
+        while self.checkpoint is not None and self.advance_checkpoint():
             pass
-        self._queued_checkpoint_bytes = 0
+        self._queued_bytes = self._queued_checkpoint_bytes = 0
         changes, self._changes = self._changes, []
-        self._writing_bytes, self._queued_bytes = self._queued_bytes, 0
-        self.is_dirty = self._checkpoint is not None
+        self.is_dirty = self.checkpoint is not None
         return changes
 
     def on_stored(self) -> None:
         """Record that the changes last taken are durable."""
-        self._writing_bytes = 0
+        self.backlog_bytes = self._queued_bytes
 
 
 def _checkpoint_changes(

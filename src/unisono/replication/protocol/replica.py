@@ -848,9 +848,9 @@ class ReplicaCore:
         writes = self.state.writes
         return writes.backlog_bytes > writes.space.transaction_bytes // 4
 
-    def take_transaction(self) -> Transaction | None:
+    def take_transaction(self, *, may_checkpoint: bool = True) -> Transaction | None:
         """Return the next transaction to write, if any. Call `on_stored` once it is durable."""
-        return self.state.take_transaction()
+        return self.state.take_transaction(may_checkpoint=may_checkpoint)
 
     def on_stored(self) -> None:
         """Handle the completion of a transaction."""
