@@ -84,3 +84,8 @@ def test_regular_keys_are_accepted(keys: Any) -> None:
 def test_a_repeated_key_cannot_hide_nesting_that_depends_on_the_stack() -> None:
     with pytest.raises(WireError, match="nested"):
         vet_argument(b"\x82\xa1a" + b"\x91" * 400 + b"\xc0\xa1a\xc0")
+
+
+def test_a_map_inside_a_key_is_checked_before_the_key_is_decoded() -> None:
+    with pytest.raises(WireError, match="hash collisions"):
+        vet_argument(b"\x81\x91" + encode_plain(dict.fromkeys(MULTIPLES)) + b"\xc0")

@@ -25,10 +25,10 @@ checked once, before they enter the log, and stored values by each process that 
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from itertools import chain
+from math import inf
 from struct import Struct
 from struct import error as StructError
 from sys import hash_info
@@ -322,52 +322,40 @@ def copy_scalar(value: Any) -> Any:
 
 _ARRAY_HEADER_BYTES: Final = dict.fromkeys(range(0x90, 0xA0), 1) | {0xDC: 3, 0xDD: 5}
 _MAP_HEADER_BYTES: Final = dict.fromkeys(range(0x80, 0x90), 1) | {0xDE: 3, 0xDF: 5}
+_HEADER_BYTES: Final = _ARRAY_HEADER_BYTES | _MAP_HEADER_BYTES
 _EXTENSION_HEADER_BYTES: Final = {0xC7: 3, 0xC8: 4, 0xC9: 6}
-_MAY_CONTAIN_ITEMS: Final = frozenset(
-    {*_ARRAY_HEADER_BYTES, *_MAP_HEADER_BYTES, *_EXTENSION_HEADER_BYTES, *range(0xD4, 0xD9)}
-)
+_MAY_CONTAIN_ITEMS: Final = frozenset({*_HEADER_BYTES, *_EXTENSION_HEADER_BYTES, *range(0xD4, 0xD9)})
 _SALTED: Final = frozenset({str, bytes})
 _TABLE_SLOTS_MIN: Final = 8
 _PERTURB_SHIFT: Final = 5
 _UNSIGNED: Final = 2**hash_info.width - 1
 _COLLISION: Final = "the keys of a dict have too many hash collisions: use strings as keys"
+_TOO_COSTLY: Final = (
+    f"the arguments have too many items (maximum {CLIENT_ITEMS_PER_BATCH_MAX} for a client) or are "
+    "nested too deeply for their size: split the command"
+)
 _split_array: Final = msgpack.Decoder(list[Raw]).decode
-
-
-@dataclass(slots=True)
-class _Allowance:
-    """The decoding work that the rest of a batch may still cause."""
-
-    items: int
-    scanned_bytes: int
-
-    def spend(self, items: int, scanned_bytes: int = 0) -> None:
-        self.items -= items
-        self.scanned_bytes -= scanned_bytes
-        if self.items < 0 or self.scanned_bytes < 0:
-            raise WireError(
-                f"the arguments have too many items (maximum {CLIENT_ITEMS_PER_BATCH_MAX} for a "
-                "client) or are nested too deeply for their size: split the command"
-            )
 
 
 def check_client_batch(runs: bytes) -> None:
     """Raise WireError if a batch fails `check_cost`, or would take the members long to decode."""
     if len(runs) > SMALL_BYTES:
-        allowance = _Allowance(CLIENT_ITEMS_PER_BATCH_MAX, CLIENT_SCANNED_BYTES_MAX)
-        check_cost(runs, SMALL_BYTES, allowance)
+        check_cost(runs, SMALL_BYTES, CLIENT_ITEMS_PER_BATCH_MAX, CLIENT_SCANNED_BYTES_MAX)
 
 
 def check_cost(
-    data: bytes, small_bytes: int = SMALL_BYTES, allowance: _Allowance | None = None
+    data: bytes, small_bytes: int = SMALL_BYTES, items_max: float = inf, bytes_max: float = inf
 ) -> None:
-    """Raise WireError if `data` has colliding keys, is nested too deeply or exceeds `allowance`.
+    """Raise WireError if `data` has colliding keys, is nested too deeply or exceeds a limit.
 
+    The limits apply to the total number of items in its containers, and to their total size.
     Parts of up to `small_bytes` are not examined. Malformed data may or may not pass.
     """
     try:
         if len(data) > small_bytes:
-            _check(memoryview(data), small_bytes, DECODED_DEPTH_MAX, allowance)
+            # This decodes the keys, so a map inside a key has to be checked before its parent.
+            for keys in reversed(_scan(data, small_bytes, items_max, bytes_max)):
+                _check_keys(keys)
     except (DecodeError, ValueError, OverflowError, RecursionError) as error:
         raise WireError(f"cannot decode a value of {len(data)} bytes: {error}") from error
 
@@ -380,46 +368,46 @@ def check_written(data: bytes, small_bytes: int = SMALL_BYTES) -> None:
         raise UsageError(f"the value cannot be replicated: {error}") from error
 
 
-def _check(data: memoryview, small_bytes: int, depth: int, allowance: _Allowance | None) -> None:
-    start = _EXTENSION_HEADER_BYTES.get(data[0])
-    if start is not None and data[start - 1] == TUPLE_CODE:
-        data = data[start:]
-        if data[0] not in _ARRAY_HEADER_BYTES:
-            raise WireError("a tuple must contain an array")
-    is_map = data[0] in _MAP_HEADER_BYTES
-    if not is_map and data[0] not in _ARRAY_HEADER_BYTES:
-        return
-    if not depth:
-        raise WireError(f"containers are nested more than {DECODED_DEPTH_MAX} deep")
-    if allowance is not None:
-        allowance.spend(_count_items(data), len(data))
-    items = _split_map(data) if is_map else _split_array(data)
-    large, unexamined = [], 0
-    for item in items:
-        each = memoryview(item)
-        if each[0] in _MAY_CONTAIN_ITEMS:
-            if len(each) > small_bytes:
-                large.append(each)
-            else:
-                unexamined += len(each)
-    if allowance is not None and unexamined:  # such a part may have an item in every byte
-        allowance.spend(unexamined)
-    for each in large:
-        _check(each, small_bytes, depth - 1, allowance)
-    if is_map:
-        _check_keys(items[::2])
+def _scan(data: bytes, small_bytes: int, items_left: float, bytes_left: float) -> list[list[Raw]]:
+    """Return the keys of each large map, parents first. Repeated keys are included."""
+    maps, pending = [], [(memoryview(data), DECODED_DEPTH_MAX)]
+    while pending:
+        part, depth = pending.pop()
+        if part[0] in _EXTENSION_HEADER_BYTES:
+            part = _unwrap_tuple(part)
+        if (start := _HEADER_BYTES.get(first := part[0])) is None:
+            continue
+        if not depth:
+            raise WireError(f"containers are nested more than {DECODED_DEPTH_MAX} deep")
+        is_map = first in _MAP_HEADER_BYTES
+        length = int.from_bytes(part[1:start]) if start > 1 else first & 0x0F
+        count = 2 * length if is_map else length
+        items_left, bytes_left = items_left - count, bytes_left - len(part)
+        if items_left < 0 or bytes_left < 0:
+            raise WireError(_TOO_COSTLY)
+        items = _split_array(_array_header(count) + part[start:] if is_map else part)
+        if is_map:
+            maps.append(items[::2])
+        for raw in items:
+            item = memoryview(raw)
+            if item[0] in _MAY_CONTAIN_ITEMS:
+                if len(item) > small_bytes:
+                    pending.append((item, depth - 1))
+                else:  # it may have an item in every byte
+                    items_left -= len(item)
+    if items_left < 0:
+        raise WireError(_TOO_COSTLY)
+    return maps
 
 
-def _count_items(data: memoryview) -> int:
-    """Return the number of items in an array, or of keys and values in a map."""
-    start = _ARRAY_HEADER_BYTES.get(data[0]) or _MAP_HEADER_BYTES[data[0]]
-    count = int.from_bytes(data[1:start]) if start > 1 else data[0] & 0x0F
-    return count if data[0] in _ARRAY_HEADER_BYTES else 2 * count
-
-
-def _split_map(data: memoryview) -> list[Raw]:
-    """Return a map's keys and values alternately, including those of repeated keys."""
-    return _split_array(_array_header(_count_items(data)) + data[_MAP_HEADER_BYTES[data[0]] :])
+def _unwrap_tuple(extension: memoryview) -> memoryview:
+    """Return the array in a tuple, or any other extension as it is."""
+    start = _EXTENSION_HEADER_BYTES[extension[0]]
+    if extension[start - 1] != TUPLE_CODE:
+        return extension
+    if extension[start] not in _ARRAY_HEADER_BYTES:
+        raise WireError("a tuple must contain an array")
+    return extension[start:]
 
 
 def _array_header(count: int) -> bytes:
