@@ -78,7 +78,7 @@ This is `await items.set("key", "value")`, from a client of a backup.
    flush} batches and numbers it. It keeps the batch until it is answered.
 2. **The gateway** of its member reads the frame in {store/server/gateway/connection.py
    Connection.serve}. {store/server/gateway/writes.py Writes.write} checks its number and the
-   client's permissions, and {store/server/member.py Member.write} submits it to the log.
+   client's permissions, and {store/server/member.py Member.submit} submits it to the log.
 3. **The backup** sends it to the primary at the end of this iteration of the event loop, in
    {replication/driver.py ReplicaDriver._flush}. The request comes from
    {replication/protocol/replica.py ReplicaCore.take_direct}, and travels through

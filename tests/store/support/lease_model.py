@@ -168,7 +168,7 @@ class ModelMember:
     def _receive(self) -> None:
         for each in self.log.entries[self.executed :] if self.is_connected else ():
             self.executed += 1
-            self.position = SimpleNamespace(index=self.executed)
+            self.position = self.core.state.executor.position = SimpleNamespace(index=self.executed)
             if not each.client:
                 self._member.start_view(self.executed, self._create_view(each.token_base))
             elif each.data:

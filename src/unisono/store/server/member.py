@@ -1,8 +1,8 @@
 """A member of the store: one replica of the log, and the catalog that executes it.
 
-A gateway passes each client's write to `Member.write`, which submits it to the driver. Once a
-majority has stored the entry, every member executes it, and the one that has submitted it gives the
-outcome back to its gateway. The member also runs what depends on time, which the catalog must not
+A gateway passes each client's write to `Member.submit`, which hands it to the driver. Once a
+majority has stored the entry, every member executes it, and the one that has submitted it leaves
+the outcome in `executions`. The member also runs what depends on time, which the catalog must not
 read: `LeaseExpiry` and `KeyExpiry` turn deadlines into entries of the log. Likewise,
 `CapacityMonitor` logs how much the member's disk and memory can hold.
 """
@@ -51,7 +51,7 @@ from unisono.store.server.watches import Changes, IdleConsumers, Watches
 from unisono.store.state import effects, heap
 from unisono.store.state.catalog import Catalog, CatalogReceiver, describe_shortage
 from unisono.store.state.lease_records import Outcome
-from unisono.store.state.operations import AddKey, Capacity, ClientWrite, encode_operation
+from unisono.store.state.operations import AddKey, Capacity, encode_operation
 
 STALL_WARNING_SECONDS: Final = 5.0
 """How long a member waits for a view before it logs the reason."""
@@ -163,8 +163,8 @@ class Member:
         self.connection_demand, self.identity_demand = Demand(), Demand()
         self._loop = asyncio.get_running_loop()
         self._gateways: dict[Frontend, None] = {}
-        self._executions: dict[tuple[int, int, int], Execution] = {}
-        """The requests in flight, by lease, attempt and number."""
+        self.executions: dict[tuple[int, int, int], Execution] = {}
+        """The writes that the gateways have submitted, by lease, attempt and number."""
         self._task: asyncio.Task[None] | None = None
         self._closing = asyncio.Event()
         self._end_reason: Exception | None = None
@@ -292,19 +292,6 @@ class Member:
         except UsageError:
             self._loop.call_soon(callback, CommitUnknown("the member has stopped"))
 
-    def write(self, request: ClientWrite, callback: Callable[[Execution], object]) -> None:
-        """Log a request, and call back once that is over, whatever the outcome."""
-        key = request.lease, request.attempt, request.number
-        execution = self._executions[key] = Execution()
-        started_at = self._loop.time()
-
-        def finish(_unknown: CommitUnknown | None) -> None:
-            self._executions.pop(key, None)
-            callback(execution)
-            self.write_latency.record(started_at, self._loop.time())
-
-        self.submit(request, finish)
-
     def note_demand(self) -> None:
         """Record that a client without a budget here is waiting, such as one of another member."""
         self.connection_demand.party = self.identity_demand.party = None
@@ -328,7 +315,7 @@ class Member:
         if self.capacity.credit_bytes < 0:
             self.capacity.wake()
         if (request := applied.request) is not None:
-            execution = self._executions.get((request.lease, request.attempt, request.number))
+            execution = self.executions.get((request.lease, request.attempt, request.number))
             if execution is None:
                 self.note_demand()
             else:

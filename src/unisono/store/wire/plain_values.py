@@ -324,7 +324,9 @@ _ARRAY_HEADER_BYTES: Final = dict.fromkeys(range(0x90, 0xA0), 1) | {0xDC: 3, 0xD
 _MAP_HEADER_BYTES: Final = dict.fromkeys(range(0x80, 0x90), 1) | {0xDE: 3, 0xDF: 5}
 _HEADER_BYTES: Final = _ARRAY_HEADER_BYTES | _MAP_HEADER_BYTES
 _EXTENSION_HEADER_BYTES: Final = {0xC7: 3, 0xC8: 4, 0xC9: 6}
-_MAY_CONTAIN_ITEMS: Final = frozenset({*_HEADER_BYTES, *_EXTENSION_HEADER_BYTES, *range(0xD4, 0xD9)})
+_MAY_CONTAIN_ITEMS: Final = frozenset(
+    {*_HEADER_BYTES, *_EXTENSION_HEADER_BYTES, *range(0xD4, 0xD9)}
+)
 _SALTED: Final = frozenset({str, bytes})
 _TABLE_SLOTS_MIN: Final = 8
 _PERTURB_SHIFT: Final = 5

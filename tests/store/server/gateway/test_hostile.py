@@ -183,7 +183,7 @@ async def test_unread_pings_take_bounded_memory(scene: Scene) -> None:
     rogue.send(messages.Ping(1))
     await asyncio.sleep(0.1)
     *_, stalled = scene.gateway.connections
-    assert 0 < stalled.stream.unsent_bytes < 120
+    assert 0 < len(stalled.stream.unsent) < 120
     assert not stalled.stream.is_reading
 
 

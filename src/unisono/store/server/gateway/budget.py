@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Hashable, Iterator
 from math import inf
-from time import perf_counter, thread_time
+from time import monotonic, perf_counter, thread_time
 from typing import Final, Generic, NamedTuple, Protocol, TypeVar
 
 from unisono._base.inline_calls import run_inline
@@ -247,6 +247,8 @@ class Stopwatch:
         self.start: Callable[[], float] = float if run_inline.get() else perf_counter
         """Returns the argument for `stop`."""
         self.cpu_time: Callable[[], float] = float if run_inline.get() else thread_time
+        self.now = asyncio.get_running_loop().time if run_inline.get() else monotonic
+        """Returns the time for latencies, which also passes in a simulation."""
         self._sample = self.cpu_time()
         self._sample_due = 0.0
 

@@ -26,7 +26,6 @@ from unisono._base.errors import (
     UsageError,
     WireError,
 )
-from unisono._base.framing import FrameDecoder
 from unisono._base.levels import Levels, clean_release, describe_mismatch
 from unisono._base.version import VERSION
 from unisono._os import forks
@@ -36,12 +35,11 @@ from unisono.store.limits import RESULT_BYTES_MAX
 from unisono.store.server.clients import Principal
 from unisono.store.server.gateway import budget
 from unisono.store.server.gateway.budget import Budget, Identity
-from unisono.store.server.gateway.host import Host, Requester
+from unisono.store.server.gateway.host import Host
 from unisono.store.server.gateway.writes import Writes
 from unisono.store.server.queries import Need, Query, find_handler
 from unisono.store.server.watches import Waiters, complete, release_all
 from unisono.store.wire import messages
-from unisono.store.wire.messages import FRAME_BYTES_MAX, LENGTH_BYTES
 from unisono.store.wire.payloads import encode_error, encode_value
 from unisono.store.wire.plain_values import check_client_batch, decode_unchecked
 
@@ -73,9 +71,9 @@ class Connection:
         self.stream = Stream(stream, self._on_readable, self.serve)
         self.writes = Writes(self)
         self.reads = Reads(self, self.writes)
-        self._driver = host.member.driver
+        self._executor = host.member.driver.core.state.executor
         self._loop = asyncio.get_running_loop()
-        self._now = self._loop.time
+        self._now = host.stopwatch.now
         self._pid = client.pid
         self._budget = Budget(budget.CONNECTION_SHARE, host.connection_demand)
         self._shared = identity.renewal_budget
@@ -117,14 +115,20 @@ class Connection:
     def spend(self, seconds: float) -> None:
         """Record CPU time that is free if no other client is waiting."""
         self._unbilled += seconds
-        if (now := self._now()) < self._bill_at and self._unbilled < budget.UNBILLED_SECONDS_MAX:
-            return
-        seconds, self._unbilled, self._bill_at = self._unbilled, 0.0, now + budget.BILLING_SECONDS
+        if self._unbilled >= budget.UNBILLED_SECONDS_MAX:
+            self._bill()
+
+    def _bill(self, step_seconds: float = 0.0) -> None:
+        """Pass on what has added up, and a step that has just ended."""
+        seconds, now = self._unbilled + step_seconds, self._loop.time()
+        self._unbilled, self._bill_at = 0.0, self._now() + budget.BILLING_SECONDS
         if self.identity.is_privileged:
             self.host.member.note_demand()
         else:
             self._budget.spend(seconds, now)
             self._shared.spend(seconds, now)
+        if step_seconds > budget.STEP_SECONDS_MAX:
+            self.charge(step_seconds * budget.LONG_TURN_PART)
 
     # -- turns -------------------------------------------------------------------------------------
 
@@ -164,13 +168,15 @@ class Connection:
                     self._handle_frames()
                 if reads.ready:
                     reads.answer_ready(started_at + budget.TURN_SECONDS)
-            if stream.unsent_bytes or self._is_status_due:
+            if stream.unsent or self._is_status_due:
                 self._write()
         finally:
-            seconds, self._is_serving = stopwatch.stop(started_at), False
-        self.spend(seconds)
-        if seconds > budget.STEP_SECONDS_MAX:
-            self.charge(seconds * budget.LONG_TURN_PART)
+            self._is_serving = False
+        unbilled = self._unbilled + stopwatch.start() - started_at
+        if unbilled < budget.UNBILLED_SECONDS_MAX and self._now() < self._bill_at:
+            self._unbilled = unbilled
+        else:
+            self._bill(stopwatch.stop(started_at))
         if self._has_input or reads.ready or reads.woken or not stream.is_reading:
             self._schedule_rest()
 
@@ -181,7 +187,7 @@ class Connection:
         if not (self._has_input or stream.is_reading):
             stream.set_reading(is_reading=True)
         self.reads.schedule_wakeups()
-        has_answers = self.reads.ready and stream.unsent_bytes <= budget.WRITE_BYTES
+        has_answers = self.reads.ready and len(stream.unsent) <= budget.WRITE_BYTES
         if self._awaited is None and (has_answers or (self._has_input and self._has_room)):
             self._awaited = self._budget if self._budget.is_contended else self._shared
             if self._awaited.is_exhausted:
@@ -199,7 +205,7 @@ class Connection:
         reads, writes = self.reads, self.writes
         return (
             self.stream.is_open
-            and self.stream.unsent_bytes <= budget.WRITE_BYTES
+            and len(self.stream.unsent) <= budget.WRITE_BYTES
             and writes.count < budget.REQUESTS_IN_FLIGHT_MAX
             and reads.count + writes.renewals < budget.READS_IN_FLIGHT_MAX
             and reads.size + writes.size < budget.REQUEST_BYTES_IN_FLIGHT_MAX
@@ -214,19 +220,22 @@ class Connection:
         self.close("the client has disconnected")
 
     def _handle_frames(self) -> None:
+        received = self.stream.received
         try:
             for _ in range(budget.FRAMES_PER_TURN_MAX):
-                if (message := self._deferred) is None:
-                    if (frame := self.stream.decoder.next()) is None:
-                        self._has_input = False
-                        return
-                    message = self._deferred = messages.decode_from_client(frame)
+                message = self._deferred = self._deferred or messages.take_from_client(received)
+                if message is None:
+                    self._has_input = False
+                    return
                 if self._shared is not self.identity.budget and self._changes_budget(message):
                     return
                 if self._shared.is_held or not self._has_room:
                     return
                 self._deferred = None
                 self._handle(message)
+                if not received:
+                    self._has_input = False
+                    return
         except WireError as error:
             self.host.counters["malformed_messages"] += 1
             self.refuse(CsError.MESSAGE_ERROR, str(error))
@@ -241,23 +250,22 @@ class Connection:
     def _handle(self, message: messages.FromClient) -> None:
         if (self.hello is None) is not (type(message) is messages.Hello):
             raise WireError(f"unexpected message {type(message).__name__}")
-        match message:
-            case messages.Read():
-                self.reads.start(message)
-            case messages.Write():
-                self.writes.write(message)
-            case messages.Renew():
-                self.writes.renew(message)
-            case messages.Ping():
-                self.reply(message.id, encode_value(None))
-            case messages.Cancel():
-                self.reads.cancel(message.id)
-            case messages.OpenSession():
-                self.writes.open_session(message)
-            case messages.Resume():
-                self.writes.resume(message)
-            case messages.Hello():
-                self._on_hello(message)
+        if type(message) is messages.Read:  # `match` takes several times as long
+            self.reads.start(message)
+        elif type(message) is messages.Write:
+            self.writes.write(message)
+        elif type(message) is messages.Renew:
+            self.writes.renew(message)
+        elif type(message) is messages.Ping:
+            self.reply(message.id, encode_value(None))
+        elif type(message) is messages.Cancel:
+            self.reads.cancel(message.id)
+        elif type(message) is messages.OpenSession:
+            self.writes.open_session(message)
+        elif type(message) is messages.Resume:
+            self.writes.resume(message)
+        elif type(message) is messages.Hello:
+            self._on_hello(message)
 
     def _on_hello(self, hello: messages.Hello) -> None:
         scope = hello.scope if hello.pid == self._pid else ""
@@ -286,16 +294,13 @@ class Connection:
 
     def reply(self, request: int, value: bytes) -> None:
         """Send a `Reply`."""
-        self.send(messages.Reply(request, self._driver.position.index, value))
+        self.stream.queue(messages.Reply(request, self._executor.position.index, value))
+        self.wake()
 
-    def send(self, message: messages.FromMember, *, may_serve: bool = True) -> None:
-        """Send a message. If it `may_serve`, reads may be answered before it returns."""
-        if self.stream.unsent_bytes <= budget.BACKLOG_BYTES_MAX:
-            self.stream.queue(messages.encode_frame(message))
-        if may_serve:
-            self.wake()
-        else:
-            self.host.expedite(self)
+    def send(self, message: messages.FromMember) -> None:
+        """Send a message. Reads may be answered before this returns."""
+        self.stream.queue(message)
+        self.wake()
 
     def on_status(self) -> None:
         """Send the member's status, or refuse a client that lacks the cluster's format level."""
@@ -310,15 +315,15 @@ class Connection:
 
     def _write(self) -> None:
         stream = self.stream
-        if stream.unsent_bytes > budget.BACKLOG_BYTES_MAX:
+        if len(stream.unsent) > budget.BACKLOG_BYTES_MAX:
             self.host.counters["slow_clients"] += 1
             self.close("the client has fallen too far behind")
             return
         if stream.is_write_blocked:
             stream.flush()
         if stream.is_open and not stream.is_write_blocked:
-            if self._is_status_due:
-                stream.queue(self.host.status_frame, is_urgent=True)
+            if self._is_status_due and not stream.is_broken:
+                stream.unsent[:0] = self.host.status_frame  # no frame has been sent in part
             self._is_status_due, self._has_written = False, True
             stream.flush()
 
@@ -328,7 +333,7 @@ class Connection:
     def buffered_bytes(self) -> int:
         """The approximate memory that the member holds for this client's input and output."""
         held = self.reads.size + self._deferred_bytes
-        return self.stream.decoder.buffered_bytes + self.stream.unsent_bytes + held
+        return len(self.stream.received) + len(self.stream.unsent) + held
 
     @property
     def _deferred_bytes(self) -> int:
@@ -354,7 +359,7 @@ class Connection:
         if stream.is_broken:
             self._on_disconnected()
             return
-        is_kept_waiting = self._has_input and not stream.unsent_bytes
+        is_kept_waiting = self._has_input and not stream.unsent
         if is_kept_waiting and not self._has_written:
             self.on_status()  # its pings are not being read
             self.serve()
@@ -369,7 +374,7 @@ class Connection:
     def refuse(self, code: CsError, reason: str) -> None:
         """Tell the client why, if the socket has room for that, and close the connection."""
         if self.stream.is_open:
-            self.stream.queue(messages.encode_frame(messages.Refusal(code, reason)))
+            self.stream.queue(messages.Refusal(code, reason))
             self.stream.flush()
             self.close(reason)
 
@@ -401,31 +406,27 @@ class Stream:
     def __init__(
         self, stream: Socket, on_readable: Callable[[], object], on_writable: Callable[[], object]
     ) -> None:
-        self.decoder = FrameDecoder(LENGTH_BYTES, FRAME_BYTES_MAX, includes_header=False)
+        self.received, self.unsent = bytearray(), bytearray()
         self.is_open = self.is_reading = True
         self.is_write_blocked = False
         self.is_broken = False
         """Whether a write has failed. The client's last requests can still be read."""
         self.progress = 0
         """Increases whenever the client sends something, or makes room for a blocked write."""
-        self.unsent_bytes = 0
         self._socket = stream
         self._on_readable, self._on_writable = on_readable, on_writable
-        self._queued: list[bytes] = []
-        self._sending: bytes | memoryview = b""
-        """TLS requires an interrupted write to be repeated with the same data."""
         stream.watch_readable(on_readable)
         forks.watch(self)
 
     def receive(self, buffer: memoryview) -> bool:
-        """Pass one read through `buffer` to the decoder. Return False at the end of the stream."""
+        """Add one read to `received`, through `buffer`. Return False at the end of the stream."""
         try:
             count = self._socket.recv_into(buffer)
         except BlockingIOError:
             return True
         except OSError:
             return False
-        self.decoder.feed(buffer[:count].tobytes())
+        self.received += buffer[:count]
         self.progress += 1
         return count > 0
 
@@ -434,27 +435,22 @@ class Stream:
         self.is_reading = is_reading
         self._socket.watch_readable(self._on_readable if is_reading else None)
 
-    def queue(self, frame: bytes, *, is_urgent: bool = False) -> None:
-        """Add a frame to the output. If it `is_urgent`, it overtakes the others."""
-        if not self.is_broken:
-            self._queued.insert(0 if is_urgent else len(self._queued), frame)
-            self.unsent_bytes += len(frame)
+    def queue(self, message: messages.FromMember) -> None:
+        """Add a message to the output, unless the connection is about to be closed."""
+        if len(self.unsent) <= budget.BACKLOG_BYTES_MAX and not self.is_broken:
+            self.unsent += messages.encode_frame(message)
 
     def flush(self) -> None:
         """Send what the socket will take. If it is full, `on_writable` has to call this again."""
+        unsent = self.unsent
         try:
-            while self.unsent_bytes:
-                if not self._sending:
-                    self._sending, self._queued = b"".join(self._queued), []
-                data = self._sending
-                count = self._socket.sendmsg((data,), (), SEND_FLAGS)
-                self.unsent_bytes -= count
-                self._sending = memoryview(data)[count:] if count < len(data) else b""
+            while unsent:
+                del unsent[: self._socket.sendmsg((unsent,), (), SEND_FLAGS)]
         except BlockingIOError:
             pass
         except OSError:
             self._discard_output()
-        if self.is_write_blocked is not (self.unsent_bytes > 0):
+        if self.is_write_blocked is not bool(unsent):
             self.is_write_blocked = not self.is_write_blocked
             self._socket.watch_writable(self._on_room if self.is_write_blocked else None)
 
@@ -463,7 +459,8 @@ class Stream:
         self._on_writable()
 
     def _discard_output(self) -> None:
-        self._queued, self._sending, self.unsent_bytes, self.is_broken = [], b"", 0, True
+        self.unsent.clear()
+        self.is_broken = True
 
     def close(self) -> None:
         """Close the socket."""
@@ -484,7 +481,7 @@ class Reads:
     Answers are computed only as fast as the client reads them.
     """
 
-    def __init__(self, peer: Requester, writes: Writes) -> None:
+    def __init__(self, peer: Connection, writes: Writes) -> None:
         self.count = self.size = 0
         """The number of reads whose handlers have not run yet, and the size of their arguments."""
         self.batch: list[Accepted] | None = None
@@ -495,7 +492,9 @@ class Reads:
         self._writes = writes
         self._peer = peer
         self._readable = peer.client.permissions.read
-        self._host = peer.host
+        self._host, self._stream = peer.host, peer.stream
+        self._executor = peer.host.member.driver.core.state.executor
+        self._now = peer.host.stopwatch.now
         self._loop = asyncio.get_running_loop()
         self._open: dict[int, messages.Read | asyncio.Task[Any]] = {}
         self.woken: OrderedDict[int, Waiters] = OrderedDict()
@@ -518,11 +517,10 @@ class Reads:
         # Only a majority can confirm that a certificate has not been revoked.
         if not (handler.needs_majority or self._peer.client.certificate):
             self.ready.append((read, handler.function, 0, None))
-            self._peer.wake()
             return
         self._peer.identity.add_in_flight(len(read.arguments) + budget.READ_OVERHEAD_BYTES)
         position = self._writes.finished + self._writes.count
-        started_at = self._loop.time() if handler.needs_majority else None
+        started_at = self._now() if handler.needs_majority else None
         accepted = read, handler.function, position, started_at
         if self.batch is None:
             self.batch = [accepted]
@@ -545,9 +543,8 @@ class Reads:
         self._peer.identity.add_in_flight(-size)
         if unknown is not None:
             self._peer.refuse(CsError.TRY_AGAIN, "the read was not confirmed")
-        elif self._peer.stream.is_open:
-            self.behind_writes += batch
-            self.follow_writes()
+        elif self._stream.is_open:
+            (self.behind_writes if self._writes.count else self.ready).extend(batch)
             self._peer.wake()
 
     def follow_writes(self) -> None:
@@ -557,7 +554,7 @@ class Reads:
 
     def answer_ready(self, ends_at: float) -> None:
         """Run handlers until the stopwatch has passed `ends_at`."""
-        while self.ready and self._peer.stream.unsent_bytes <= budget.WRITE_BYTES:
+        while self.ready and len(self._stream.unsent) <= budget.WRITE_BYTES:
             read, function, _, started_at = self.ready.popleft()
             self.count -= 1
             self.size -= len(read.arguments)
@@ -565,7 +562,7 @@ class Reads:
                 del self._open[read.id]
                 self._run(read, function)
                 if started_at is not None:
-                    self._host.member.read_latency.record(started_at, self._loop.time())
+                    self._host.member.read_latency.record(started_at, self._now())
             if self.ready and self._host.stopwatch.start() > ends_at:
                 return
 
@@ -577,7 +574,7 @@ class Reads:
             if type(value) is CoroutineType:
                 self._start_poll(read, value, query.topics)
             else:
-                self._peer.reply(read.id, _encode_answer(value))
+                self._queue_answer(read.id, value)
         except Exception as error:  # noqa: BLE001  # re-raised in the client
             self._fail(read.id, error)
 
@@ -589,8 +586,15 @@ class Reads:
             self._host.counters["malformed_messages"] += 1
             raise UsageError(f"invalid arguments: {error}") from None
 
+    def _queue_answer(self, request: int, value: Any) -> None:
+        data = encode_value(value)
+        if len(data) > RESULT_BYTES_MAX:
+            text = f"result too large: {len(data)} bytes (maximum {RESULT_BYTES_MAX})"
+            raise ClusterError(CsError.TOO_BIG, f"{text}; read less at a time")
+        self._stream.queue(messages.Reply(request, self._executor.position.index, data))
+
     def _fail(self, request: int, error: Exception) -> None:
-        self._peer.send(messages.Failed(request, encode_error(error)))
+        self._stream.queue(messages.Failed(request, encode_error(error)))
 
     def cancel(self, request: int) -> None:
         """Withdraw a read, if it is still open."""
@@ -625,13 +629,11 @@ class Reads:
         task.add_done_callback(partial(self._on_poll_done, poll, size))
 
     async def _poll(self, request: int, poll: Coroutine[Any, Any, Any]) -> None:
-        answer: messages.Reply | messages.Failed
         try:
-            value = _encode_answer(await poll)
-            answer = messages.Reply(request, self._host.member.driver.position.index, value)
+            self._queue_answer(request, await poll)
         except Exception as error:  # noqa: BLE001  # re-raised in the client
-            answer = messages.Failed(request, encode_error(error))
-        self._peer.send(answer, may_serve=False)  # this step is being measured
+            self._fail(request, error)
+        self._host.expedite(self._peer)  # not `wake`, because this step is being measured
         if self._open.get(request) is asyncio.current_task():
             del self._open[request]
 
@@ -651,13 +653,13 @@ class Reads:
 
     def release(self, waiters: Waiters) -> None:
         """Queue long polls whose topic has changed."""
-        if self._peer.stream.is_open:
+        if self._stream.is_open:
             self.woken[id(waiters)] = waiters
             self.schedule_wakeups()
 
     def schedule_wakeups(self) -> None:
         """Ask for a turn if long polls are waiting for one."""
-        if self.woken and self._peer.stream.unsent_bytes <= budget.WRITE_BYTES:
+        if self.woken and len(self._stream.unsent) <= budget.WRITE_BYTES:
             self._host.fan_out.wait(self._wake_next, self._peer.identity)
 
     def _wake_next(self) -> None:
@@ -671,11 +673,3 @@ class Reads:
 
     def _spend_on_wakeup(self, seconds: float) -> None:
         self._host.fan_out.spend(seconds, self._loop.time())
-
-
-def _encode_answer(value: Any) -> bytes:
-    data = encode_value(value)
-    if len(data) > RESULT_BYTES_MAX:
-        text = f"result too large: {len(data)} bytes (maximum {RESULT_BYTES_MAX})"
-        raise ClusterError(CsError.TOO_BIG, f"{text}; read less at a time")
-    return data

@@ -41,10 +41,6 @@ class Output(Protocol):
     def is_open(self) -> bool:
         """Whether replies can still be sent."""
 
-    @property
-    def unsent_bytes(self) -> int:
-        """The size of the replies that the socket has yet to take."""
-
 
 class Requester(Protocol):
     """See `Connection` for the meaning of each attribute."""
@@ -67,13 +63,10 @@ class Requester(Protocol):
     def spend(self, seconds: float) -> None:
         """Record CPU time that is free if no other client is waiting."""
 
-    def wake(self) -> None:
-        """Serve the client now, or soon if more of its replies may follow."""
-
     def reply(self, request: int, value: bytes) -> None:
         """Send a `Reply`."""
 
-    def send(self, message: messages.FromMember, *, may_serve: bool = True) -> None:
+    def send(self, message: messages.FromMember) -> None:
         """Send a message."""
 
     def refuse(self, code: CsError, reason: str) -> None:

@@ -56,6 +56,7 @@ class Writes:
         self._scope = peer.client.permissions.write_scope
         self._member = peer.host.member
         self._table = self._member.catalog.leases
+        self._now = self._member.stopwatch.now
 
     def _count_in_flight(self, count: int, size: int = 0) -> None:
         size = count * (size + budget.REQUEST_OVERHEAD_BYTES)
@@ -155,10 +156,12 @@ class Writes:
         request = self._vet(write)
         self._submitted = write.number
         self._count_in_flight(1, len(write.runs))
-        self._member.write(request, partial(self._on_executed, write, self.lease))
+        key = self.lease, self._attempt, write.number
+        execution = self._member.executions[key] = Execution()
+        self._member.submit(request, partial(self._on_executed, write, key, execution, self._now()))
 
     def _vet(self, write: messages.Write) -> ClientWrite:
-        head = self.lease, self._attempt, write.number, write.received
+        lease, attempt, number, received = self.lease, self._attempt, write.number, write.received
         if not self._peer.identity.is_privileged:
             check_client_batch(write.runs)
         # Every encoding of a name contains its bytes, so most lock commands need not be decoded.
@@ -171,12 +174,31 @@ class Writes:
         except WireError:
             raise
         except UnisonoError as error:
-            return ClientWrite(*head, refusal=encode_error(error))
+            return ClientWrite(lease, attempt, number, received, refusal=encode_error(error))
         time = wall_time() // 10**9
-        return ClientWrite(*head, write.fences, write.kind, write.name, write.runs, time=time)
+        return ClientWrite(
+            lease,
+            attempt,
+            number,
+            received,
+            write.fences,
+            write.kind,
+            write.name,
+            write.runs,
+            time=time,
+        )
 
-    def _on_executed(self, write: messages.Write, lease: int, execution: Execution) -> None:
-        seconds = execution.cpu_seconds
+    def _on_executed(
+        self,
+        write: messages.Write,
+        key: tuple[int, int, int],
+        execution: Execution,
+        started_at: float,
+        _unknown: CommitUnknown | None,
+    ) -> None:
+        self._member.executions.pop(key, None)
+        self._member.write_latency.record(started_at, self._now())
+        lease, seconds = key[0], execution.cpu_seconds
         backlog = seconds * self._peer.identity.writes
         if seconds > budget.STEP_SECONDS_MAX or backlog > budget.BACKLOG_SECONDS_MAX:
             self._peer.charge(seconds)  # on every member, the ring or any other writer has to wait
