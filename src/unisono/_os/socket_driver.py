@@ -24,7 +24,7 @@ from unisono._os.leaks import call, close_leaked
 from unisono._os.socket_core import SocketCore
 from unisono._os.waiters import Waiters
 
-_SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0)
+SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0)
 _Core = TypeVar("_Core", bound=SocketCore)
 Watcher: TypeAlias = Callable[[], object] | None
 
@@ -96,7 +96,7 @@ class SocketDriver(ABC, Generic[_Core]):
         core = self.core
         try:
             while core.unsent_bytes and self._is_open:
-                core.sent(self._socket.sendmsg(core.output(), (), _SEND_FLAGS))
+                core.sent(self._socket.sendmsg(core.output(), (), SEND_FLAGS))
         except BlockingIOError:
             self._set_write_blocked(True)
         except OSError as error:

@@ -7,7 +7,6 @@ client that has to wait for something sends a `Read` that the member answers lat
 `payloads` encodes the commands in a write, and the values and errors in the replies.
 """
 
-import struct
 from typing import Annotated, Final, TypeAlias, final
 
 from msgspec import DecodeError, Meta, Struct, msgpack
@@ -203,7 +202,6 @@ class Failed(_Frame, frozen=True, tag=14):
 FromClient: TypeAlias = Hello | Read | Cancel | Write | Ping | OpenSession | Resume | Renew
 FromMember: TypeAlias = Refusal | Status | Reply | Failed
 
-_unpack_length: Final = struct.Struct("<I").unpack_from
 _encode: Final = msgpack.Encoder().encode
 _FROM_CLIENT: Final = msgpack.Decoder(FromClient)
 _FROM_MEMBER: Final = msgpack.Decoder(FromMember)
@@ -221,9 +219,7 @@ def encode_frame(message: FromClient | FromMember) -> bytes:
 
 def take_from_client(received: bytearray) -> FromClient | None:
     """Remove and decode the first message, or return None if it is incomplete. Raises WireError."""
-    if len(received) < LENGTH_BYTES:
-        return None
-    end = LENGTH_BYTES + _unpack_length(received)[0]
+    end = LENGTH_BYTES + int.from_bytes(received[:LENGTH_BYTES], "little")
     if end > FRAME_BYTES_MAX:
         raise WireError(f"invalid frame length {end}: expected at most {FRAME_BYTES_MAX}")
     if end > len(received):

@@ -189,6 +189,18 @@ async def test_replies_need_no_further_loop_iteration(members: Members) -> None:
 
 
 @on_members(1)
+async def test_requests_may_be_split_anywhere(members: Members) -> None:
+    client = await RawClient.connect()
+    for cut in range(1, 2 * len(messages.encode_frame(messages.Ping(1)))):
+        data = messages.encode_frame(messages.Ping(cut)) + messages.encode_frame(messages.Ping(99))
+        client.answers.clear()
+        for piece in data[:cut], data[cut:]:
+            client.send(piece)
+            await asyncio.sleep(0.01)
+        assert [*client.answers] == [cut, 99]
+
+
+@on_members(1)
 async def test_countdown_starts_with_the_write_that_takes_a_lock(members: Members) -> None:
     client = await RawClient.connect()
     await asyncio.sleep(5)

@@ -7,7 +7,6 @@ enter the log to `Writes`, and queries to `Reads`.
 from __future__ import annotations
 
 import asyncio
-import socket
 from collections import OrderedDict, deque
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
@@ -29,7 +28,7 @@ from unisono._base.errors import (
 from unisono._base.levels import Levels, clean_release, describe_mismatch
 from unisono._base.version import VERSION
 from unisono._os import forks
-from unisono._os.socket_driver import Socket
+from unisono._os.socket_driver import SEND_FLAGS, Socket
 from unisono.replication.admin import describe_call
 from unisono.store.limits import RESULT_BYTES_MAX
 from unisono.store.server.clients import Principal
@@ -43,7 +42,6 @@ from unisono.store.wire import messages
 from unisono.store.wire.payloads import encode_error, encode_value
 from unisono.store.wire.plain_values import check_client_batch, decode_unchecked
 
-SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0)
 _READ: Final = Need.READ
 Accepted: TypeAlias = tuple[messages.Read, Callable[..., Any], int, float | None]
 """A read, its handler, the value of `Writes.finished` from which it may run, and when it arrived.
@@ -332,16 +330,11 @@ class Connection:
     @property
     def buffered_bytes(self) -> int:
         """The approximate memory that the member holds for this client's input and output."""
-        held = self.reads.size + self._deferred_bytes
-        return len(self.stream.received) + len(self.stream.unsent) + held
-
-    @property
-    def _deferred_bytes(self) -> int:
+        size = len(self.stream.received) + len(self.stream.unsent) + self.reads.size
         match self._deferred:
             case messages.Write(runs=data) | messages.Read(arguments=data):
-                return len(data)
-            case _:
-                return 0
+                size += len(data)
+        return size
 
     @property
     def _silence_seconds_max(self) -> float:
@@ -407,6 +400,7 @@ class Stream:
         self, stream: Socket, on_readable: Callable[[], object], on_writable: Callable[[], object]
     ) -> None:
         self.received, self.unsent = bytearray(), bytearray()
+        """TLS repeats an interrupted write, so the start of `unsent` must not change meanwhile."""
         self.is_open = self.is_reading = True
         self.is_write_blocked = False
         self.is_broken = False

@@ -34,14 +34,6 @@ class Host(Protocol[C_contra]):
         """Discard a connection."""
 
 
-class Output(Protocol):
-    """The state of a connection's `Stream`."""
-
-    @property
-    def is_open(self) -> bool:
-        """Whether replies can still be sent."""
-
-
 class Requester(Protocol):
     """See `Connection` for the meaning of each attribute."""
 
@@ -51,8 +43,8 @@ class Requester(Protocol):
     hello: messages.Hello | None
 
     @property
-    def stream(self) -> Output:
-        """The connection's socket."""
+    def is_open(self) -> bool:
+        """Whether the client is still connected."""
 
     def create_query(self, kind: str, name: bytes) -> Query:
         """Return the context for a request."""

@@ -54,9 +54,7 @@ from unisono.store.server.gateway.server import Gateway
 from unisono.store.server.keyring import OWN_AUTHORITY, Keyring, KeyUser, refuse_old_list
 from unisono.store.state.leases import LOCK_TABLE
 from unisono.store.wire.addresses import TcpAddress, parse_address
-from unisono.store.wire.permissions import (
-    parse_uris,
-)
+from unisono.store.wire.permissions import parse_uris
 from unisono.store.wire.tls import (
     ACCEPTED,
     RECORD_BYTES_MAX,

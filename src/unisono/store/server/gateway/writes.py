@@ -133,7 +133,7 @@ class Writes:
         self.lease, self._attempt = row.id, row.attempt
         self._executed = self._submitted = row.number
         self._member.expiry.connected[row.id] = row.attempt
-        if not self._peer.stream.is_open:
+        if not self._peer.is_open:
             self.leave_session()
 
     def leave_session(self) -> None:

@@ -84,14 +84,6 @@ class Query(Struct, eq=False):
         text = action if name is None else f"{action} {show_name(name)}"
         self.member.audit.record(self.client, text)
 
-    def find(self) -> Any:
-        """Return the state of the built-in object, or an empty one. Call it again after waiting.
-
-        Raises:
-            UsageError: If the name belongs to an object of another type.
-        """
-        return self.catalog.read_builtin(self.kind, self.name)
-
     async def changed(self, topic: Hashable = None, seconds: float | None = None) -> bool:
         """Wait until the object may have changed. Return False if `seconds` pass first.
 

@@ -32,7 +32,8 @@ _register_queries()
 
 
 def _find_history(query: Query) -> WatchHistory:
-    history: WatchHistory = query.find().history
+    """Return the history of a dict. Call this again after waiting."""
+    history: WatchHistory = query.catalog.read_builtin(query.kind, query.name).history
     return history
 
 
