@@ -182,7 +182,7 @@ def decode_results(data: bytes) -> list[Any]:
 
 def encode_value(value: Any) -> bytes:
     """Encode the answer to a query. Raises UsageError if it is not a plain value."""
-    return encode(value if type(value) in ATOMS else pack(value, DECODED_DEPTH_MAX))
+    return encode_plain(value, DECODED_DEPTH_MAX)
 
 
 decode_value: Final = decode_unchecked

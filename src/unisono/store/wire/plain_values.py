@@ -123,9 +123,9 @@ def _pack_key(key: Any, depth: int) -> Any:
     return tuple([_pack_key(each, depth - 1) for each in key])
 
 
-def encode_plain(value: Any) -> bytes:
-    """Return `encode(pack(value))`, without the copy if there is nothing to mark."""
-    return encode(value if type(value) in ATOMS or _is_native(value) else pack(value))
+def encode_plain(value: Any, depth: int = PLAIN_DEPTH_MAX) -> bytes:
+    """Return `encode(pack(value, depth))`, without the copy if there is nothing to mark."""
+    return encode(value if type(value) in ATOMS or _is_native(value, depth) else pack(value, depth))
 
 
 def _is_native(value: Any, depth: int = PLAIN_DEPTH_MAX) -> bool:

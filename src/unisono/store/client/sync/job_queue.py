@@ -13,10 +13,10 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from datetime import timedelta
 from functools import partial
-from itertools import zip_longest
+from itertools import islice
 from math import ceil, inf
 from types import CoroutineType
-from typing import Any, Final, Generic, Protocol
+from typing import Any, Final, Generic, NoReturn, Protocol
 
 from unisono._base.durations import to_seconds
 from unisono._base.errors import (
@@ -376,10 +376,10 @@ def _to_deadline_ms(deadline: float | timedelta | None) -> int | None:
 
 
 def _check_timeout(timeout: float | timedelta | None) -> float | None:
-    timeout = to_seconds(timeout)
-    if timeout is not None and timeout != inf:
-        _to_ms("timeout", timeout)
-    return timeout
+    if timeout is None or timeout == inf:
+        return None
+    _to_ms("timeout", timeout)
+    return to_seconds(timeout)
 
 
 def _check_stop(stop: StopFlag | None) -> StopFlag | None:
@@ -460,53 +460,39 @@ class Consumer(Generic[V]):
 
         In an outage, return none before the time `end`, and raise Unavailable after it.
         """
-        session = self.session
-        reservations: list[Reservation] = []
+        session, shared, taken = self.session, None, []
+        tickets = [*islice(iter(session.next_number, None), count or 1)]
         try:
-            shared, tickets = self._shared, [session.next_number()]
-            if shared is None or not shared.join(tickets[0]):
+            shared = self._shared and self._shared.join(tickets)
+            if shared is None:
                 hold = session.hold()
-                shared = self._shared = SharedHold(session, self.name, hold, tickets[0])
-            reservations.append(Reservation(self, shared, tickets[0]))
+                shared = self._shared = SharedHold(session, self.name, hold, tickets)
             if count is None:
                 row = session.write(shared.destination, "reserve", (tickets[0], deadline_ms))
                 rows = [row] if row else []
             else:
-                tickets += [session.next_number() for _ in range(1, count)]
-                for ticket in tickets[1:]:
-                    shared.add(ticket)
-                    reservations.append(Reservation(self, shared, ticket))
                 rows = session.write(shared.destination, "take", (tickets, deadline_ms))
             self.has_backlog = len(rows) == len(tickets)
-            return _load_jobs(reservations, rows)
+            if not self.has_backlog:
+                shared.leave(*tickets[len(rows) :])
+            for ticket, row in zip(tickets, rows, strict=False):
+                reservation = Reservation(self, shared, ticket)
+                if row[1] is None:
+                    row[1] = reservation.read_value()
+                if job := reservation.decode(row):
+                    taken.append((job, reservation))
         except BaseException as error:
             self.has_backlog = False
-            for each in reservations:
-                each.end("release")
-            has_lapsed = isinstance(error, LeaseLost) and any(
-                each.shared.hold.loss for each in reservations
-            )
+            if shared is not None:
+                for ticket in tickets:
+                    Reservation(self, shared, ticket).end("release")
+            has_lapsed = isinstance(error, LeaseLost) and shared and shared.hold.loss
             if not (has_lapsed or isinstance(error, Unavailable | CommitUnknown)):
                 raise
             if has_lapsed or self.session.now() < end:
                 return []
             raise Unavailable(f"cannot reserve a job of queue {self.name!r}: {error}") from None
-
-
-def _load_jobs(
-    reservations: list[Reservation], rows: list[Any]
-) -> list[tuple[Job[Any], Reservation]]:
-    """Pair the rows of a reply with their reservations, and drop those that have got none."""
-    taken = []
-    for each, row in zip_longest(reservations, rows):
-        if row is None:
-            each.shared.leave(each.ticket)
-            continue
-        if row[1] is None:
-            row[1] = each.read_value()
-        if job := each.decode(row):
-            taken.append((job, each))
-    return taken
+        return taken
 
 
 class SharedHold:
@@ -515,31 +501,28 @@ class SharedHold:
     `join` and `leave` need no mutex: each writes before it reads what the other writes.
     """
 
-    def __init__(self, session: Session, name: str, hold: Hold, first: int) -> None:
+    def __init__(self, session: Session, name: str, hold: Hold, tickets: list[int]) -> None:
         self.hold, hold.on_loss = hold, self._on_loss
         self.destination = WriteDestination(KIND, encode_name(name), hold.lease)
         self._session = session
-        self._tickets: dict[int, tuple[LossGuard, float] | None] = {first: None}
+        self._tickets: dict[int, tuple[LossGuard, float] | None] = dict.fromkeys(tickets)
         """The guard and the deadline of each ticket whose block is running."""
         self._is_closed = False
         self._due = inf
         self._cancel_timer: Callable[[], object] = lambda: None
 
-    def join(self, ticket: int) -> bool:
-        """Keep the lease renewed for a ticket. Return False if that takes a new hold."""
-        self._tickets[ticket] = None
+    def join(self, tickets: list[int]) -> SharedHold | None:
+        """Keep the lease renewed for tickets. Return None if that takes a new hold."""
+        self._tickets.update(dict.fromkeys(tickets))
         if self._is_closed or self.hold.loss or self.hold.is_inherited:
-            self.leave(ticket)
-            return False
-        return True
+            self.leave(*tickets)
+            return None
+        return self
 
-    def add(self, ticket: int) -> None:
-        """Add a ticket for a caller that has already joined with another one."""
-        self._tickets[ticket] = None
-
-    def leave(self, ticket: int) -> None:
-        """Undo `join`, `add` and `watch`. This is idempotent."""
-        self._tickets.pop(ticket, None)
+    def leave(self, *tickets: int) -> None:
+        """Undo `join` and `watch`. This is idempotent."""
+        for ticket in tickets:
+            self._tickets.pop(ticket, None)
         if not self._tickets:
             self._is_closed = True
             if not self._tickets:
@@ -620,7 +603,7 @@ class Reservation:
     def acknowledge(self, *, wait: bool = True) -> None:
         """Delete the job. Raises LeaseLost, CommitUnknown or UsageError."""
         if wait:
-            return self._commit_acknowledgement()
+            return self.commit_acknowledgement()
         if self.shared.hold.is_inherited:  # a child usually ends with os._exit, and would drop it
             raise UsageError(f"a forked child must wait for the acknowledgement of {self}")
         if self._consumer.session.is_closed:
@@ -628,10 +611,14 @@ class Reservation:
         self._end_with_success()
         return defer(_do_nothing)
 
-    def _commit_acknowledgement(self) -> None:
+    def commit_acknowledgement(self) -> None:
+        """Delete the job, and repeat that in the background if it is not confirmed."""
+        session, to = self._consumer.session, self._consumer.destination
         try:
-            self._commit("discard", (self._job,))
+            session.write(to, "discard", (self._job,), is_fenced=False)
             self._is_acknowledged = True
+        except UnisonoError as error:
+            self._raise_unconfirmed(error)
         finally:
             self._end_with_success()
 
@@ -650,10 +637,13 @@ class Reservation:
         return defer(_do_nothing)
 
     def _commit_release(self, arguments: tuple[object, ...]) -> None:
+        session, to = self._consumer.session, self._consumer.destination
         try:
+            session.write(to, "release", (self.ticket, *arguments), is_fenced=False)
+            self._has_ended = True
+        except UnisonoError as error:
             with suppress(LeaseLost):  # closing has returned the job
-                self._commit("release", (self.ticket, *arguments))
-                self._has_ended = True
+                self._raise_unconfirmed(error)
         finally:
             self.end("release", *arguments)
 
@@ -665,18 +655,13 @@ class Reservation:
         else:
             self.end("fail", reason, is_interrupted)
 
-    def _commit(self, command: str, arguments: tuple[object, ...]) -> None:
-        """Run an idempotent command, which the caller repeats in the background if this fails."""
-        session, to = self._consumer.session, self._consumer.destination
-        try:
-            session.write(to, command, arguments, is_fenced=False)
-        except UsageError:
-            if session.is_closed:
-                raise self._describe_closure() from None
-            raise
-        except UnisonoError as error:
+    def _raise_unconfirmed(self, error: UnisonoError) -> NoReturn:
+        if not isinstance(error, UsageError):
             problem = f"the cluster has not confirmed the end of {self}"
             raise CommitUnknown(f"{problem}: it may run again") from error
+        if self._consumer.session.is_closed:
+            raise self._describe_closure() from None
+        raise error
 
     def _describe_closure(self) -> LeaseLost:
         return LeaseLost(f"lost {self}, which may run again: {CLOSED}")
@@ -724,7 +709,7 @@ class Attempt:
                 reservation.fail(loss, is_interrupted=bool(reservation.shared.hold.loss))
                 raise
         if error is None:
-            reservation.acknowledge()
+            reservation.commit_acknowledgement()
         else:
             reservation.fail(error, is_interrupted=not isinstance(error, Exception))
 
