@@ -26,6 +26,9 @@ from unisono.contrib._celery.store import CeleryStore
 from unisono.contrib._celery.transport import matches
 from unisono.contrib._common import close_connections, find_connection
 from unisono.contrib.celery import Backend, Scheduler
+from unisono.store.client.sync import dictionary
+from unisono.store.client.sync.session import Session
+from unisono.store.server.watches import Watches
 from unisono.testing import Store
 
 pytestmark = pytest.mark.long
@@ -505,6 +508,29 @@ def test_waiter_sees_every_state(app: Celery) -> None:
     app.backend.mark_as_started("a")
     assert app.AsyncResult("a").get(timeout=60, on_message=on_message) == LARGE
     assert seen == ["STARTED", "PROGRESS", "SUCCESS"]
+
+
+def test_waiter_needs_one_request(app: Celery, monkeypatch: pytest.MonkeyPatch) -> None:
+    methods, read, waiting = [], Session.read, threading.Event()
+    wait_for_prefix = Watches.wait
+
+    def record(session: Session, kind: str, name: str, method: str, *rest: Any, **more: Any) -> Any:
+        methods.append(method)
+        return read(session, kind, name, method, *rest, **more)
+
+    def announce(*arguments: Any) -> Any:
+        waiting.set()
+        return wait_for_prefix(*arguments)
+
+    monkeypatch.setattr(Session, "read", record)
+    monkeypatch.setattr(Watches, "wait", announce)
+    monkeypatch.setattr(dictionary, "MIRROR_POLL_SECONDS_MAX", 60)
+    with ThreadPoolExecutor() as pool:
+        result = pool.submit(app.AsyncResult("a").get, timeout=60, interval=60)
+        assert waiting.wait(60)
+        app.backend.mark_as_done("a", 1)
+        assert result.result() == 1
+    assert methods == ["wait_for_key"]
 
 
 def test_waiter_ignores_a_longer_id(app: Celery) -> None:

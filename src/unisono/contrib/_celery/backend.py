@@ -21,7 +21,7 @@ from kombu.utils.encoding import bytes_to_str, str_to_bytes
 
 from unisono import blocking
 from unisono.contrib._celery.store import CeleryStore, persist_in_worker
-from unisono.contrib._chunks import LargeValues, ValueTooLarge
+from unisono.contrib._chunks import CHUNK_BYTES, LargeValues, ValueTooLarge
 
 LOG: Final = logging.getLogger("unisono")
 _INTERVAL_SECONDS: Final = 0.5
@@ -131,8 +131,9 @@ class Backend(KeyValueStoreBackend):
         results = self._results
         ttl = (self._failure_expires if state == states.FAILURE else self.expires) or inf
         is_likely_first = state == (states.STARTED if self._tracks_started else states.SUCCESS)
-        if is_likely_first and results.set(key, data, ttl, if_revision=0):
-            return
+        if is_likely_first and len(data) <= CHUNK_BYTES:  # a new key has no chunks to replace
+            if results.entries.set(key, data, ttl=ttl, if_revision=0):
+                return
         while True:
             entry = results.entries.entry(key)
             old = entry and results.resolve(key, entry.value)
@@ -186,12 +187,19 @@ class Backend(KeyValueStoreBackend):
         results, watch, due = self._results, None, time.monotonic() + interval
         while pending:
             try:
-                if watch is None:
-                    found, watch = self._read_and_watch([*pending])
-                    yield from found.items()
-                elif event := _wait_for_event(watch, min(due, end)):
-                    if event.key in pending and (data := results.resolve(event.key, event.value)):
-                        yield event.key, data
+                events: list[blocking.KeyEvent[str, Any]] = []
+                seconds = max(min(due, end) - time.monotonic(), 0)
+                if watch is not None:
+                    with suppress(blocking.Unavailable), blocking.timeout(seconds):
+                        events.append(next(watch))
+                elif len(pending) == 1:
+                    events, watch = results.entries._wait_for_key(next(iter(pending)), seconds)
+                else:  # the watch starts first, so that it misses no change after the read
+                    watch = results.entries.watch(self.task_keyprefix.decode())
+                    yield from results.get_many([*pending]).items()
+                for _, key, stored, _ in events:
+                    if key in pending and (data := results.resolve(key, stored)):
+                        yield key, data
             except (blocking.Compacted, blocking.Unavailable):
                 watch = None
             if pending and time.monotonic() >= end:
@@ -202,17 +210,6 @@ class Backend(KeyValueStoreBackend):
                         on_interval()
                 # For a chord, that is one read per task, which would slow the workers down.
                 due = start + interval + (time.monotonic() - start) / _CALLBACK_SHARE_MAX
-
-    def _read_and_watch(self, keys: list[str]) -> tuple[dict[str, Any], Any]:
-        """Return the values of some keys, and a watch that misses none of their later changes."""
-        results = self._results
-        if len(keys) > 1:
-            watch = results.entries.watch(self.task_keyprefix.decode())
-            return results.get_many(keys), watch
-        scan = results.entries.items(keys[0])  # it also returns the revision, which saves a read
-        key, stored = next(scan, ("", None))
-        data = key == keys[0] and results.resolve(key, stored)
-        return {key: data} if data else {}, results.entries.watch(keys[0], after=scan.revision)
 
     # -- chords ------------------------------------------------------------------------------------
 
@@ -234,12 +231,6 @@ class Backend(KeyValueStoreBackend):
         if request.id and request.group:
             chord = Chord(self, request.group)
             persist_in_worker(partial(chord.finish_task, request, state, result), request)
-
-
-def _wait_for_event(watch: Iterator[blocking.KeyEvent[str, Any]], end: float) -> Any:
-    with suppress(blocking.Unavailable), blocking.timeout(end - time.monotonic()):
-        return next(watch)
-    return None
 
 
 class Chord:

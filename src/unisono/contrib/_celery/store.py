@@ -3,6 +3,7 @@
 import logging
 import time
 from collections.abc import Callable, Mapping
+from functools import lru_cache
 from typing import Any, Final, TypeVar
 
 from celery import current_task
@@ -36,11 +37,16 @@ class CeleryStore:
 
     def open_queue(self, name: str) -> blocking.Queue[Any]:
         """Return the `Queue` behind one of Celery's queues."""
-        return self.cluster.open(f"{self.prefix}queue/{name}", blocking.Queue)
+        return _open_queue(self.cluster, f"{self.prefix}queue/{name}", blocking.Queue)
 
     def open_values(self, name: str) -> LargeValues:
         """Return one of the adapter's dictionaries."""
-        return LargeValues(self.cluster, self.prefix + name)
+        return _open_values(self.cluster, self.prefix + name)
+
+
+# Each task uses several handles, and creating them anew is a large part of its cost.
+_open_values: Final = lru_cache(LargeValues)
+_open_queue: Final[Callable[..., blocking.Queue[Any]]] = lru_cache(blocking.Cluster.open)
 
 
 def persist(action: Callable[[], T]) -> T:

@@ -194,9 +194,9 @@ class KombuChannel(virtual.Channel):
         head = kombu_json.dumps({**message, "body": None}, separators=(",", ":"))
         data = b"\n".join([head.encode(), str_to_bytes(message["body"])])
         priority = self._get_message_priority(message, reverse=True)  # 0 is first, as with Redis
-        route = partial(Bindings(self._store).route, exchange, routing_key)
+        route = exchange and partial(Bindings(self._store).route, exchange, routing_key)
         try:
-            for queue in persist_in_worker(route) if exchange else [routing_key]:
+            for queue in persist_in_worker(route) if route else [routing_key]:
                 if queue == SUBSCRIBERS:
                     persist_in_worker(partial(broadcast, self._store, exchange, routing_key, data))
                 else:
@@ -257,21 +257,28 @@ class KombuChannel(virtual.Channel):
         """
         if self._held and self._lease != self._store.cluster.lease.id:
             raise ConnectionError("the lease has ended, so other workers get the reserved tasks")
+        if not (idle := self._list_idle_sources()):
+            return None
         room = min(RESERVATIONS_PER_LEASE_MAX - len(self._held), FETCH_MAX)
-        if not (self._callbacks and room > 0 and self.qos.can_consume()):
+        if not (room > 0 and self.qos.can_consume()):
             return None
         count = min(self.qos.can_consume_max_estimate() or room, room)
         if "can_consume" in vars(self.qos):  # `worker_disable_prefetch` has replaced it
             count = 1
-        active = [x for name in self._callbacks for x in self._subscriptions.get(name, {}).values()]
-        active += filter(None, [self._source])
-        for source in active:
+        for source in idle:
             if (error := source.error) is not None:
                 if isinstance(error, _MISTAKES) and source.cluster is self._store.cluster:
                     raise error  # the connection has not been closed
                 raise ConnectionError(f"cannot receive messages: {error}") from error
             source.request(count)
-        return next((source for source in active if source.ready), None)
+        return next((source for source in idle if source.ready), None)
+
+    def _list_idle_sources(self) -> list[MessageSource]:
+        """Return the sources that are not fetching. The others call `notify` when they finish."""
+        sources: list[MessageSource | None] = []
+        for name in filter(self._subscriptions.__contains__, [*self._callbacks]):
+            sources += self._subscriptions[name].values()
+        return [x for x in (*sources, self._source) if x and not x.requested.is_set()]
 
     def deliver(self, fetched: Fetched) -> None:
         """Pass a message to its consumer, unless it is lost or has to wait in the store."""
@@ -298,19 +305,16 @@ class KombuChannel(virtual.Channel):
     def _decode_or_drop(self, fetched: Fetched) -> Any:
         """Delete a malformed message, which would otherwise stop one worker after another."""
         try:
-            return self._decode(fetched)
+            head, _, body = fetched.data.partition(b"\n")
+            raw = kombu_json.loads(head) | {"body": body}
+            # A tag from the publisher would be shared by the copies in different queues.
+            raw["properties"]["delivery_tag"] = str(next(self._delivery_tags))
+            _mark_redelivery(raw, fetched.job)
+            return self.Message(raw, channel=self)
         except Exception:
             LOG.exception("Dropping a malformed message in %r: %.200r", fetched.queue, fetched.data)
             acknowledge(self._store, fetched)
             return None
-
-    def _decode(self, fetched: Fetched) -> Any:
-        head, _, body = fetched.data.partition(b"\n")
-        raw = kombu_json.loads(head) | {"body": body}
-        # A tag from the publisher would be shared by the copies in different queues.
-        raw["properties"]["delivery_tag"] = str(next(self._delivery_tags))
-        _mark_redelivery(raw, fetched.job)
-        return self.Message(raw, channel=self)
 
     def _hand_out(self, message: Any, fetched: Fetched, *, no_ack: bool) -> Any:
         if no_ack:
@@ -340,7 +344,8 @@ class KombuChannel(virtual.Channel):
             else:
                 acknowledge(self._store, fetched)
         self.qos.ack(delivery_tag)
-        self._notify()
+        if self._list_idle_sources():  # they may be waiting for this room
+            self._notify()
 
     def basic_recover(self, requeue: bool = False) -> None:
         """Return all unacknowledged messages to their places."""
@@ -523,16 +528,16 @@ class MessageSource(ABC):
         self.error: Exception | None = None
         self.cluster = store.cluster
         self._store, self._notify = store, notify
-        self._requested, self._stopped = Event(), Event()
+        self.requested, self._stopped = Event(), Event()
         self._count = 0
 
     def request(self, count: int) -> None:
-        """Start fetching up to `count` messages, unless some are ready or being fetched."""
-        if not (self._requested.is_set() or self.ready):
+        """Make an idle source fetch up to `count` messages, unless some are ready."""
+        if not self.ready:
             if not self._count:
                 threading.Thread(target=self._run, name="unisono-celery", daemon=True).start()
             self._count = count
-            self._requested.set()
+            self.requested.set()
 
     def pop(self) -> Fetched:
         """Remove and return the oldest message that is ready."""
@@ -541,7 +546,7 @@ class MessageSource(ABC):
     def stop(self) -> None:
         """End the thread, and release the messages that have not been delivered."""
         self._stopped.set()
-        self._requested.set()
+        self.requested.set()
         with suppress(IndexError):
             while True:
                 release(self._store, self.ready.popleft())
@@ -549,13 +554,14 @@ class MessageSource(ABC):
     def _run(self) -> None:
         try:
             while not self._stopped.is_set():
-                self._requested.wait()
-                if self._requested.is_set() and (messages := self._fetch(self._count)):
+                self.requested.wait()
+                if self.requested.is_set() and (messages := self._fetch(self._count)):
                     self.ready.extend(messages)
-                    self._requested.clear()
+                    self.requested.clear()
                     self._notify()
         except Exception as error:  # noqa: BLE001  # the consumer raises it
             self.error = error
+            self.requested.clear()
             self._notify()
         else:
             self.stop()

@@ -28,10 +28,10 @@ Release: TypeAlias = Callable[[Waiters], object]
 """Completes one client's waiters. It may take its time, since a client can have thousands."""
 
 
-def complete(waiter: asyncio.Future[bool], has_changed: bool = True) -> None:
+def complete(waiter: asyncio.Future[Any], result: int = True) -> None:
     """End a wait, unless it has already ended."""
     if not waiter.done():
-        waiter.set_result(has_changed)
+        waiter.set_result(result)
 
 
 def release_all(waiters: Waiters) -> None:
@@ -115,14 +115,16 @@ class Watches:
             self._lengths[len(prefix)] += 1
         future, futures = asyncio.Future[int](), self._waiting[prefix]
         futures[future] = None
+        loop = future.get_loop()
+        timer = seconds and loop.call_later(seconds, lambda: complete(future, self._revision))
         try:
-            await asyncio.wait([future], timeout=seconds)
-            return future.result() if future.done() else self._revision
+            return await future
         finally:
-            if not future.done():
-                del futures[future]
-                if not futures:
-                    self._wake(prefix)
+            if timer:
+                timer.cancel()
+            del futures[future]
+            if not futures and self._waiting.get(prefix) is futures:
+                self._wake(prefix)
 
     async def _follow(self) -> None:
         with suppress(UsageError):  # the name has been given to an object of another type
@@ -160,7 +162,7 @@ class Watches:
 
     def _wake(self, prefix: str) -> None:
         for future in self._waiting.pop(prefix):
-            future.set_result(self._revision)
+            complete(future, self._revision)
         self._lengths[len(prefix)] -= 1
         if not self._lengths[len(prefix)]:
             del self._lengths[len(prefix)]

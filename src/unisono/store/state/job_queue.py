@@ -287,8 +287,8 @@ class QueueState(ObjectState):
     def summarize(self) -> JobCounts:
         """Count the jobs, without visiting them."""
         ready, delayed, reserved, dead = self.indexes.counts
-        heads = map(self.indexes.find_job, map(next, self.indexes.list_lanes(READY)))
-        times = [self._row(job).due_at for job in heads]
+        lanes = self.indexes.list_lanes(READY) if ready else ()
+        times = [self._row(self.indexes.find_job(next(lane))).due_at for lane in lanes]
         return JobCounts(ready, delayed, reserved, dead, min(times, default=None))
 
     def export(self) -> Iterator[Any]:
@@ -398,7 +398,7 @@ class QueueState(ObjectState):
         validate_number("attempts", attempts, 1, limits.JOB_ATTEMPTS_MAX)
         validate_number("priority", priority, 0, limits.JOB_PRIORITY_MAX)
         self._require_room(JOB_OVERHEAD_BYTES)
-        if is_limited:
+        if is_limited and (self._jobs_max, self._bytes_max) != (None, None):
             self._check_limits(values)
         state, due_at = DELAYED if delay_ms else READY, self._context.time + delay_ms // 1000
         jobs = self.append(values, Row(state, priority, attempts, backoff_ms, due_at))

@@ -396,7 +396,7 @@ class Dict(Generic[K, V]):
         except Unavailable as error:
             raise CommitUnknown(f"only some of the keys have been removed: {error}") from error
 
-    # -- for caches --------------------------------------------------------------------------------
+    # -- for adapters ------------------------------------------------------------------------------
 
     async def _get_aging(self, keys: list[K]) -> tuple[dict[K, V], list[K]]:
         """Return the result of `get_many`, and the keys that need `_use` to avoid eviction."""
@@ -423,6 +423,20 @@ class Dict(Generic[K, V]):
             keys += [key for key in page[0] if type(key) is str]
             start = page[1]
         return keys
+
+    async def _wait_for_key(
+        self, key: str, seconds: float
+    ) -> tuple[list[KeyEvent[K, V]], KeyWatch[KeyEvent[K, V]]]:
+        """Return the first events of a watch that begins with a key's value, and that watch.
+
+        If the key is missing, the member waits up to `seconds`, which saves a second request.
+        """
+        session, wait_ms = self._session, ceil(min(seconds, MIRROR_POLL_SECONDS_MAX) * 1000)
+        timeout = session.timeout and session.timeout + wait_ms / 1000
+        rows, after, *_ = await session.read(
+            "Dict", self._name, "wait_for_key", (key, wait_ms), waits=True, timeout=timeout
+        )
+        return [*map(self._make_event, rows)], self.watch(key, after=after)
 
     # -- arguments and results ---------------------------------------------------------------------
 

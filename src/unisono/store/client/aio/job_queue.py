@@ -430,7 +430,8 @@ class Consumer(Generic[V]):
 
     async def _wait(self, others: list[bytes], end: float, stop: StopFlag | None) -> Any:
         read, is_stopped = self.session.read, None if stop is None else stop.is_set
-        wait = partial(read, KIND, self.name, "wait", others, waits=True, is_stopped=is_stopped)
+        method = "wait" if others else "wait_alone"
+        wait = partial(read, KIND, self.name, method, others, waits=True, is_stopped=is_stopped)
         if end == inf:
             return await wait()
         if (seconds := end - self.session.now()) > 0:

@@ -50,6 +50,15 @@ def _changes(query: Query, prefix: str, after: int, skip: int, wait_ms: int | No
     return _wait_for_changes(query, prefix, page.after, wait_ms / 1000 if wait_ms else None)
 
 
+@answers("Dict", "wait_for_key", needs=Need.READ)
+def _wait_for_key(query: Query, key: str, wait_ms: int) -> Any:
+    """Answer like `changes` from now on, but report a key that exists as having just been put."""
+    revision = _find_history(query).revision
+    if (value := query.find().get(key)) is None:
+        return _changes(query, key, revision, 0, wait_ms)
+    return [[["put", key, value, revision]], revision, 0, True]
+
+
 async def _wait_for_changes(
     query: Query, prefix: str, after: int, seconds: float | None
 ) -> list[Any]:
@@ -85,8 +94,13 @@ def _find_ready(query: Query, *others: bytes) -> int | None:
 
 
 @answers("Queue", "wait", needs=Need.WRITE)
+@answers("Queue", "wait_alone", needs=Need.WRITE, needs_majority=False)
 def _wait(query: Query, *others: bytes) -> Any:
-    """Wait until it is the caller's turn to reserve a job, and return the position of its queue."""
+    """Wait until it is the caller's turn to reserve a job, and return the position of its queue.
+
+    The answer is only a hint, since the reservation is a write. The read barrier just keeps a
+    lagging member from overlooking a job in a preferred queue, so one queue alone needs none.
+    """
     query.topics += len(others)
     return _wait_for_job(query, _list_queues(query, others))
 
