@@ -159,7 +159,7 @@ class FailingState(DictState):
 def test_failed_command_leaves_every_part_unchanged(name: str, error: str) -> None:
     state = FailingState(LeaseTable([]), 0)
     before = [*state.snapshot()]
-    (result,) = state.run_commands(CommandContext(1, 0), [[name, 0, [None]]], LEVELS.high, 2**40)
+    (result,) = state.run_commands(CommandContext(1, 0), [(name, 0, [None])], LEVELS.high, 2**40)
     assert error in str(result.error)
     assert [*state.snapshot()] == before
 

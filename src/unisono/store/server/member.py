@@ -155,7 +155,7 @@ class Member:
         self.client = self.driver.core.client.id
         """The ID under which this process appears in the log."""
         self.changes = Changes()
-        self.driver.core.is_watched = self.changes.has_waiters
+        self.driver.core.is_watched = partial(bool, self.changes.topics)
         self.key_watches: dict[bytes, Watches] = {}
         self.idle_consumers: dict[bytes, IdleConsumers] = {}
         self.stopwatch = Stopwatch()

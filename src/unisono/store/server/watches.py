@@ -47,10 +47,6 @@ class Changes:
         self.topics: dict[Hashable, dict[Release, Waiters]] = {}
         """Only the topics that are being waited for."""
 
-    def has_waiters(self) -> bool:
-        """Return True if any topic is being waited for."""
-        return bool(self.topics)
-
     async def wait(
         self, topic: Hashable, seconds: float | None = None, release: Release = release_all
     ) -> bool:

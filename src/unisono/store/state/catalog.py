@@ -171,7 +171,7 @@ class Catalog:
 
     def measure_snapshot(self) -> int:
         """Return the most that a snapshot would take, including what is outside the budget."""
-        tables = self.leases.measure() + self.locks.measure()
+        tables = self.leases.measure() + self.locks.size_bytes
         tables += len(self.revocations.entries) * limits.REVOCATION_BYTES_MAX
         return self.used_bytes + self.objects.history_bytes + tables
 
@@ -345,7 +345,8 @@ class Catalog:
                     table.end(lease)
                 return lease is not None
             case ["close"]:
-                table.end_session(session.id)
+                if not session.has_ended:
+                    table.end(session)
                 return None
             case _:
                 raise UsageError(f"malformed lease command {command[:40]!a}")

@@ -165,7 +165,7 @@ class ObjectState(Tracked):
         if room_bytes < BATCH_GROWTH_BYTES_MAX:
             runs = self._split_near_quota(runs, room_bytes)
         journal = self._journal
-        journal.undo = undo = []
+        journal.undo = []
         try:
             for name, width, flat in runs:
                 spec = self.commands.get(name)
@@ -178,7 +178,7 @@ class ObjectState(Tracked):
                         results.append(spec.function(self, *arguments))
                     except Exception as error:  # noqa: BLE001  # re-raised in the caller
                         results.append(self._roll_back(error))
-                    undo.clear()
+                    journal.undo.clear()
         finally:
             journal.undo = CLOSED_UNDO_LOG
         return results

@@ -689,9 +689,10 @@ class DictState(ObjectState):
             self.history.discard(self.history.revision)
 
     def follow_token_base(self, token_base: int) -> None:
-        """Skip the revisions that a restore may have lost."""
-        with self._changing(0, token_base):
-            self.history.follow_token_base(token_base)
+        """Skip the revisions that a restore may have lost, unless there have been none."""
+        if self.history.revision > FIRST_REVISION:
+            with self._changing(0, token_base):
+                self.history.skip_lost_revisions(token_base)
 
 
 def _find_lease(cells: Sequence[int]) -> int:
@@ -761,12 +762,8 @@ class WatchHistory(Tracked):
         self._floor = floor
         """A number above the revisions of all objects that were deleted before this one began."""
 
-    def follow_token_base(self, token_base: int) -> None:
-        """Skip the revisions that a restore may have lost, unless there have been none."""
-        if self.revision > FIRST_REVISION:
-            self._skip_lost_revisions(token_base)
-
-    def _skip_lost_revisions(self, token_base: int) -> None:
+    def skip_lost_revisions(self, token_base: int) -> None:
+        """Continue above the revisions that lost entries or deleted objects may have used."""
         base = max(token_base, self._floor)
         if base > self.revision:
             is_new = self.revision == FIRST_REVISION
@@ -785,7 +782,7 @@ class WatchHistory(Tracked):
     def record(self, events: Events, token_base: int, span: int = 1) -> None:
         """Add an `EventGroup` that takes `span` revisions. The command must not fail afterwards."""
         if token_base > self.revision or self._floor > self.revision:
-            self._skip_lost_revisions(token_base)
+            self.skip_lost_revisions(token_base)
         group = _GROUP_HEAD.pack(self.revision + span, span) + encode(events)
         self._groups.items.append(group)
         fields = self.__dict__  # no undo records are needed

@@ -154,11 +154,6 @@ class LeaseTable:
             self.ending[lease.id] = lease
         self._effects += LeaseEnded(lease), Wake((ENDED, lease.id))
 
-    def end_session(self, session: int) -> None:
-        """End a session, if it still exists."""
-        if lease := self.live.get(session):
-            self.end(lease)
-
     # -- holdings ----------------------------------------------------------------------------------
 
     def attach(self, lease: int, name: bytes) -> None:

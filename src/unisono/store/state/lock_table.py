@@ -118,15 +118,9 @@ class LockTable:
         """
         self._leases = leases
         self._effects = effects
-        self._broken_at = 0
         self.room_bytes = limits.REMOTE_LOCK_BYTES_TOTAL_MAX
         """The size of the tickets that the members have room for."""
         self.load(())
-
-    @property
-    def next_token(self) -> int:
-        """The fencing token of a grant by the current entry."""
-        return max(self.counters.token + 1, self._leases.token_base + self._leases.index)
 
     def is_current(self, token: int) -> bool:
         """Return True if a grant is in force. A broken one is, until its holder has stopped."""
@@ -165,7 +159,7 @@ class LockTable:
         total_max = limits.REMOTE_LOCK_BYTES_TOTAL_MAX // (1 if is_modest else 2)
         if not is_modest:
             total_max = min(total_max, self.room_bytes)
-        if own > limits.REMOTE_LOCK_BYTES_MAX or self._bytes + ticket.size > total_max:
+        if own > limits.REMOTE_LOCK_BYTES_MAX or self.size_bytes + ticket.size > total_max:
             raise QuotaExceeded("no room for more lock requests of this client: release some")
 
     def _enter(self, ticket: Ticket, seconds: float, *, waits: bool) -> int | None:
@@ -224,7 +218,8 @@ class LockTable:
                 return
             del queue.waiters[ticket]
             queue.holders[ticket] = None
-            ticket.token = counters.token = self.next_token
+            position = self._leases.token_base + self._leases.index
+            ticket.token = counters.token = max(counters.token + 1, position)
             self._grants[ticket.token] = ticket.key[0]
             self._effects.append(Wake((KIND, ticket.key)))
             self._effects.append(Wake((KIND, name)))
@@ -269,7 +264,7 @@ class LockTable:
         account = self.accounts.get(lease) or self.accounts.setdefault(lease, Account())
         account.tickets[ticket] = None
         account.size += size
-        self._bytes += size
+        self.size_bytes += size
         if ticket.is_party:
             self._barriers.setdefault(name, OrderedDict())[ticket] = None
             return
@@ -286,7 +281,7 @@ class LockTable:
             account, size = self.accounts[lease := ticket.key[0]], ticket.size
             del self.tickets[ticket.key], account.tickets[ticket]
             account.size -= size
-            self._bytes -= size
+            self.size_bytes -= size
             if not account.tickets:
                 del self.accounts[lease]
                 self._leases.detach(lease, LOCK_TABLE)
@@ -312,10 +307,6 @@ class LockTable:
 
     # -- snapshots ---------------------------------------------------------------------------------
 
-    def measure(self) -> int:
-        """Return the size of all tickets."""
-        return self._bytes
-
     def snapshot(self) -> Iterator[bytes]:
         """Return the state as of this call, as records for `decode_rows`."""
         rows = [self.counters, *self.tickets.values(), *map(Passed, self.passed)]
@@ -336,7 +327,9 @@ class LockTable:
         self._grants: dict[int, int] = {}
         """The lease of each holder, by fencing token."""
         self._barriers: dict[bytes, OrderedDict[Ticket, None]] = {}
-        self._bytes = self._broken_at = 0
+        self._broken_at: int = 0
+        self.size_bytes = 0
+        """The size of all tickets."""
         for row in rows:
             if isinstance(row, Ticket):
                 self._add(row)
@@ -361,7 +354,7 @@ class LockTable:
         assert {*holders, *waiting} == {*tickets}, "a transfer would lose or revive a ticket"
         attached = {each for account in self.accounts.values() for each in account.tickets}
         assert attached == {*tickets}, "a ticket would outlive its lease"
-        assert self._bytes == sum(each.size for each in tickets), (
+        assert self.size_bytes == sum(each.size for each in tickets), (
             "after a transfer, members would refuse different tickets"
         )
         assert self.names == sorted(self.queues), "the end of a lock delay would skip a lock"
