@@ -53,8 +53,9 @@ def _changes(query: Query, prefix: str, after: int, skip: int, wait_ms: int | No
 @answers("Dict", "wait_for_key", needs=Need.READ)
 def _wait_for_key(query: Query, key: str, wait_ms: int) -> Any:
     """Answer like `changes` from now on, but report a key that exists as having just been put."""
-    revision = _find_history(query).revision
-    if (value := query.find().get(key)) is None:
+    state = query.catalog.read_builtin(query.kind, query.name)
+    revision = state.history.revision
+    if (value := state.get(key)) is None:
         return _changes(query, key, revision, 0, wait_ms)
     return [[["put", key, value, revision]], revision, 0, True]
 
