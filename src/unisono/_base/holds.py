@@ -60,7 +60,7 @@ def default_lease(failure_detection_seconds: float) -> float:
 class Query(Protocol):
     """A request that waits for something on behalf of a hold."""
 
-    waiter: Any
+    is_done: bool
 
     def fail(self, error: Exception, /) -> object:
         """End the wait with an error."""

@@ -15,7 +15,7 @@ import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, Generic, Protocol, TypeAlias, TypeVar
+from typing import Any, Final, Generic, Protocol, TypeAlias, TypeVar
 
 from unisono._base.errors import WireError
 from unisono._base.ids import Buffer
@@ -184,7 +184,7 @@ class WatchedSocket:
         self._socket = stream
         self._is_writing = False
         self.recv_into = stream.recv_into
-        self.sendmsg = stream.sendmsg
+        self.sendmsg: Any = getattr(stream, "sendmsg", None)  # Windows can only watch and receive
 
     def watch_readable(self, call: Watcher) -> None:
         """Register or unregister the read callback."""

@@ -99,4 +99,11 @@ def test_blocking_call_sends_and_receives_once(tmp_path: Path) -> None:
         for call in (partial(items.set, "a", "b"), partial(items.get, "a")):
             names = min((trace_calls(call) for _ in range(20)), key=len)
             assert [each for each in names if "." in each] == ["socket.send", "socket.recv_into"]
-            assert len(names) <= 2 + 45
+            assert len(names) <= 2 + 35
+
+
+def test_blocking_call_leaves_renewals_to_the_thread(tmp_path: Path) -> None:
+    with blocking.embedded("costs", data_dir=tmp_path) as cluster, cluster.lock("report") as lock:
+        lock.check()  # opens the connection for renewals
+        get = partial(cluster.open("items", blocking.Dict).get, "a")
+        assert min(trace_calls(get).count("socket.recv_into") for _ in range(200)) == 1

@@ -131,6 +131,21 @@ def test_stopped_loop_can_resume_or_be_collected() -> None:
         asyncio.run(client.close())
 
 
+async def test_call_from_a_plain_thread_can_be_awaited_once() -> None:
+    """Whether or not it has been answered by then."""
+    with Store() as store:
+        async with unisono.connect(store.url) as client:
+            numbers = await client.open("numbers", unisono.Dict[str, int])
+            answered = await asyncio.to_thread(numbers.get, "a", 7)
+            failed = await asyncio.to_thread(lambda: numbers.increment("a", create=False))
+            assert await (await asyncio.to_thread(numbers.increment, "a", 2)) == 2
+            assert await answered == 7
+            with pytest.raises(KeyError):
+                await failed
+            with pytest.raises(RuntimeError, match="twice"):
+                await answered
+
+
 async def test_call_does_not_depend_on_the_loop_that_connected() -> None:
     with Store() as store, ThreadPoolExecutor(1) as pool:
         async with unisono.connect(store.url) as client:

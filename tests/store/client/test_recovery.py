@@ -141,7 +141,7 @@ def test_session_that_ends_while_it_is_resumed_is_replaced(monkeypatch: pytest.M
         attach(writer)
         if writer.session and writer.handshake and not writer.session.end_reason:
             writer._keeper.end(writer.session)
-            writer.flush(needs_session=True)
+            writer.flush(writer._keeper.now(), needs_session=True)
 
     async def main() -> None:
         cluster.start_members()

@@ -8,7 +8,6 @@ from typing import Any, ClassVar, Self
 
 from unisono._os.socket_driver import Socket
 from unisono.replication.levels import LEVELS
-from unisono.store.client.remote.channel import _create_decoder
 from unisono.store.client.remote.dial import dialer
 from unisono.store.wire import messages
 from unisono.store.wire.payloads import decode_error, decode_value
@@ -68,7 +67,7 @@ class RawClient:
         self.secret = next(_secrets).to_bytes(messages.SECRET_BYTES)
         self.lease = 0
         self.link: LoopStream
-        self._decoder = _create_decoder()
+        self._input = bytearray()
 
     @classmethod
     async def connect(cls, node: int = 1, *, says_hello: bool = True, seconds: float = 8) -> Self:
@@ -119,8 +118,8 @@ class RawClient:
         return request
 
     def _on_input(self, data: bytes) -> None:
-        self._decoder.feed(data)
-        while (frame := self._decoder.next()) is not None:
-            self.received.append(message := messages.decode_from_member(frame))
+        self._input += data
+        while (message := messages.take_from_member(self._input)) is not None:
+            self.received.append(message)
             if isinstance(message, messages.Reply | messages.Failed):
                 self.answers[message.id] = message

@@ -27,7 +27,7 @@ from unisono.engine.client.sync.backend import StreamConnection
 from unisono.engine.client.sync.node import Node
 from unisono.engine.client.sync.session import handshake
 from unisono.store.client.member_options import DEFAULT_NAMESPACE
-from unisono.store.client.remote.dial import BackgroundCall, Dialer, PlainStream, Steps
+from unisono.store.client.remote.dial import BackgroundCall, Dialer, Steps
 from unisono.store.client.sync import driver
 from unisono.store.client.sync.cluster import Cluster
 from unisono.store.client.sync.route import Route
@@ -257,7 +257,7 @@ class _PairDialer(Dialer):
                 self._accept(theirs)
 
         yield from BackgroundCall(hand_over).wait()
-        return PlainStream(ours)
+        return ours
 
 
 # -- The event loop's thread -----------------------------------------------------------------------

@@ -232,10 +232,16 @@ def take_from_client(received: bytearray) -> FromClient | None:
     return message
 
 
-def decode_from_member(frame: memoryview) -> FromMember:
-    """Decode a frame that a member has sent. Raises WireError."""
+def take_from_member(received: bytearray) -> FromMember | None:
+    """Remove and decode the first message, or return None if it is incomplete. Raises WireError."""
+    end = LENGTH_BYTES + int.from_bytes(received[:LENGTH_BYTES], "little")
+    if end > REPLY_FRAME_BYTES_MAX:
+        raise WireError(f"invalid frame length {end}: expected at most {REPLY_FRAME_BYTES_MAX}")
+    if end > len(received):
+        return None
     try:
-        message: FromMember = _FROM_MEMBER.decode(frame[LENGTH_BYTES:])
+        message: FromMember = _FROM_MEMBER.decode(received[LENGTH_BYTES:end])
     except (DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise WireError(f"malformed message: {error}") from error
+    del received[:end]
     return message

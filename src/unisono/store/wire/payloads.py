@@ -140,6 +140,11 @@ class Failure(NamedTuple):
     error: Exception
 
 
+_decode_results: Final = msgpack.Decoder(
+    tuple[list[Any], list[int]], ext_hook=decode_extension
+).decode
+
+
 def encode_results(results: list[Any]) -> bytes:
     """Encode a result or `Failure` for each command. Those that do not fit become failures."""
     types = {*map(type, results)}
@@ -172,12 +177,12 @@ def _are_modest_rows(rows: list[Any]) -> bool:
 def decode_results(data: bytes) -> list[Any]:
     """Return a result or `Failure` for each command of a write. Raises WireError."""
     try:
-        results, failed = decode_unchecked(data)
+        results, failed = _decode_results(data)
         for position in failed:
             results[position] = Failure(decode_error(results[position]))
-        return [*results]
-    except (ValueError, TypeError, LookupError) as error:
+    except (LookupError, *DECODING_ERRORS) as error:
         raise WireError(f"malformed results: {error}") from error
+    return results
 
 
 def encode_value(value: Any) -> bytes:

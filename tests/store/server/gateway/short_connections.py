@@ -64,7 +64,7 @@ def _receive(reader: BinaryIO) -> bytes:
     while True:
         head = reader.read(messages.LENGTH_BYTES)
         frame = head + reader.read(int.from_bytes(head, "little"))
-        message = messages.decode_from_member(memoryview(frame))
+        message = messages.take_from_member(bytearray(frame))
         if isinstance(message, messages.Reply):
             return message.value
         if not isinstance(message, messages.Status):

@@ -11,7 +11,6 @@ The streams to an embedded or simulated member exist on only one loop, which doe
 from __future__ import annotations
 
 import asyncio
-import concurrent.futures
 import sys
 import threading
 import weakref
@@ -26,10 +25,10 @@ from unisono._base.errors import UsageError
 from unisono._base.holds import RENEWALS_PER_LEASE
 from unisono._os import forks, leaks, native
 from unisono._os.socket_driver import Socket, WatchedSocket
-from unisono.store.client.aio.primitives import Call, CommandFuture, Deferred, LoopWaiter
+from unisono.store.client.aio.primitives import Call, CommandFuture, Deferred
 from unisono.store.client.fences import context_without_deadline
 from unisono.store.client.remote.channel import Channel
-from unisono.store.client.remote.dial import Dial, Dialer, PlainStream, Steps, Wait, dialer
+from unisono.store.client.remote.dial import Dial, Dialer, Steps, Wait, dialer
 from unisono.store.client.remote.driver import (
     READ_BYTES,
     TIMER_SECONDS_MIN,
@@ -38,7 +37,7 @@ from unisono.store.client.remote.driver import (
     T,
     Ts,
 )
-from unisono.store.client.remote.requests import ClientQuery, Command, Condition
+from unisono.store.client.remote.requests import ClientQuery, Command, Condition, Convert
 
 STANDBY_POLL_SECONDS: Final = 0.05
 LATENESS_SECONDS_MAX: Final = 0.5
@@ -107,7 +106,7 @@ class _LoopPoller:
             return
         on_ready = partial(_on_ready, weakref.ref(self), weakref.ref(transport))
         if stream is None or previous.stream is not raw:
-            stream = raw if hasattr(raw, "watch_readable") else WatchedSocket(PlainStream(raw))
+            stream = raw if hasattr(raw, "watch_readable") else WatchedSocket(raw)
             self.context.copy().run(stream.watch_readable, on_ready)
         if wait.is_writing or previous.is_writing:
             self.context.copy().run(stream.watch_writable, on_ready if wait.is_writing else None)
@@ -255,34 +254,42 @@ class Driver(BaseDriver):
 
     # -- calls -------------------------------------------------------------------------------------
 
-    def _create_waiter(self) -> Any:
+    def _call(
+        self, request: Command | ClientQuery | Condition, convert: Convert, *, is_new: bool = True
+    ) -> Call[Any]:
+        """Return a future for a request on the caller's loop, and submit it if it `is_new`."""
         if getattr(loop := self._last_loop, "_thread_id", None) != native.thread_id():
             loop = _get_running_loop()  # a system call before Python 3.12
-        if loop not in self._pollers:
-            if loop is None:
-                return None
-            self.bind()
-        future = CommandFuture(loop=loop)
-        return LoopWaiter(future, future.done, self._pollers.get(loop))
-
-    def _call(self, request: Command | ClientQuery | Condition) -> Call[Any]:
-        waiter: Any = request.waiter
-        if waiter is None:
-            return self._call_without_loop(request)
+        if loop is None:
+            return self._call_without_loop(request, convert)
+        if loop not in self._pollers and not request.is_done:
+            try:
+                self.bind()
+            except UsageError:
+                request.is_done = True
+                raise
+        future, poller = CommandFuture(loop=loop), self._pollers.get(loop)
+        future.call, future.convert, future.poller = request, convert, poller
         if type(request) is ClientQuery and request.waits:
             withdraw = partial(self.step, self._core.withdraw, request)
-            waiter.future.add_done_callback(lambda _: withdraw())
+            future.add_done_callback(lambda _: withdraw())
         with self._mutex:
-            if waiter.poller and waiter.poller.is_alerted:
+            request.notify = future.notify
+            if request.is_done:  # the future has missed the outcome
+                request.is_done = False
+                request.finish(request.result, request.error)
+            elif not is_new:
+                self.step(bool)
+            elif poller and poller.is_alerted:
                 self._core.submit(request)
             else:
-                self._begin_batch(request, waiter.poller)
-        return waiter.future  # type: ignore[no-any-return]  # a coroutine by protocol
+                self._begin_batch(request, poller)
+        return future
 
-    def _call_without_loop(self, request: Command | ClientQuery | Condition) -> Call[Any]:
+    def _call_without_loop(
+        self, request: Command | ClientQuery | Condition, convert: Convert
+    ) -> Call[Any]:
         """Serve a plain thread, or a caller like `asyncio.run(items.get(key))`."""
-        outcome: concurrent.futures.Future[Any] = concurrent.futures.Future()
-        request.waiter = outcome
         with self._mutex:
             running = [each for each in self._pollers.values() if each.loop.is_running()]
             if running:
@@ -292,12 +299,9 @@ class Driver(BaseDriver):
                 raise UsageError(_FORKED)
 
         async def wait() -> Any:
-            with self.mutex:
-                if outcome.done():
-                    return outcome.result()
-                request.waiter = waiter = self._create_waiter()
-                self.step(bool)
-            return await (waiter.future if running else self._call(request))
+            if request.notify is not None:
+                raise RuntimeError("cannot await the same call twice")
+            return await self._call(request, convert, is_new=not running)
 
         return Deferred(wait) if running else wait()  # the latter warns if it is never awaited
 
@@ -356,7 +360,7 @@ class Driver(BaseDriver):
 
     def _flush(self) -> None:
         for transport, known in [*self._transports.items()]:
-            if (transport.channel.output or transport.is_blocked) and not transport.is_closed:
+            if transport.channel.output and not transport.is_closed:
                 transport.flush()
             if transport.wait is not known:
                 self._transports[transport] = transport.wait
@@ -431,19 +435,15 @@ class Driver(BaseDriver):
 
     def _receive(self, transport: PolledTransport) -> bool:
         try:
-            has_event = not transport.is_closed and transport.receive(_read_buffer.view)
+            return not transport.is_closed and transport.receive(_read_buffer.view)
         except Exception as error:
             if transport.stream is not None:
                 raise
             self._fail(transport, error)
             return True
-        if has_event:
-            self._core.on_event(transport.channel)
-        return has_event
 
     def _fail(self, transport: PolledTransport, error: Exception) -> None:
         if not transport.is_closed:
-            self._core.on_event(transport.channel)
             transport.channel.on_failure(error)
 
     def _discard(self, transport: PolledTransport) -> None:

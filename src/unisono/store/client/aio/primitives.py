@@ -10,48 +10,18 @@ import gc
 from asyncio import sleep
 from collections.abc import Callable, Coroutine, Generator
 from contextvars import Context
+from functools import partial
 from typing import Any, Final, TypeAlias, TypeVar
-
-from msgspec import Struct
 
 from unisono._os import native
 from unisono._os.loss_guard import LossGuard, call_on
 from unisono.store.client.fences import context_without_deadline
+from unisono.store.client.remote.requests import Convert, Outcome
 
 __all__ = ["IS_BLOCKING", "Call", "Event", "LossGuard", "current_owner", "defer", "sleep", "spawn"]
 
 IS_BLOCKING: bool = False
 _tasks: Final[set[asyncio.Task[object]]] = set()
-
-
-class LoopWaiter(Struct, eq=False):
-    """A `Waiter` that any thread may complete, although its future belongs to one loop."""
-
-    future: asyncio.Future[Any]
-    done: Callable[[], bool]
-    poller: Any
-    """The driver's watch on that loop, if any. Asking asyncio for the loop takes a system call."""
-
-    def set_result(self, result: Any) -> None:
-        """Complete the call."""
-        if self.poller and self.poller.is_receiving:
-            self.future.set_result(result)
-        else:
-            self._pass_on(self.future.set_result, result)
-
-    def set_exception(self, error: Exception) -> None:
-        """Fail the call."""
-        self._pass_on(self.future.set_exception, error)
-
-    def exception(self) -> None:
-        """Keep asyncio from reporting the error if the call is never awaited."""
-        future = self.future
-        call_on(future.get_loop(), lambda: future.cancelled() or future.exception())
-
-    def _pass_on(self, settle: Callable[[Any], object], outcome: Any) -> None:
-        # A write that has been failed as unsent must not be sent before its loop has heard of that.
-        self.done, future = lambda: True, self.future
-        call_on(future.get_loop(), lambda: future.done() or settle(outcome))
 
 
 class Event:
@@ -165,10 +135,45 @@ defer: Final = Deferred
 class CommandFuture(asyncio.Future[Any]):
     """A future that also implements the coroutine protocol, so that a task can run it.
 
-    `await` and `gather` treat it as a future, and never call the methods below.
+    `await` and `gather` treat it as a future, and never call `send`, `throw` or `close`.
     """
 
-    __slots__ = ()
+    __slots__ = ("call", "convert", "poller")
+    call: Outcome | None
+    """The call, until it has an outcome."""
+    convert: Convert
+    poller: Any
+    """The driver's watch on the loop, if any. Asking asyncio for the loop takes a system call."""
+
+    def notify(self, call: Outcome) -> None:
+        """Pass on the outcome of the call. Any thread may do this."""
+        self.call, result = None, call.result
+        if call.error is None and self.convert is not None:
+            try:
+                result = self.convert(result)
+            except Exception as error:  # noqa: BLE001  # re-raised in the caller
+                call.fail(error, is_silent=False)
+                return
+        if call.error is None and self.poller and self.poller.is_receiving and not self.done():
+            self.set_result(result)
+        else:
+            call_on(self.get_loop(), partial(self._settle, call, result))
+
+    def _settle(self, call: Outcome, result: Any) -> None:
+        if self.done():
+            return
+        if call.error is None:
+            self.set_result(result)
+        else:
+            self.set_exception(call.error)
+            if call.is_silent:
+                self.exception()
+
+    def cancel(self, msg: Any = None) -> bool:
+        """Stop waiting for the result. A call that has not been sent never will be."""
+        if (call := self.call) is not None:
+            call.is_done, self.call = True, None
+        return super().cancel(msg)
 
     def send(self, _value: None, /) -> "CommandFuture":
         """Take one step of `Future.__await__`."""

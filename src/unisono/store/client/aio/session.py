@@ -25,6 +25,7 @@ from unisono.store.client.remote.requests import (
     Command,
     Condition,
     Convert,
+    Outcome,
     WriteDestination,
     describe_backlog,
     describe_excess,
@@ -33,7 +34,7 @@ from unisono.store.client.remote.requests import (
 from unisono.store.limits import COMMANDS_PER_BATCH_MAX, COMMANDS_WAITING_MAX
 from unisono.store.wire import messages
 from unisono.store.wire.payloads import capture
-from unisono.store.wire.plain_values import encode_plain
+from unisono.store.wire.plain_values import are_atom_types, encode, encode_plain
 
 GOODBYE_SECONDS_MAX: Final = 2.0
 """How long closing waits for the end of the session, which otherwise expires."""
@@ -42,28 +43,15 @@ STOP_POLL_SECONDS: Final = 0.1
 
 
 class Completion(Event):
-    """The outcome of a call that runs in the background. It is the call's `Waiter`."""
+    """The outcome of a call that runs in the background."""
 
     result: Any = None
     error: Exception | None = None
 
-    def done(self) -> bool:
-        """Return True if the command has been executed, or its lease has ended."""
-        return self._is_set
-
-    def set_result(self, result: Any) -> None:
-        """Record the result."""
-        self.result = result
+    def notify(self, call: Outcome) -> None:
+        """Record that the call has been executed, or has failed."""
+        self.result, self.error = call.result, call.error
         self.set()
-
-    def set_exception(self, error: Exception) -> None:
-        """Record a failure."""
-        self.error = error
-        self.set()
-
-    def exception(self) -> Exception | None:
-        """Return the failure, if any."""
-        return self.error
 
 
 class Acknowledgement(Completion):
@@ -73,10 +61,12 @@ class Acknowledgement(Completion):
         super().__init__()
         self._warnings, self._queue, self._job = warnings, queue, job
 
-    def set_exception(self, error: Exception) -> None:
-        """Record a failure, and have it logged."""
-        self._warnings.append(f"Job {self._job} of queue {self._queue!r} may run again: {error}")
-        super().set_exception(error)
+    def notify(self, call: Outcome) -> None:
+        """Record the outcome, and have a failure logged."""
+        if (error := call.error) is not None:
+            job = f"Job {self._job} of queue {self._queue!r}"
+            self._warnings.append(f"{job} may run again: {error}")
+        super().notify(call)
 
 
 class Session(Driver):
@@ -153,31 +143,34 @@ class Session(Driver):
     ) -> Call[Any]:
         """Ask a member, and return `convert(answer)`. Raises LeaseLost once `hold` is lost.
 
-        The answer is None once `is_stopped` returns True.
+        A `name` in bytes must come from `encode_name`. The answer is None once `is_stopped` returns
+        True.
         """
         if not forks.IS_CHECKED[0]:
             forks.check()
         if self._core.count_backlog() >= COMMANDS_WAITING_MAX:
             raise describe_backlog(COMMANDS_WAITING_MAX)
-        name, data = encode_name(name), encode_plain([*arguments])
+        name = name if type(name) is bytes else encode_name(name)
+        is_flat = are_atom_types(map(type, arguments))
+        data = encode(arguments) if is_flat else encode_plain([*arguments])
         if len(data) > messages.OPERATION_BYTES_MAX:
             raise describe_excess(data)
-        waiter, (deadline, patience) = self._create_waiter(), self._find_limits(timeout, waits)
-        query = ClientQuery(waiter, deadline, patience, convert, kind, name, method, data, waits)
+        deadline, patience = self._find_limits(timeout, waits)
+        query = ClientQuery(deadline, patience, kind, name, method, data, waits)
         if hold is not None:
             with self.mutex:
                 if loss := hold.poll():
                     raise LeaseLost(f"cannot keep waiting: {loss}")
-                hold.queries = [query, *[each for each in hold.queries if not each.waiter.done()]]
+                hold.queries = [query, *[each for each in hold.queries if not each.is_done]]
         if is_stopped is not None:
             self._poll_stop(query, is_stopped)
-        return self._call(query)
+        return self._call(query, convert)
 
     def _poll_stop(self, query: ClientQuery, is_stopped: Callable[[], bool]) -> None:
         """Watch a flag. Polling works with every kind of event, and with signal handlers."""
         if is_stopped():
             query.finish(None)
-        elif not query.waiter.done():
+        elif not query.is_done:
             self.call_later(STOP_POLL_SECONDS, lambda: self._poll_stop(query, is_stopped))
 
     # -- only with an event loop -------------------------------------------------------------------
@@ -189,7 +182,7 @@ class Session(Driver):
         if current_owner():
             self.bind()
         done, what = Completion(), (kind, encode_name(name), method, encode_plain([]))
-        self.step(self.core.submit_gate, ClientQuery(done, inf, inf, None, *what, waits=False))
+        self.step(self.core.submit_gate, ClientQuery(inf, inf, *what, False, notify=done.notify))
         return done
 
     # -- commands ----------------------------------------------------------------------------------
@@ -247,10 +240,8 @@ class Session(Driver):
                 )
                 raise UsageError(f"{problem}: use unfenced()")
         arguments, size = capture(arguments)
-        waiter, (deadline, patience) = self._create_waiter(), self._find_limits(timeout, waits)
-        return self._call(
-            Command(waiter, deadline, patience, convert, to, command, arguments, size)
-        )
+        deadline, patience = self._find_limits(timeout, waits)
+        return self._call(Command(deadline, patience, to, command, arguments, size), convert)
 
     def clean_up(
         self,
@@ -265,7 +256,9 @@ class Session(Driver):
         done = Completion()
         to = WriteDestination(kind, encode_name(name), lease, (), CLEAN_UPS_PER_BATCH_MAX)
         self._submit(
-            Command(done, inf, inf, None, to, command, *capture(arguments), is_clean_up=True)
+            Command(
+                inf, inf, to, command, *capture(arguments), is_clean_up=True, notify=done.notify
+            )
         )
         return done
 
@@ -273,7 +266,7 @@ class Session(Driver):
         """Delete a job in the background, in as many sessions as that takes."""
         done = Acknowledgement(self.core.warnings, queue, job)
         to = WriteDestination("Queue", encode_name(queue), 0, (), CLEAN_UPS_PER_BATCH_MAX)
-        request = Command(done, inf, inf, None, to, "discard", *capture((job,)))
+        request = Command(inf, inf, to, "discard", *capture((job,)), notify=done.notify)
         request.is_clean_up = request.outlives_session = True
         self.step(self.core.defer, request)
 
@@ -293,7 +286,7 @@ class Session(Driver):
         """Keep the connection going until it is in some state. Raises Unavailable."""
         forks.check()
         limits = self._find_limits(timeout, waits)
-        return self._call(Condition(self._create_waiter(), *limits, None, is_met, needs_session))
+        return self._call(Condition(*limits, is_met, needs_session), None)
 
     def call_later(self, seconds: float, callback: Callable[[], object]) -> ClientTimer:
         """Run a callback under the mutex, after a time on the lease clock."""

@@ -16,7 +16,6 @@ from unisono._base.errors import (
     PermissionDenied,
     WireError,
 )
-from unisono._base.framing import FrameDecoder
 from unisono._base.levels import UPGRADE_GUIDE
 from unisono._base.version import VERSION
 from unisono._os.entropy import random_bytes
@@ -24,7 +23,7 @@ from unisono._os.lease_host import lease_host
 from unisono.replication.levels import LEVELS
 from unisono.store.wire import messages
 from unisono.store.wire.addresses import is_tcp
-from unisono.store.wire.messages import Status
+from unisono.store.wire.messages import Refusal, Status, encode_frame, take_from_member
 
 SEARCH_SECONDS: Final = 10.0
 """How long a client that finds only another cluster waits for its own before calls fail."""
@@ -115,6 +114,7 @@ RETRY_SECONDS_MAX: Final = 0.5
 LOCAL_RETRY_SECONDS_MAX: Final = 0.2
 NO_STATUS: Final = messages.Status(0, 0.0, "", False, "", "", b"", 10.0)
 _PING: Final = messages.Ping(0)
+"""No other request has this ID."""
 _STOPPING: Final = "the member is stopping"
 
 
@@ -215,10 +215,12 @@ class _Watch:
     def __init__(self) -> None:
         self.silent = self.unavailable = self.stalled = self.age = 0
         self.is_throttled = self.is_pinging = self.is_queued = False
-        self.answered_at = self.pinged_at = -inf
+        self.is_proven = False
+        """Whether it has been of use since the last tick, so that further answers tell nothing."""
+        self.pinged_at = -inf
         self.distance, self.samples = inf, 0
         """The shortest round trip of a ping, and the number of pings sent to measure it."""
-        self.resume_id = self.credentials = 0
+        self.credentials = 0
         self.is_outdated = False
         """Whether the credentials have changed, so that only the answers due are waited for."""
         self.successor: Target | None = None
@@ -227,7 +229,7 @@ class _Watch:
         self, problem: str, factor: int, slowness: int, *, has_alternative: bool
     ) -> Exception | None:
         factor = max(factor, slowness)
-        if self.is_queued and self.answered_at == -inf:
+        if self.is_queued:
             factor = SLOWNESS_MAX
         if self.silent > max(
             FAILOVER_TICKS * factor + 1, 0 if has_alternative else SILENT_TICKS_MAX
@@ -259,13 +261,19 @@ class Channel:
         """Whether the channel carries only renewals."""
         self.target = Target(roster.addresses[0])
         self.transport: Transport | None = None
-        self.output: list[bytes] = []
-        """The frames that the transport has yet to take."""
+        self.output = bytearray()
+        """What the transport has yet to send."""
         self.status = NO_STATUS
         """The latest status of any member."""
         self.is_started = self.is_greeted = False
         self.is_ready = False
         """Whether the member can commit, and accepts new requests."""
+        self.has_news = False
+        """Set by each event from the driver, and cleared by whoever has acted on it."""
+        self.resume_id = 0
+        """The ID of the last `Resume`."""
+        self.trusted_until = -inf
+        """The time after which the member has to answer a `ping` before it gets a write."""
         self.needs_scout = False
         """Whether it would have left its member by now, if it knew of another."""
         self.due = inf
@@ -278,7 +286,7 @@ class Channel:
         self._is_connected = self._was_useful = False
         self._is_idle = False
         """Whether `due` may be more than a tick away."""
-        self._watch, self._decoder = _Watch(), _create_decoder()
+        self._watch, self._input = _Watch(), bytearray()
         self._failures: list[Exception] = []
         self._slowness = 1
         self._delay, self._factor = RETRY_SECONDS_MIN, 1
@@ -294,8 +302,7 @@ class Channel:
     @property
     def is_responsive(self) -> bool:
         """Whether the member is ready and has not fallen silent. If not, it is sent no writes."""
-        is_overdue = self._now() - self._watch.answered_at > PROBE_SECONDS
-        return self.is_ready and not (self._watch.is_pinging and is_overdue)
+        return self.is_ready and not (self._watch.is_pinging and self._now() > self.trusted_until)
 
     def explain(self) -> str:
         """Return what is wrong with each member, or an empty string if the channel is ready."""
@@ -321,6 +328,7 @@ class Channel:
         """Disconnect, and forget the failures so far."""
         self.is_started, self.due, self._failures = False, inf, []
         self._delay, self._factor = RETRY_SECONDS_MIN, 1
+        self.has_news = False
         self.problems.clear()
         self._disconnect()
 
@@ -336,28 +344,20 @@ class Channel:
     def send(self, message: messages.FromClient) -> None:
         """Send a message on the current connection."""
         assert self.transport is not None
-        if type(message) is messages.Resume:
-            self._watch.resume_id = message.id
-        self.output.append(messages.encode_frame(message))
+        self.output += encode_frame(message)
         if self._is_idle:
             self.due, self._is_idle = min(self.due, self._now() + TICK_SECONDS), False
-
-    def probe(self) -> bool:
-        """Return True if the member has answered recently. Otherwise, ask it to."""
-        if self._now() - self._watch.answered_at <= PROBE_SECONDS:
-            return True
-        self._ping()
-        return False
 
     def measure_distance(self) -> float | None:
         """Return the shortest round trip in seconds, or None while more pings are needed."""
         watch = self._watch
         if watch.samples < DISTANCE_PINGS and not watch.is_pinging:
             watch.samples += 1
-            self._ping()
+            self.ping()
         return None if watch.is_pinging else watch.distance
 
-    def _ping(self) -> None:
+    def ping(self) -> None:
+        """Ask the member for an answer, unless that has been done."""
         if not self._watch.is_pinging:
             self._watch.is_pinging, self._watch.pinged_at = True, self._now()
             self.send(_PING)
@@ -376,7 +376,7 @@ class Channel:
 
     def on_connected(self) -> None:
         """Greet the member."""
-        self._is_connected, self._watch.silent = True, 0
+        self._is_connected, self._watch.silent, self.has_news = True, 0, True
         identity = self._roster.host.identify()
         process = identity.pid, identity.scope
         unused = bytes(messages.SECRET_BYTES), 1
@@ -388,19 +388,26 @@ class Channel:
 
     def on_input(self, data: bytes | memoryview) -> None:
         """Handle the result of one read, which is far smaller than the largest frame."""
-        decoder, self._watch.silent = self._decoder, 0
+        watch, received = self._watch, self._input
+        watch.silent, self.has_news = 0, True
+        received += data
         try:
-            if (frame := decoder.single_frame(data)) is not None:
-                self._handle(messages.decode_from_member(frame))
-            else:
-                decoder.feed(bytes(data))
-                while self._decoder is decoder and (frame := decoder.next()) is not None:
-                    self._handle(messages.decode_from_member(frame))
-                if decoder.buffered_bytes:
-                    self.on_progress()
+            while received and (message := take_from_member(received)) is not None:
+                if type(message) is Status:
+                    self._on_status(message)
+                elif type(message) is Refusal:
+                    self._on_refusal(message)
+                else:
+                    self.trusted_until = self._now() + PROBE_SECONDS
+                    if message.id:
+                        self._user.on_answer(message)
+                    if not (message.id and watch.is_proven):
+                        self._rate_answer(watch, message.id)
         except WireError as error:
             self.on_failure(OSError(f"the member violated the protocol: {error}"))
-        is_leaving = self.status.is_stopping or self._watch.is_outdated or self._watch.successor
+        if received:
+            self.on_progress()
+        is_leaving = self.status.is_stopping or watch.is_outdated or watch.successor
         if is_leaving and self.is_greeted and not self._user.is_owed:
             if self.status.is_stopping:
                 self.on_failure(OSError(_STOPPING))
@@ -409,6 +416,7 @@ class Channel:
 
     def on_failure(self, error: Exception) -> None:
         """Give up on the current member."""
+        self.has_news = True
         if self._was_useful:
             self._failures, self._delay = [], RETRY_SECONDS_MIN
         if not self.is_ready:  # otherwise the member deserves another attempt before it counts
@@ -437,6 +445,7 @@ class Channel:
             self._dial()
             return
         watch, is_owed = self._watch, self._user.is_owed
+        watch.is_proven = False
         if self.is_greeted and watch.credentials != self._roster.poll_credentials():
             if watch.is_outdated or not is_owed:
                 self._redial()
@@ -457,25 +466,18 @@ class Channel:
             watch.judge(problem, self._factor, self._slowness, has_alternative=True)
         )
         if self.is_greeted and watch.silent > 1:
-            self._ping()
+            self.ping()
 
-    def _handle(self, message: messages.FromMember) -> None:
-        if type(message) is messages.Status:
-            self._on_status(message)
-            return
-        if type(message) is messages.Refusal:
-            self._on_refusal(message)
-            return
-        watch = self._watch
-        watch.answered_at = self._now()
-        slowness = min(1 + watch.stalled // 2, ANSWER_SLOWNESS_MAX) if watch.stalled else 1
-        if message.id == _PING.id:
+    def _rate_answer(self, watch: _Watch, request: int) -> None:
+        """Adapt the timeouts to the time that an answer has taken."""
+        slowness = min(1 + watch.stalled // 2, ANSWER_SLOWNESS_MAX)
+        if request == _PING.id:
             watch.is_pinging, is_useful = False, not self._user.is_owed
-            watch.distance = min(watch.distance, watch.answered_at - watch.pinged_at)
+            watch.distance = min(watch.distance, self._now() - watch.pinged_at)
         else:
             watch.stalled, watch.is_throttled = 0, False
-            is_useful = message.id != watch.resume_id  # a slow request must get longer each round
-            self._user.on_answer(message)
+            is_useful = request != self.resume_id  # a slow request must get longer each round
+            watch.is_proven = is_useful and self.is_ready
         if is_useful and self.is_ready:
             self._was_useful, self._factor = True, 1
             if slowness >= self._slowness or watch.age > FAILOVER_TICKS * self._slowness:
@@ -486,16 +488,17 @@ class Channel:
             self.on_failure(error)
             return
         if not self.is_greeted:
-            self._watch.answered_at = self._now()
+            self.trusted_until, self._watch.is_queued = self._now() + PROBE_SECONDS, False
             self._slowness = min(1 + self._watch.age, SLOWNESS_MAX)
         self._watch.is_throttled = self.is_greeted and status == self.status
+        self._watch.is_proven = False
         self.status, self.is_greeted = status, True
         self.is_ready = not (status.problem or status.is_stopping)
         self.due = min(self.due, self._now() + TICK_SECONDS)
         if self.is_ready:
             self.problems.clear()
 
-    def _on_refusal(self, refusal: messages.Refusal) -> None:
+    def _on_refusal(self, refusal: Refusal) -> None:
         self.is_ready = False
         if refusal.code is CsError.MESSAGE_ERROR:  # sending it again would be refused again
             problem = f"{self.target.address} has refused a request: {refusal.reason}"
@@ -528,7 +531,8 @@ class Channel:
         if self.transport is not None:
             self.transport.close()
             self.transport = None
-        self.output, self._decoder = [], _create_decoder()
+        self.output = bytearray()
+        self._input.clear()
         self._user.on_disconnected()
 
     def _end_round(self) -> None:
@@ -549,9 +553,3 @@ class Channel:
         elif lasting and (self.status is NO_STATUS or is_hopeless):
             lasting[-1].args = (self.explain(),)
             self._user.on_refused(lasting[-1])
-
-
-def _create_decoder() -> FrameDecoder:
-    return FrameDecoder(
-        messages.LENGTH_BYTES, messages.REPLY_FRAME_BYTES_MAX, includes_header=False
-    )

@@ -89,9 +89,9 @@ class ClientCore:
         self._defers_until = -inf
         self._asked: dict[int, ClientQuery] = {}
         self._conditions: list[Condition] = []
-        self._has_news = self._needs_session = False
+        self._needs_session = False
         self._has_chores = False
-        """Whether `advance` has more to do than to send calls, even though nothing is `due`."""
+        """Whether there is more to do than to queue and send calls, although nothing is `due`."""
         self._sweep_due = self._warning_due = self._keeper_due = inf
         self._last_warning = ""
         self._timeout, self._gives_up_at = timeout, inf
@@ -127,15 +127,8 @@ class ClientCore:
 
     def submit(self, request: Command | ClientQuery | Condition) -> None:
         """Accept a call."""
-        if self._deferred and not (isinstance(request, ClientQuery) and request.waits):
-            self.submit_deferred()
-        if self.is_closed:
-            request.fail(UsageError(CLOSED))
+        if (self._has_chores or request.deadline <= self._sweep_due) and not self._admit(request):
             return
-        if request.deadline <= self._sweep_due:
-            self._sweep_by(request.deadline)
-        if self._breaker.outage_seconds and getattr(request, "kind", None) != _ADMIN:
-            self._breaker.on_call(request, self.now())
         if type(request) is Command:
             request.order = next(self._ids)
             self.writer.queue.append(request)
@@ -151,6 +144,19 @@ class ClientCore:
             self._conditions.append(request)
             self._has_chores |= request.needs_session
             self._needs_session |= request.needs_session
+
+    def _admit(self, request: Command | ClientQuery | Condition) -> bool:
+        """Do what has to precede a call. Return False if it has been refused."""
+        if self._deferred and not (isinstance(request, ClientQuery) and request.waits):
+            self.submit_deferred()
+        if self.is_closed:
+            request.fail(UsageError(CLOSED))
+            return False
+        if request.deadline <= self._sweep_due:
+            self._sweep_by(request.deadline)
+        if self._breaker.outage_seconds and getattr(request, "kind", None) != _ADMIN:
+            self._breaker.on_call(request, self.now())
+        return True
 
     def defer(self, command: Command) -> None:
         """Accept a clean-up command. One that closely follows another waits for the next call."""
@@ -184,27 +190,24 @@ class ClientCore:
         self.timers.append(timer)
         self._sweep_by(min(timer.due, self.now() + 1))  # a sweep also drops cancelled timers
 
-    def on_event(self, channel: Channel) -> None:
-        """Note that the driver has passed something to a channel."""
-        self._has_news = True
-        if channel is not self.channel:
-            self.keeper.due = -inf
-
     def advance(self, now: float) -> None:
-        """Handle the passage of time, and send what can be sent."""
-        if self.is_closed:
-            return
-        if self._has_chores or now >= self.due or now >= self.keeper.due:
+        """Handle the passage of time and the events of the channels, and send what can be sent."""
+        channel, keeper = self.channel, self.keeper
+        if keeper.channel.has_news:
+            keeper.due, keeper.channel.has_news = -inf, False
+        if self._has_chores or now >= self.due or now >= keeper.due:
+            if self.is_closed:
+                return
             self._prepare(now)
         if self.writer.queue:
-            self.writer.flush(self._needs_session)
+            self.writer.flush(now, self._needs_session)
         if self._unsent:
             self._send_queries()
-        if self._conditions and self._has_news:
+        if self._conditions and channel.has_news:
             self._check_conditions()
-        if self._has_chores or self.channel.due < self.due or self.keeper.due != self._keeper_due:
+        if self._has_chores or channel.due < self.due or keeper.due != self._keeper_due:
             self._plan(now)
-        self._has_news = False
+        channel.has_news = False
 
     def _prepare(self, now: float) -> None:
         """Fail the calls that must no longer be sent, and get a connection and a session."""
@@ -215,7 +218,7 @@ class ClientCore:
         if not self.channel.is_started and self._sweep_due < inf:
             self.channel.start()
         if not self.writer.queue and self._is_writer_unsettled():
-            self.writer.flush(self._needs_session)
+            self.writer.flush(now, self._needs_session)
 
     def _is_writer_unsettled(self) -> bool:
         writer = self.writer
@@ -226,16 +229,19 @@ class ClientCore:
     def _plan(self, now: float) -> None:
         """Do the chores, and work out when there will be more."""
         channel, keeper, scout = self.channel, self.keeper, self.scout
-        while self._clean_ups and self._clean_ups[0].waiter.done():
+        while self._clean_ups and self._clean_ups[0].is_done:
             self._clean_ups.popleft()
         needs_scout = channel.needs_scout or keeper.channel.needs_scout
         if needs_scout or scout.channel.is_started or scout.answers_left <= 0:
             scout.advance(now, is_stuck=needs_scout)
-        is_busy = scout.channel.is_started or self._breaker.outage_seconds
-        self._has_chores = bool(is_busy or self._clean_ups or self._is_writer_unsettled())
-        self.has_background_work = bool(
-            is_busy or keeper.due < inf or self._clean_ups or self._deferred or self.timers
+        is_busy = bool(
+            scout.channel.is_started
+            or self._breaker.outage_seconds
+            or self._clean_ups
+            or self._deferred
         )
+        self._has_chores = is_busy or self._is_writer_unsettled()
+        self.has_background_work = is_busy or keeper.due < inf or bool(self.timers)
         self._keeper_due, ticks = keeper.due, (channel.due, keeper.channel.due, scout.channel.due)
         self.due = min(self._sweep_due, self._breaker.due, keeper.due, *ticks)
 
@@ -243,23 +249,28 @@ class ClientCore:
         """Send each read after the writes that precede it, including the abandoned ones."""
         writer, unsent = self.writer, self._unsent
         if not self.channel.is_ready:
-            is_open = self.channel.is_greeted and not self.channel.status.is_stopping
-            if is_open and (self._has_news or unsent[-1].kind == _ADMIN):
-                for query in [each for each in unsent if each.kind == _ADMIN]:
-                    if not is_tcp(self.channel.target.address):
-                        self._ask(query)
-                    elif self.channel.lacks_majority and not query.waits:
-                        query.fail(Unavailable(self.channel.explain()))  # all that it can learn
-                    else:
-                        continue
-                    unsent.remove(query)
+            self._send_admin_queries()
         elif not writer.sent or writer.has_session:
             while unsent and not (writer.queue and writer.queue[0].order < unsent[0].order):
                 self._ask(unsent[0])
                 unsent.popleft()
 
+    def _send_admin_queries(self) -> None:
+        """Settle the reads that need not wait until the member can commit."""
+        channel, unsent = self.channel, self._unsent
+        is_open = channel.is_greeted and not channel.status.is_stopping
+        if is_open and (channel.has_news or unsent[-1].kind == _ADMIN):
+            for query in [each for each in unsent if each.kind == _ADMIN]:
+                if not is_tcp(channel.target.address):
+                    self._ask(query)
+                elif channel.lacks_majority and not query.waits:
+                    query.fail(Unavailable(channel.explain()))  # all that it can learn
+                else:
+                    continue
+                unsent.remove(query)
+
     def _ask(self, query: ClientQuery) -> None:
-        if not query.waiter.done():
+        if not query.is_done:
             self._asked[query.order] = query
             self.channel.send(
                 messages.Read(query.order, query.kind, query.name, query.method, query.arguments)
@@ -270,7 +281,7 @@ class ClientCore:
         for each in self._conditions:
             if each.is_met():
                 each.finish(None)
-            elif not each.waiter.done():
+            elif not each.is_done:
                 waiting.append(each)
                 needs_session |= each.needs_session
         self._conditions, self._needs_session = waiting, needs_session
@@ -282,7 +293,7 @@ class ClientCore:
         self._has_chores = True
 
     def _on_timer(self, now: float) -> None:
-        self._has_news = self._has_chores = True
+        self.channel.has_news = self._has_chores = True
         if now >= self.keeper.due:
             self.keeper.advance(now)
         if now >= self._sweep_due:
@@ -295,9 +306,9 @@ class ClientCore:
     def _list_calls(self) -> Iterator[tuple[PendingCall, bool]]:
         """Yield each call that is waiting, and whether it may have taken effect."""
         for batch in self.writer.sent.values():
-            yield from [(x, batch.is_in_doubt) for x in batch.commands if not x.waiter.done()]
+            yield from [(x, batch.is_in_doubt) for x in batch.commands if not x.is_done]
         others = chain(self.writer.queue, self._unsent, self._asked.values(), self._conditions)
-        yield from [(each, False) for each in others if not each.waiter.done()]
+        yield from [(each, False) for each in others if not each.is_done]
 
     def _sweep(self, now: float) -> None:
         """Fail the calls that have run out of time, drop the finished ones, and fire timers."""
@@ -315,12 +326,12 @@ class ClientCore:
                 self._breaker.on_timeout(call, now)
                 problem = problem or f"the call timed out ({self._explain_delay()})"
                 call.fail(describe_doubt(problem) if is_in_doubt else Unavailable(problem))
-        self.writer.queue = deque([each for each in self.writer.queue if not each.waiter.done()])
-        self._unsent = deque([each for each in self._unsent if not each.waiter.done()])
-        self._clean_ups = deque([each for each in self._clean_ups if not each.waiter.done()])
+        self.writer.queue = deque([each for each in self.writer.queue if not each.is_done])
+        self._unsent = deque([each for each in self._unsent if not each.is_done])
+        self._clean_ups = deque([each for each in self._clean_ups if not each.is_done])
         # An ordinary read stays, so that a member that answers none is noticed despite timeouts.
         for query in [*self._asked.values()]:
-            if query.waiter.done() and (query.waits or query.kind == _ADMIN):
+            if query.is_done and (query.waits or query.kind == _ADMIN):
                 self.withdraw(query)
         self.keeper.callbacks.extend([each.fire for each in self.timers if now >= each.due])
         self.timers = [each for each in self.timers if now < each.due and each.callback]
@@ -371,7 +382,7 @@ class ClientCore:
         elif type(answer) is messages.Reply:
             query.finish(decode_value(answer.value))
         else:
-            query.throw(decode_error(answer.error))
+            query.fail(decode_error(answer.error), is_silent=False)
         del self._asked[answer.id]
 
     def _is_premature(self, query: ClientQuery) -> bool:
@@ -425,7 +436,8 @@ class ClientCore:
 
     def close(self) -> None:
         """Fail all calls and holds, and disconnect."""
-        self.is_closed, self.has_background_work, self.due = True, False, inf
+        self.is_closed = self._has_chores = True
+        self.has_background_work, self.due = False, inf
         self.on_refused(UsageError(CLOSED))
         for state in filter(None, [*self.keeper.leases, self.writer.session]):
             self.keeper.end(state, CLOSED)

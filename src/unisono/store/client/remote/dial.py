@@ -27,7 +27,6 @@ from unisono.store.wire.addresses import TcpAddress, parse_address
 if TYPE_CHECKING:
     import ssl
 
-    from unisono._base.ids import Buffer
     from unisono._os.socket_driver import RawSocket, Socket
 
 T = TypeVar("T")
@@ -97,18 +96,6 @@ class BackgroundCall:
         if (error := self._outcome[1]) is not None:
             raise error
         return self._outcome[0]
-
-
-class PlainStream:
-    """A `RawSocket` that does not need `sendmsg`, which some platforms lack."""
-
-    def __init__(self, stream: socket.socket) -> None:
-        self._stream = stream
-        self.recv_into, self.fileno, self.close = stream.recv_into, stream.fileno, stream.close
-
-    def sendmsg(self, pieces: Sequence[Buffer], _ancillary: object, flags: int, /) -> int:
-        """Send as much as possible of the first piece."""
-        return self._stream.send(pieces[0], flags)
 
 
 class _CredentialsFile:
@@ -314,7 +301,7 @@ class Dialer:
             remedy = "the member has to admit this user, and its directory must be accessible"
             raise PermissionDenied(f"permission denied: {remedy}") from error
         self._check_owner(_find_owner(stream, Path(path)), path)
-        return PlainStream(stream)
+        return stream
 
     def _check_owner(self, uid: int, path: str) -> None:
         """Refuse a socket that any local user could have put in the member's place."""

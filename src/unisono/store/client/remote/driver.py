@@ -11,6 +11,7 @@ import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import count
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, TypeVarTuple
@@ -142,7 +143,7 @@ class PolledTransport:
         self.opened = opened
         self._steps = steps
         self.stream: RawSocket | Socket | None = None
-        self._sending: bytes | memoryview = b""
+        self._send: Callable[[Any, int], int]
         self._error: Exception | None = None
 
     def receive(self, buffer: memoryview) -> bool:
@@ -168,6 +169,7 @@ class PolledTransport:
             self.wait = next(self._steps)
         except StopIteration as stop:
             self.stream, self.wait = stop.value, Wait(self.opened[-1])
+            self._send = getattr(stop.value, "send", None) or partial(_send_piece, stop.value)
             self.channel.on_connected()
         except (OSError, UnisonoError) as error:
             self.channel.on_failure(_check_origin(error))
@@ -179,29 +181,27 @@ class PolledTransport:
 
     def flush(self) -> None:
         """Write as much of the channel's output as the socket takes."""
-        if self.stream is None or self._error is not None:
-            return
-        channel, was_blocked = self.channel, self.is_blocked
+        output = self.channel.output
         try:
-            while self._sending or channel.output:
-                if not (data := self._sending):  # TLS must repeat a blocked write unchanged
-                    data = self._sending = b"".join(channel.output)
-                    channel.output = []
-                count = self.stream.sendmsg((data,), (), _SEND_FLAGS)
-                self._sending = memoryview(data)[count:] if count < len(data) else b""
-                if was_blocked:
-                    channel.on_progress()
+            while output and self._error is None:
+                del output[: self._send(output, _SEND_FLAGS)]
+                if self.is_blocked:
+                    self.channel.on_progress()
         except BlockingIOError:
             pass
         except OSError as error:  # read on, since the member's last frames may say why
             self._error, self.wait = _check_origin(error), Wait(None, seconds=0)
-        if (was_blocked or self._sending) and was_blocked != bool(self._sending):
-            self.is_blocked = not was_blocked
+        if (output or self.is_blocked) and self.is_blocked != bool(output):
+            self.is_blocked = not self.is_blocked
             self.wait = self.wait._replace(is_writing=self.is_blocked)
 
     def close(self) -> None:
         """Stop using the connection."""
         self.is_closed, self.wait = True, Wait(None)
+
+
+def _send_piece(stream: RawSocket | Socket, data: bytearray, flags: int) -> int:
+    return stream.sendmsg((data,), (), flags)
 
 
 def _check_origin(error: Exception) -> Exception:

@@ -1,7 +1,7 @@
 """The calls that a client has yet to answer."""
 
 from collections.abc import Callable
-from typing import Any, Final, Protocol, TypeAlias, final
+from typing import Any, Final, TypeAlias, final
 
 from msgspec import Struct
 
@@ -14,56 +14,41 @@ Convert: TypeAlias = Callable[[Any], Any] | None
 CLOSED: Final = "the connection to the cluster has been closed"
 
 
-class Waiter(Protocol):
-    """The caller's end of a call: an asyncio future, or something like it."""
+class Outcome(Struct, eq=False, kw_only=True):
+    """How a call has ended. Only its first outcome counts."""
 
-    @property
-    def done(self) -> Callable[[], bool]:
-        """Returns True if there is an outcome, or the caller has given up."""
+    is_done: bool = False
+    """Whether there is an outcome, or the caller has given up."""
+    result: Any = None
+    error: Exception | None = None
+    is_silent: bool = False
+    """Whether asyncio should not report the error if the call is never awaited."""
+    notify: Callable[[Any], object] | None = None
+    """Is passed the call once it has an outcome, unless the caller is reading the connection."""
 
-    def set_result(self, result: Any, /) -> None:
+    def finish(self, result: Any, error: Exception | None = None) -> None:
         """Complete the call."""
+        if not self.is_done:
+            self.result, self.error = result, error
+            if self.notify is not None:
+                self.notify(self)
+            self.is_done = True  # last, so that an interrupted notification is repeated
 
-    def set_exception(self, error: Exception, /) -> None:
-        """Fail the call."""
+    def fail(self, error: Exception, *, is_silent: bool = True) -> None:
+        """Raise an error in the caller. One that may affect many calls `is_silent`."""
+        if isinstance(error, StopIteration):  # coroutines cannot raise it (PEP 479)
+            error = RuntimeError(f"user code raised {error!r}")
+        if not self.is_done:
+            self.is_silent = is_silent
+            self.finish(None, error)
 
-    def exception(self) -> object:
-        """Mark the error as seen."""
 
+class PendingCall(Outcome, eq=False):
+    """A call."""
 
-class PendingCall(Struct, eq=False):
-    """A call. Only its first outcome counts."""
-
-    waiter: Waiter
     deadline: float
     patience: float
     """How long an outage it is meant to outlast, in seconds."""
-    convert: Convert
-
-    def finish(self, value: Any) -> None:
-        """Return a value to the caller."""
-        if self.waiter.done():
-            return
-        if self.convert is not None:
-            try:
-                value = self.convert(value)
-            except Exception as error:  # noqa: BLE001  # re-raised in the caller
-                self.throw(error)
-                return
-        self.waiter.set_result(value)
-
-    def throw(self, error: Exception) -> None:
-        """Raise an error of the call itself, which asyncio reports if it is never awaited."""
-        if isinstance(error, StopIteration):  # coroutines cannot raise it (PEP 479)
-            error = RuntimeError(f"user code raised {error!r}")
-        if not self.waiter.done():
-            self.waiter.set_exception(error)
-
-    def fail(self, error: Exception) -> None:
-        """Raise an error that may affect many calls, silently if this one is never awaited."""
-        if not self.waiter.done():
-            self.waiter.set_exception(error)
-            self.waiter.exception()
 
 
 class WriteDestination(Struct, frozen=True):

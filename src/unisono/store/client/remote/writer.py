@@ -47,6 +47,8 @@ BATCHES_IN_FLIGHT_MAX: Final = 4
 """The same for one object. More would only make each batch smaller."""
 LEASE_SHARE: Final = 0.8
 """The part of `connect(lease=)` that a session asks for. The rest lets members move its work."""
+_UNCHECKED_BYTES_MAX: Final = min(CLIENT_ITEMS_PER_BATCH_MAX // 2, messages.OPERATION_BYTES_MAX)
+"""No byte counts as more than two items, so a batch of this size is always within the limits."""
 _get_call: Final = attrgetter("name", "arguments")
 
 
@@ -105,16 +107,16 @@ class CommandWriter:
     @property
     def has_callers(self) -> bool:
         """Whether an application's command has yet to be answered."""
-        pending = (each for each in self.list_commands() if not each.waiter.done())
+        pending = (each for each in self.list_commands() if not each.is_done)
         return any(each.outlives_session or not each.is_clean_up for each in pending)
 
     def list_commands(self) -> Iterator[Command]:
         """Return the commands that are in flight or queued."""
         return chain(*[each.commands for each in self.sent.values()], self.queue)
 
-    def flush(self, needs_session: bool) -> None:
+    def flush(self, now: float, needs_session: bool) -> None:
         """Send what can be sent."""
-        while self.gates and self.gates[0].waiter.done():
+        while self.gates and self.gates[0].is_done:
             self.gates.popleft()
         if self.session is not None and self.session.end_reason:
             if self.handshake is not None:
@@ -122,33 +124,27 @@ class CommandWriter:
             if self.is_attached and not all(each.is_rejected for each in self.sent.values()):
                 return  # the answers will tell which writes were executed
             self._leave_session()
-        if not self.is_attached:
-            # A session that holds something follows its client, so that the member notices an exit.
-            if (
-                self._find_next()
-                or self.sent
-                or needs_session
-                or self.session in self._keeper.leases
-            ):
-                self._attach()
-            return
-        while self.queue and (first := self._find_next()):
-            is_held_back = (self.sent or self.gates) and not self._has_room(first)
-            if is_held_back or not (self._channel.is_ready and self._channel.probe()):
+        queue, session, channel = self.queue, self.session, self._channel
+        while queue:
+            first = queue[0]
+            if (lease := first.destination.lease) and (session is None or lease != session.id):
+                first.fail(LeaseLost(f"the command was not applied: {LEASE_ENDED}"))
+            if first.is_done:
+                queue.popleft()
+            elif not (self.is_attached and channel.is_ready):
                 break
-            self._send_next(first)
-
-    def _find_next(self) -> Command | None:
-        """Return the first command that is still to be sent, and drop those before it."""
-        while self.queue:
-            command = self.queue[0]
-            lease = command.destination.lease
-            if lease and (self.session is None or lease != self.session.id):
-                command.fail(LeaseLost(f"the command was not applied: {LEASE_ENDED}"))
-            if not command.waiter.done():
-                return command
-            self.queue.popleft()
-        return None
+            elif (self.sent or self.gates) and not self._has_room(first):
+                break
+            elif now > channel.trusted_until:
+                channel.ping()
+                break
+            else:
+                self._send_next(first, now)
+        # A session that holds something follows its client, so that the member notices an exit.
+        if not self.is_attached and (
+            queue or self.sent or needs_session or session in self._keeper.leases
+        ):
+            self._attach()
 
     def _has_room(self, first: Command) -> bool:
         if len(self.sent) >= WRITES_IN_FLIGHT_MAX:
@@ -169,13 +165,15 @@ class CommandWriter:
         count = sum(len(each) for each in batches if each[0].destination.window)
         return not count or count + len(self._gather(first)) <= first.destination.window
 
-    def _send_next(self, first: Command) -> None:
+    def _send_next(self, first: Command, now: float) -> None:
         commands = self._gather(first) if len(self.queue) > 1 else [first]
         try:
-            runs = _encode_runs(commands)
+            runs = encode(join_runs(map(_get_call, commands)))
+            if len(runs) > _UNCHECKED_BYTES_MAX:
+                _check_runs(runs)
         except (ClusterError, UsageError) as error:
             if len(commands) == 1:
-                first.throw(error)
+                first.fail(error, is_silent=False)
             for each in commands:  # isolate the offending command
                 each.destination = replace(each.destination, batch_max=len(commands) // 2)
             return
@@ -184,7 +182,7 @@ class CommandWriter:
             self._keeper.keep(self.session)
             self.session.is_pinned, self.watched = True, self.session
         request = next(self._ids)
-        batch = self.sent[request] = Batch(self._number + 1, commands, runs, self._keeper.now())
+        batch = self.sent[request] = Batch(self._number + 1, commands, runs, now)
         self._number += 1
         while self.queue.popleft() is not commands[-1]:
             pass
@@ -197,7 +195,7 @@ class CommandWriter:
             is_alike = each.destination is destination or each.destination == destination
             if not is_alike or each.order > gate:
                 break
-            if each is first or not each.waiter.done():
+            if each is first or not each.is_done:
                 commands.append(each)
                 size += each.size
                 if size >= BATCH_BYTES or len(commands) >= destination.batch_max:
@@ -233,6 +231,7 @@ class CommandWriter:
             self._attempt += 1
             lease, secret = self.session.id, self.session.secret
             message = messages.Resume(next(self._ids), lease, secret, self._attempt)
+            self._channel.resume_id = message.id
         self.handshake = message, self._keeper.now()
         self._channel.send(message)
 
@@ -260,9 +259,9 @@ class CommandWriter:
         self._number = max([executed, *[each.number for each in self.sent.values()]])
         for request, batch in self.sent.items():
             batch.was_executed, batch.is_in_doubt = batch.number <= executed, True
-            waiting = [each for each in batch.commands if not each.waiter.done()]
+            waiting = [each for each in batch.commands if not each.is_done]
             if not waiting or (not batch.was_executed and len(waiting) < len(batch.commands)):
-                batch.commands, batch.runs = waiting, _encode_runs(waiting)
+                batch.commands, batch.runs = waiting, encode(join_runs(map(_get_call, waiting)))
             self._transmit(request, batch)
         self.is_attached = True
 
@@ -287,7 +286,15 @@ class CommandWriter:
         if type(answer) is messages.Reply:
             self.session.on_written(batch.sent_at)
             self.expects_crowd = len(batch.commands) > 1
-            _deliver(batch.commands, answer.value)
+            results = decode_results(answer.value) if batch.commands else []
+            if len(results) != len(batch.commands):
+                raise WireError(f"{len(results)} results for {len(batch.commands)} commands")
+            results.reverse()
+            for command in batch.commands:
+                if type(result := results.pop()) is Failure:
+                    command.fail(result.error, is_silent=False)
+                else:
+                    command.finish(result)
         elif answer.has_session_ended:
             is_dropped = isinstance(decode_error(answer.error), Unavailable)
             self._keeper.end(self.session)
@@ -295,7 +302,7 @@ class CommandWriter:
             return
         else:
             for command in batch.commands:
-                command.throw(decode_error(answer.error))
+                command.fail(decode_error(answer.error), is_silent=False)
         del self.sent[answer.id]
 
     def repair(self) -> None:
@@ -309,32 +316,11 @@ def describe_doubt(reason: object) -> CommitUnknown:
     return CommitUnknown(f"the command may or may not have been committed: {reason}")
 
 
-def _encode_runs(commands: list[Command]) -> bytes:
-    """Encode a batch. Raises ClusterError if it would make the member disconnect this client."""
-    data = encode(join_runs(map(_get_call, commands)))
+def _check_runs(data: bytes) -> None:
+    """Raise ClusterError if a batch would make the member disconnect this client."""
     if len(data) > messages.OPERATION_BYTES_MAX:
         raise describe_excess(data)
-    # No byte counts as more than two items, so a small batch is always within the limits.
-    if 2 * len(data) > CLIENT_ITEMS_PER_BATCH_MAX:
-        try:
-            check_client_batch(data)
-        except WireError as error:
-            raise ClusterError(CsError.TOO_BIG, str(error)) from None
-    return data
-
-
-def _deliver(commands: list[Command], data: bytes) -> None:
-    """Pass on the results in a reply."""
-    if not commands:
-        return
-    results = decode_results(data)
-    if len(results) != len(commands):
-        raise WireError(f"{len(results)} results for {len(commands)} commands")
-    results.reverse()
-    for command in commands:
-        if type(result := results.pop()) is Failure:
-            command.throw(result.error)
-        elif command.convert is not None:
-            command.finish(result)
-        elif not command.waiter.done():
-            command.waiter.set_result(result)
+    try:
+        check_client_batch(data)
+    except WireError as error:
+        raise ClusterError(CsError.TOO_BIG, str(error)) from None

@@ -21,8 +21,6 @@ from math import inf
 from operator import call
 from typing import Any, Final, NoReturn
 
-from msgspec import Struct
-
 from unisono._base.errors import UsageError
 from unisono._base.limits import KIB
 from unisono._os import forks, native
@@ -30,7 +28,14 @@ from unisono.store.client.fences import timeout
 from unisono.store.client.remote.channel import TICK_SECONDS, Channel
 from unisono.store.client.remote.dial import Wait
 from unisono.store.client.remote.driver import READ_BYTES, BaseDriver, PolledTransport, T, Ts
-from unisono.store.client.remote.requests import ClientQuery, Command, Condition
+from unisono.store.client.remote.requests import (
+    ClientQuery,
+    Command,
+    Condition,
+    Convert,
+    Outcome,
+    PendingCall,
+)
 
 WAIT_SECONDS_MAX: Final = 1.0
 """How soon a waiter notices that its wake-up was lost to a signal handler's exception."""
@@ -43,9 +48,8 @@ _READ_WRITE: Final = _READ | getattr(select, "POLLOUT", 4)
 _NATIVE_POLL: Final = hasattr(select, "poll") and native.original("select", "poll")
 
 
-def _list_waits(channel: Channel) -> list[Wait]:
-    connection: Any = channel.transport
-    return [] if connection is None else [connection.wait]
+def _list_waits(*channels: Any) -> list[Wait]:
+    return [each.transport.wait for each in channels if each.transport is not None]
 
 
 class _Alarm:
@@ -54,6 +58,7 @@ class _Alarm:
     def __init__(self, opened: list[socket.socket]) -> None:
         self.until = -inf
         """When the wait will end at the latest, or minus infinity if it has."""
+        self.is_rung = False
         for end in socket.socketpair():
             opened.append(native.original("socket", "socket")(fileno=end.detach()))
             opened[-1].setblocking(False)
@@ -61,9 +66,15 @@ class _Alarm:
 
     def ring(self) -> None:
         if self.until > -inf:
+            self.is_rung = True
             with suppress(OSError):
                 self._writer.send(b"\0")
             self.until = -inf
+
+    def silence(self) -> None:
+        with suppress(BlockingIOError):
+            self.reader.recv(KIB)
+        self.is_rung = False
 
 
 class _Poller:
@@ -72,26 +83,14 @@ class _Poller:
     def __init__(self, alarm: _Alarm, waits: list[Wait], find: Callable[[str], Any]) -> None:
         """`find` returns a function of the `select` module."""
         self.alarm, self.waits = alarm, waits
-        self._alarm_descriptor = alarm.reader.fileno()
-        self._is_timed = any(each.stream is None for each in waits)
-        self._poll = find("poll")() if hasattr(select, "poll") else _SelectPoll(find("select"))
+        self.seconds = min([WAIT_SECONDS_MAX, *[each.seconds for each in waits]])
+        """The longest that a wait may take."""
+        poll = find("poll")() if hasattr(select, "poll") else _SelectPoll(find("select"))
         for stream, is_writing, _ in (Wait(alarm.reader), *waits):
             if stream is not None:
-                self._poll.register(stream.fileno(), _READ_WRITE if is_writing else _READ)
-
-    def wait(self, seconds: float) -> None:
-        if self._is_timed:
-            seconds = min(seconds, *[each.seconds for each in self.waits])
-        try:
-            for descriptor, _ in self._poll.poll(seconds * 1000.0 if seconds > 0.0 else 0):
-                if descriptor == self._alarm_descriptor:
-                    self.alarm.reader.recv(KIB)
-        except BlockingIOError:
-            pass
-        except (OSError, ValueError):
-            streams = [self.alarm.reader, *[each.stream for each in self.waits if each.stream]]
-            if all(each.fileno() >= 0 for each in streams):  # otherwise, closed in the meantime
-                raise
+                poll.register(stream.fileno(), _READ_WRITE if is_writing else _READ)
+        self.poll: Callable[[float], object] = poll.poll
+        """Waits for some milliseconds, or until a socket is ready."""
 
 
 class _SelectPoll:
@@ -102,40 +101,9 @@ class _SelectPoll:
         self._events: dict[int, int] = {}
         self.register = self._events.__setitem__
 
-    def poll(self, milliseconds: float) -> list[tuple[int, int]]:
+    def poll(self, milliseconds: float) -> None:
         writing = [each for each, events in self._events.items() if events == _READ_WRITE]
-        readable, *_ = self._wait([*self._events], writing, writing, milliseconds / 1000)
-        return [(each, _READ) for each in readable]
-
-
-class _Caller(Struct, eq=False):
-    """The `Waiter` of a thread or greenlet."""
-
-    owner: int = 0
-    is_done: bool = False
-    result: Any = None
-    error: Exception | None = None
-    wakeup: native.Wakeup | None = None
-
-    def done(self) -> bool:
-        return self.is_done
-
-    def set_result(self, result: Any) -> None:
-        self.result, self.is_done = result, True
-        if self.wakeup is not None:
-            self.wake()
-
-    def set_exception(self, error: Exception) -> None:
-        self.error = error
-        self.set_result(None)
-
-    def exception(self) -> Exception | None:
-        return self.error
-
-    def wake(self) -> None:
-        wakeup, self.wakeup = self.wakeup, None
-        if wakeup is not None:
-            wakeup.send()
+        self._wait([*self._events], writing, writing, milliseconds / 1000)
 
 
 class Driver(BaseDriver):
@@ -144,16 +112,16 @@ class Driver(BaseDriver):
     before_call: Callable[[], None] | None = None
     """May raise to refuse a call that could never be answered."""
 
-    _create_waiter = _Caller
-
     def _reset(self) -> None:
         super()._reset()
         self._buffer = memoryview(bytearray(READ_BYTES))
         self._connections: tuple[PolledTransport, ...] = ()
         self._sockets: dict[int, list[socket.socket]] = {0: []}
         """Those of the pollers, and those of each connection by its `id`."""
-        self._leader: _Caller | None = None
-        self._followers: dict[_Caller, None] = {}
+        self._leader: Outcome | None = None
+        self._leading_thread = 0
+        self._followers: dict[Outcome, native.Wakeup | None] = {}
+        """The other calls that are waiting, and how to wake each unless that has been done."""
         self._polled: dict[object, _Poller] = {}
         """What the thread and each leader are polling, even one that has been replaced. Those
         sockets must stay open, or gevent aborts the process."""
@@ -161,7 +129,7 @@ class Driver(BaseDriver):
         self._back: _Alarm | None = None
         self._keeper: object = None
         """Identifies the background thread, if there is one."""
-        self._read_at = self._led_at = -inf
+        self._fresh_until = self._led_at = -inf
         self._is_stepping = self._needs_repair = False
         self._exiting_thread = 0
         weakref.finalize(self, _close_all, self._sockets).atexit = False
@@ -176,7 +144,7 @@ class Driver(BaseDriver):
     def _is_dormant(self) -> bool:
         """Whether no thread has been following the connection, so that its state is out of date."""
         is_unattended = self._leader is None and self._keeper is None
-        return is_unattended and self.core.now() - self._read_at > TICK_SECONDS
+        return is_unattended and self.core.now() - self._fresh_until > TICK_SECONDS
 
     def _connect(self, channel: Channel) -> PolledTransport:
         opened: list[socket.socket] = []
@@ -204,33 +172,47 @@ class Driver(BaseDriver):
         core = self._core
         try:
             self._is_stepping = True
-            if self._needs_repair:
+            if action is None or (now := core.now()) > self._fresh_until:
+                if action is not None or self._needs_repair:
+                    self._catch_up()
                 for each in self._connections:
-                    each.close()
-                core.repair()
-            self._needs_repair, now = True, core.now()
-            if action is None or now - self._read_at > UNREAD_SECONDS_MAX:
-                if action is not None and self._is_dormant:
-                    core.channel.refresh()
-                for each in self._connections:
-                    if not each.is_closed and each.receive(self._buffer):
-                        core.on_event(each.channel)
-                now = self._read_at = core.now()
-            result = None if action is None else action(argument)
+                    is_ours = each.channel is core.channel or not self._is_keeper_reading()
+                    if is_ours and not each.is_closed:
+                        each.receive(self._buffer)
+                self._fresh_until = (now := core.now()) + UNREAD_SECONDS_MAX
+            result = action and action(argument)
             core.advance(now)
             for each in self._connections:
                 if each.is_closed:
                     self._discard(each)
-                elif each.channel.output or each.is_blocked:
+                elif each.channel.output:
                     each.flush()
-            self._needs_repair = False
-        finally:
             self._is_stepping = False
+        except BaseException:
+            self._is_stepping, self._needs_repair, self._fresh_until = False, True, -inf
+            raise
         if core.keeper.callbacks:
             self._run_callbacks()
         if self._polled or core.has_background_work:
             self._alert_pollers()
         return result
+
+    def _catch_up(self) -> None:
+        """Discard what an aborted step or a long pause has made unreliable."""
+        if self._needs_repair:
+            for each in self._connections:
+                each.close()
+            self._core.repair()
+            self._needs_repair = False
+        elif self._is_dormant:
+            self._core.channel.refresh()
+
+    def _is_keeper_reading(self) -> bool:
+        """Return True if the other connections can be left to the thread.
+
+        It may be late, so they are read before any timer or lease is found to have run out.
+        """
+        return self._keeper in self._polled and self._core.now() < self._core.due
 
     def _discard(self, connection: PolledTransport) -> None:
         polled = [wait.stream for each in self._polled.values() for wait in each.waits]
@@ -264,81 +246,101 @@ class Driver(BaseDriver):
         """Accept a request without waiting for it."""
         self.step(self.core.submit, request)
 
-    def _call(self, request: Command | ClientQuery | Condition) -> Any:
+    def _call(self, request: Command | ClientQuery | Condition, convert: Convert) -> Any:
+        """Send a request, and then wait and receive until it has an outcome."""
         if self.before_call is not None:
             self.before_call()
-        caller: Any = request.waiter
-        core = self._core
-        convert, request.convert = request.convert, None  # it must not run under the mutex
         if self._mutex._is_owned():  # type: ignore[attr-defined]  # missing from the stubs
             raise UsageError(
                 "cannot wait for the cluster in a signal handler or callback that has interrupted "
                 "the same connection: set a flag or raise an exception instead"
             )
+        core = self._core
         action: Callable[[Any], None] | None = core.submit
         try:
             while True:
                 with self._mutex:
-                    self._polled.pop(caller, None)
-                    if not caller.is_done:
+                    if (poller := self._polled.pop(request, None)) and poller.alarm.is_rung:
+                        poller.alarm.silence()
+                    if not request.is_done:
                         self._step(action, request)
-                    if caller.is_done:
-                        self._leave(caller, request)
+                    if request.is_done:
+                        self._leave(request)
                         break
-                    waiter, seconds = self._plan_wait(caller, request.deadline)
-                waiter.wait(seconds)
+                    action, (wait, limit) = None, self._plan_wait(request)
+                try:
+                    wait(limit)
+                except (OSError, ValueError):
+                    if self.core is core:  # otherwise, a fork has closed the sockets
+                        raise
                 if core.warnings:
                     self._log_warnings()
                 if not forks.IS_CHECKED[0]:  # a signal handler may have forked
                     forks.check()
                 if self._core is not core:
                     raise UsageError("the call belongs to the parent process")
-                action = None
         except BaseException:
-            caller.is_done = True
+            request.is_done = True
             with self.mutex:
-                self._polled.pop(caller, None)
-                self._leave(caller, request)
+                self._polled.pop(request, None)
+                self._leave(request)
             raise
         if core.warnings:
             self._log_warnings()
-        if caller.error is not None:
-            self._raise(caller.error)
-        return caller.result if convert is None else convert(caller.result)
+        if request.error is not None:
+            self._raise(request.error)
+        return request.result if convert is None else convert(request.result)
 
     def _raise(self, error: Exception) -> NoReturn:
         if self._exiting_thread not in {0, native.thread_id()}:
             raise SystemExit  # ends a daemon thread without a traceback
         raise error
 
-    def _plan_wait(self, caller: _Caller, deadline: float) -> tuple[_Poller | native.Wakeup, float]:
-        """Make the caller the leader or a follower. Return what it waits for, and for how long."""
-        core, leader, front = self._core, self._leader, self._front
-        now, caller.owner = core.now(), threading.get_ident()
-        # With the same owner, this is a signal handler that has interrupted the leader.
-        is_led = leader is not None and not leader.is_done and leader.owner != caller.owner
-        if is_led and now - self._led_at <= 2 * WAIT_SECONDS_MAX:
-            caller.wakeup, self._followers[caller] = native.Wakeup(), None
-            return caller.wakeup, min(max(deadline - now, UNREAD_SECONDS_MAX), WAIT_SECONDS_MAX)
-        waits = _list_waits(core.channel)
-        is_shareable = getattr(select, "poll", None) is _NATIVE_POLL  # gevent's is tied to a thread
-        is_in_use = self._polled and front in self._polled.values()
-        if front is None or front.waits != waits or is_in_use or not is_shareable:
+    def _plan_wait(self, request: PendingCall) -> tuple[Callable[[float], object], float]:
+        """Make the caller the leader or a follower. Return a function that waits, and its limit."""
+        core, front = self._core, self._front
+        now = core.now()
+        if self._polled and self._has_other_leader(now):
+            request.notify = self._wake
+            wakeup = self._followers[request] = native.Wakeup()
+            seconds = max(request.deadline - now, UNREAD_SECONDS_MAX)
+            return wakeup.wait, min(seconds, WAIT_SECONDS_MAX)
+        transport: Any = core.channel.transport
+        waits = [] if transport is None else [transport.wait]
+        if (
+            front is None
+            or front.waits != waits
+            or (self._polled and front in self._polled.values())
+            or getattr(select, "poll", None) is not _NATIVE_POLL  # gevent's is tied to a thread
+        ):
             alarm = front.alarm if front else _Alarm(self._sockets[0])
             front = self._front = _Poller(alarm, waits, _find_cooperative)
-        self._leader, self._led_at, self._polled[caller] = caller, now, front
-        seconds = core.due - now if core.due < now + WAIT_SECONDS_MAX else WAIT_SECONDS_MAX
-        front.alarm.until = core.due
-        return front, seconds
+        self._leader, self._leading_thread, self._led_at = request, threading.get_ident(), now
+        self._polled[request], front.alarm.until = front, core.due
+        if not 0.0 <= (seconds := core.due - now) <= front.seconds:
+            seconds = max(0.0, min(seconds, front.seconds))
+        return front.poll, seconds * 1000.0
 
-    def _leave(self, caller: _Caller, request: Command | ClientQuery | Condition) -> None:
-        if self._leader is caller:
+    def _has_other_leader(self, now: float) -> bool:
+        if self._leader is None or self._leader.is_done:
+            return False
+        # In the leader's own thread, the caller is a signal handler that has interrupted it.
+        is_late = now - self._led_at > 2 * WAIT_SECONDS_MAX
+        return not is_late and self._leading_thread != threading.get_ident()
+
+    def _wake(self, follower: Outcome) -> None:
+        if wakeup := self._followers.get(follower):
+            self._followers[follower] = None
+            wakeup.send()
+
+    def _leave(self, request: PendingCall) -> None:
+        if self._leader is request:
             self._leader = None
         if self._followers:
-            self._followers.pop(caller, None)
+            self._followers.pop(request, None)
             waiting = (each for each in self._followers if not each.is_done)
             if self._leader is None and (successor := next(waiting, None)):
-                successor.wake()
+                self._wake(successor)
         if type(request) is ClientQuery and request.waits:
             self._step(self._core.withdraw, request)
         if self._core.is_closed:
@@ -349,10 +351,9 @@ class Driver(BaseDriver):
     def _plan_keeper(self) -> list[Wait]:
         """Return what the thread polls. It leaves the callers' connection to them if it can."""
         core = self._core
-        waits = _list_waits(core.keeper.channel) + _list_waits(core.scout.channel)
         if self._leader is None and core.needs_attention:
-            return waits + _list_waits(core.channel)
-        return waits
+            return _list_waits(*core.channels)
+        return _list_waits(core.keeper.channel, core.scout.channel)
 
     def _keep(self, token: object) -> None:
         try:
@@ -366,13 +367,15 @@ class Driver(BaseDriver):
                 if self._keeper is token:
                     self._keeper = None
 
-    def _step_keeper(self, token: object) -> Callable[[], None] | None:
+    def _step_keeper(self, token: object) -> Callable[[], object] | None:
         with self.mutex:
             if self._keeper is not token:
                 return None
             core = self._core
             self._back = alarm = self._back or _Alarm(self._sockets[0])
             self._polled.pop(token, None)
+            if alarm.is_rung:
+                alarm.silence()
             self._step(None, None)
             if not core.has_background_work:
                 self._keeper = None
@@ -381,7 +384,7 @@ class Driver(BaseDriver):
                 return None
             back = self._polled[token] = _Poller(alarm, self._plan_keeper(), _find_blocking)
             alarm.until = min(core.due, core.now() + TICK_SECONDS)
-            return partial(back.wait, alarm.until - core.now())
+            return partial(back.poll, 1000 * max(0, min(alarm.until - core.now(), back.seconds)))
 
     # -- closing -----------------------------------------------------------------------------------
 
