@@ -107,8 +107,8 @@ class Dict(Generic[K, V]):
 
     def entry(self, key: K) -> Call[Entry[K, V] | None]:
         """Return the value, revisions and expiry of `key`, or None if it is missing."""
-        stored = self._keys.encode_key(key)
-        return self._read("entry", stored, convert=lambda row: row and self._make_entry(row))
+        arguments, name = (self._keys.encode_key(key),), self._destination.name
+        return self._session.read("Dict", name, "entry", arguments, self._make_entry)
 
     def contains(self, key: K) -> Call[bool]:
         """Return True if `key` exists."""
@@ -259,13 +259,14 @@ class Dict(Generic[K, V]):
         puts = {}
         expiries = {encode_key(x): [_encode_ttl(ttl), None] for x, ttl in (expire or {}).items()}
         for key, each in (put or {}).items():
-            value, ttl, lease, ephemeral = each if isinstance(each, Put) else Put(each)
+            options = each if isinstance(each, Put) else (each, None, None, False)
+            value, ttl, lease, ephemeral = options
             puts[stored := encode_key(key)] = self._values.encode(value)
             if ttl is not None or lease is not None or ephemeral:
                 expiries[stored] = self._encode_expiry(ttl, lease, ephemeral=ephemeral)
         deletes = dict.fromkeys(map(encode_key, _check_collection("delete", delete)))
         check_key_count(len(required) + len(puts) + len(deletes), len(expiries))
-        keeps = any(number == SESSION_LEASE for _, number in expiries.values())
+        keeps = [None, SESSION_LEASE] in expiries.values()
         return self._write("transaction", required, puts, expiries, deletes, keeps_lease=keeps)
 
     def increment(
@@ -468,7 +469,10 @@ class Dict(Generic[K, V]):
     def _make_item(self, row: list[Any]) -> tuple[K, V]:
         return self._keys.decode_key(row[0]), self._values.decode(row[1][HEADER_BYTES:])
 
-    def _make_entry(self, row: list[Any]) -> Entry[K, V]:
+    def _make_entry(self, row: list[Any] | None) -> Any:
+        """Return the `Entry` for a row, or None if the key is missing."""
+        if row is None:
+            return None
         revision, created, lease = HEADER.unpack_from(row[1])
         return Entry(*self._make_item(row), revision, created, lease or None, row[2])
 
