@@ -118,6 +118,7 @@ class LockTable:
         """
         self._leases = leases
         self._effects = effects
+        self._broken_at = 0
         self.room_bytes = limits.REMOTE_LOCK_BYTES_TOTAL_MAX
         """The size of the tickets that the members have room for."""
         self.load(())
@@ -327,7 +328,7 @@ class LockTable:
         self._grants: dict[int, int] = {}
         """The lease of each holder, by fencing token."""
         self._barriers: dict[bytes, OrderedDict[Ticket, None]] = {}
-        self._broken_at: int = 0
+        self._broken_at = 0
         self.size_bytes = 0
         """The size of all tickets."""
         for row in rows:
