@@ -21,8 +21,9 @@
 #define READ_IN_VIEW         14
 #define READ_NEW_ROUND       15
 #define READ_INDEX_COMMIT    16
-#define READ_INDEX_STORED    17
+#define READ_INDEX_TOLD      17
 #define READ_AFTER_EXECUTION 18
+#define PAIR_ONLY_AS_TOLD    19
 
 /* The situations in which a reachability check expects a read to return a committed entry. */
 #define BEFORE_PRIMARY_KNOWS  1
@@ -51,6 +52,7 @@ hidden int REMOVED;
 byte head[5], stored[5];
 byte left;                 /* the replicas that have crashed or reported to a view change */
 byte primary_commit;
+byte told;                 /* the highest stored index that the primary has put in a Prepare */
 byte reader, reader_commit; /* no step depends on the commit indexes of the other backups */
 
 /* The read and its round */
@@ -112,6 +114,12 @@ inline count_acknowledgements() {
 #define COMMITS_ITSELF(i) (!RULE(PAIR_IS_MAJORITY) || \
     2 * (VOTES(PRIMARY, PAIR_PRIMARY_VOTES) + VOTES(i, PAIR_BACKUP_VOTES)) > VOTERS)
 
+/* The primary may put this off for any time, as it does for idle backups. */
+inline tell() {
+    told = STORED(PRIMARY, PAIR_PRIMARY_STORED);
+    printf("the primary tells the backups that it has stored entry %d\n", told)
+}
+
 /* The three fields of a Prepare take effect separately, which only adds executions. */
 inline receive_prepare() {
     if
@@ -126,7 +134,7 @@ inline receive_prepare() {
         sent = (RULE(COMMIT_WITHIN_LOG) -> LOWER(sent, head[subject]) : sent);
         d_step { commit() }
     :: COMMITS_ITSELF(subject) ->
-        sent = STORED(PRIMARY, PAIR_PRIMARY_STORED);
+        sent = (RULE(PAIR_ONLY_AS_TOLD) -> told : stored[PRIMARY]);
         choose_older();
         sent = LOWER(sent, STORED(subject, PAIR_BACKUP_STORED));
         d_step { commit() }
@@ -150,7 +158,7 @@ inline confirm() {
     :: subject == PRIMARY ->
         read_index = (RULE(READ_INDEX_COMMIT) -> primary_commit : 0);
         for (r : 1 .. MEMBERS - 1) {
-            count = (COMMITS_ITSELF(r) && RULE(READ_INDEX_STORED) -> stored[PRIMARY] : 0);
+            count = (COMMITS_ITSELF(r) && RULE(READ_INDEX_TOLD) -> told : 0);
             read_index = HIGHER(read_index, count)
         }
     :: else
@@ -208,6 +216,7 @@ step:
         if
         :: IS_IN_VIEW && subject == PRIMARY && head[PRIMARY] < ENTRIES -> append(head[PRIMARY] + 1)
         :: IS_IN_VIEW && subject == PRIMARY -> d_step { count_acknowledgements(); skip }
+        :: IS_IN_VIEW && subject == PRIMARY -> tell()
         :: IS_WRITING && subject != PRIMARY -> receive_prepare()
         :: IS_WRITING && stored[subject] < head[subject] -> store()
         :: IS_IN_VIEW -> left = left | ONLY(subject); printf("replica %d leaves\n", subject)

@@ -82,8 +82,25 @@ REPLICATION: Final = (
         "The read index ignores what has committed without the disk of the primary.",
         Primary,
         "choose_read_index",
-        "max(index, view.stored[view.primary])",
-        "view.stored[view.primary]",
+        "max(index, self._told_stored)",
+        "self._told_stored",
+    ),
+    Mutant(
+        "read-misses-what-was-told",
+        "The primary tells a backup how far it has stored, without raising the read index.",
+        Primary,
+        "_prepare",
+        "self._told_stored = ",
+        "",
+    ),
+    Mutant(
+        "survey-of-primary-commits",
+        "A backup commits what a `ViewOk` says that the primary has stored.",
+        ReplicaCore,
+        "_on_view_ok",
+        "self._role.silent_ticks = 0",
+        "self._role.silent_ticks = 0; "
+        "view.on_stored(sender, min(message.stored, self.state.log.head.index))",
     ),
     Mutant(
         "old-round-confirms",

@@ -78,11 +78,34 @@ def test_read_at_the_primary_covers_what_a_backup_may_have_committed() -> None:
     reader.deliver(Request(VIEW, 1, [b"write"]))
     reader.core.take_direct()
     reader.store()
+    assert [each.stored for _, each in reader.direct(Prepare)] == [2]
     reader.read()
     reader.confirm(1, "c")
     assert not reader.done
     reader.deliver(PrepareOk(VIEW, 2, 0, 2))
     assert reader.done == [None]
+
+
+def test_read_does_not_wait_for_a_write_that_no_backup_knows_to_be_stored() -> None:
+    reader = Reader("a")
+    for name in "bc":
+        reader.deliver(PrepareOk(VIEW, 1, 0, 1, is_idle=True), name)
+    reader.deliver(Request(VIEW, 1, [b"write"]), "a")
+    reader.core.take_direct()
+    reader.store()
+    assert not reader.direct(Prepare)
+    reader.read()
+    reader.confirm(1)
+    assert (reader.done, reader.executed) == ([None], [])
+
+
+def test_backup_does_not_commit_on_a_confirmation() -> None:
+    """The index of a later read would not cover that commit."""
+    backup = Reader()
+    backup.prepare(b"write")
+    backup.store()
+    backup.deliver(ViewOk(VIEW, 0, 1, 2))
+    assert not backup.executed
 
 
 @pytest.mark.parametrize("primary", "ab")

@@ -218,6 +218,8 @@ class Primary:
         self.batch_end = 0
         """The total size of the entries at which deferring ends, or 0 if nothing is deferred."""
         self._may_trail_backups = is_pair
+        self._told_stored = 0
+        """The highest stored index in any `Prepare`. No backup commits beyond it by itself."""
         self._queue: deque[tuple[ProcessId, int, bytes]] = deque()
         self._queued_bytes = self._ordered_bytes = self._awaited_at_tick = 0
         self._queued_bytes_max = len(view.participants) * (window_bytes + 2 * OPERATION_BYTES_MAX)
@@ -280,10 +282,9 @@ class Primary:
 
     def choose_read_index(self, reader: ProcessId) -> int:
         """Return an index that covers everything that any participant has committed."""
-        view = self._view
-        index = view.commit_index
+        index = self._view.commit_index
         if self._may_trail_backups:  # one may have answered a write that is not committed here
-            index = max(index, view.stored[view.primary])
+            index = max(index, self._told_stored)
         if progress := self._progress.get(reader):
             progress.await_commit(index)
         return index
@@ -376,7 +377,7 @@ class Primary:
         stored = commit = 0  # executing would delay the disk write for which the primary is waiting
         for process in backups:
             if not (progress := self._progress[process]).defers_commits:
-                stored = progress.told_stored = view.stored[view.primary]
+                stored = self._told_stored = progress.told_stored = view.stored[view.primary]
                 commit = progress.told_commit = view.commit_index
         message = Prepare(view.id, entries, stored, commit, self._state.lag_bytes)
         outbox.append((backups, encode_message(message), not entries))
