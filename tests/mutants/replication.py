@@ -363,8 +363,8 @@ REPLICATION: Final = (
         "An entry is appended even if it continues a different log.",
         Backup,
         "on_prepare",
-        "follows(entry, log.head)",
-        "entry.index == log.head.index + 1",
+        "follows(entry, previous)",
+        "entry.index == previous.index + 1",
     ),
     Mutant(
         "acknowledged-before-stored",

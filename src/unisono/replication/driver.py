@@ -190,13 +190,15 @@ class ReplicaDriver:
             forks.check()
         return self._is_disowned
 
-    def _check_usable(self, action: str) -> None:
-        if self._is_running and forks.IS_CHECKED[0]:
-            return
-        if self._is_inherited:
-            raise UsageError(f"cannot {action}: the replica belongs to the parent process")
-        if self.stopped.is_set():
-            raise UsageError(f"cannot {action}: the replica has stopped")
+    def _admit(self, action: str) -> None:
+        """Check that the replica can take a request, and arrange for it to be sent."""
+        if not (self._is_running and forks.IS_CHECKED[0]):
+            if self._is_inherited:
+                raise UsageError(f"cannot {action}: the replica belongs to the parent process")
+            if self.stopped.is_set():
+                raise UsageError(f"cannot {action}: the replica has stopped")
+        if not self._is_flush_due:
+            self.poll()
 
     @property
     def is_synced(self) -> bool:
@@ -280,18 +282,16 @@ class ReplicaDriver:
             ClusterError: With code TOO_BIG, if an operation exceeds the message size limit.
             UsageError: If the replica has stopped, or belongs to the parent process.
         """
-        self._check_usable("submit operations")
+        self._admit("submit operations")
         self.core.client.submit(operations, callback)
         if self._should_time and self.commit_latency.started_at is None:
             self._should_time, self.commit_latency.started_at = False, self._loop.time()
             self.core.client.after_pending(lambda _: self.commit_latency.stop(self._loop.time()))
-        self.poll()
 
     def submit_urgent(self, operation: bytes, callback: CommitCallback) -> None:
         """Like `submit`, for a small operation that may overtake those that are still unsent."""
-        self._check_usable("submit operations")
+        self._admit("submit operations")
         self.core.client.submit_urgent(operation, callback)
-        self.poll()
 
     def send_note(self, note: bytes) -> None:
         """Multicast a message to the `on_note` of all replicas. It may be lost."""
@@ -313,13 +313,12 @@ class ReplicaDriver:
 
         It gets CommitUnknown if the replica stops first. Raises UsageError if it has stopped.
         """
-        self._check_usable("read")
+        self._admit("read")
         self.core.reads.submit(callback)
-        self.poll()
 
     def barrier(self, callback: CommitCallback) -> None:
         """Like `read`, but also wait for the operations that have been submitted here."""
-        self._check_usable("read")
+        self._admit("read")
 
         def read(_unknown: CommitUnknown | None) -> None:
             self.core.reads.submit(callback)
@@ -366,9 +365,7 @@ class ReplicaDriver:
                 self._loop.call_soon(self._flush)
 
     def _on_progress(self) -> None:
-        if self._is_flush_due or self.core.has_requests:
-            self.poll()
-        else:
+        if not self._is_flush_due:
             self._flush()
 
     def _flush(self) -> None:
@@ -427,7 +424,7 @@ class ReplicaDriver:
             try:
                 for peer in self._links.poll_transfers():
                     self.core.on_transfer(peer)
-                self.core.tick()
+                self.core.tick(is_near=self._links.are_near())
             except Exception as error:  # noqa: BLE001  # raised again by `run`
                 self.abort(error)
             if needs_tick:

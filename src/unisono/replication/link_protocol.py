@@ -213,12 +213,10 @@ class Link:
                 self.deadline = min(self.deadline, self._flight_due())
                 return
             offset, data, self._stamp, delay = segment
-            if offset >= outbound.owed:
-                self._send(DATA, now, data, offset, NO_ACK)
-                continue
-            self._send(DATA, now, data, offset, delay)
-            if (due := now + delay + outbound.congestion.timeout_us) < self.deadline:
-                self.deadline = due
+            is_owed = offset < outbound.owed
+            self._send(DATA, now, data, offset, delay if is_owed else NO_ACK)
+            if is_owed:
+                self.deadline = min(self.deadline, now + delay + outbound.congestion.timeout_us)
 
     def _flush_to_group(self, now: int) -> None:
         outbound = self.outbound
@@ -290,31 +288,24 @@ class Link:
             outbound.acknowledge(received, now)
             if outbound.queue or outbound.lost:
                 self.deadline = now
-        if kind == DATA:
-            ack_at = NEVER if delay == NO_ACK else now + delay
-            return self._on_data(offset, datagram[HEADER_BYTES:], ack_at, now)
-        if is_newest:
-            self._on_control(kind, datagram[HEADER_BYTES:], echo, now)
-        return ()
+        if kind != DATA:
+            if is_newest:
+                self._on_control(kind, datagram[HEADER_BYTES:], echo, now)
+            return ()
+        messages, self._acks_by_group = self._inbound.add(offset, datagram[HEADER_BYTES:]), False
+        self._gap_at = min(self._gap_at, now + GAP_REPORT_US) if self._inbound.early else NEVER
+        ack_at = NEVER if delay == NO_ACK else now + delay
+        self._ack_at = min(self._ack_at, ack_at)
+        self.deadline = min(self.deadline, ack_at, self._gap_at)
+        return messages
 
     def _on_control(self, kind: int, body: Data, echo: int, now: int) -> None:
         if kind == PROBE:
             self._send_ack(now)
-            self.outbound.demand(
-                now
-            )  # the acknowledgement that it misses may have been in a report
+            self.outbound.demand(now)  # the acknowledgement that it misses may be in a lost report
         else:
             self.outbound.acknowledge_ranges(decode_ranges(body), echo)
         self.deadline = now
-
-    def _on_data(self, offset: int, data: Data, ack_at: int, now: int) -> Sequence[Data]:
-        messages = self._inbound.add(offset, data)
-        self._acks_by_group = False
-        self._gap_at = min(self._gap_at, now + GAP_REPORT_US) if self._inbound.early else NEVER
-        self._ack_at = min(self._ack_at, ack_at)
-        if ack_at < self.deadline or self._inbound.early:
-            self.deadline = min(self.deadline, ack_at, self._gap_at)
-        return messages
 
     def receive_relayed(self, header: bytes, body: Data, now: int) -> Sequence[Data]:
         """Return the messages that a multicast completes. Raises WireError or CorruptStream."""
@@ -351,7 +342,7 @@ class Link:
         """Return True if a large message is under way, and has advanced since the last call."""
         inbound, outbound, (received, acknowledged) = self._inbound, self.outbound, self._polled
         self._polled = inbound.received, outbound.acknowledged
-        if inbound.is_within_message and inbound.received > received:
+        if inbound.partial and inbound.received > received:
             return True
         return acknowledged < outbound.acknowledged < outbound.length - WINDOW_BYTES_MIN
 
@@ -544,7 +535,7 @@ class Outbound:
 class Inbound:
     """The receiving half. Segments may overlap, because the sender splits lost ones."""
 
-    __slots__ = ("_early_bytes", "_missing", "_partial", "early", "received")
+    __slots__ = ("_early_bytes", "_missing", "early", "partial", "received")
 
     def __init__(self) -> None:
         self.received = 0
@@ -552,27 +543,22 @@ class Inbound:
         self.early: list[tuple[int, Data]] = []
         """The segments after a gap, by offset. The sender relies on none being discarded."""
         self._early_bytes = 0
-        self._partial: list[Data] = []
+        self.partial: list[Data] = []
         """The start of the next message, with its length prefix."""
         self._missing = 0
         """The number of bytes that complete that message, or its prefix."""
-
-    @property
-    def is_within_message(self) -> bool:
-        """Whether only the start of a message has arrived."""
-        return bool(self._partial)
 
     def add(self, offset: int, data: Data) -> list[Data]:
         """Add a segment and return the messages that it completes. Raises CorruptStream."""
         if offset != self.received or self.early:
             data = self._reorder(offset, data)
         self.received += len(data)
-        if self._partial and data:
-            self._partial.append(data)
+        if self.partial and data:
+            self.partial.append(data)
             self._missing -= len(data)
             if self._missing > 0:
                 return []
-            data, self._partial = memoryview(b"".join(self._partial)), []
+            data, self.partial = memoryview(b"".join(self.partial)), []
         messages: list[Data] = []
         start, size = 0, len(data)
         while start < size:
@@ -582,7 +568,7 @@ class Inbound:
             if end - start > LENGTH_BYTES + MESSAGE_BYTES_MAX:
                 raise CorruptStream
             if end > size:
-                self._partial, self._missing = [data[start:]], end - size
+                self.partial, self._missing = [data[start:]], end - size
                 break
             messages.append(data[start + LENGTH_BYTES : end])
             start = end
@@ -674,7 +660,7 @@ class Congestion:
     """The estimates for one direction of a link."""
 
     __slots__ = (
-        "_base_us", "_is_slow_start", "_latest_us", "_lost_at", "_next_base_us", "_period_end",
+        "base_us", "_is_slow_start", "_latest_us", "_lost_at", "_next_base_us", "_period_end",
         "_reduced_at", "_smoothed_us", "_variation_us", "ack_delay_us", "segment_bytes",
         "timeout_us", "window", "reliable_at", "sample_at",
         "_aggregated_until", "_train_at", "_train_bytes",
@@ -690,7 +676,7 @@ class Congestion:
         self.reliable_at = 0
         """The time from which the path counts as reliable."""
         self._smoothed_us = self._variation_us = self._latest_us = 0
-        self._base_us = self._next_base_us = ROUND_TRIP_US_MAX
+        self.base_us = self._next_base_us = ROUND_TRIP_US_MAX
         self._period_end = self._reduced_at = self.sample_at = 0
         self._lost_at = -LOSSY_US
         self._aggregated_until = self._train_at = self._train_bytes = 0
@@ -715,9 +701,9 @@ class Congestion:
             self.ack_delay_us = min(delay, ACK_DELAY_US_MAX)
         if now >= self._period_end:
             self._period_end = now + BASE_PERIOD_US
-            self._base_us, self._next_base_us = self._next_base_us, ROUND_TRIP_US_MAX
+            self.base_us, self._next_base_us = self._next_base_us, ROUND_TRIP_US_MAX
         if sample_us < self._next_base_us:
-            self._base_us, self._next_base_us = min(self._base_us, sample_us), sample_us
+            self.base_us, self._next_base_us = min(self.base_us, sample_us), sample_us
 
     def on_delivered(self, size: int, urgent_size: int, sent_at: int, now: int) -> None:
         """Adapt to an acknowledgement for `size` bytes that were sent while the window was in use.
@@ -744,19 +730,19 @@ class Congestion:
             self._reduce(now)
 
     def _queueing_us(self, now: int) -> int:
-        return 0 if now < self._aggregated_until else self._latest_us - self._base_us
+        return 0 if now < self._aggregated_until else self._latest_us - self.base_us
 
     def _is_queue_standing(self, now: int) -> bool:
-        return min(self._queueing_us(now), self._smoothed_us - self._base_us) > QUEUEING_US_MAX
+        return min(self._queueing_us(now), self._smoothed_us - self.base_us) > QUEUEING_US_MAX
 
     def _reduce(self, now: int) -> None:
         self._reduced_at, self._is_slow_start = now, False
         window = self.window * 2 // 3
         if self._is_queue_standing(now):
-            window = min(window, self.window * (self._base_us + QUEUEING_US_MAX) // self._latest_us)
+            window = min(window, self.window * (self.base_us + QUEUEING_US_MAX) // self._latest_us)
         self._resize(window)
 
     def _resize(self, window: int) -> None:
-        limit = min(BUFFERED_BYTES_MAX + self._base_us * BYTES_PER_US_MAX, WINDOW_BYTES_MAX)
+        limit = min(BUFFERED_BYTES_MAX + self.base_us * BYTES_PER_US_MAX, WINDOW_BYTES_MAX)
         self.window = window = max(WINDOW_BYTES_MIN, min(window, limit))
         self.segment_bytes = min(window // SEGMENTS_PER_WINDOW, DIRECT_BYTES_MAX - HEADER_BYTES)

@@ -34,6 +34,8 @@ RELAY_MULTICASTS_MAX: Final = 65_536
 BACKLOG_MESSAGES_MAX: Final = 65_536
 COALESCING_US: Final = 20_000
 """Deadlines this near are recomputed together, because traffic has made most of them obsolete."""
+NEAR_US: Final = 1_000
+"""The round-trip time below which waiting for a reply costs about as much as a disk sync."""
 _SECOND_US: Final = 1e6
 
 
@@ -151,6 +153,11 @@ class Links:
     def poll_transfers(self) -> list[ProcessId]:
         """Return the peers to or from which a large message has advanced since the last call."""
         return [peer for peer, link in self._links.items() if link.poll_transfer()]
+
+    def are_near(self) -> bool:
+        """Return True if every peer has a direct path with a base delay below `NEAR_US`."""
+        links = self._links.values()
+        return all(each.is_direct and each.outbound.congestion.base_us < NEAR_US for each in links)
 
     def attract_token(self) -> None:
         """Queue a multicast for nobody, since an idle ring keeps its token at the last sender."""

@@ -213,7 +213,7 @@ class Member:
                 self._on_membership(event)
         if self._is_tick_due:
             self._is_tick_due = False
-            core.tick()
+            core.tick(is_near=core.client.id[1] % 4 > 0)
         if self._is_batch_due:
             self._is_batch_due = False
             core.end_batch()

@@ -59,6 +59,7 @@ class MeteredCluster:
         self.cluster = Cluster(len(NODES), daemons=False, failover_timeout=0.4)
         self.sync_seconds = 0.000_5
         self.stalled_disk: SimulatedDisk | None = None
+        self.stall_seconds = 0.4
         self._directory = directory
         self._stack = AsyncExitStack()
         self._cost = Cost()
@@ -74,7 +75,7 @@ class MeteredCluster:
             original(store, transaction)
 
         def draw_latency(disk: SimulatedDisk) -> float:
-            return 0.2 if disk is self.stalled_disk else self.sync_seconds / 2
+            return (self.stall_seconds if disk is self.stalled_disk else self.sync_seconds) / 2
 
         monkeypatch.setattr(LogStore, "write", count_sync)
         monkeypatch.setattr(SimulatedDisk, "draw_latency", draw_latency)
@@ -320,6 +321,42 @@ def test_stalled_disk_delays_one_write_by_one_batch(lab: MeteredCluster, node: i
         assert await lab.repeat(write, items) < 0.2 * BATCH_SECONDS
 
     lab.run(main)
+
+
+@pytest.mark.parametrize("node", NODES)
+def test_slow_disk_does_not_set_the_pace(lab: MeteredCluster, node: int) -> None:
+    """It is quick enough to commit several writes between two batches."""
+
+    async def main() -> None:
+        (items,) = await lab.connect(1)
+        async with busy(request, await lab.connect(1, 1, 1)):
+            await asyncio.sleep(3 * BATCH_SECONDS)
+            lab.stalled_disk, lab.stall_seconds = lab.cluster._disks[NodeId(node)], 0.005
+            await asyncio.sleep(3 * BATCH_SECONDS)
+            for _ in range(5):
+                assert await lab.repeat(request, items) < lab.stall_seconds / 2
+
+    lab.run(main)
+
+
+def test_writes_that_arrive_during_a_commit_share_the_next_sync(lab: MeteredCluster) -> None:
+    """The disks are quicker than the network, so they would not gather the writes by themselves."""
+
+    async def write_later(items: Items) -> None:
+        await asyncio.sleep(0.000_1 * clients.index(items))
+        await write(items)
+
+    async def main() -> None:
+        clients.extend(await lab.connect(*[1] * 6))
+        lab.sync_seconds = 0.000_05
+        await read(clients[0])
+        with lab.count() as cost:
+            await asyncio.gather(*map(write_later, clients))
+            await asyncio.sleep(2 * BATCH_SECONDS)
+        assert (cost.entries, cost.syncs) == (6 * len(NODES), 2 * len(NODES))
+
+    clients: list[Items] = []
+    lab.run(main, 0.000_8)
 
 
 @pytest.mark.parametrize("node", NODES[1:])

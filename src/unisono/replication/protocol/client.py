@@ -57,10 +57,9 @@ class Client:
         Raises:
             ClusterError: With code TOO_BIG, if any of them is too large. None is queued then.
         """
-        for operation in operations:
-            if len(operation) > self._bytes_max:
-                message = f"operation too large: {len(operation)} bytes (maximum {self._bytes_max})"
-                raise ClusterError(CsError.TOO_BIG, f"{message}; split it")
+        if (size := max(map(len, operations))) > self._bytes_max:
+            message = f"operation too large: {size} bytes (maximum {self._bytes_max}); split it"
+            raise ClusterError(CsError.TOO_BIG, message)
         for operation in operations:
             self.pending.append((operation, None))
             self._pending_bytes += len(operation) + REQUEST_OVERHEAD_BYTES
@@ -116,7 +115,9 @@ class Client:
         count = session.number - self._session.number
         self._session = session
         if count:
+            sent_bytes = self._sent_bytes
             self._complete(min(count, self._ever_sent), None)
+            self.window.on_completed(sent_bytes - self._sent_bytes)
 
     def abandon(self) -> None:
         """Fail all pending operations."""
@@ -131,7 +132,6 @@ class Client:
                 self.unsent.popleft()
             else:
                 self._sent_bytes -= len(operation) + ENTRY_OVERHEAD_BYTES
-                self.window.on_completed(len(operation) + ENTRY_OVERHEAD_BYTES)
             self._ever_sent, self.idle_ticks = self._ever_sent and self._ever_sent - 1, 0
             self._completed += 1
             if callback is not None:

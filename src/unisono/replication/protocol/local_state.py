@@ -139,8 +139,7 @@ class LocalState:
         for entry in contents.entries:
             if not entry.client:
                 self.check_configuration(decode_view_record(entry.data).configuration)
-            self.log.append(entry)
-            self.writes.log_bytes += len(entry.data) + ENTRY_OVERHEAD_BYTES
+            self.writes.log_bytes += self.log.append(entry)
             self.advance_commit(min(entry.index, metadata.commit))  # the rest may yet be replaced
             if not defers_replay:
                 self.execute()
@@ -180,23 +179,25 @@ class LocalState:
                     configurations.append(record.configuration)
         return tuple(configurations)
 
-    def append(self, entry: LogEntry) -> None:
-        """Add an entry, replacing any uncommitted entries from its index onwards.
+    def append(self, *entries: LogEntry) -> int:
+        """Add consecutive entries, replacing any uncommitted ones there, and return their size.
 
         Raises:
-            StorageError: If that would replace a committed entry, or the entry starts a view at a
+            StorageError: If that would replace a committed entry, or an entry starts a view at a
                 format level that this replica does not support.
         """
-        if entry.index <= self.commit:
-            raise self._conflict()
-        if not entry.client:
-            configuration = decode_view_record(entry.data).configuration
-            self.check_configuration(configuration)
-            self.cluster, self.level = configuration.cluster, configuration.level
-            self.normal_view = max(self.normal_view, entry.number)
-            self._record_index = entry.index
-        self.log.append(entry)
-        self.writes.append(entry)
+        for entry in entries:
+            if entry.index <= self.commit:
+                raise self._conflict()
+            if not entry.client:
+                configuration = decode_view_record(entry.data).configuration
+                self.check_configuration(configuration)
+                self.cluster, self.level = configuration.cluster, configuration.level
+                self.normal_view = max(self.normal_view, entry.number)
+                self._record_index = entry.index
+        size = self.log.append(*entries)
+        self.writes.append(entries, size)
+        return size
 
     def check_configuration(self, configuration: Configuration | None) -> None:
         """Raise StorageError if part of the log has a format level that this replica lacks."""
@@ -551,16 +552,15 @@ class WriteQueue:
         state_bytes = max(self.measure_state(), self._expected_bytes if self.checkpoint else 0)
         return Space.needed_for(state_bytes, self.snapshot_bytes + self.log_bytes, self._tuning)
 
-    def append(self, entry: LogEntry) -> None:
-        """Queue an entry."""
+    def append(self, entries: tuple[LogEntry, ...], size: int) -> None:
+        """Queue consecutive entries, whose total size is `size`."""
         if not self._is_enabled:
             return
         last = self._changes[-1] if self._changes else None
-        if type(last) is AppendEntries and last.entries[-1].index + 1 == entry.index:
-            last.entries.append(entry)
+        if type(last) is AppendEntries and last.entries[-1].index + 1 == entries[0].index:
+            last.entries.extend(entries)
         else:
-            self._changes.append(AppendEntries([entry]))
-        size = len(entry.data) + ENTRY_OVERHEAD_BYTES
+            self._changes.append(AppendEntries([*entries]))
         self._queued_bytes += size
         self.backlog_bytes += size
         self.log_bytes += size

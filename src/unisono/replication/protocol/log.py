@@ -5,6 +5,7 @@ Entries form a hash chain, so two logs that share a `Position` are identical up 
 
 from hashlib import blake2b
 from itertools import islice
+from operator import attrgetter
 from struct import Struct as Layout
 from struct import error as LayoutError
 from typing import Final, NamedTuple
@@ -23,6 +24,7 @@ TRIM_ENTRIES_MAX: Final = 4_096
 It must exceed the number that are executed at a time, or the log could grow without bound.
 """
 _HASHED_FIELDS: Final = Layout("<QIII")
+_DATA: Final = attrgetter("data")
 
 
 class Position(Struct, frozen=True, order=True, array_like=True, gc=False):
@@ -59,7 +61,7 @@ class LogEntry(Struct, frozen=True, array_like=True, forbid_unknown_fields=True,
 
 
 def make_entry(
-    previous: Position, client: bytes, number: int, sender: ProcessId, data: bytes
+    previous: Position | LogEntry, client: bytes, number: int, sender: ProcessId, data: bytes
 ) -> LogEntry:
     """Create the entry that follows `previous`."""
     hashed = previous.digest + client + _HASHED_FIELDS.pack(number, *sender, crc32(data))
@@ -67,7 +69,7 @@ def make_entry(
     return LogEntry(previous.index + 1, digest, client, number, sender, data)
 
 
-def follows(entry: LogEntry, previous: Position) -> bool:
+def follows(entry: LogEntry, previous: Position | LogEntry) -> bool:
     """Return True if `entry` is intact and directly follows `previous`."""
     try:
         return make_entry(previous, entry.client, entry.number, entry.sender, entry.data) == entry
@@ -145,15 +147,16 @@ class Log:
         """Return the entries with `after < index <= until`."""
         return self._entries[after - self.base.index : until - self.base.index]
 
-    def append(self, entry: LogEntry) -> None:
-        """Add an entry, replacing any entries from its index onwards."""
-        assert self.base.index < entry.index <= self.head.index + 1
-        while self.head.index >= entry.index:
+    def append(self, *entries: LogEntry) -> int:
+        """Add consecutive entries, replacing any from their start onwards. Return their size."""
+        assert self.base.index < entries[0].index <= self.head.index + 1
+        for _ in range(entries[0].index, self.head.index + 1):
             self.size -= len(self._entries.pop().data) + ENTRY_OVERHEAD_BYTES
-            self.head = self.position(self.head.index - 1)
-        self._entries.append(entry)
-        self.head = Position(entry.index, entry.digest)
-        self.size += len(entry.data) + ENTRY_OVERHEAD_BYTES
+        self._entries += entries
+        self.head = Position(entries[-1].index, entries[-1].digest)
+        size = sum(map(len, map(_DATA, entries))) + len(entries) * ENTRY_OVERHEAD_BYTES
+        self.size += size
+        return size
 
     def trim(self, size: int, until: int) -> None:
         """Discard the oldest entries, up to index `until`, until at most `size` bytes remain.

@@ -14,7 +14,9 @@ the pace. Every participant keeps the entries that the slowest one lacks, up to 
 A message costs far more than an entry in it. A backup without waiting clients is therefore told of
 commits only every `BATCH_SECONDS`, and gets its entries as rarely if its last acknowledgement came
 too late to count (the "thrifty" mode of Moraru et al., "There Is More Consensus in Egalitarian
-Parliaments", 2013). This only delays messages, so safety does not depend on it.
+Parliaments", 2013). If all participants are near, the primary also holds small requests back until
+the entries in flight have committed, as Nagle's algorithm does. These rules only delay messages, so
+safety does not depend on them.
 
 Each participant announces the view record through the group. The view starts once those that had
 its log have done so. One that has to fetch the log first is sent entries after its announcement, so
@@ -29,8 +31,9 @@ every participant, so that the quorums still intersect (Howard et al., "Flexible
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import dataclass
 from typing import Final
+
+from msgspec import Struct, structs
 
 from unisono._base.errors import CommitUnknown
 from unisono._base.limits import KIB
@@ -51,12 +54,11 @@ from unisono.replication.protocol.messages import (
     ViewStarted,
     encode_message,
 )
+from unisono.replication.protocol.settings import BUSY_TICKS
 
 _PAIR: Final = 2
 _DEFERRED_BYTES_MAX: Final = 64 * KIB
-"""The size beyond which a batch saves no more time."""
-_IDLE_TICKS: Final = 2
-"""How long a backup must have had no waiting client. Between two calls, a busy one has none."""
+"""The size beyond which a batch saves no more time, and is no longer held back."""
 ROUNDS_PER_CHOICE: Final = 32
 """How often a read asks all voters, in case another has become the quickest."""
 
@@ -104,15 +106,14 @@ class ActiveView:
         self.surveyed: dict[ProcessId, int] = {}
         """The same according to `ViewOk`, for operators. Reads rely on it committing nothing."""
         self.announced: ViewStarted | None = None
-        self.idle_ticks = 0
-        """For how long no client of this replica has been waiting for the log."""
+        self.busy_ticks = BUSY_TICKS
+        """0 if this replica is idle: no client depends on how soon it executes an entry."""
+        self.is_near = False
+        """Whether a round trip to any participant costs less than one more batch would."""
+        self.deferred: set[ProcessId] = set()
+        """At the primary, the backups whose entries wait for `Primary.end_batch`."""
         self._configurations = configurations
         self._have_stored_record: set[bytes] = set()
-
-    @property
-    def is_idle(self) -> bool:
-        """Whether this replica has no clients that depend on how soon it executes an entry."""
-        return self.idle_ticks >= _IDLE_TICKS
 
     def on_started(self, process: ProcessId, *, is_stored: bool) -> None:
         """Record that a participant has the view record.
@@ -217,6 +218,8 @@ class Primary:
         """The backups whose next entries were due, but had been trimmed. They need a transfer."""
         self.batch_end = 0
         """The total size of the entries at which deferring ends, or 0 if nothing is deferred."""
+        self._were_deferred: set[ProcessId] = set()
+        """The backups that were deferred when the last batch ended."""
         self._may_trail_backups = is_pair
         self._told_stored = 0
         """The highest stored index in any `Prepare`. No backup commits beyond it by itself."""
@@ -240,40 +243,48 @@ class Primary:
                 progress.window.on_completed(message.received_bytes - progress.received_bytes)
                 progress.received_bytes = message.received_bytes
             progress.has_answered, view, head = True, self._view, self._state.log.head.index
+            progress.defers_commits = is_late = False
             # One that is held back by its window learns of commits only with its next entries.
-            if message.is_idle and (progress.defers_entries or progress.cursor == head):
+            if message.is_idle and (sender in view.deferred or progress.cursor == head):
+                progress.defers_commits = True
+                self.batch_end = self.batch_end or self._ordered_bytes + _DEFERRED_BYTES_MAX
                 # Those that have brought about the last commit are not late, and are a majority.
                 is_late = view.stored.get(sender, 0) < message.stored <= view.commit_index
-                self._defer(progress, defers_entries=is_late)
+            # A deferred backup that was quicker by chance must not displace another. It takes its
+            # place only by staying ahead until the next batch ends.
+            if is_late and (sender in self._were_deferred or self._were_deferred <= view.deferred):
+                view.deferred.add(sender)
             else:
-                progress.defers_commits = progress.defers_entries = False
+                view.deferred.discard(sender)
             # Counting what is only received would lose a committed entry in a power failure.
             received = min(message.received, head)
-            self._view.on_received(sender, received)
-            self._view.on_stored(sender, min(message.stored, received))
+            view.on_received(sender, received)
+            view.on_stored(sender, min(message.stored, received))
 
     def end_batch(self, outbox: list[Addressed]) -> None:
         """Bring all backups up to date. If the fastest has stalled, another takes its place."""
-        deferred = [
-            (each, (each.cursor, each.told_commit), each.defers_entries)
-            for each in self._progress.values()
-            if each.defers_commits
-        ]
+        before = {process: structs.replace(each) for process, each in self._progress.items()}
         self._stop_deferring()
         self.send(outbox)
         # One that has missed nothing is served at once again, so that occasional writes reach all.
-        for each, told, defers_entries in deferred:
-            if each.cursor == self._state.log.head.index and told < (each.cursor, each.told_commit):
-                self._defer(each, defers_entries=defers_entries)
-
-    def _defer(self, progress: _Progress, *, defers_entries: bool) -> None:
-        progress.defers_commits, progress.defers_entries = True, defers_entries
-        self.batch_end = self.batch_end or self._ordered_bytes + _DEFERRED_BYTES_MAX
+        for process, old in before.items():
+            each, head = self._progress[process], self._state.log.head.index
+            has_missed = old.cursor < head or old.told_commit < each.told_commit
+            if old.defers_commits and has_missed and each.cursor == head:
+                each.defers_commits = True
+                self._view.deferred |= {process} & self._were_deferred
+                self.batch_end = self._ordered_bytes + _DEFERRED_BYTES_MAX
 
     def _stop_deferring(self) -> None:
-        self.batch_end = 0
+        self.batch_end, self._were_deferred, self._view.deferred = 0, self._view.deferred, set()
         for each in self._progress.values():
-            each.await_commit(0)
+            each.defers_commits = False
+
+    def _await_commit(self, process: ProcessId, index: int) -> None:
+        """Stop deferring a backup, because one of its clients is waiting for `index`."""
+        if progress := self._progress.get(process):
+            progress.needed, progress.defers_commits = max(progress.needed, index), False
+            self._view.deferred.discard(process)
 
     def on_transfer(self, peer: ProcessId) -> None:
         """Record that a large message to or from a participant is making progress."""
@@ -285,18 +296,18 @@ class Primary:
         index = self._view.commit_index
         if self._may_trail_backups:  # one may have answered a write that is not committed here
             index = max(index, self._told_stored)
-        if progress := self._progress.get(reader):
-            progress.await_commit(index)
+        self._await_commit(reader, index)
         return index
 
     def send(self, outbox: list[Addressed]) -> None:
         """Order the queued operations that the window allows, and add the messages that are due."""
-        view = self._view
-        if self._queue:
+        view, log = self._view, self._state.log
+        is_gathering = view.is_near and view.commit_index < log.head.index
+        if self._queue and not (is_gathering and self._queued_bytes < _DEFERRED_BYTES_MAX):
             self._order()
-        head = self._state.log.head.index
-        for each in self._progress.values():
-            while each.cursor < head and not each.defers_entries:
+        head = log.head.index
+        for process, each in self._progress.items():
+            while each.cursor < head and process not in view.deferred:
                 if not self._send_entries(each.cursor, outbox):
                     break
         stored, commit = view.stored[view.primary], view.commit_index
@@ -324,21 +335,25 @@ class Primary:
         view, state, queue = self._view, self._state, self._queue
         start = self._ordered_bytes
         received = {process: each.received_bytes for process, each in self._progress.items()}
-        counted = sorted([received.get(process, start) for process in view.confirmers])
+        received[view.primary] = start
+        counted = sorted(map(received.__getitem__, view.confirmers))
         end = counted[-view.confirmations_needed] + self._window_bytes
+        entries: list[LogEntry] = []
         while queue and (self._ordered_bytes < end or view.confirmations_needed == 1):
             sender, number, data = queue.popleft()
-            client = view.participants[sender].client
-            entry = make_entry(state.log.head, client, number, sender, data)
-            state.append(entry)
+            previous = entries[-1] if entries else state.log.head
+            entry = make_entry(previous, view.participants[sender].client, number, sender, data)
+            entries.append(entry)
             self._ordered_bytes += len(data) + ENTRY_OVERHEAD_BYTES
-            if progress := self._progress.get(sender):
-                progress.await_commit(entry.index)
+            if sender != view.primary:
+                self._await_commit(sender, entry.index)
+        if entries:
+            state.append(*entries)
         self._queued_bytes -= self._ordered_bytes - start
         if self._ordered_bytes > self.batch_end > 0:
             self._stop_deferring()
         if not view.trailing:
-            state.lag_bytes = self._ordered_bytes - min(received.values(), default=start)
+            state.lag_bytes = self._ordered_bytes - min(received.values())
         view.on_received(view.primary, state.log.head.index)
         if not view.is_durable:
             view.on_stored(view.primary, state.log.head.index)
@@ -350,7 +365,7 @@ class Primary:
             process: each
             for process, each in self._progress.items()
             if each.cursor == cursor
-            and not each.defers_entries
+            and process not in self._view.deferred
             and each.sent_bytes - each.received_bytes < each.window.size
             and process not in self._view.trailing
         }
@@ -418,8 +433,7 @@ class Primary:
         return late
 
 
-@dataclass(slots=True)
-class _Progress:
+class _Progress(Struct):
     """What the primary knows about one backup."""
 
     commits_by_itself: bool
@@ -435,11 +449,6 @@ class _Progress:
     has_answered: bool = False
     """Whether it has acknowledged anything since the last tick, if only part of a message."""
     defers_commits: bool = False
-    defers_entries: bool = False
-
-    def await_commit(self, index: int) -> None:
-        self.needed = max(self.needed, index)
-        self.defers_commits = self.defers_entries = False
 
 
 class Backup:
@@ -472,13 +481,16 @@ class Backup:
         """Append the primary's entries. Return False if they do not continue the log."""
         view, state, log = self._view, self._state, self._state.log
         self.silent_ticks = 0
+        entries: list[LogEntry] = []
         for entry in message.entries:
-            if entry.index > log.head.index:
+            previous = entries[-1] if entries else log.head
+            if entry.index > previous.index:
                 # An entry that continues another log would make the states diverge unnoticed.
-                if not (entry.client and follows(entry, log.head)):
+                if not (entry.client and follows(entry, previous)):
                     return False
-                state.append(entry)
-                self._received_bytes += len(entry.data) + ENTRY_OVERHEAD_BYTES
+                entries.append(entry)
+        if entries:
+            self._received_bytes += state.append(*entries)
         head = log.head.index
         self.is_behind, state.lag_bytes = message.commit > head, message.lag_bytes
         # Entries may have been lost on the way, and the last ones here may not be committed yet.
@@ -497,7 +509,7 @@ class Backup:
         if stored > self.reported_stored or unreported_bytes > self._unreported_bytes_max:
             self.reported_stored, self._reported_bytes = stored, self._received_bytes
             head = self._state.log.head.index
-            message = PrepareOk(view.id, head, self._received_bytes, stored, view.is_idle)
+            message = PrepareOk(view.id, head, self._received_bytes, stored, not view.busy_ticks)
             outbox.append(((view.primary,), encode_message(message), True))
 
     def tick(self, outbox: list[Addressed], *, is_waiting: bool) -> set[ProcessId]:
@@ -546,16 +558,18 @@ class ReadIndex:
             voters = {me} if me in view.confirmers else set()
             self.rounds.append(_Round(self._number, self.unsent, voters, index))
             self.unsent = []
-            self._ask(view, me, outbox)
+            # Asking a deferred backup would wake it, whereas the others get the entries anyway.
+            self._ask(view, me, view.deferred if view.is_near else set(), outbox)
 
-    def _ask(self, view: ActiveView, me: ProcessId, outbox: list[Addressed]) -> None:
+    def _ask(
+        self, view: ActiveView, me: ProcessId, avoided: set[ProcessId], outbox: list[Addressed]
+    ) -> None:
         peers = self._peers
-        if peers is None:
-            is_primary_enough = (
-                len({me, view.primary} & {*view.confirmers}) >= view.confirmations_needed
-            )
-            candidates = (view.primary,) if is_primary_enough else view.confirmers
-            peers = tuple(each for each in candidates if each != me)
+        if peers is None or not avoided.isdisjoint(peers):
+            self._peers, asked = None, {me, view.primary} & {*view.confirmers}
+            if len(asked) < view.confirmations_needed:
+                asked = {*view.confirmers} - avoided
+            peers = tuple(sorted(asked - {me}))
         if peers:
             outbox.append((peers, encode_message(CheckView(view.id, self._number)), False))
 
@@ -572,10 +586,8 @@ class ReadIndex:
             # Only the primary knows of every commit. A backup's index could allow a stale read.
             if each.index is None and sender == view.primary:
                 each.index = message.index
-            if (
-                self._peers is None
-                and len(first := each.confirmed_by | {view.primary}) == view.confirmations_needed
-            ):
+            first = each.confirmed_by | {view.primary}
+            if self._peers is None and len(first) == view.confirmations_needed:
                 self._peers = tuple(sorted(first - {me}))
 
     def finish(self, view: ActiveView, executed: int) -> int:
@@ -583,11 +595,8 @@ class ReadIndex:
         rounds, count = self.rounds, 0
         while rounds:
             first = rounds[0]
-            if (
-                len(first.confirmed_by) < view.confirmations_needed
-                or first.index is None
-                or first.index > executed
-            ):
+            is_confirmed = len(first.confirmed_by) >= view.confirmations_needed
+            if not is_confirmed or first.index is None or first.index > executed:
                 break
             count += 1
             for callback in rounds.popleft().callbacks:
@@ -603,7 +612,7 @@ class ReadIndex:
             if len(each.confirmed_by) < view.confirmations_needed or each.index is None:
                 if each.is_old:
                     self._peers = None
-                    self._ask(view, me, outbox)
+                    self._ask(view, me, set(), outbox)
                 each.is_old = True
                 return {*view.confirmers} - each.confirmed_by if view.needs_all else set()
         return set()
@@ -622,8 +631,7 @@ class ReadIndex:
             callback(CommitUnknown("the replica stopped before the read was confirmed"))
 
 
-@dataclass(slots=True)
-class _Round:
+class _Round(Struct):
     number: int
     callbacks: list[CommitCallback]
     confirmed_by: set[ProcessId]

@@ -57,7 +57,7 @@ from unisono.replication.protocol.planning import (
     select_kin,
 )
 from unisono.replication.protocol.rivals import Rival, describe_stranger
-from unisono.replication.protocol.settings import PeerTimer, ReplicaSettings
+from unisono.replication.protocol.settings import BUSY_TICKS, PeerTimer, ReplicaSettings
 from unisono.replication.protocol.storage import Transaction
 from unisono.replication.protocol.transfer import CatchUp, Donations, Fetch, Trailer, is_busy
 from unisono.replication.protocol.view_change import ViewChange
@@ -256,7 +256,7 @@ class ReplicaCore:
                 else:
                     self._overrun_bytes = 0
                 if view.commit_index > self.state.commit:
-                    self._commit(view.commit_index)
+                    self._commit(view)
         elif type(message) is StartViewChange and message.number == PROBE.number:
             self._on_probe(message, sender)
         elif type(message) is Takeover:  # even a paused replica must give up its right
@@ -344,7 +344,7 @@ class ReplicaCore:
             if view.is_established and self.reads.unsent:
                 index = role.choose_read_index(self._me) if isinstance(role, Primary) else None
                 self.reads.start_round(view, self._me, index, self._direct)
-                view.idle_ticks = 0
+                view.busy_ticks = BUSY_TICKS
                 if view.confirmations_needed == 1:
                     self._finish_reads(view)
             if view.is_established and self.client.unsent:
@@ -353,7 +353,7 @@ class ReplicaCore:
             if type(role) is Primary and role.stranded and role.stranded - self._unresponsive:
                 self._evict(role.stranded)  # waiting cannot help, and only a view starts a transfer
             if view.commit_index > self.state.commit:
-                self._commit(view.commit_index)
+                self._commit(view)
             if view.is_durable and self.state.writes.is_overrun:
                 self.suspend()
         if self._donations.active or self._catch_up.fetch:
@@ -374,7 +374,7 @@ class ReplicaCore:
             self._role.end_batch(self._direct)
 
     def _send_requests(self, view: ActiveView) -> None:
-        client, view.idle_ticks = self.client, 0
+        client, view.busy_ticks = self.client, BUSY_TICKS
         while client.unsent and (request := client.take_request(view.id)):
             if view.primary == self._me:
                 self._on_request(request, self._me, view)
@@ -414,9 +414,8 @@ class ReplicaCore:
 
     def _finish_reads(self, view: ActiveView) -> None:
         state = self.state
-        if not state.is_damaged and (
-            count := self.reads.finish(view, state.executor.position.index)
-        ):
+        count = 0 if state.is_damaged else self.reads.finish(view, state.executor.position.index)
+        if count:
             self.counters["confirmed_reads"] += count
             if state.commit == state.log.head.index:
                 self._stalled_ticks = 0
@@ -429,18 +428,14 @@ class ReplicaCore:
             if others := tuple(each for each in view.participants if each != self._me):
                 self._direct.append((others, encode_message(CheckView(view.id, 0)), False))
 
-    @property
-    def _is_idle(self) -> bool:
-        """Whether only the clients of other replicas are waiting, so that messages come first."""
-        return self.view is not None and self.view.is_idle
-
-    def _commit(self, index: int) -> None:
-        if index > self.state.commit:
+    def _commit(self, view: ActiveView) -> None:
+        if (index := view.commit_index) > self.state.commit:
             self._stalled_ticks = 0
             self.state.advance_commit(index)
             # A large entry waits until the others have been told, so that all execute in parallel.
             is_large = len(self.state.log[index].data) > PROMPT_BYTES_MAX
-            if not (self.state.should_yield or is_large or self._is_idle):
+            # If only the clients of other replicas are waiting, messages come first.
+            if view.busy_ticks and not (self.state.should_yield or is_large):
                 self.execute()
 
     def _keep_up(self, received_bytes: int) -> None:
@@ -455,7 +450,8 @@ class ReplicaCore:
         """Execute some committed entries. Call this again while `state.can_execute` is True."""
         state, view = self.state, self.view
         state.should_yield = False
-        has_time = self._is_idle and self._overrun_bytes <= self._tuning.window_bytes // 4
+        is_idle = view is not None and not view.busy_ticks
+        has_time = is_idle and self._overrun_bytes <= self._tuning.window_bytes // 4
         state.execute(PROMPT_BYTES_MAX if has_time else self._tuning.execute_bytes)
         if view is None or state.executor.position.index < view.first_index:
             return
@@ -687,7 +683,7 @@ class ReplicaCore:
             self._early_acks[sender] = message
         elif sender in self.view.participants:
             self.view.on_started(sender, is_stored=message.is_stored)
-            self._commit(self.view.commit_index)
+            self._commit(self.view)
 
     def _on_withdraw(self, sender: ProcessId) -> None:
         self._unresponsive.add(sender)
@@ -858,7 +854,7 @@ class ReplicaCore:
         if self.view is not None:
             # Entries that were appended during the write are not durable yet.
             self.view.on_stored(self._me, self.state.stored_index)
-            self._commit(self.view.commit_index)
+            self._commit(self.view)
         elif self.is_suspended and not self._is_disk_behind:
             self.is_suspended = False
             self.propose_view()
@@ -907,8 +903,8 @@ class ReplicaCore:
             self._role.on_transfer(peer)
             self._stalled_ticks = 0
 
-    def tick(self) -> None:
-        """Advance all timeouts by `TICK_SECONDS`."""
+    def tick(self, *, is_near: bool = False) -> None:
+        """Advance all timeouts by `TICK_SECONDS`. `is_near` is a hint; see `Links.are_near`."""
         self.state.tick()
         self._donations.tick()
         self.client.window.tick()
@@ -916,6 +912,7 @@ class ReplicaCore:
         if self._catch_up.fetch is not None:
             self._tick_fetch(self._catch_up.fetch)
         if self.view is not None:
+            self.view.is_near = is_near
             self._tick_view(self.view)
         elif self._view_change is not None:
             self._tick_view_change(self._view_change)
@@ -945,11 +942,11 @@ class ReplicaCore:
             late = self._role.tick(self._direct, is_waiting=is_waiting)
         self._watch_peers(view, late | self.reads.tick(view, self._me, self._direct))
         if view.is_established:
-            view.idle_ticks = 0 if self.has_requests or self.is_watched() else view.idle_ticks + 1
+            has_clients = self.has_requests or self.is_watched()
+            view.busy_ticks = BUSY_TICKS if has_clients else max(view.busy_ticks - 1, 0)
             self._catch_up.join_delay = max(self._catch_up.join_delay - 1, 0)
-            self.client.idle_ticks += (
-                is_waiting and bool(self.client.pending) and not self.is_behind
-            )
+            if is_waiting and self.client.pending and not self.is_behind:
+                self.client.idle_ticks += 1
         if self.client.idle_ticks >= self._tuning.backoff_ticks_max:
             self.client.idle_ticks = 0
             self.propose_view()  # a request is lost, and the commits of others hide the stall

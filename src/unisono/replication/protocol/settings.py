@@ -19,6 +19,8 @@ peers for the pause. They affect only liveness.
 """
 BATCH_SECONDS: Final = 0.02
 """How long the primary defers messages to idle backups, and so waits for a stalled one."""
+BUSY_TICKS: Final = 2
+"""How long a replica stays busy without a waiting client, as it is between two calls of one."""
 _DEFAULT_LEVELS: Final = Levels(DEFAULT_LEVEL, DEFAULT_LEVEL)
 _TRANSACTION_SHARE: Final = 16
 _WINDOWS_MIN: Final = 3
