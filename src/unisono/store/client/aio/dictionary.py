@@ -107,8 +107,7 @@ class Dict(Generic[K, V]):
 
     def entry(self, key: K) -> Call[Entry[K, V] | None]:
         """Return the value, revisions and expiry of `key`, or None if it is missing."""
-        arguments, name = (self._keys.encode_key(key),), self._destination.name
-        return self._session.read("Dict", name, "entry", arguments, self._make_entry)
+        return self._read("entry", self._keys.encode_key(key), convert=self._make_entry)
 
     def contains(self, key: K) -> Call[bool]:
         """Return True if `key` exists."""
