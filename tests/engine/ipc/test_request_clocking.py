@@ -93,3 +93,22 @@ async def test_waiting_request_is_served_when_the_client_exits(
         client.hang_up()
         await until(lambda: handler.is_disconnected)
         assert handler.requests == 1
+
+
+async def test_held_client_can_finish_announcing_its_request(tmp_path: Path) -> None:
+    """libqb would otherwise spin in `send` for as long as the hold lasts."""
+    handler, endpoint = Recorder(), instance_endpoint(tmp_path, "cpg")
+    server = QbServer(Service.CPG, endpoint, "shm", handler)
+    server.start()
+    try:
+        with await asyncio.to_thread(connect, endpoint) as client:
+            while client.try_send([cpg.mcast_header(1), b"x"]):
+                pass
+            assert not client.announce()
+            server.clients.hold(ClientId(1), True)
+            assert client.announce()
+            assert handler.requests == 0
+            server.clients.hold(ClientId(1), False)
+            await until(lambda: handler.requests == client.sent)
+    finally:
+        server.close()

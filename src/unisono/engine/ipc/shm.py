@@ -113,6 +113,9 @@ class ShmConnection(QbConnection):
         """Stop reading and raise the flow-control level, so that libcpg rejects multicasts."""
         self.owner.loop.remove_reader(self.stream)
         self._set_flow(FLOW_CRITICAL)
+        # libqb spins while the stream is full. Make room, so that the client returns to the check.
+        with suppress(OSError):
+            self._announced += len(self.stream.recv(REQUESTS_PER_BATCH_MAX))
 
     def flush(self) -> None:
         """Write queued events, then replies, until their rings are full."""
