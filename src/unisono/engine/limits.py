@@ -34,6 +34,8 @@ SELF_DELIVERY_ROUNDS_MAX: Final = 64
 # -- Transport and daemon --------------------------------------------------------------------------
 DISCARD_READS_MAX: Final = 65_536
 """Maximum number of reads when draining a socket of stale datagrams."""
+DATAGRAMS_PER_WAKE_UP_MAX: Final = 256
+"""Maximum number of datagrams that a link reads one by one before yielding to the event loop."""
 BUSY_READ_BYTES: Final = 16_384
 """Read size that marks a socket as busy.
 

@@ -148,6 +148,23 @@ async def test_single_frames_of_one_wake_up_are_announced_as_a_series():
         assert calls == [(b"x", 2, True), (b"y", 2, True), (b"z", 3, False), (b"slow", 3, False)]
 
 
+async def test_fragments_that_arrive_singly_reach_the_machine_as_one_batch_per_frame():
+    """Small datagrams stay apart, and so do those of different sources."""
+    full, last, small = b"U" * 1400, b"U" * 1300, b"Usmall"
+    with (
+        open_nodes(*LOOPBACK) as (a, _, _),
+        socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as first,
+        socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as second,
+    ):
+        batches = []
+        a.machine.receive = lambda batch, *_: batches.append(list(batch))
+        for packet in (full, full, last, full, small, small, full):
+            first.sendto(packet, (LOOPBACK[0][0], PORT))
+        second.sendto(full, (LOOPBACK[0][0], PORT))
+        await wait_until(lambda: a.transport.counters.received == 8)
+        assert batches == [[full, full, last], [full, small], [small], [full], [full]]
+
+
 async def test_transmit_uses_one_batch_per_node_and_link():
     packets = [bytes([number]) * 1199 for number in range(50)] + [b"tail"]
     with open_nodes(*TWO_LINKS) as (a, b, c):

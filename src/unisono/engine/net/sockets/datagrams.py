@@ -151,7 +151,8 @@ class DatagramReader:
         except BlockingIOError:
             return False
         except OSError as error:
-            self._on_error(error)
+            if self.socket.fileno() >= 0:  # or the receive callback has closed it
+                report_receive_error(error, self._counters, self._on_log)
             return False
         counters = self._counters
         counters.reads += 1
@@ -175,13 +176,6 @@ class DatagramReader:
             ):
                 self._logged_sources.add(address[0])
                 self._on_log(Log(LogEvent.DATAGRAM_UNLISTED_SOURCE, text=address[0]))
-
-    def _on_error(self, error: OSError) -> None:
-        if self.socket.fileno() < 0:  # closed by the receive callback
-            return
-        self._counters.receive_errors += 1
-        number = error.errno or errno.EIO
-        self._on_log(Log(LogEvent.RECEIVE_FAILED, number, text=error.strerror or ""))
 
     def discard(self) -> int:
         """Discard the waiting datagrams, and return the number of reads."""
@@ -207,6 +201,12 @@ def create_receiver(sock: socket.socket) -> Callable[[], tuple[bytes, list[Ancil
         return buffer[:size].tobytes(), ancillary, address
 
     return receive
+
+
+def report_receive_error(error: OSError, counters: TransportCounters, on_log: OnLog) -> None:
+    """Count and log a failed read."""
+    counters.receive_errors += 1
+    on_log(Log(LogEvent.RECEIVE_FAILED, error.errno or errno.EIO, text=error.strerror or ""))
 
 
 def discard_unread(sock: socket.socket, counters: TransportCounters) -> int:

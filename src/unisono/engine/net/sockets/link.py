@@ -36,7 +36,13 @@ from unisono._os.linux.sockets import (
     udp_max_payload,
 )
 from unisono._os.native import original
-from unisono.engine.limits import BUSY_READ_BYTES, DATAGRAM_BYTES_MAX, SOURCE_CACHE_ENTRIES_MAX
+from unisono.engine.limits import (
+    BUSY_READ_BYTES,
+    DATAGRAM_BYTES_MAX,
+    DATAGRAMS_PER_WAKE_UP_MAX,
+    PAYLOAD_BYTES_BASE,
+    SOURCE_CACHE_ENTRIES_MAX,
+)
 from unisono.engine.net.sockets.datagrams import (
     Endpoint,
     PeerAddresses,
@@ -46,6 +52,7 @@ from unisono.engine.net.sockets.datagrams import (
     discard_unread,
     join_read,
     own_address,
+    report_receive_error,
 )
 from unisono.engine.net.sockets.interface import OnLog, TransportCounters
 
@@ -151,42 +158,48 @@ class Link:
     # -- reading -----------------------------------------------------------------------------------
 
     def _read(self) -> None:
-        """Read a bounded number of waiting datagrams and pass them to the callback."""
+        """Read a bounded number of waiting datagrams and pass them to the callback.
+
+        Without receive offload, the fragments of a frame arrive one by one. Whatever follows a
+        full-sized datagram from the same source joins its read, so that the layers above still run
+        once per frame.
+        """
         if self._is_busy:
             os.sched_yield()
         reads: list[Read] = []
-        size = 0
-        recvmsg, counters, known = self._recvmsg, self._counters, self._known
-        for _ in range(READS_PER_WAKE_UP_MAX):
+        run: list[bytes] = []
+        run_address, size = None, 0
+        recvmsg, counters = self._recvmsg, self._counters
+        for _ in range(DATAGRAMS_PER_WAKE_UP_MAX):
             try:
                 data, ancillary, address = recvmsg()
             except BlockingIOError:
                 break
             except OSError as error:
-                self._on_error(error)
+                report_receive_error(error, counters, self._on_log)
                 break
             if not data:
                 counters.port_probes += 1
                 continue
-            source, node = known.get(address) or self._identify(address)
-            packets = join_read(data, ancillary) if ancillary else [data]
-            counters.received += len(packets)
             size += len(data)
-            if node is None:
-                counters.unlisted += 1
-            reads.append((packets, source, node))
-            if not self._readable.poll(0):  # a third of the cost of a BlockingIOError
+            if address == run_address and not ancillary:
+                run.append(data)
+            else:
+                source, node = self._known.get(address) or self._identify(address)
+                run = [data]
+                reads.append((join_read(data, ancillary) if ancillary else run, source, node))
+            run_address = address if len(data) >= PAYLOAD_BYTES_BASE and not ancillary else None
+            # A poll costs a third of a BlockingIOError, but is wasted in the middle of a frame.
+            if len(reads) == READS_PER_WAKE_UP_MAX or not (run_address or self._readable.poll(0)):
                 break
+        for packets, _, node in reads:
+            counters.received += len(packets)
+            counters.unlisted += node is None
         counters.reads += len(reads)
         counters.bytes_received += size
         self._is_busy = size >= BUSY_READ_BYTES
         if reads:
             self._on_reads(reads, self.number)
-
-    def _on_error(self, error: OSError) -> None:
-        self._counters.receive_errors += 1
-        number = error.errno or errno.EIO
-        self._on_log(Log(LogEvent.RECEIVE_FAILED, number, text=error.strerror or ""))
 
     def discard(self) -> int:
         """Discard the waiting datagrams, and return the number of reads."""

@@ -33,7 +33,7 @@ from unisono.engine.net.links.events import (
     Unreachable,
 )
 from unisono.engine.net.links.link_config import make_link_config
-from unisono.engine.net.sockets.datagrams import Endpoint, Sender
+from unisono.engine.net.sockets.datagrams import Endpoint, Sender, make_batches
 from unisono.engine.net.sockets.interface import OnLog, Receive, TransportCounters
 from unisono.engine.net.sockets.link import Link, Read
 from unisono.engine.ring_interface import Exclude, LeaseReceived, LinkStates, SendAll, SendTo
@@ -375,7 +375,8 @@ class LinkedTransport:
     def _receive_slowly(self, reads: list[Read], link: int, now: Nanos) -> None:
         if not self._closed:
             for packets, source, node in reads:
-                self._machine.receive(packets, source, node, link, now)
+                for batch in make_batches(packets) if len(packets) > 1 else (packets,):
+                    self._machine.receive(batch, source, node, link, now)
             self._drain(now)
 
     def _on_hint(self, node: NodeId, link: int) -> None:
