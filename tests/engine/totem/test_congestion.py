@@ -71,6 +71,18 @@ def test_frames_larger_than_the_queue_get_through() -> None:
     assert cluster.world.log_events[LogEvent.MESSAGE_SLICED]
 
 
+@pytest.mark.parametrize("is_cut", [False, True])
+def test_idle_member_slices_a_frame_only_if_its_sender_cannot_repair_it(is_cut: bool) -> None:
+    """Node 1 has a small window, and is the first to see the requests of node 4."""
+    cluster = BottleneckCluster(4)
+    cluster.transfer(fast_port(), 2, 2)
+    if is_cut:
+        cluster.cut_one_way(NodeId(2), NodeId(4))
+    cluster.transfer(fast_port(0.002), 2, 2)
+    assert cluster.world.log_events[LogEvent.MESSAGE_RETRANSMITTED]
+    assert (LogEvent.MESSAGE_SLICED in cluster.world.log_events) is is_cut
+
+
 def test_window_opens_again_after_congestion() -> None:
     cluster = BottleneckCluster()
     cluster.transfer(Port(), 1, 1)

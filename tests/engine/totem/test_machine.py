@@ -105,6 +105,29 @@ def test_lost_messages_are_retransmitted(every: int) -> None:
     assert sum(m.counters["retransmitted"] for m in ring.machines.values()) > 0
 
 
+@pytest.mark.parametrize(("later", "visits"), [(0, 5), (2, 3), (10, 2)])
+def test_later_messages_hasten_the_request_for_a_lost_one(later: int, visits: int) -> None:
+    """One rotation is always allowed for reordering."""
+    ring = Ring(3)
+    ring.form()
+    lost: list[int] = []
+    seen = 0
+
+    def lose(_source: int, target: int, message: RingMessage) -> bool:
+        nonlocal seen
+        if target == 2 and isinstance(message, Mcast) and not lost:
+            lost.append(message.seq)
+            return True
+        seen += target == 2 and is_token(message) and bool(lost)
+        return False
+
+    ring.lose = lose
+    for _ in range(1 + later):
+        ring.send(1, bytes(1000))
+    ring.run_until(lambda: bool(ring.machines[2].counters["requested"]))
+    assert seen == visits
+
+
 def test_lost_token_is_retransmitted_without_membership_change() -> None:
     ring = Ring(3)
     ring.form()

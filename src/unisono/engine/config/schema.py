@@ -177,7 +177,8 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
         count("seqno_unchanged_const", 30,
             "Number of idle token rotations before the token is held."),
         count("miss_count_const", 5,
-            "Number of token visits before retransmission of a missing message is requested."),
+            "Number of token visits before a missing message is requested. From the second visit, "
+            "later messages count as visits too."),
         count("window_size", 50,
             "Maximum number of messages that all nodes together send per token rotation."),
         count("max_messages", 17,

@@ -129,11 +129,14 @@ class Congestion:
         self._effects.append(Log(LogEvent.WINDOW_REDUCED, self.window_bytes))
 
     def _is_overflow(self, message: Mcast, store: SortQueue) -> bool:
-        """Return True if a loss is repeated, continues a run or ends a burst."""
+        """Return True if a loss is the third of a frame or in a row, or if it ends a burst.
+
+        Frames hold many packets, so even 1% of random loss often takes two of them.
+        """
         following = store.messages.get(seq_add(message.seq, 1))
         return (
-            message.seq in self._lost
-            or seq_add(message.seq, -1) in self._lost
+            self._lost.count(message.seq) > 1
+            or all(seq_add(message.seq, step) in self._lost for step in (-1, -2))
             or message.seq in self._bursts
             or following is None
             or following.system_from != message.system_from

@@ -505,7 +505,7 @@ class Retransmission:
 
     __slots__ = (
         "_congestion", "_context", "_fail_count", "_fail_since", "_last_requests", "_miss_counts",
-        "_may_slice", "slices",
+        "_may_slice", "_passed", "slices",
     )  # fmt: skip
 
     def __init__(self, context: Context, congestion: Congestion) -> None:
@@ -518,6 +518,8 @@ class Retransmission:
         self._fail_since = 0
         self.slices = Slices(context)
         self._may_slice = False
+        self._passed = 0
+        """The latest message whose retransmission this node has left to its sender."""
 
     def begin(self, now: Nanos, *, may_slice: bool) -> None:
         """Reset the state for a new ring. `may_slice` means that all members accept slices."""
@@ -525,7 +527,7 @@ class Retransmission:
         self._may_slice = may_slice
         self._miss_counts = {}
         self._last_requests = {}
-        self._fail_count = 0
+        self._fail_count = self._passed = 0
         self._fail_since = now
 
     def answer(
@@ -548,7 +550,12 @@ class Retransmission:
             if message is None:
                 unanswered.append(request)
             elif self._needs_slices(message):
-                if self._try_slice(message):
+                if message.system_from != self._context.me and seq_less(self._passed, message.seq):
+                    # Our window is small if we send little, and the sender's probably is not. We
+                    # serve a repeated request, in case the sender cannot reach that member.
+                    self._passed = message.seq
+                    unanswered.append(request)
+                elif self._try_slice(message):
                     congestion.on_retransmission(message, store)
             elif len(datagrams) >= allowed or size >= congestion.window_bytes:
                 unanswered.append(request)
@@ -583,8 +590,10 @@ class Retransmission:
         return self._may_slice and (is_too_large or message.seq in self.slices.unsent)
 
     def request(self, token: Token, store: SortQueue, now: Nanos) -> None:
-        """Request the messages that have been missing for miss_count_const visits.
+        """Request the messages that have been missed miss_count_const times.
 
+        Each visit is a miss. So is each later message, as with the packet threshold of RFC 9002
+        (section 6.1), but only after one rotation, since links and sockets can reorder a burst.
         Requests are repeated with exponential back-off rather than on every rotation, which would
         flood a slow link with duplicates.
         """
@@ -600,7 +609,8 @@ class Retransmission:
         seen: dict[int, int] = {}
         for seq in store.missing(token.seq, GAPS_SCANNED_MAX):
             count = seen[seq] = miss.get(seq, 0) + 1
-            due = count >= context.settings.miss_count_const
+            later = seq_distance(seq, store.high) if count > 1 and seq_less(seq, store.high) else 0
+            due = count + later >= context.settings.miss_count_const
             if due and seq not in listed and len(token.rtr) < RTR_ENTRIES_MAX:
                 last, delay = last_requests.get(seq, (0, 0))
                 if now < last + delay:
