@@ -75,6 +75,15 @@ def default_host_name(node: int) -> str:
     return f"node{node}"
 
 
+def earliest(*deadlines: Nanos | None) -> Nanos | None:
+    """Return the earliest of the deadlines that are set, or None."""
+    first = None
+    for due in deadlines:  # this runs for most packets, and `min` takes three times as long
+        if due is not None and (first is None or due < first):
+            first = due
+    return first
+
+
 def seq_less(a: int, b: int) -> bool:
     """Return True if sequence number `a` precedes `b`, using Corosync's wrap-around rule."""
     if a > _WRAP_ZONE or b > _WRAP_ZONE:

@@ -24,7 +24,7 @@ from itertools import count
 from typing import Any, Final, Protocol
 
 from unisono._base.control import DumpReport
-from unisono._base.ids import MS, Buffer, ClientId, Nanos, NodeId
+from unisono._base.ids import MS, Buffer, ClientId, Nanos, NodeId, earliest
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.config.changes import ConfigurationRead, NamesResolvable, ReloadRequested
 from unisono.engine.ipc_interface import (
@@ -301,8 +301,7 @@ class NodeCore:
             self._poll_readers(now)  # much more output may arrive before the next poll
         elif event_type is ClientBehind:
             due = Nanos(max(now, self._polled_at + SLOW_CLIENT_POLL_NS))
-            if self._poll_at is None or due < self._poll_at:
-                self._poll_at = due
+            self._poll_at = earliest(self._poll_at, due)
         else:
             self._submit_to_ring(request, now)
         return True
@@ -368,11 +367,7 @@ class NodeCore:
         """Return when `expire` must be called next: 0 for immediately, None for never."""
         if self._has_more_work:
             return Nanos(0)
-        due = self._ring.deadline()
-        for other in (self._services.deadline(), self._poll_at):
-            if other is not None and (due is None or other < due):
-                due = other
-        return due
+        return earliest(self._ring.deadline(), self._services.deadline(), self._poll_at)
 
     def drain(self, now: Nanos) -> list[Any]:
         """Exchange events between the ring and the services, then return the pending effects."""

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from weakref import finalize
 
 from unisono._base.errors import UnisonoError, UsageError
-from unisono._base.ids import MS, SECOND, Nanos
+from unisono._base.ids import MS, SECOND, Nanos, earliest
 from unisono._os import forks
 from unisono._os.linux.syscalls import pidfd_open
 from unisono.sam import guardian, machine, messages
@@ -153,8 +153,7 @@ class _Run:
         poll.register(self._driver._wakeup, select.POLLIN)
         for descriptor in self._process.descriptors() if self._process is not None else ():
             poll.register(descriptor, select.POLLIN)
-        deadlines = [self._machine.deadline(), self._keys.deadline() if self._keys else None]
-        deadline = min((each for each in deadlines if each is not None), default=None)
+        deadline = earliest(self._machine.deadline(), self._keys.deadline() if self._keys else None)
         # Round up, so that poll() never returns just before the deadline.
         poll.poll(None if deadline is None else max(0, -((_now() - deadline) // MS)))
 

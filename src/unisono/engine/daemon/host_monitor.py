@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 from unisono._base.config.directive import I32, STRING, U64
 from unisono._base.config.value_type import ValueType
 from unisono._base.event import event
-from unisono._base.ids import SECOND, Nanos
+from unisono._base.ids import SECOND, Nanos, earliest
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.config.settings import WatchdogSettings
 from unisono.engine.services.cmap_keys import Keys
@@ -138,8 +138,7 @@ class HostMonitor:
 
     def deadline(self) -> Nanos | None:
         """Return the time at which `expire` must next be called, or None."""
-        due = [self._feed_at, *(resource.due for resource in self._resources.values())]
-        return min((time_ns for time_ns in due if time_ns is not None), default=None)
+        return earliest(self._feed_at, *(resource.due for resource in self._resources.values()))
 
     def drain(self) -> list[Effect]:
         """Remove and return the pending effects, in order."""

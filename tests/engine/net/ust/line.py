@@ -5,6 +5,7 @@ from random import Random
 
 from tests.engine.net.links.network import joined
 from unisono._base.ids import MS, Buffer, Nanos, NodeId
+from unisono.engine.net.links.events import DatagramBatch
 from unisono.engine.net.ust.frames import FrameOpener, FrameSealer
 from unisono.engine.net.ust.sender_keys import CIPHERS, OwnKey, PeerKeys
 from unisono.engine.net.ust.wire import FRAGMENT_HEADER_BYTES, HEADER_BYTES, Flag, decode_header
@@ -27,6 +28,8 @@ class Line:
         self.keys = PeerKeys(self.cipher, READER, SENDER, LINGER_NS)
         self.opener = FrameOpener(self.keys)
         self.now = Nanos(1_000 * MS)
+        self._others = 0
+        """The packets of other types, which the transport would not pass to the opener."""
         self.learn(self.own)
 
     def learn(self, own: OwnKey) -> None:
@@ -43,7 +46,19 @@ class Line:
 
     def open(self, *packets: Buffer) -> list[Buffer]:
         """Receive the packets in one read, and return the completed frames."""
-        return self.opener.open(joined(packets), self.now)
+        batch = joined(packets)
+        if isinstance(batch, DatagramBatch):
+            if (whole := self.opener.open_whole(batch, self.now)) is not None:
+                return [whole]
+            batch = batch.cut()
+        frames: list[Buffer] = []
+        offset = 0
+        while offset < len(batch):
+            offset = self.opener.open_consecutive(batch, offset, frames, self.now)
+            if offset < len(batch):
+                self._others += 1
+                offset += 1
+        return frames
 
     def open_singly(self, packets: Sequence[Buffer]) -> list[Buffer]:
         """Receive each packet in its own read, and return the completed frames."""
@@ -64,6 +79,7 @@ class Line:
     def dropped(self) -> dict[str, int]:
         """Return the opener's non-zero counters, except `delivered` and `pieces`."""
         counters = self.opener.counters
+        counters["malformed"] += self._others
         aside = {"delivered", "pieces"}
         return {what: n for what, n in counters.items() if n and what not in aside}
 

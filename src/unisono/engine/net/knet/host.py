@@ -17,7 +17,7 @@ from typing import Final
 
 from unisono._base.crypto import ReplayWindow
 from unisono._base.errors import WireError
-from unisono._base.ids import MS, SECOND, Buffer, Nanos, NodeId
+from unisono._base.ids import MS, SECOND, Buffer, Nanos, NodeId, earliest
 from unisono._base.levels import Levels, common
 from unisono._base.limits import KNET_MESSAGE_BYTES_MAX
 from unisono.engine.config.settings import LinkSettings
@@ -280,8 +280,7 @@ class Host:
     @property
     def deadline(self) -> Nanos | None:
         """When `expire` must be called next, or None."""
-        links, assembly = self.links_deadline, self._assembly.deadline
-        return links if assembly is None or (links is not None and links < assembly) else assembly
+        return earliest(self.links_deadline, self._assembly.deadline)
 
     @property
     def reassembly_deadline(self) -> Nanos | None:

@@ -12,7 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from unisono._base.errors import UsageError, WireError
-from unisono._base.ids import MS, SECOND, Buffer, Nanos, NodeId
+from unisono._base.ids import MS, SECOND, Buffer, Nanos, NodeId, earliest
 from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.net.health.monitor import HealthMonitor, PingPeer
@@ -237,9 +237,8 @@ class KnetTransport:
         """Return when `expire` must be called next, or None."""
         if self._is_stale:
             self._is_stale = False
-            deadlines = [self._health.deadline, *(host.deadline for host in self._hosts.values())]
-            earliest = min(due for due in deadlines if due is not None)
-            self._deadline = earliest if self._is_started and earliest != NEVER else None
+            due = earliest(self._health.deadline, *[host.deadline for host in self._hosts.values()])
+            self._deadline = due if self._is_started and due != NEVER else None
         return self._deadline
 
     def drain(self) -> list[Effect]:
@@ -396,7 +395,7 @@ class KnetTransport:
         if has_control:
             self._update_host(host, now)
             self._invalidate_caches()
-        self._update_deadline(host)
+        self._deadline = earliest(self._deadline, host.reassembly_deadline)  # no other has changed
 
     def _is_misdirected(self, message: Buffer) -> bool:
         """Return True, and count the drop, if `message` is addressed to another node."""
@@ -415,12 +414,6 @@ class KnetTransport:
             last.frames += messages
         else:
             self._effects.append(FramesReceived(node, messages))
-
-    def _update_deadline(self, host: Host) -> None:
-        """Bring the deadline forward if one of the host's partial messages expires earlier."""
-        due = host.reassembly_deadline
-        if due is not None and (self._deadline is None or due < self._deadline):
-            self._deadline = due  # no other timer has changed
 
     def _on_control_packet(
         self, packet: Ping | MtuProbe | MtuReply | Control, host: Host, source: str, now: Nanos

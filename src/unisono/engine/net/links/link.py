@@ -12,7 +12,7 @@ that is up but degraded: lossy, slow, shrinking or suddenly unresponsive.
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
-from unisono._base.ids import MS, SECOND, Nanos
+from unisono._base.ids import MS, SECOND, Nanos, earliest
 from unisono.engine.config.settings import LinkSettings
 from unisono.engine.limits import HEARTBEATS_OUTSTANDING_MAX, PINGS_OUTSTANDING_MAX
 from unisono.engine.net.links.loss import LOST_MIN, LossWindow
@@ -136,14 +136,8 @@ class Link:
         """When the next ping or timeout is due, or None."""
         if not self._is_running:
             return None
-        deadlines = [self._ping_at]
-        if self.is_up:
-            deadlines.append(self._down_at)
-            if self.quality.miss_at is not None:
-                deadlines.append(self.quality.miss_at)
-        if (probe_at := self.path.deadline) is not None:
-            deadlines.append(probe_at)
-        return min(deadlines)
+        timeouts = (self._down_at, self.quality.miss_at) if self.is_up else ()
+        return earliest(self._ping_at, self.path.deadline, *timeouts)
 
     @property
     def _down_at(self) -> Nanos:

@@ -14,7 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from unisono._base.errors import UsageError
-from unisono._base.ids import MS, Nanos, NodeId
+from unisono._base.ids import MS, Nanos, NodeId, earliest
 from unisono._base.limits import LINKS_MAX
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.config.settings import LinkSettings
@@ -339,8 +339,7 @@ class Links:
     @property
     def deadline(self) -> Nanos | None:
         """When `expire` must be called next, or None."""
-        deadlines = [link.deadline for link in self._links.values()]
-        return min((due for due in deadlines if due is not None), default=None)
+        return earliest(*[link.deadline for link in self._links.values()])
 
     def expire(self, now: Nanos) -> None:
         """Handle all timers that are due."""

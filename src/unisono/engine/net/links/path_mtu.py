@@ -8,7 +8,7 @@ can be forged or filtered. The intervals of the checks are stretched in large cl
 
 from typing import Final
 
-from unisono._base.ids import MS, SECOND, Nanos
+from unisono._base.ids import MS, SECOND, Nanos, earliest
 from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
 from unisono.engine.limits import PAYLOAD_BYTES_BASE, PAYLOAD_BYTES_MIN, stretch
 
@@ -129,9 +129,7 @@ class PathMtu:
         """When `due_probes` must be called next, or None."""
         search = self._search_at if self._trial is None else self._trial.due
         check = self._check_at if self._check is None else self._check.due
-        if search is None or check is None:
-            return check if search is None else search
-        return min(search, check)
+        return earliest(search, check)
 
     @property
     def is_narrow(self) -> bool:

@@ -6,7 +6,7 @@ Only a packet that authenticates counts as evidence that the peer is alive.
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from unisono._base.ids import MS, Buffer, Nanos, NodeId
+from unisono._base.ids import MS, Buffer, Nanos, NodeId, earliest
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.config.settings import LinkSettings
 from unisono.engine.net.links.events import TOPICS, DatagramBatch, PeerGone, Topic, Transmit
@@ -216,8 +216,8 @@ class Channel:
         """When `expire` must be called next; possibly early, since the value is cached."""
         if self.is_stale:
             self.is_stale = False
-            self._due = _earlier(self.peer.deadline, self.links.deadline)
-        return _earlier(self._due, self.opener.deadline)
+            self._due = earliest(self.peer.deadline, self.links.deadline)
+        return earliest(self._due, self.opener.deadline)
 
     def expire(self, now: Nanos) -> None:
         """Handle all timers that are due."""
@@ -289,9 +289,3 @@ def probe_records(probe: Probe) -> list[Record]:
 def probe_padding(size: int) -> int:
     """Return the padding that makes a ping packet `size` bytes long; the minimum size is 57."""
     return max(0, size - _PROBE_BYTES_MIN)
-
-
-def _earlier(first: Nanos | None, second: Nanos | None) -> Nanos | None:
-    if first is None or second is None:
-        return second if first is None else first
-    return min(first, second)

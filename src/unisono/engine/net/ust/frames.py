@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Final, TypeAlias
 
 from unisono._base.errors import WireError
-from unisono._base.ids import MS, SECOND, Buffer, Nanos, NodeId
+from unisono._base.ids import MS, SECOND, Buffer, Nanos, NodeId, earliest
 from unisono.engine.net.links.assembly import Assembly, Sizes
 from unisono.engine.net.links.events import DatagramBatch
 from unisono.engine.net.ust.context import Entropy
@@ -150,32 +150,13 @@ class FrameOpener:
     @property
     def deadline(self) -> Nanos | None:
         """When the oldest partial frame expires, or None."""
-        if not self._unverified and not self._sealed:
-            return None
-        deadlines = self._unverified.deadline, self._sealed.deadline
-        return min((due for due in deadlines if due is not None), default=None)
+        return earliest(self._unverified.deadline, self._sealed.deadline)
 
     def expire(self, now: Nanos) -> None:
         """Discard the partial frames that have timed out."""
         self._lost += self._unverified.expire(now) + self._sealed.expire(now)
 
     # -- packets -----------------------------------------------------------------------------------
-
-    def open(self, batch: Sequence[Buffer], now: Nanos) -> list[Buffer]:
-        """Return the new, authentic frames in `batch`, in order. Bad packets are only counted."""
-        if isinstance(batch, DatagramBatch):
-            whole = self.open_whole(batch, now)
-            if whole is not None:
-                return [whole]
-            batch = batch.cut()
-        frames: list[Buffer] = []
-        offset = 0
-        while offset < len(batch):
-            offset = self.open_consecutive(batch, offset, frames, now)
-            if offset < len(batch):
-                self._malformed += 1
-                offset += 1
-        return frames
 
     def open_whole(self, run: DatagramBatch, now: Nanos) -> bytes | None:
         """Decrypt a batch that consists of exactly one frame's fragments, in order.

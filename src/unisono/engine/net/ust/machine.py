@@ -8,7 +8,7 @@ handshake never affects a working session.
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from unisono._base.ids import Buffer, Nanos, NodeId
+from unisono._base.ids import Buffer, Nanos, NodeId, earliest
 from unisono._base.limits import UDP_PAYLOAD_BYTES_MAX
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.net.health.monitor import HealthMonitor, PingPeer
@@ -185,16 +185,12 @@ class SecureTransport:
 
     def deadline(self) -> Nanos | None:
         """Return when `expire` must be called next, or None."""
+        if not self._is_started:
+            return None
         if self._is_stale:
             self._is_stale = False
-            self._deadline = None
-            if self._is_started:
-                earliest = min(self._health.deadline, self._keys.deadline)
-                for channel in self._channels.values():
-                    due = channel.deadline
-                    if due is not None and due < earliest:
-                        earliest = due
-                self._deadline = earliest
+            channels = [channel.deadline for channel in self._channels.values()]
+            self._deadline = earliest(self._health.deadline, self._keys.deadline, *channels)
         return self._deadline
 
     def drain(self) -> list[Effect]:
@@ -507,9 +503,7 @@ class SecureTransport:
         if channel.has_pending_work(now):
             self._invalidate_caches()
             self._update_channel(channel, link, now)
-        due = channel.opener.deadline
-        if due is not None and (self._deadline is None or due < self._deadline):
-            self._deadline = due  # no other timer has changed
+        self._deadline = earliest(self._deadline, channel.opener.deadline)  # no other has changed
 
     def _on_control(self, packet: Buffer, origin: Origin, now: Nanos) -> None:
         channel = self._packet_input.receive(packet, origin, now)

@@ -15,7 +15,7 @@ from typing import Final
 
 from unisono._base.crypto import ClusterKeys
 from unisono._base.errors import WireError
-from unisono._base.ids import MS, SECOND, Nanos, NodeId
+from unisono._base.ids import MS, SECOND, Nanos, NodeId, earliest
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.limits import stretch
 from unisono.engine.net.ust.context import (
@@ -145,7 +145,7 @@ class Peer:
     def deadline(self) -> Nanos | None:
         """When `expire` must be called next, or None."""
         previous = self._previous.read_until if self._previous is not None else None
-        deadlines = (
+        return earliest(
             self._hello_at,
             self._silent_at,
             self._renew_at,
@@ -155,7 +155,6 @@ class Peer:
             previous,
             self.keys.deadline,
         )
-        return min((due for due in deadlines if due is not None), default=None)
 
     @property
     def _silent_at(self) -> Nanos | None:

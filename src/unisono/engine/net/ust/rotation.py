@@ -18,7 +18,7 @@ from typing import Final
 
 from unisono._base.crypto import AUTHKEY_BYTES_MAX, AUTHKEY_BYTES_MIN
 from unisono._base.errors import CsError, UsageError, WireError
-from unisono._base.ids import MS, SECOND, Nanos, NodeId
+from unisono._base.ids import MS, SECOND, Nanos, NodeId, earliest
 from unisono._base.limits import KEYRING_SECONDS_MAX
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.limits import (
@@ -166,8 +166,7 @@ class Rotation:
 
     def deadline(self) -> Nanos | None:
         """Return when `expire` must be called next, or None."""
-        deadlines = self._store_at, self._transfers.deadline, self._commands.deadline
-        return min((due for due in deadlines if due is not None), default=None)
+        return earliest(self._store_at, self._transfers.deadline, self._commands.deadline)
 
     def drain(self) -> list[Effect]:
         """Remove and return the pending effects, in order."""

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 
 from unisono._base.crypto import KEY_BYTES, ReplayWindow, group_key
 from unisono._base.errors import UsageError
-from unisono._base.ids import SECOND, Buffer, Nanos, NodeId
+from unisono._base.ids import SECOND, Buffer, Nanos, NodeId, earliest
 from unisono.engine.net.ust.wire import (
     HEADER_BYTES,
     NONCE_BYTES,
@@ -328,10 +328,7 @@ class PeerKeys:
     @property
     def deadline(self) -> Nanos | None:
         """When the next key expires, or None."""
-        return min(
-            (known.drop_at for known in self._generations.values() if known.drop_at is not None),
-            default=None,
-        )
+        return earliest(*[known.drop_at for known in self._generations.values()])
 
     def expire(self, now: Nanos) -> None:
         """Erase the keys that have expired."""
