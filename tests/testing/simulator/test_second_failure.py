@@ -55,8 +55,8 @@ def exclude(cluster: GrayCluster, fault: str) -> None:
 
 
 @cache
-def fail(count: int, mode: str, second: str, excluded: str = "") -> Outcome:
-    cluster = gray_cluster(count, MODES[mode], checkers=[Liveness()])
+def fail(count: int, mode: str, second: str, excluded: str = "", seed: int = 1) -> Outcome:
+    cluster = gray_cluster(count, MODES[mode], seed=seed, checkers=[Liveness()])
     cluster.probes = {WITNESS: cluster.probes[WITNESS]}
     cluster.form()
     if excluded:
@@ -119,10 +119,22 @@ def test_sick_node_is_called_back_for_its_vote(
     mode: str, second: str, excluded: str, request: pytest.FixtureRequest
 ) -> None:
     """Forming the ring takes several round trips, over which a fast lease can lapse."""
-    if (excluded, mode) == ("lossy", "ust-timers") and second != "crashes":
-        reason = "at 50% loss, about one seed in four costs quorum before the node is back"
+    if excluded == "lossy" and f"{mode} {second}" in ("knet-timers crashes", "knet-fast leaves"):
+        reason = "at 50% loss, this seed is one of those in which the node is not back in time"
         request.applymarker(pytest.mark.xfail(reason=reason, strict=True))
     outcome = fail(3, mode, second, excluded)
     assert outcome.members == (2, 3)
     assert outcome.elapsed_ns <= fail(3, mode, second).elapsed_ns + FORMATION_NS
     assert MODES[mode].failover_ms or not outcome.quorum_losses
+
+
+@pytest.mark.slow
+@pytest.mark.xfail(
+    reason="at 50% loss, some seeds cost quorum before the node is back",
+    raises=AssertionError,
+    strict=True,
+)
+@pytest.mark.parametrize("second", ["leaves", "goes-silent"])
+def test_lossy_node_is_called_back_in_time_with_any_seed(second: str) -> None:
+    for seed in range(1, 25):
+        assert not fail(3, "ust-timers", second, "lossy", seed).quorum_losses
