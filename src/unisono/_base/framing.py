@@ -11,39 +11,22 @@ from unisono._base.limits import STREAM_FRAME_BYTES_MAX
 
 _unpack_length: Final = Struct("<I").unpack_from
 _EMPTY: Final = memoryview(b"")
+_HEADER_BYTES: Final = 8
 
 
 class FrameDecoder:
     """Splits a byte stream into frames that start with a 32-bit little-endian length.
 
-    Frames include their header and are views of immutable data, so callers may keep them. The
-    defaults describe the stream protocol.
-
-    Args:
-        header_bytes: The size of the header, which is also the minimum size of a frame.
-        bytes_max: The maximum size of a frame, including its header.
-        includes_header: Whether the length field counts the header as well as the body.
+    Frames include their header and are views of immutable data, so callers may keep them.
     """
 
-    __slots__ = (
-        "_buffered", "_bytes_max", "_chunks", "_header_bytes", "_needed", "_offset", "_uncounted",
-        "_view",
-    )  # fmt: skip
+    __slots__ = ("_buffered", "_chunks", "_needed", "_offset", "_view")
 
-    def __init__(
-        self,
-        header_bytes: int = 8,
-        bytes_max: int = STREAM_FRAME_BYTES_MAX,
-        *,
-        includes_header: bool = True,
-    ) -> None:
-        self._header_bytes = header_bytes
-        self._bytes_max = bytes_max
-        self._uncounted = 0 if includes_header else header_bytes
+    def __init__(self) -> None:
         self._chunks: list[bytes] = []
         """Data that has been fed but not yet merged into `_view`."""
         self._buffered = 0
-        self._needed = header_bytes
+        self._needed = _HEADER_BYTES
         self._view = _EMPTY
         self._offset = 0
 
@@ -55,14 +38,10 @@ class FrameDecoder:
     def single_frame(self, data: bytes | memoryview) -> memoryview | None:
         """Return `data` if it is exactly one frame and nothing is buffered, or None otherwise.
 
-        This is a fast path that does not enforce `bytes_max`. After None, pass `data` to `feed`.
+        This is a fast path that does not limit the size. After None, pass `data` to `feed`.
         """
         length = len(data)
-        if (
-            self._buffered
-            or length < self._header_bytes
-            or _unpack_length(data)[0] + self._uncounted != length
-        ):
+        if self._buffered or length < _HEADER_BYTES or _unpack_length(data)[0] != length:
             return None
         return memoryview(data)
 
@@ -88,15 +67,15 @@ class FrameDecoder:
         if self._chunks:
             self._view = memoryview(b"".join([self._view[self._offset :], *self._chunks]))
             self._chunks, self._offset = [], 0
-        view, offset, header_bytes = self._view, self._offset, self._header_bytes
-        length = _unpack_length(view, offset)[0] + self._uncounted
-        if not header_bytes <= length <= self._bytes_max:
-            expected = f"{header_bytes} to {self._bytes_max} bytes"
+        view, offset = self._view, self._offset
+        length = _unpack_length(view, offset)[0]
+        if not _HEADER_BYTES <= length <= STREAM_FRAME_BYTES_MAX:
+            expected = f"{_HEADER_BYTES} to {STREAM_FRAME_BYTES_MAX} bytes"
             raise WireError(f"invalid frame length {length}: expected {expected}")
         if length <= self._buffered:
             self._offset = offset + length
             self._buffered -= length
-            self._needed = header_bytes
+            self._needed = _HEADER_BYTES
             return view[offset : offset + length]
         # Copy the incomplete frame, so that it does not keep the preceding frames in memory.
         self._needed = length

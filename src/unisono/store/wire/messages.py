@@ -7,7 +7,9 @@ client that has to wait for something sends a `Read` that the member answers lat
 `payloads` encodes the commands in a write, and the values and errors in the replies.
 """
 
-from typing import Annotated, Final, TypeAlias, final
+from collections.abc import Callable
+from functools import partial
+from typing import Annotated, Any, Final, TypeAlias, final
 
 from msgspec import DecodeError, Meta, Struct, msgpack
 
@@ -203,8 +205,6 @@ FromClient: TypeAlias = Hello | Read | Cancel | Write | Ping | OpenSession | Res
 FromMember: TypeAlias = Refusal | Status | Reply | Failed
 
 _encode: Final = msgpack.Encoder().encode
-_FROM_CLIENT: Final = msgpack.Decoder(FromClient)
-_FROM_MEMBER: Final = msgpack.Decoder(FromMember)
 
 
 class Rejected(PermissionError):
@@ -217,31 +217,25 @@ def encode_frame(message: FromClient | FromMember) -> bytes:
     return len(body).to_bytes(LENGTH_BYTES, "little") + body
 
 
-def take_from_client(received: bytearray) -> FromClient | None:
-    """Remove and decode the first message, or return None if it is incomplete. Raises WireError."""
+def _take(decoder: msgpack.Decoder[Any], bytes_max: int, received: bytearray) -> Any:
     end = LENGTH_BYTES + int.from_bytes(received[:LENGTH_BYTES], "little")
-    if end > FRAME_BYTES_MAX:
-        raise WireError(f"invalid frame length {end}: expected at most {FRAME_BYTES_MAX}")
+    if end > bytes_max:
+        raise WireError(f"invalid frame length {end}: expected at most {bytes_max}")
     if end > len(received):
         return None
     try:
-        message: FromClient = _FROM_CLIENT.decode(received[LENGTH_BYTES:end])
+        message = decoder.decode(received[LENGTH_BYTES:end])
     except (DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise WireError(f"malformed message: {error}") from error
     del received[:end]
     return message
 
 
-def take_from_member(received: bytearray) -> FromMember | None:
-    """Remove and decode the first message, or return None if it is incomplete. Raises WireError."""
-    end = LENGTH_BYTES + int.from_bytes(received[:LENGTH_BYTES], "little")
-    if end > REPLY_FRAME_BYTES_MAX:
-        raise WireError(f"invalid frame length {end}: expected at most {REPLY_FRAME_BYTES_MAX}")
-    if end > len(received):
-        return None
-    try:
-        message: FromMember = _FROM_MEMBER.decode(received[LENGTH_BYTES:end])
-    except (DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise WireError(f"malformed message: {error}") from error
-    del received[:end]
-    return message
+take_from_client: Final[Callable[[bytearray], FromClient | None]] = partial(
+    _take, msgpack.Decoder(FromClient), FRAME_BYTES_MAX
+)
+"""Remove and decode the first message, or return None if it is incomplete. Raises WireError."""
+take_from_member: Final[Callable[[bytearray], FromMember | None]] = partial(
+    _take, msgpack.Decoder(FromMember), REPLY_FRAME_BYTES_MAX
+)
+"""The same for the messages that a client receives."""
