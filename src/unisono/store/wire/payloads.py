@@ -10,6 +10,7 @@ nothing: it uses the first of those classes that Unisono or Python defines.
 import builtins
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import chain, repeat
 from operator import length_hint
 from typing import Any, Final, Literal, NamedTuple, TypeAlias
@@ -185,11 +186,8 @@ def decode_results(data: bytes) -> list[Any]:
     return results
 
 
-def encode_value(value: Any) -> bytes:
-    """Encode the answer to a query. Raises UsageError if it is not a plain value."""
-    return encode_plain(value, DECODED_DEPTH_MAX)
-
-
+encode_value: Final = partial(encode_plain, depth=DECODED_DEPTH_MAX)
+"""Encode the answer to a query. Raises UsageError if it is not a plain value."""
 decode_value: Final = decode_unchecked
 
 
