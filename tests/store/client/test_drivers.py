@@ -146,6 +146,19 @@ async def test_call_from_a_plain_thread_can_be_awaited_once() -> None:
                 await answered
 
 
+async def test_call_that_is_awaited_outside_asyncio_is_not_repeated() -> None:
+    def drive_like_trio() -> None:
+        with pytest.raises(unisono.UsageError, match="only in an asyncio event loop"):
+            visits.add().send(None)
+
+    with Store() as store:
+        async with unisono.connect(store.url) as client:
+            visits = await client.open("visits", Counter)
+            assert await visits.add() == 1
+            await asyncio.to_thread(drive_like_trio)
+            assert await visits.add() == 3
+
+
 async def test_call_does_not_depend_on_the_loop_that_connected() -> None:
     with Store() as store, ThreadPoolExecutor(1) as pool:
         async with unisono.connect(store.url) as client:

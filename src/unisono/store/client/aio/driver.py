@@ -301,6 +301,8 @@ class Driver(BaseDriver):
         async def wait() -> Any:
             if request.notify is not None:
                 raise RuntimeError("cannot await the same call twice")
+            if _get_running_loop() is None:  # `_call` would submit the request once more
+                raise UsageError("a call can be awaited only in an asyncio event loop")
             return await self._call(request, convert, is_new=not running)
 
         return Deferred(wait) if running else wait()  # the latter warns if it is never awaited
