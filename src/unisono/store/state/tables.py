@@ -410,6 +410,8 @@ class Table(Collection, Mapping[Any, bytes]):
         entries, keys = [*self._list_entries(b"")], [*self]
         sizes = len(entries), sum(map(len, entries))
         assert (self._count, self.size_bytes) == sizes, "the quota would drift"
+        memory_bytes = self.size_bytes + self.overhead_bytes * self._count
+        assert self.memory_bytes == memory_bytes, "a restored member would have another quota"
         assert all(map(self.__contains__, keys)), "a read would miss a key"
         for column in self._rankings:
             minima = (min(x.cells[column :: self.width], default=UNSET) for x in self._pages)
