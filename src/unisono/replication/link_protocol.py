@@ -292,7 +292,8 @@ class Link:
             if is_newest:
                 self._on_control(kind, datagram[HEADER_BYTES:], echo, now)
             return ()
-        messages, self._acks_by_group = self._inbound.add(offset, datagram[HEADER_BYTES:]), False
+        messages = self._inbound.add(offset, datagram[HEADER_BYTES:])
+        self._acks_by_group = False
         self._gap_at = min(self._gap_at, now + GAP_REPORT_US) if self._inbound.early else NEVER
         ack_at = NEVER if delay == NO_ACK else now + delay
         self._ack_at = min(self._ack_at, ack_at)

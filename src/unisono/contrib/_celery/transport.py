@@ -276,8 +276,8 @@ class KombuChannel(virtual.Channel):
     def _list_idle_sources(self) -> list[MessageSource]:
         """Return the sources that are not fetching. The others call `notify` when they finish."""
         sources: list[MessageSource | None] = []
-        for name in filter(self._subscriptions.__contains__, [*self._callbacks]):
-            sources += self._subscriptions[name].values()
+        for name in [*self._callbacks]:  # a thread may acknowledge while another one unsubscribes
+            sources += self._subscriptions.get(name, {}).values()
         return [x for x in (*sources, self._source) if x and not x.requested.is_set()]
 
     def deliver(self, fetched: Fetched) -> None:

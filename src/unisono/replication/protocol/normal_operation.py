@@ -276,7 +276,8 @@ class Primary:
                 self.batch_end = self._ordered_bytes + _DEFERRED_BYTES_MAX
 
     def _stop_deferring(self) -> None:
-        self.batch_end, self._were_deferred, self._view.deferred = 0, self._view.deferred, set()
+        self.batch_end = 0
+        self._were_deferred, self._view.deferred = self._view.deferred, set()
         for each in self._progress.values():
             each.defers_commits = False
 
@@ -566,7 +567,8 @@ class ReadIndex:
     ) -> None:
         peers = self._peers
         if peers is None or not avoided.isdisjoint(peers):
-            self._peers, asked = None, {me, view.primary} & {*view.confirmers}
+            self._peers = None
+            asked = {me, view.primary} & {*view.confirmers}
             if len(asked) < view.confirmations_needed:
                 asked = {*view.confirmers} - avoided
             peers = tuple(sorted(asked - {me}))

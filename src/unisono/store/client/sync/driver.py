@@ -180,7 +180,7 @@ class Driver(BaseDriver):
                     if is_ours and not each.is_closed:
                         each.receive(self._buffer)
                 self._fresh_until = (now := core.now()) + UNREAD_SECONDS_MAX
-            result = action and action(argument)
+            result = None if action is None else action(argument)
             core.advance(now)
             for each in self._connections:
                 if each.is_closed:
@@ -267,7 +267,8 @@ class Driver(BaseDriver):
                     if request.is_done:
                         self._leave(request)
                         break
-                    action, (wait, limit) = None, self._plan_wait(request)
+                    wait, limit = self._plan_wait(request)
+                action = None
                 try:
                     wait(limit)
                 except (OSError, ValueError):
