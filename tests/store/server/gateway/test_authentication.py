@@ -98,6 +98,37 @@ async def assert_refused(client: unisono.Cluster, text: str) -> None:
 
 
 @pytest.mark.long
+async def test_blocked_tls_write_survives_further_output(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Requests, replies and statuses join a buffer whose start has already been encrypted."""
+    blocked, sendmsg = set[bool](), tls.TlsStream.sendmsg
+
+    def send_slowly(stream: tls.TlsStream, *arguments: Any) -> int:
+        stream._stream.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 16_384)
+        try:
+            return sendmsg(stream, *arguments)
+        except BlockingIOError:
+            blocked.add(stream._tls.server_side)
+            for connection in gateway.connections:
+                connection.on_status()
+            raise
+
+    async def echo(number: int) -> None:
+        await asyncio.sleep(number / 1000)
+        await files.set(number, data := os.urandom(300_000))
+        assert await files.get(number) == data
+
+    monkeypatch.setattr(tls.TlsStream, "sendmsg", send_slowly)
+    async with site.serve() as gateway, site.client() as client:
+        files = await client.open("files", unisono.Dict[int, bytes])
+        transport = client._session.core.channel.transport
+        await asyncio.gather(*map(echo, range(8)))
+        assert client._session.core.channel.transport is transport
+    assert blocked == {False, True}
+
+
+@pytest.mark.long
 async def test_large_values_cross_tls(site: Site) -> None:
     value = os.urandom(500_000)
     async with site.serve(), site.client() as client:
