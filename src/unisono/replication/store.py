@@ -52,7 +52,8 @@ class ThreadedStore:
 
     async def open(self, load: Loader | None = None) -> Contents:
         """Lock and verify the store, creating it if necessary. Raises StorageError."""
-        self._context = copy_context()
+        # A simulation also delivers messages, and so starts writes, while no loop is running.
+        self._context, self._loop = copy_context(), asyncio.get_running_loop()
         if not run_inline.get() and self._thread is None:
             with storage_errors("open", Path(self.location)):
                 self._thread = _StoreThread(self._log)
@@ -94,7 +95,7 @@ class ThreadedStore:
             thread.on_written = done
             thread.jobs.put(transaction)
         else:
-            task = self._context.run(asyncio.create_task, self.write(transaction))
+            task = self._context.run(self._loop.create_task, self.write(transaction))
             task.add_done_callback(
                 partial(self._on_inline_write, done), context=self._context.copy()
             )

@@ -9,6 +9,7 @@ import signal
 import sqlite3
 import threading
 from contextlib import closing
+from contextvars import copy_context
 from pathlib import Path
 from typing import Any
 
@@ -28,6 +29,7 @@ from tests.replication.storage.model import (
     with_lists,
 )
 from unisono._base.errors import StorageError
+from unisono._base.inline_calls import run_inline
 from unisono._base.limits import KIB, MIB
 from unisono.replication.protocol.storage import Transaction
 from unisono.replication.storage import log_store, records
@@ -218,6 +220,20 @@ async def test_close_waits_for_a_cancelled_write(
         await store.write(model.take())
     assert [entry.data for entry in (await store.open()).entries] == [b"late"]
     await store.close()
+
+
+def test_simulated_write_can_begin_while_no_loop_is_running(tmp_path: Path) -> None:
+    """The simulator's final checks deliver messages between two runs of its loop."""
+    model, store, context = Model(), open_store(tmp_path, NAME), copy_context()
+    context.run(run_inline.set, True)
+    model.append(b"late")
+    with asyncio.Runner() as runner:
+        runner.run(store.open(), context=context)
+        outcome = runner.get_loop().create_future()
+        store.begin_write(model.take(), outcome.set_result)
+        assert runner.get_loop().run_until_complete(outcome) is None
+        runner.run(store.close())
+    assert read_log(tmp_path) == (NAME, model.contents)
 
 
 def test_forked_child_neither_writes_nor_keeps_the_lock(tmp_path: Path) -> None:
