@@ -93,7 +93,6 @@ def test_only_the_latest_paired_record_is_published(tmp_path: Path) -> None:
     assert pages.read_published(file) == {"fleet": records[1]}
 
 
-@pytest.mark.xfail(not pages.read_published(), reason="no paired run has been published yet")
 def test_all_published_tables_were_measured_at_one_commit() -> None:
     records, remedy = pages.read_published(), "run `python -m bench.applications --write-docs`"
     assert records.keys() == TABLES.keys(), remedy
