@@ -15,8 +15,8 @@ HEAD = """\
 # Metrics
 
 `unisono metrics` exports these metrics to standard output or [over
-HTTP](../how-to/watch-with-prometheus.md), and a member [serves them
-itself](../how-to/monitor-the-store.md#scrape-the-members). Their names, labels and units are
+HTTP](../how-to/monitor.md#monitor-a-cluster-with-prometheus), and a member [serves them
+itself](../how-to/monitor.md#scrape-the-members). Their names, labels and units are
 stable. Counters are reset when the process starts; those of a log target are reset when the target
 is opened.
 

@@ -1,7 +1,7 @@
 """The shared state of a web service. Every other module in this directory uses it unchanged.
 
 UNISONO_URL names the store. To try the service, run `unisono member`, and set the variable to
-`unix:`. See docs/how-to/web-services.md.
+`unix:`. See docs/tutorial/web-service.md.
 """
 
 import os

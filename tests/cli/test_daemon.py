@@ -17,7 +17,7 @@ from unisono.cli import status
 from unisono.cli.health import rates
 
 ROOT = Path(__file__).resolve().parents[2]
-TUTORIAL = ROOT / "docs" / "tutorial" / "first-steps.md"
+TUTORIAL = ROOT / "docs" / "how-to" / "process-groups.md"
 CODE_BLOCK = re.compile(r"```(python|text)\n(.*?)```", re.DOTALL)
 
 

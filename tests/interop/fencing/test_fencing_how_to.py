@@ -14,7 +14,7 @@ from tests.rigs.namespaces.network import Namespace, Network
 from tests.rigs.namespaces.ring import BIN
 
 PAGE = Path(__file__).parents[3] / "docs" / "how-to" / "fence-virtual-machines.md"
-REPLACEMENT = PAGE.with_name("replace-fence-virtd.md")
+REPLACEMENT = PAGE
 HOST, MACHINE = 1, 2
 PLACES = {"1. On the host": HOST, "2. On each machine": MACHINE, "By hand": MACHINE}
 """The sections whose commands are run, and the host on which each runs."""

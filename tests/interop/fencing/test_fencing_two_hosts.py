@@ -22,7 +22,7 @@ from unisono.fencing.core.hook_script import HOOK_PATH
 
 pytestmark = pytest.mark.slow
 TOOLS = (*libvirt_host.TOOLS, "pacemakerd", "pcs", "fence_ipmilan", "ipmitool", "ipmi_sim")
-GUIDE = "survive-a-host-failure.md"
+GUIDE = "fence-virtual-machines.md"
 ROOT = Path(__file__).parents[3]
 QEMU_PID = "pgrep -f 'guest=[w]eb1,'"
 IS_FENCED = "stonith_admin --history {} --verbose --output-as=xml | grep 'status=.success'"

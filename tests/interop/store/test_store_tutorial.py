@@ -20,7 +20,7 @@ from tests.rigs.namespaces.ring import BIN
 pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(900)]
 
 ROOT = Path(__file__).resolve().parents[3]
-PAGE = ROOT / "docs/tutorial/three-members.md"
+PAGE = ROOT / "docs/how-to/deploy-the-store.md"
 NAMES = ("one", "two", "three")
 REPEATED = ("unisono status", "unisono auth keyring remove", "unisono data")
 SECONDS_MAX = 120

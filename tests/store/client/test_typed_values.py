@@ -18,7 +18,7 @@ import unisono
 from tests.store.support.real_members import Members, members
 from unisono import Counter, Dict, Queue, Set, UsageError, blocking
 
-PAGE = Path(__file__).resolve().parents[3] / "docs" / "how-to" / "typed-values.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs" / "how-to" / "share-objects.md"
 
 
 class Size(Enum):

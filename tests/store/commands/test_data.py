@@ -22,7 +22,7 @@ from unisono.store.commands.member import ready
 Run: TypeAlias = Callable[[str], tuple[int, str]]
 COMMANDS = {"get": get, "set": set_key, "delete": delete, "watch": watch, "ready": ready}
 COMMANDS["dead-letters"] = dead_letters
-PAGE = Path(__file__).resolve().parents[3] / "docs" / "how-to" / "run-a-member.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs" / "how-to" / "deploy-the-store.md"
 
 
 @pytest.fixture(scope="module")

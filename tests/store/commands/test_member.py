@@ -79,7 +79,9 @@ def test_invalid_options_are_refused(arguments: str, environment: dict[str, str]
 
 def test_documented_variables_are_valid() -> None:
     """`tests/containers` checks those of the Compose file and the chart."""
-    for block in re.findall(r"```sh\n(.*?)```", (DOCS / "run-a-member.md").read_text(), re.DOTALL):
+    for block in re.findall(
+        r"```sh\n(.*?)```", (DOCS / "deploy-the-store.md").read_text(), re.DOTALL
+    ):
         environment = dict(re.findall(r"(UNISONO_MEMBER_\w+)=(.+)", block))
         unit = {"UNISONO_MEMBER_DATA_DIR": "data"}
         options = parse([], unit | environment | {"UNISONO_KEY": KEY})

@@ -33,7 +33,7 @@ def code_of(page: str, word: str, network: str) -> tuple[str, str]:
 
 
 def test_first_tutorial_program_prints_the_documented_output(tmp_path: Path, network: str) -> None:
-    code, expected = code_of("docs/tutorial/first-steps.md", "one coffee", network)
+    code, expected = code_of("docs/how-to/process-groups.md", "one coffee", network)
     script = tmp_path / "first.py"
     script.write_text(code)
     answer = forked.run(script, cwd=tmp_path)
@@ -53,7 +53,7 @@ def test_blocking_example_prints_members_and_message(tmp_path: Path, network: st
 def test_tutorial_cluster_loses_majority_when_two_members_exit(
     tmp_path: Path, network: str
 ) -> None:
-    code, _ = code_of("docs/tutorial/first-steps.md", "a coffee for", network)
+    code, _ = code_of("docs/how-to/process-groups.md", "a coffee for", network)
     script = tmp_path / "orders.py"
     script.write_text(code.replace("shop.key", str(tmp_path / "shop.key")))
     with ExitStack() as stack:

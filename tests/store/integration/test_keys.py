@@ -273,8 +273,9 @@ def test_blocking_client_uses_leases_and_watches() -> None:
 
 
 def test_how_to_samples_work() -> None:
-    page = Path(__file__).parents[3] / "docs" / "how-to" / "keys-and-leases.md"
-    code = "".join(re.findall(r"```python\n(.*?)```", page.read_text(), re.DOTALL))
+    page = Path(__file__).parents[3] / "docs" / "how-to" / "share-objects.md"
+    text = page.read_text().split("## Use keys, leases")[1].split("## Store typed values")[0]
+    code = "".join(re.findall(r"```python\n(.*?)```", text, re.DOTALL))
 
     async def work(_items: Dict, cluster: unisono.Cluster) -> None:
         names: dict[str, Any] = {"cluster": cluster}
