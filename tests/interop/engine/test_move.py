@@ -176,9 +176,9 @@ def blocks(section: str) -> list[tuple[str, list[str]]]:
 
 
 def test_migration_guide_keeps_resource_running(cluster: PacemakerHosts) -> None:
-    _, before, replacing, changing = PAGE.read_text().split("\n## ")
+    _, before, replacing, changing, _ = PAGE.read_text().split("\n## ")
     [(_, checks)] = blocks(before)
-    [(_, steps)] = blocks(replacing)
+    [(_, steps)] = blocks(replacing.partition("\n### On Debian 12")[0])
     for n in NODES:
         for command in checks:
             assert "\ntransport knet: totem.transport\n" in cluster.do(n, command)
