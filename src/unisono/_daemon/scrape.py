@@ -1,18 +1,15 @@
 """The HTTP handler for Prometheus scrapes."""
 
-import sys
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeAlias
 
+from unisono._base.optional import describe_missing
 from unisono._daemon.http_server import Handler, HttpError, Request, Response
 
 Page: TypeAlias = Callable[[str], Awaitable[tuple[bytes, str]]]
 """A function that takes an Accept header and returns the response body and its content type."""
 PATH: Final = "/metrics"
-MISSING_DEPENDENCY: Final = (
-    f"the prometheus-client package is required: {sys.executable} -m pip install prometheus-client"
-    " or, with the Debian package, apt install python3-prometheus-client"
-)
+MISSING_DEPENDENCY: Final = describe_missing("prometheus-client", "python3-prometheus-client")
 
 
 def serve_scrapes(page: Page) -> Handler:

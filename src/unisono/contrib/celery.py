@@ -1,10 +1,13 @@
-"""A broker, a result backend and a scheduler for Celery. Install the extra `celery`."""
+"""A broker, a result backend and a scheduler for Celery."""
 
 from typing import TYPE_CHECKING
 
 from unisono._base.lazy import lazy_exports
-from unisono.contrib._celery.backend import Backend
-from unisono.contrib._celery.transport import Transport
+from unisono._base.optional import importing
+
+with importing("celery"):
+    from unisono.contrib._celery.backend import Backend
+    from unisono.contrib._celery.transport import Transport
 
 if TYPE_CHECKING:
     from unisono.contrib._celery.beat import Scheduler

@@ -1,4 +1,4 @@
-"""A Django cache backend and session engine. Install it with `pip install unisono[django]`."""
+"""A Django cache backend and session engine."""
 
 from __future__ import annotations
 
@@ -10,13 +10,8 @@ from importlib import import_module
 from math import inf
 from typing import Any, Final, ParamSpec, TypeVar, cast
 
-from asgiref.sync import sync_to_async
-from django.conf import settings
-from django.contrib.sessions.backends import cache as cache_sessions
-from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
-from django.core.exceptions import ImproperlyConfigured
-
 from unisono import blocking
+from unisono._base.optional import importing
 from unisono.contrib._common import close_connections, find_connection, to_url
 from unisono.contrib._django import (
     CacheLock,
@@ -29,6 +24,13 @@ from unisono.contrib._django import (
     escape_pattern,
 )
 from unisono.store.client.url import DefaultTimeout, resolve_url
+
+with importing("django"):
+    from asgiref.sync import sync_to_async
+    from django.conf import settings
+    from django.contrib.sessions.backends import cache as cache_sessions
+    from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
+    from django.core.exceptions import ImproperlyConfigured
 
 __all__ = [
     "CacheLock",

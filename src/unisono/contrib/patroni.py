@@ -17,12 +17,14 @@ from functools import wraps
 from pathlib import Path
 from typing import Any, Final, ParamSpec, TypeVar
 
-from click import ClickException
-from patroni import dcs
-from patroni.exceptions import DCSError, PatroniFatalException
-
 from unisono import CommitUnknown, Entry, Unavailable, UnisonoError, blocking
+from unisono._base.optional import importing
 from unisono.contrib._common import read_snapshot, to_url
+
+with importing("patroni", "patroni"):
+    from click import ClickException
+    from patroni import dcs
+    from patroni.exceptions import DCSError, PatroniFatalException
 
 LOG: Final = logging.getLogger(__name__)
 DEFAULT_TTL_SECONDS: Final = 30

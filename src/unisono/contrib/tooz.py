@@ -1,4 +1,4 @@
-"""A tooz driver for `unisono://` URLs. Install it with `pip install unisono[tooz]`.
+"""A tooz driver for `unisono://` URLs.
 
 `UnisonoDriver` keeps groups, members and leaders in one `Dict`, and builds tooz's locks on those of
 the store.
@@ -18,14 +18,16 @@ from math import inf
 from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import SplitResult, parse_qs
 
-from tooz import coordination, hashring, locking, partitioner, utils
-from tooz.coordination import Characteristics, CoordAsyncResult
-
 from unisono import Unavailable, blocking
+from unisono._base.optional import importing
 from unisono._os import forks
 from unisono.contrib._common import read_snapshot
 from unisono.contrib._tooz import Change, GroupWatch, key_of, last_id, to_bytes
 from unisono.store.client.url import SCHEME, resolve_url
+
+with importing("tooz"):
+    from tooz import coordination, hashring, locking, partitioner, utils
+    from tooz.coordination import Characteristics, CoordAsyncResult
 
 __all__ = ["UnisonoDriver"]
 

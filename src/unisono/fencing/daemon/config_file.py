@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 from unisono._base.config.grammar import ConfigErrors
 from unisono._base.errors import ConfigError
 from unisono._base.limits import CONFIG_BYTES_MAX
+from unisono._base.optional import describe_missing
 from unisono._daemon.host import warn_of_untrusted
 from unisono._os.linux.key_file import MissingKeyFile, read_key_file, restrict_key_file
 from unisono._os.trusted_path import (
@@ -31,10 +32,6 @@ from unisono.fencing.wire.protocol import KEY_BYTES_MAX
 from unisono.replication.keys import GroupKeys, read_group_keys
 from unisono.replication.takeover.sources import Command, find_agents_file, read_fence_agents
 
-LIBVIRT_MISSING: Final = (
-    "the libvirt bindings are not installed: run pip install 'unisono[libvirt]' or, with the "
-    "Debian package, apt install python3-libvirt"
-)
 DEFAULT_FILE: Final = "/etc/fence_virt.conf"
 NO_KEY: Final = Key("", b"")
 """Placeholder key for a listener that requires no authentication."""
@@ -172,5 +169,6 @@ def _missing_packages(settings: FencingSettings) -> list[str]:
         isinstance(listener_settings, SerialSettings) for listener_settings in settings.listeners
     )
     if needs_libvirt and find_spec("libvirt") is None:
-        return [LIBVIRT_MISSING]
+        missing = describe_missing("libvirt-python", "python3-libvirt")
+        return [f"{missing} (to build it, pip needs libvirt-dev, python3-dev, pkg-config and gcc)"]
     return []

@@ -29,6 +29,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from zlib import crc32
 
 from unisono._base.errors import ConfigError
+from unisono._base.optional import describe_missing
 from unisono._os.blocking_calls import BlockingCalls, TooManyCalls
 from unisono._os.exhaustion import suppress_unless_exhausted
 from unisono.fencing.core.backend import Inventory, Machine
@@ -536,10 +537,8 @@ def load_libvirt() -> ModuleType:
     try:
         libvirt = import_module("libvirt")  # has no type stubs
     except ImportError as error:
-        raise ConfigError(
-            f"cannot import the libvirt bindings ({error}): run pip install 'unisono[libvirt]' "
-            "or, with the Debian package, apt install python3-libvirt"
-        ) from error
+        missing = describe_missing("libvirt-python", "python3-libvirt")
+        raise ConfigError(f"{missing} ({error})") from error
     libvirt.registerErrorHandler(lambda _context, _error: None, None)  # do not print errors
     libvirt.virEventRegisterDefaultImpl()
     threading.Thread(

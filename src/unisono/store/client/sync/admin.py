@@ -21,6 +21,7 @@ from unisono._base.errors import (
     UnisonoError,
     UsageError,
 )
+from unisono._base.optional import describe_missing
 from unisono.store.client.fences import seconds_left
 from unisono.store.client.sync.locks import break_lock, list_locks
 from unisono.store.wire.addresses import UNIX
@@ -112,9 +113,8 @@ class Admin:
         try:
             from unisono._daemon.exposition import expose
         except ImportError:
-            raise UsageError(
-                "metrics() requires the prometheus-client package: install it with pip"
-            ) from None
+            missing = describe_missing("prometheus-client", "python3-prometheus-client")
+            raise UsageError(missing) from None
         from unisono.store.metrics import measure_status, measure_store
 
         if not self._has_store():
