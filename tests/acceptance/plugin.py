@@ -16,7 +16,7 @@ from tests.acceptance.results import RESULTS, Recorder, passed
 AREAS: Final = {
     "containers": r"tests/containers/",
     "guests": r"servers/guests/",
-    "packaging": r"servers/|test_distributions",
+    "packaging": r"servers/|test_distributions|test_installation",
     "upgrade": r"tests/upgrade/",
     "fencing": r"fencing",
     "ais": r"[/_]ais[/_.]",
