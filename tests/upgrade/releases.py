@@ -15,7 +15,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-PINNED: Final = "dd8eaf24b45270b2a25badd19f4bf052ce98360b"
+PINNED: Final = "a40348808dba266edb4451dee2ab35d46adf7f7c"
 """The commit of the previous release. See "Making a release" in CONTRIBUTING.md."""
 
 ROOT: Final = Path(__file__).resolve().parents[2]

@@ -1,4 +1,4 @@
-"""The store, AIS and fencing refuse the pinned release, and it refuses them. Nothing is changed."""
+"""The store and AIS refuse the pinned release, and it refuses them. Nothing is changed."""
 
 import json
 import re
@@ -10,11 +10,10 @@ import pytest
 from tests.support.file_tree import read_tree
 from tests.upgrade.ais import STATE_DIR, Ais
 from tests.upgrade.deployment import Deployment
-from tests.upgrade.fencing import Fencing
 from tests.upgrade.hosts import CLIENT_HOST
 from tests.upgrade.load import CREDENTIALS, DATA_DIR
 from tests.upgrade.members import SERVED, StandaloneMembers
-from tests.upgrade.refusal import assert_clients_refused, assert_refused, try_release
+from tests.upgrade.refusal import assert_clients_refused, try_release
 from tests.upgrade.releases import Release
 
 pytestmark = [pytest.mark.slow, pytest.mark.interop, pytest.mark.timeout(600)]
@@ -37,16 +36,23 @@ def check_directory_and_peer(deployment: Deployment, other: Release, directory: 
     with hosts.outage(*deployment.outage_of(3)):
         deployment.stop(3)
         before = read_tree(path)
-        deployment.start(3, other)
-        name = deployment.process(3)
-        assert hosts.wait_for_exit(name)
-        # A daemon in the foreground has it both in its log and on its standard error.
-        (refusal,) = {*re.findall("version mismatch.*", hosts.log(name))}
-        assert "uses storage format" in refusal
-        assert read_tree(path) == before
-
-        kept = path.rename(path.with_name("kept"))
         with deployment.giving_up_clients(3) as clients:
+            deployment.start(3, other)
+            name = deployment.process(3)
+            if isinstance(deployment, Ais):  # it keeps running, so that its status can say why
+                hosts.wait("the daemon to refuse", lambda: "Not serving" in hosts.log(name))
+                deployment.stop(3)
+            else:
+                assert hosts.wait_for_exit(name)
+            # A daemon in the foreground has it both in its log and on its standard error.
+            (refusal,) = {
+                *re.findall("version mismatch.*(?:unchanged|discarded).*", hosts.log(name))
+            }
+            assert "format level" in refusal
+            assert other.version in refusal and running.version in refusal
+            assert read_tree(path) == before
+
+            kept = path.rename(path.with_name("kept"))
             try_release(deployment, other, running, *clients)
         shutil.rmtree(path)
         kept.rename(path)
@@ -84,13 +90,6 @@ def test_ais_is_refused(deploy: Deploy, pair: list[Release]) -> None:
     assert_clients_refused(ais, other, running)
 
 
-def test_fencing_peer_is_refused(deploy: Deploy, pair: list[Release]) -> None:
-    running, other = pair
-    fencing = deploy(Fencing, running, running)
-    fencing.boot()
-    assert_refused(fencing, other, running)
-
-
 def test_keys_are_carried_over_by_the_commands(
     deploy: Deploy, release: Callable[[str], Release]
 ) -> None:
@@ -111,7 +110,8 @@ def test_keys_are_carried_over_by_the_commands(
     hosts.query(1, old, "admin", "backup", DATA_DIR, BACKUP)
     for n in (1, 2, 3):
         store.stop(n)
-        hosts.path(n, DATA_DIR).rename(hosts.path(n, "/run/kept"))
+        for path in [*hosts.path(n, DATA_DIR).glob("main.*")]:
+            path.rename(hosts.path(n, f"/run/{path.name}"))
     write(new, hosts.query(1, old, "admin", "show", BACKUP, "config"))
     entries = hosts.query(CLIENT_HOST, new, "data", "get", *URL, "config")["entries"]
     assert {each["key"]: each["value"] for each in entries} == keys

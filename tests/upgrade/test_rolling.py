@@ -15,16 +15,16 @@ from tests.upgrade.ring import KnetRing, SecureRing
 pytestmark = [pytest.mark.slow, pytest.mark.interop, pytest.mark.timeout(1200)]
 
 
-RINGS = (SecureRing, KnetRing)
-SERVICES = (Ais, Fencing, EmbeddedMembers, StandaloneMembers)
+COMPATIBLE = (SecureRing, KnetRing, Fencing)
+INCOMPATIBLE = (Ais, EmbeddedMembers, StandaloneMembers)
 """None can share a cluster with the pinned release; see test_previous_release.py."""
 
 
 @pytest.mark.parametrize(
     ("kind", "old", "new"),
     [
-        *((kind, "pinned", "head") for kind in RINGS),
-        *((kind, "head", "next") for kind in (*RINGS, *SERVICES)),
+        *((kind, "pinned", "head") for kind in COMPATIBLE),
+        *((kind, "head", "next") for kind in (*COMPATIBLE, *INCOMPATIBLE)),
     ],
 )
 def test_upgrade_and_rollback(
