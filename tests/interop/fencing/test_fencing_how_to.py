@@ -14,7 +14,6 @@ from tests.rigs.namespaces.network import Namespace, Network
 from tests.rigs.namespaces.ring import BIN
 
 PAGE = Path(__file__).parents[3] / "docs" / "how-to" / "fence-virtual-machines.md"
-REPLACEMENT = PAGE
 HOST, MACHINE = 1, 2
 PLACES = {"1. On the host": HOST, "2. On each machine": MACHINE, "By hand": MACHINE}
 """The sections whose commands are run, and the host on which each runs."""
@@ -32,7 +31,7 @@ cp -a /etc /run/etc; rm -rf /run/etc/cluster /run/etc/fence_virt.conf; mount --b
 
 def commands(page: str, places: dict[str, int] = PLACES) -> Iterator[tuple[int, str, str]]:
     """Yield (host, command, documented output) for each command in the given sections."""
-    for section in page.split("\n## ")[1:]:
+    for section in re.split(r"\n#{2,3} ", page)[1:]:
         place = places.get(section.partition("\n")[0])
         for block in re.findall(r"```console\n(.*?)```", section, re.DOTALL) if place else ():
             for command in re.findall(r"^# (.*\n(?:(?!# ).*\n)*)", block, re.MULTILINE):
@@ -115,7 +114,7 @@ def test_replacing_fence_virtd_is_transparent_to_agents(
                 hypervisor.start_guest(name)
             before = host.start("fence_virtd", "-F", "-p", "/run/pid")
             answers = []
-            for place, command, shown in commands(REPLACEMENT.read_text(), STEPS):
+            for place, command, shown in commands(PAGE.read_text(), STEPS):
                 if command == "systemctl disable --now fence_virtd":
                     answers.append(run(machine, "fence_xvm -k /etc/fence_virt.key -o list"))
                     before.terminate()
@@ -126,5 +125,5 @@ def test_replacing_fence_virtd_is_transparent_to_agents(
                     answers.append(run({HOST: host, MACHINE: machine}[place], command))
                     assert matches_documented(re.sub("  +", " ... ", shown), answers[-1]), command
     _, theirs, ours = answers
-    # As the guide notes, fence_virtd lists a paused VM as off.
+    # Unlike our daemon, fence_virtd lists a paused VM as off.
     assert ours == theirs.replace(" off\n", " on\n")

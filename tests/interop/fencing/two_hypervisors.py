@@ -70,7 +70,8 @@ esac"""
 
 def read_blocks(page: str, heading: str) -> list[str]:
     """Return the code blocks of a section of the manual, with this lab's names and addresses."""
-    text = (GUIDES / page).read_text().split(f"\n## {heading}\n")[1].partition("\n## ")[0]
+    sections = re.split(r"\n#{2,3} ", (GUIDES / page).read_text())
+    (text,) = (section for section in sections if section.startswith(f"{heading}\n"))
     names = {"192.0.2.": "10.77.0.", "kvm": "host", "node1": "host4", "node2": "host5"}
     for documented, actual in names.items():
         text = text.replace(documented, actual)
