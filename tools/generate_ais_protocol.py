@@ -108,8 +108,8 @@ MESSAGES_HEAD = """
 ## Messages
 
 A message is a two-byte number followed by its record. [The design of the AIS
-services](../explanation/ais.md) describes the requests, and the docstrings in `unisono.ais.wire`
-describe their fields.
+services](../explanation/ais.md) explains how requests are processed, and the docstrings in
+`unisono.ais.wire` describe their fields.
 
 The daemons apply the default checks to every client. An empty `expect` accepts only the caller's
 own objects and reserved names, and a `policy` that is not empty must equal that of an existing

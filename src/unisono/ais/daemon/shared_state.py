@@ -1,8 +1,8 @@
 """The local replica of the AIS state and its queue of pending writes.
 
 `SharedState` is the state machine that the replicated log drives. It batches the clients' requests
-into log entries, applies committed entries, and decides when clients can be served. It implements
-the daemon's duties listed in docs/explanation/ais.md.
+into log entries, applies committed entries, and decides when clients can be served. See
+docs/explanation/ais.md for the design.
 """
 
 import asyncio
