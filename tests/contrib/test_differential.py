@@ -69,8 +69,14 @@ def test_each_listed_difference_exists(comparison: Comparison) -> None:
 
 def test_guide_explains_each_difference() -> None:
     section = GUIDE.read_text().partition("## Differences from Redis\n")[2].partition("\n## ")[0]
-    _, *names = re.findall(r"(?m)^\| ([^|]+) \| [^|]+ \| [^|]+ \|$", section)
+    _, *names = re.findall(r"(?m)^\| ([^|]+) \| [^|]+ \|$", section)
     assert names == [*DIFFERENCES]
+
+
+def test_guide_shows_the_settings_of_the_trial() -> None:
+    (shown,) = re.findall(r"(?ms)^```python\n(.*?)^```", GUIDE.read_text())
+    tried = (Path(__file__).parent / "pretalx_trial" / "unisono_settings.py").read_text()
+    assert tried.replace("CELERY_TASK_ALWAYS_EAGER = False\n", "").endswith(f"import *\n\n{shown}")
 
 
 # -- faults that the short run must find -----------------------------------------------------------
