@@ -54,12 +54,17 @@ def test_rates_omit_unchanged_counters() -> None:
 
 
 @pytest.mark.long
-def test_tutorial_prints_documented_output(instance: Path, tmp_path: Path) -> None:
+@pytest.mark.parametrize("url", ["", "unix:"])
+def test_tutorial_prints_documented_output(
+    instance: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, url: str
+) -> None:
+    """The reader may still have the URL of a store in the environment."""
+    monkeypatch.setenv("UNISONO_URL", url)
     blocks = CODE_BLOCK.findall(TUTORIAL.read_text())
     ((code, expected),) = (
         (code, blocks[position + 1][1])
         for position, (kind, code) in enumerate(blocks)
-        if kind == "python" and "connect()" in code
+        if kind == "python" and "blocking.connect(" in code
     )
     script = tmp_path / "second.py"
     script.write_text(code)

@@ -53,15 +53,17 @@ def test_blocking_example_prints_members_and_message(tmp_path: Path, network: st
 def test_tutorial_cluster_loses_majority_when_two_members_exit(
     tmp_path: Path, network: str
 ) -> None:
-    code, _ = code_of("docs/how-to/process-groups.md", "a coffee for", network)
+    code, _ = code_of("docs/how-to/process-groups.md", "ordered a coffee", network)
     script = tmp_path / "orders.py"
     script.write_text(code.replace("shop.key", str(tmp_path / "shop.key")))
     with ExitStack() as stack:
         one, two, three = (
-            stack.enter_context(Program(str(script), str(number))) for number in (1, 2, 3)
+            stack.enter_context(Program(str(script), name)) for name in ("ann", "bob", "eve")
         )
         for program in (one, two, three):
             program.expect("members: 3")
+        if "eve ordered a coffee" not in three.lines_read:  # it may precede the view of three
+            assert three.expect("eve") == "eve ordered a coffee"
         three.process.send_signal(signal.SIGINT)
         one.expect("members: 2")
         two.process.kill()
@@ -70,18 +72,13 @@ def test_tutorial_cluster_loses_majority_when_two_members_exit(
 
 @pytest.mark.long
 def test_guide_example_forms_a_three_member_cluster(tmp_path: Path, network: str) -> None:
-    code, _ = code_of("docs/how-to/embed-a-member.md", "two teas", network)
+    code, _ = code_of("docs/how-to/embed-a-member.md", "teas", network)
     script = tmp_path / "orders.py"
-    script.write_text(code.replace("shop.key", str(tmp_path / "shop.key")))
-    with ExitStack() as stack:
-        programs = [
-            stack.enter_context(Program(str(script), f"{network}:{port}"))
-            for port in (7001, 7002, 7003)
-        ]
-        for program in programs:
-            members: list[str] = []
-            while len(members) < len(programs):
-                members = program.expect("members:").split()[1:]
-            assert {int(each.partition(":")[2]) for each in members} == {
-                each.pid for each in programs
-            }
+    script.write_text(code.replace("shop.key", f"{tmp_path}/key").replace("shop-", f"{tmp_path}/"))
+    for expected in ({2, 4, 6}, {8, 10, 12}):  # the count survives a kill of all members
+        with ExitStack() as stack:
+            programs = [
+                stack.enter_context(Program(str(script), f"{network}:{port}"))
+                for port in (7001, 7002, 7003)
+            ]
+            assert {int(each.expect("teas:").split()[1]) for each in programs} == expected
