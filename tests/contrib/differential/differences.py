@@ -1,4 +1,4 @@
-"""The differences from Redis that remain. "Move an application off Redis" gives their reasons.
+"""The differences from Redis that remain. docs/how-to/move-off-redis.md lists them.
 
 Each has a sequence that shows it. Either the generator never makes those calls, or the subject
 avoids the difference while its name is `allowed`.
