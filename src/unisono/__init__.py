@@ -2,10 +2,9 @@
 
 Reads are current, and a lock protects the writes under it::
 
-    async with unisono.connect() as cluster:
-        numbers = await cluster.open("numbers", unisono.Dict[str, int])
-        async with cluster.lock("invoice"):
-            await numbers.set("invoice", await numbers.get("invoice", 0) + 1)
+    async with unisono.connect() as cluster, cluster.lock("invoice") as lock:
+        numbers = await lock.open("numbers", unisono.Dict[str, int])
+        await numbers.set("invoice", await numbers.get("invoice", 0) + 1)
 
 `connect` creates a client, and `embedded` runs a member in this process. `unisono.blocking` has the
 same API without asyncio. The names are imported on first use.

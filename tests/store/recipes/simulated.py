@@ -6,6 +6,7 @@ import os
 from collections import Counter
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
+from functools import partial
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
@@ -38,6 +39,18 @@ class _Watched:
         await self._target.set(*arguments)
 
 
+def _watch_lock(create: Any, report: Callable[[], object], name: str, **options: Any) -> Any:
+    """Create a lock. If it is the one for invoices, the handles that it opens are `_Watched`."""
+
+    async def open_watched(*arguments: Any) -> _Watched:
+        return _Watched(await type(lock).open(lock, *arguments), report)
+
+    lock = create(name, **options)
+    if name == "invoice":
+        lock.open = open_watched
+    return lock
+
+
 class Run:
     code = page.to_asyncio(page.BLOCKING)
 
@@ -64,8 +77,8 @@ class Run:
             "secrets": SimpleNamespace(token_urlsafe=lambda: self._random.randbytes(8).hex()),
         }
         await eval(compile(self.code, page.PAGE, "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), names)  # noqa: S307  # trusted input
-        names["numbers"] = _Watched(
-            names["numbers"], lambda: self._writers.put_nowait(process.node)
+        names["cluster"].lock = partial(
+            _watch_lock, names["cluster"].lock, lambda: self._writers.put_nowait(process.node)
         )
         try:
             async with asyncio.TaskGroup() as tasks:

@@ -39,9 +39,10 @@ class Cluster:
     to a daemon, belong to the event loop that opened them.
 
     Example:
-        >>> stock = await cluster.open("stock", unisono.Dict[str, int])
-        >>> async with cluster.lock("delivery"):
+        >>> async with cluster.lock("delivery") as lock:
+        ...     stock = await lock.open("stock", unisono.Dict[str, int])
         ...     revision = await stock.set("apples", await stock.get("apples", 0) + 3)
+        >>> stock = await cluster.open("stock", unisono.Dict[str, int])
         >>> await stock.get("apples")
         3
     """

@@ -40,9 +40,10 @@ class Cluster:
     to a daemon, belong to the event loop that opened them.
 
     Example:
-        >>> stock = cluster.open("stock", blocking.Dict[str, int])
-        >>> with cluster.lock("delivery"):
+        >>> with cluster.lock("delivery") as lock:
+        ...     stock = lock.open("stock", blocking.Dict[str, int])
         ...     revision = stock.set("apples", stock.get("apples", 0) + 3)
+        >>> stock = cluster.open("stock", blocking.Dict[str, int])
         >>> stock.get("apples")
         3
     """
