@@ -123,7 +123,8 @@ async def test_blocking_handles_wait_and_return_typed_values(cluster: Members) -
 
 @pytest.mark.long
 async def test_how_to_samples_run(cluster: Members, tmp_path: Path) -> None:
-    *samples, threaded = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)
+    section = PAGE.read_text().partition("## Store typed values")[2]
+    *samples, threaded = re.findall(r"```python\n(.*?)```", section, re.DOTALL)
     names: dict[str, Any] = {"cluster": cluster.nodes[0], "__name__": __name__}
     for sample in samples:
         code = compile(sample, PAGE, "exec", flags=PyCF_ALLOW_TOP_LEVEL_AWAIT)

@@ -2,17 +2,13 @@
 
 import asyncio
 import re
-import time
-import urllib.error
-import urllib.request
-from contextlib import ExitStack
+import subprocess
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.system.examples.program import SECONDS_MAX, Program
-from unisono.cli.demo.local_cluster import free_network
+from tests.store.programs.host import SECONDS_MAX, WebHost
 from unisono.testing import Cluster
 
 PAGE = Path(__file__).resolve().parents[3] / "docs" / "how-to" / "share-objects.md"
@@ -28,53 +24,18 @@ def code_with(word: str) -> str:
     return str(code)
 
 
-def run_async_code(code: str, names: dict[str, Any]) -> Any:
-    """Return a coroutine that runs `code`, which may use `await`, and returns its locals."""
-    lines = "".join(f"    {line}\n" for line in code.splitlines())
-    exec(f"async def steps():\n{lines}    return locals()\n", names)  # noqa: S102  # trusted input
-    return names["steps"]()
-
-
 @pytest.mark.long
-def test_carts_sample_shares_state_between_three_processes(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.chdir(tmp_path)
-    script = tmp_path / "carts.py"
-    code = code_with("all three:").replace("127.0.0.1", f"{free_network(1)}1")
-    script.write_text(code)
-    with ExitStack() as stack:
-        programs = [stack.enter_context(Program(str(script), str(each))) for each in (1, 2, 3)]
-        for program in programs:
-            program.expect("all three: ['customer 1', 'customer 2', 'customer 3']")
+def test_first_samples_share_state_between_processes(tmp_path: Path) -> None:
+    def run(word: str) -> str:
+        program = host.start("-c", code_with(word), stdout=subprocess.PIPE)
+        output, _ = program.communicate(timeout=SECONDS_MAX)
+        assert program.returncode == 0
+        return str(output)
 
-
-@pytest.mark.long
-def test_blocking_sample_shares_one_counter(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.chdir(tmp_path)
-    script, network = tmp_path / "visits.py", free_network(1)
-    code = code_with("make_server").replace("127.0.0.1", f"{network}1")
-    script.write_text(code)
-    with ExitStack() as stack:
-        for each in (1, 2, 3):
-            stack.enter_context(Program(str(script), str(each)))
-        answers = [fetch(f"http://{network}1:{8000 + each}/") for each in (1, 2, 3, 1)]
-    assert answers == [f"You are visitor {number}\n" for number in (1, 2, 3, 4)]
-
-
-def fetch(address: str) -> str:
-    """Fetch `address`, retrying until the server is up."""
-    end = time.monotonic() + SECONDS_MAX
-    while True:
-        try:
-            with urllib.request.urlopen(address, timeout=SECONDS_MAX) as answer:
-                return str(answer.read().decode())
-        except urllib.error.URLError:
-            if time.monotonic() > end:
-                raise
-            time.sleep(0.02)
+    with WebHost(tmp_path) as host:
+        host.start_member()
+        assert run("carts:") == "carts: ['ann']\n"
+        assert [run("visitor") for _ in range(2)] == [f"You are visitor {n}\n" for n in (1, 2)]
 
 
 def test_samples_of_the_page_on_locks_work(capsys: pytest.CaptureFixture[str]) -> None:
