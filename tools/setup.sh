@@ -12,8 +12,9 @@
 #   setup.sh guests        install what builds and boots the Debian 13 guests of the acceptance tests
 #   setup.sh postgresql    install PostgreSQL, for the acceptance tests of the Patroni adapter
 #
-# $PYTHON selects the interpreter; the default is Debian's. Debian packages are installed only when running as root,
-# after reporting their number and size. Their services are neither started nor left enabled.
+# $PYTHON selects the interpreter; the default is Debian's. pip uses a cache only if $PIP_CACHE_DIR names one.
+# Debian packages are installed only when running as root, after reporting their number and size. Their services
+# are neither started nor left enabled.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -22,6 +23,9 @@ daemons=(pacemaker pacemaker-cli-utils pcs crmsh corosync corosync-notifyd coros
   fence-virt fence-virtd libvirt-clients libvirt-daemon libvirt-daemon-driver-qemu libvirt-dev pkg-config
   python3-dev python3.11-doc qemu-system-x86 fence-agents ipmitool openipmi redis-server uwsgi-core uwsgi-plugin-python3
   iputils-ping psmisc ethtool)
+
+# pip would otherwise create a cache in the home directory.
+if [ -z "${PIP_CACHE_DIR:-}" ]; then export PIP_NO_CACHE_DIR=1; fi
 
 say() { printf 'setup: %s\n' "$*" >&2; }
 is_root() { [ "$(id -u)" -eq 0 ]; }

@@ -1,7 +1,8 @@
-"""Tests that tools/setup.sh reports each unmet prerequisite in a single line."""
+"""Tests that tools/setup.sh reports unmet prerequisites in a line, and leaves HOME alone."""
 
 import os
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -44,3 +45,19 @@ def test_unwritable_directory_error_suggests_another_path(tmp_path: Path) -> Non
     assert result.returncode == 1
     [line] = result.stderr.splitlines()
     assert line.endswith("make VENV=DIRECTORY")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("has_cache", [False, True])
+def test_pip_has_a_cache_only_on_request(has_cache: bool, tmp_path: Path) -> None:
+    """The environment's interpreter answers every installation with `pip cache dir`, and fails."""
+    python, cache = tmp_path / "bin" / "python", str(tmp_path / "cache") if has_cache else ""
+    python.parent.mkdir()
+    python.write_text(
+        f'#!/bin/sh\n[ "$3" = install ] || exit 0\n"{sys.executable}" -m pip cache dir\nexit 1\n'
+    )
+    python.chmod(0o755)
+    python.with_name("pip").write_text(f"#!{python}")
+    (tmp_path / "pyvenv.cfg").touch()
+    result = setup(tmp_path, PIP_CACHE_DIR=cache, PIP_NO_CACHE_DIR="")
+    assert (cache or "cache is disabled") in result.stderr
