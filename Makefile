@@ -1,6 +1,6 @@
 # Development tasks. Each target installs its own prerequisites.
 #
-#   make demo        replicate a store across three local processes, and kill and restart one of them
+#   make demo        kill a node of the cluster engine, then the primary of the store, and check the results
 #   make check       check formatting, lint, types, layering, spelling and conventions (under a minute)
 #   make test        run the quick tests, which need neither root nor external programs (under two minutes)
 #   make test-all    run the remaining tests: root, interoperability, browser and long (15 minutes)

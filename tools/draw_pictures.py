@@ -7,23 +7,19 @@ runs and are not reproducible, so run this script by hand when the output change
 """
 
 import asyncio
-import codecs
 import os
 import pty
 import re
 import shutil
 import signal
-import struct
 import subprocess
 import sys
 import tempfile
 import time
 from contextlib import ExitStack
-from fcntl import ioctl
 from html import escape
 from itertools import groupby
 from pathlib import Path
-from termios import TIOCSWINSZ
 from typing import Final
 
 from unisono import blocking
@@ -32,12 +28,12 @@ from unisono.testing import Cluster, Process
 
 PROGRAM: Final = Path(sys.executable).with_name("unisono")
 TARGET: Final = Path(__file__).resolve().parents[1] / "docs" / "_static"
-COLUMNS, ROWS = 80, 28
-DEMO: Final = ("dev", "demo", "--seconds", "10")
-FRAME_SECONDS: Final = 0.5
+COLUMNS: Final = 80
+DEMO: Final = ("dev", "demo")
+FRAME_SECONDS: Final = 0.25
 """Screen updates within this interval are merged into one frame."""
 FINAL_FRAME_SECONDS: Final = 10.0
-"""How long the final frame is shown before the animation repeats."""
+"""How long the final frame is shown. The animation begins with it, for readers who do not wait."""
 CHARACTER_SIZE: Final = (8.4, 18)
 MARGIN: Final = (20, 44)
 FONT: Final = "ui-monospace,SFMono-Regular,Menlo,Consolas,'DejaVu Sans Mono',monospace"
@@ -47,62 +43,42 @@ VIEW_SECONDS: Final = 30
 """How long to watch the cluster before and after a node begins to hang."""
 VIEW_PAUSES: Final = 3
 
-CONTROL: Final = re.compile(r"\x1b\[\??([0-9;]*)([A-Za-z])|[\r\n]|[^\x1b\r\n]+")
+STYLES: Final = {
+    "1": 'font-weight="bold" fill="#ffffff"',
+    "1;36": 'font-weight="bold" fill="#6cd0e8"',
+    "32": 'fill="#5fd783"',
+}
+"""The SVG attributes for each style that the demo uses."""
+STYLED: Final = re.compile(r"\x1b\[([0-9;]+)m(.*?)\x1b\[0m")
 
 
-class Screen:
-    """A minimal terminal emulator that supports the escape sequences the demo uses."""
-
-    def __init__(self, first: str) -> None:
-        self.lines = [first, ""]
-        self._column = 0
-        self._row = 1
-
-    def feed(self, text: str) -> None:
-        """Apply program output to the screen."""
-        for match in CONTROL.finditer(text):
-            number, command = match[1], match[2]
-            line = self.lines[self._row]
-            if command == "A":
-                self._row -= int(number or 1)
-            elif command == "K":
-                self.lines[self._row] = "" if number == "2" else line[: self._column]
-            elif match[0] == "\r":
-                self._column = 0
-            elif match[0] == "\n":
-                self._row += 1
-                if self._row == len(self.lines):
-                    self.lines.append("")
-            elif command is None:
-                end = self._column + len(match[0])
-                self.lines[self._row] = line[: self._column] + match[0] + line[end:]
-                self._column = end
+def screen(output: str) -> list[str]:
+    """Return the lines that a terminal shows, given that the demo redraws only whole lines."""
+    lines = output.replace("\x1b[K", "").split("\n")
+    return [line.rstrip("\r").rpartition("\r")[2] for line in lines]
 
 
 def record(arguments: tuple[str, ...]) -> list[tuple[float, list[str]]]:
     """Run `unisono` in a pseudo-terminal and return the start time and lines of each frame."""
     process, terminal = pty.fork()
     if process == 0:
-        os.environ.update(TERM="xterm", NO_COLOR="1", COLUMNS=str(COLUMNS))
+        os.environ.update(TERM="xterm", NO_COLOR="", PATH=os.defpath)  # as under `make demo`
         os.execv(PROGRAM, ["unisono", *arguments])
-    ioctl(terminal, TIOCSWINSZ, struct.pack("HHHH", ROWS, COLUMNS, 0, 0))
-    screen = Screen(f"$ unisono {' '.join(arguments)}")
-    decoder = codecs.getincrementaldecoder("utf-8")()
+    output = b"$ make demo\n"
     start = time.monotonic()
-    frames = [(0.0, [*screen.lines])]
+    frames = [(0.0, screen(output.decode()))]
     while True:
         try:
-            text = decoder.decode(os.read(terminal, 65_536))
+            output += os.read(terminal, 65_536)
         except OSError:  # EIO: the program has exited
             break
-        screen.feed(text)
         now = time.monotonic() - start
         if now - frames[-1][0] < FRAME_SECONDS:
-            frames[-1] = (frames[-1][0], [*screen.lines])
+            frames[-1] = (frames[-1][0], screen(output.decode()))
         else:
-            frames.append((now, [*screen.lines]))
-    os.waitpid(process, 0)
-    frames.append((time.monotonic() - start, [*screen.lines]))
+            frames.append((now, screen(output.decode())))
+    if os.waitpid(process, 0)[1] != 0:
+        sys.exit(f"the demo has failed:\n{output.decode()}")
     return frames
 
 
@@ -139,9 +115,10 @@ def animate(frames: list[tuple[float, list[str]]]) -> str:
 def draw(row: int, text: str, begin: float, end: float, seconds: float) -> str:
     """Return the SVG for a line that is visible from `begin` to `end` (fractions of `seconds`)."""
     x, y = MARGIN[0], MARGIN[1] + (row + 1) * CHARACTER_SIZE[1] - 5
-    length = round(len(text) * CHARACTER_SIZE[0], 1)
+    length = round(len(STYLED.sub(r"\2", text)) * CHARACTER_SIZE[0], 1)
     attributes = f'x="{x}" y="{y}" textLength="{length}"'
     text = escape(text).replace(" ", "\N{NO-BREAK SPACE}")  # SVG collapses ordinary spaces
+    text = STYLED.sub(lambda match: f"<tspan {STYLES[match[1]]}>{match[2]}</tspan>", text)
     if begin == 0 and end == 1:
         return f"<text {attributes}>{text}</text>"
     values, times = "hidden;visible", f"0;{begin:.4f}"
@@ -154,6 +131,7 @@ def draw(row: int, text: str, begin: float, end: float, seconds: float) -> str:
     return (
         f'<text {attributes} visibility="{visibility}">{text}'
         f'<animate attributeName="visibility" calcMode="discrete" dur="{seconds:.1f}s" '
+        f'begin="{FINAL_FRAME_SECONDS - seconds - FRAME_SECONDS:.2f}s" '
         f'repeatCount="indefinite" values="{values}" keyTimes="{times}"/></text>'
     )
 

@@ -1,5 +1,6 @@
 """Fixtures that run real daemons: a single node, and a pair on the secure transport."""
 
+import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -34,3 +35,10 @@ def pair(tmp_path: Path) -> Iterator[Path]:
             daemon.start()
         await_pair(tmp_path / "n0")
         yield tmp_path / "n0"
+
+
+@pytest.fixture
+def folder() -> Iterator[Path]:
+    """Yield a directory whose path is short enough for the demos to accept it as TMPDIR."""
+    with tempfile.TemporaryDirectory(dir="/tmp") as name:
+        yield Path(name)

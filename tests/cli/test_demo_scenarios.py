@@ -1,20 +1,23 @@
-"""Tests for the named demos: `unisono dev demo fence`, `ais`, `sam` and `blackbox`."""
+"""Tests for the named demos, such as `unisono dev demo fence`."""
 
 import json
 import os
 import signal
 import subprocess
 import sys
-import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any
 
 import pytest
 
-from tests.cli.test_demo import STOP_SECONDS_MAX, processes_of, start_demo
-from tests.support import forked
+from tests.cli.test_demo import (
+    STOP_SECONDS_MAX,
+    assert_check_fails,
+    checks,
+    processes_of,
+    start_demo,
+)
 from unisono.cli.demo import command, scenario
 from unisono.cli.demo.local_cluster import ChildProcess
 
@@ -38,13 +41,6 @@ SABOTAGE = {
 """For each demo, code that spoils its outcome, and the check that must then fail."""
 
 
-@pytest.fixture
-def folder() -> Iterator[Path]:
-    """Yield a directory whose path is short enough for the demos to accept it as TMPDIR."""
-    with tempfile.TemporaryDirectory(dir="/tmp") as name:
-        yield Path(name)
-
-
 @contextmanager
 def reaped(demo: "subprocess.Popen[str]") -> Iterator["subprocess.Popen[str]"]:
     with demo:
@@ -52,10 +48,6 @@ def reaped(demo: "subprocess.Popen[str]") -> Iterator["subprocess.Popen[str]"]:
             yield demo
         finally:
             demo.terminate()
-
-
-def checks(result: dict[str, Any]) -> list[dict[str, Any]]:
-    return [event for event in result["events"] if event["type"] == "check"]
 
 
 @pytest.mark.slow
@@ -79,22 +71,14 @@ def test_demos_pass_side_by_side_and_clean_up(folder: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", command.SCENARIOS)
+@pytest.mark.parametrize("name", [name for name in command.SCENARIOS if name not in command.PARTS])
 def test_spoiled_outcome_fails_the_demo(name: str, folder: Path, tmp_path: Path) -> None:
     sabotage, claim = SABOTAGE[name]
-    script = tmp_path / "sabotage.py"
-    script.write_text(
+    code = (
         f"import tempfile; tempfile.tempdir = {str(folder)!r}\n"
-        f"from unisono.cli.demo import command, {name}\n{sabotage}\n"
-        f"raise SystemExit(command.run([{name!r}, '--json']))\n"
+        f"from unisono.cli.demo import command, {name}\n{sabotage}"
     )
-    demo = forked.run(script)
-    assert demo.returncode == 1, demo.stdout + demo.stderr
-    result = json.loads(demo.stdout)
-    assert not result["ok"]
-    assert not checks(result)[-1]["ok"]
-    assert claim in checks(result)[-1]["text"]
-    assert claim in demo.stderr
+    assert_check_fails(name, code, claim, tmp_path / "sabotage.py")
     assert not list(folder.iterdir())
     assert not processes_of(folder)
 
@@ -134,7 +118,7 @@ def test_claim_that_never_holds_fails_and_stops_the_processes(
     assert not child.pid
 
 
-@pytest.mark.parametrize("arguments", [["--json"], ["ais", "--seconds", "5"], ["fencing"]])
+@pytest.mark.parametrize("arguments", [["ais", "--seconds", "5"], ["fencing"]])
 def test_inapplicable_arguments_are_rejected(arguments: list[str]) -> None:
     with pytest.raises(SystemExit, match="2"):
         command.run(arguments)

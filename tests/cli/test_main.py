@@ -11,10 +11,8 @@ import pytest
 
 from tests.support import forked
 from tests.support.cases import in_one_test
-from unisono._base.errors import UsageError
 from unisono._os.command import EXIT_PIPE_CLOSED
 from unisono.cli import main as umbrella
-from unisono.cli.demo import store
 
 
 def _run(*arguments: str) -> subprocess.CompletedProcess[str]:
@@ -108,28 +106,6 @@ def test_closed_stdout_exits_quietly() -> None:
     finally:
         os.close(write_end)
     assert (result.returncode, result.stderr) == (EXIT_PIPE_CLOSED, "")
-
-
-def test_demo_input_file_is_split_into_lines(tmp_path: Path) -> None:
-    text = tmp_path / "text"
-    text.write_bytes(b"one\ntwo")
-    assert store.read_items(text) == [(b"line 1", b"one\n"), (b"line 2", b"two")]
-
-
-def test_demo_input_directory_splits_large_files(tmp_path: Path) -> None:
-    (tmp_path / "small").write_bytes(b"s")
-    large = bytes(store.CHUNK_BYTES_MAX) + b"rest"
-    (tmp_path / "large").write_bytes(large)
-    items = dict(store.read_items(tmp_path))
-    assert items[b"small"] == b"s"
-    assert items[b"large#0"] + items[b"large#1"] == large
-
-
-def test_empty_or_missing_demo_input_is_rejected(tmp_path: Path) -> None:
-    with pytest.raises(UsageError):
-        store.read_items(tmp_path)
-    with pytest.raises(UsageError):
-        store.read_items(tmp_path / "absent")
 
 
 @in_one_test(

@@ -1,6 +1,6 @@
 """`unisono dev demo`: short runs of the real components in which something fails.
 
-Without a name, the demo is a replicated key-value store on three nodes, one of which is killed. The
-named demos are the modules `fence`, `ais`, `sam` and `blackbox`, which share `scenario`. A run
-removes all of its processes and files, even if it fails or is interrupted.
+The demos are the modules `engine`, `store`, `fence`, `ais`, `sam` and `blackbox`, which share
+`scenario`. Without a name, the first two run in turn. A run removes all of its processes and files,
+even if it fails or is interrupted.
 """

@@ -1,37 +1,33 @@
 """Entry point of `unisono dev demo`."""
 
-import argparse
-import asyncio
+import shlex
+import shutil
 import sys
 from collections.abc import Sequence
-from contextlib import closing
 from importlib import import_module
 from pathlib import Path
 from typing import Final
 
-from unisono._base.errors import UnisonoError
-from unisono._os.command import EXIT_FAILED, CommandParser, between
-from unisono.cli.demo.local_cluster import private_directory
-from unisono.cli.demo.runner import (
-    PlainView,
-    Runner,
-    TerminalView,
-    create_workers,
-    supports_live_output,
-)
-from unisono.cli.demo.scenario import play
+from unisono._os.command import CommandParser
+from unisono.cli.demo.scenario import Scenario, play
 
-REPLICAS: Final = 3
-SECONDS_MIN: Final = 4
-SECONDS_MAX: Final = 60
-SECONDS_DEFAULT: Final = 20.0
 SCENARIOS: Final = {
+    "engine": "keep three replicas equal with ordered messages, while a node is killed",
+    "store": "serve a Dict, jobs and a lock, while the primary is killed",
     "fence": "power off a hung VM, and refuse to vouch for one that is out of reach",
     "ais": "keep a checkpoint through a node failure and a crash of the whole cluster",
     "sam": "restart a program that crashes or hangs, and stop it when quorum is in doubt",
     "blackbox": "crash a daemon and print its last records",
 }
-"""The named demos. Each is a module of this package that defines `run(scenario)`."""
+"""The demos. Each is a module of this package that defines `run(scenario)`."""
+PARTS: Final = {
+    "engine": "Part 1: the cluster engine delivers messages to all nodes in one order",
+    "store": "Part 2: the replicated store loses nothing when a server dies",
+}
+"""The demos that run if none is named, and their headings."""
+NEXT_STEPS: Final = """\
+  Python developers: run `unisono member`, see docs/tutorial/web-service.md
+  Administrators:    run `unisono dev run`, see docs/tutorial/three-machines.md"""
 
 
 def parser() -> CommandParser:
@@ -39,8 +35,7 @@ def parser() -> CommandParser:
     parser = CommandParser(
         "dev demo",
         "Run real components on this host, make one of them fail and check the outcome. No demo "
-        "needs root. Without NAME, three processes write to a replicated key-value store while "
-        "one of them is killed and restarted, and then the replicas are compared.",
+        "needs root. Without NAME, the demos `engine` and `store` run in turn.",
         {
             0: "all checks passed",
             1: "a check failed, or a process failed unexpectedly",
@@ -54,49 +49,31 @@ def parser() -> CommandParser:
         metavar="NAME",
         help="; ".join(f"{name}: {summary}" for name, summary in SCENARIOS.items()),
     )
-    parser.add_argument("--json", action="store_true", help="with NAME: print the result as JSON")
-    parser.add_argument(
-        "--input",
-        type=Path,
-        metavar="PATH",
-        help="without NAME: the data to write, a text file (one entry per line) or a directory "
-        "(one entry per file); default: the source code of the Python standard library",
-    )
-    parser.add_argument(
-        "--seconds",
-        type=between(SECONDS_MIN, SECONDS_MAX, float),
-        help="without NAME: how long to keep writing; the input is written at least once "
-        f"(default {SECONDS_DEFAULT:g})",
-    )
-    parser.add_argument("--plain", action="store_true", help="disable the live display")
+    parser.add_argument("--json", action="store_true", help="print the result as JSON")
     return parser
 
 
 def run(arguments: Sequence[str]) -> int:
     """Run the demo and return the exit status."""
-    command = parser()
-    options = command.parse_args(arguments)
-    if options.name is None:
-        if options.json:
-            command.error(f"--json requires a NAME: {', '.join(SCENARIOS)}")
-        return _run_replication(options)
-    if options.input or options.seconds:
-        command.error("--input and --seconds cannot be combined with a NAME")
-    script = import_module(f"unisono.cli.demo.{options.name}").run
-    return play(options.name, script, as_json=options.json)
+    options = parser().parse_args(arguments)
+
+    def script(scenario: Scenario) -> None:
+        for name in [options.name] if options.name else PARTS:
+            if not options.name:
+                scenario.part(PARTS[name])
+            import_module(f"unisono.cli.demo.{name}").run(scenario)
+
+    status = play(options.name, script, as_json=options.json)
+    if status == 0 and not options.name and not options.json:
+        print(f"\nNext steps{_advise_activation()}:\n{NEXT_STEPS}")
+    return status
 
 
-def _run_replication(options: argparse.Namespace) -> int:
-    seconds = options.seconds or SECONDS_DEFAULT
-    is_live = not options.plain and supports_live_output(sys.stdout)
-    try:
-        with (
-            closing(TerminalView() if is_live else PlainView()) as view,
-            private_directory("unisono-demo-") as directory,
-        ):
-            workers = create_workers(directory, REPLICAS, options.input)
-            succeeded = asyncio.run(Runner(workers, options.input, seconds, view).run())
-    except UnisonoError as error:
-        print(f"unisono dev demo: {error}", file=sys.stderr)
-        return EXIT_FAILED
-    return 0 if succeeded else EXIT_FAILED
+def _advise_activation() -> str:
+    """Return how to put `unisono` on the PATH, where `make demo` does not leave it."""
+    script = Path(sys.prefix, "bin", "activate")
+    if shutil.which("unisono") or not script.exists():
+        return ""
+    if script.is_relative_to(Path.cwd()):
+        script = script.relative_to(Path.cwd())
+    return f", after `. {shlex.quote(str(script))}`"

@@ -122,7 +122,9 @@ class ChildProcess:
 
     def log_tail(self) -> str:
         """Return the last lines of the process's output."""
-        return read_log_tail(self.log)
+        if not self.log.exists():
+            return ""
+        return "\n".join(self.log.read_text(errors="replace").splitlines()[-LOG_LINES_SHOWN:])
 
     def send_signal(self, number: int) -> None:
         """Send a signal to the process, if it is running."""
@@ -167,13 +169,6 @@ def require_program(name: str) -> str:
     if program is None:
         raise UnisonoError(f"{name} is not installed")
     return program
-
-
-def read_log_tail(path: Path) -> str:
-    """Return the last lines of a log file, or an empty string if it does not exist."""
-    if not path.exists():
-        return ""
-    return "\n".join(path.read_text(errors="replace").splitlines()[-LOG_LINES_SHOWN:])
 
 
 # -- the daemons -----------------------------------------------------------------------------------

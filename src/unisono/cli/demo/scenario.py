@@ -1,4 +1,4 @@
-"""What the named demos share: narration, checks, child processes and clean-up."""
+"""What the demos share: narration, checks, child processes and clean-up."""
 
 import json
 import os
@@ -20,12 +20,16 @@ from unisono.cli.demo.local_cluster import (
     require_program,
     stop_all,
 )
-from unisono.cli.demo.runner import supports_live_output
 
 WAIT_SECONDS_MAX: Final = 30.0
 PAUSE_SECONDS: Final = 0.7
 """The pause before each step on a terminal, so that a person can follow."""
-_BOLD, _RED, _GREEN = "1", "31", "32"
+WATCH_SECONDS: Final = 1.5
+"""How long a workload runs undisturbed between two steps."""
+PROGRESS_MIN: Final = 5
+"""How many operations show progress after a failure. This exceeds those that were in flight."""
+_BOLD, _RED, _GREEN, _HEADING = "1", "31", "32", "1;36"
+_ERASE_REST: Final = "\x1b[K"
 
 
 class CheckFailed(UnisonoError):
@@ -40,21 +44,31 @@ class Scenario:
         self.events: list[dict[str, object]] = []
         self._stack = stack
         self._is_quiet = is_quiet
-        self._is_live = not is_quiet and supports_live_output(sys.stdout)
+        is_terminal = sys.stdout.isatty() and os.environ.get("TERM", "dumb") != "dumb"
+        self._is_live = is_terminal and not is_quiet
+
+    def part(self, text: str) -> None:
+        """Announce the next part of a demo that has several."""
+        self._announce("part", _HEADING, text)
 
     def step(self, text: str) -> None:
         """Announce the next step."""
-        if self.events:
-            time.sleep(PAUSE_SECONDS if self._is_live else 0)
-            self._print("")
-        self.events.append({"type": "step", "text": text})
-        self._print(self._style(_BOLD, text))
+        self._announce("step", _BOLD, text)
 
     def show(self, text: str) -> None:
         """Show output that belongs to the current step."""
         for line in text.splitlines():
             self.events.append({"type": "output", "text": line})
             self._print(f"  {line}")
+
+    def watch(self, describe: Callable[[], str]) -> None:
+        """Let a workload run for a moment, and show its progress; live, on a terminal."""
+        deadline = time.monotonic() + WATCH_SECONDS
+        while time.monotonic() < deadline:
+            if self._is_live:
+                print(f"  {describe()}{_ERASE_REST}", end="\r", flush=True)
+            time.sleep(POLL_INTERVAL_SECONDS)
+        self.show(describe())
 
     def check(self, claim: str, holds: object) -> None:
         """Report whether a claim holds. Raises CheckFailed if it does not."""
@@ -87,6 +101,13 @@ class Scenario:
         except subprocess.TimeoutExpired:
             raise UnisonoError(f"{program} did not exit within {START_SECONDS_MAX:g} s") from None
 
+    def _announce(self, kind: str, style: str, text: str) -> None:
+        if self.events:
+            time.sleep(PAUSE_SECONDS if self._is_live else 0)
+            self._print("")
+        self.events.append({"type": kind, "text": text})
+        self._print(self._style(style, text))
+
     def _style(self, code: str, text: str) -> str:
         is_coloured = self._is_live and not os.environ.get("NO_COLOR")
         return f"\x1b[{code}m{text}\x1b[0m" if is_coloured else text
@@ -96,7 +117,7 @@ class Scenario:
             print(line, flush=True)
 
 
-def play(name: str, script: Callable[[Scenario], None], *, as_json: bool) -> int:
+def play(name: str | None, script: Callable[[Scenario], None], *, as_json: bool) -> int:
     """Run a demo, clean up, print the verdict and return the exit status."""
     started, error = time.monotonic(), None
     with private_directory("unisono-demo-") as directory, ExitStack() as stack:
@@ -112,6 +133,7 @@ def play(name: str, script: Callable[[Scenario], None], *, as_json: bool) -> int
     elif error is None:
         print(f"\nAll checks passed in {seconds} s. The demo's processes and files are gone.")
     if error is not None:
-        print(f"unisono dev demo {name}: {error}", file=sys.stderr)
+        command = f"unisono dev demo {name}" if name else "unisono dev demo"
+        print(f"{command}: {error}", file=sys.stderr)
         return EXIT_FAILED
     return 0
