@@ -1,4 +1,4 @@
-"""Type the store's tutorial into root shells on three hosts, while an application holds a lock.
+"""Type the store's procedures into root shells on three hosts, while an application holds a lock.
 
 Each host has its own network, /etc, /run and /var/lib. Shell functions stand in for scp and for
 systemd, and run the member as the packaged unit's user with that unit's environment.
@@ -8,6 +8,7 @@ import doctest
 import os
 import re
 import subprocess
+import textwrap
 import time
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -20,7 +21,6 @@ from tests.rigs.namespaces.ring import BIN
 pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(900)]
 
 ROOT = Path(__file__).resolve().parents[3]
-PAGE = ROOT / "docs/how-to/deploy-the-store.md"
 NAMES = ("one", "two", "three")
 REPEATED = ("unisono status", "unisono auth keyring remove", "unisono data")
 SECONDS_MAX = 120
@@ -119,9 +119,17 @@ class RootShell:
             time.sleep(1)
 
 
+def read_section(page: str, heading: str) -> str:
+    text = (ROOT / "docs" / "how-to" / page).read_text()
+    return text.split(f"\n## {heading}\n")[1].partition("\n## ")[0]
+
+
 def follow(section: str, hosts: dict[str, RootShell]) -> None:
-    for block in re.findall(r"(?s)```console\n(.*?)```", section):
+    blocks = re.findall(r"(?s)```console\n(.*?) *```", section)
+    assert blocks
+    for block in map(textwrap.dedent, blocks):
         _, *parts = re.split(r"(?m)^(\w+)# (.*<<END\n(?s:.*?)\nEND|.*)\n", block)
+        assert parts
         for where, command, output in zip(parts[::3], parts[1::3], parts[2::3], strict=True):
             for name in NAMES if where == "all" else [where]:
                 hosts[name].run(command, output)
@@ -139,22 +147,34 @@ def fill_volumes(hosts: dict[str, RootShell], section: str) -> None:
 
 
 def test_tutorial_works_while_an_application_runs(tmp_path: Path) -> None:
-    afterwards = {
-        "Connect an application": ('exec 5< <(python -c "$APPLICATION" 2> app.log)', "locked"),
-        "Back up and rehearse": ("touch release", "released"),
-        "Restore": ("touch restored", "green"),
-    }
     with ExitStack() as stack:
         network = stack.enter_context(closing(Network(len(NAMES))))
         hosts = {}
         for n, name in enumerate(NAMES, 1):
             hosts[name] = stack.enter_context(closing(RootShell(network.host(n), tmp_path / name)))
             hosts[name].run(BOOT)
-        for section in PAGE.read_text().split("\n## "):
-            if section.startswith("Recover from a full disk"):
-                fill_volumes(hosts, section)
-            follow(section, hosts)
-            if step := afterwards.pop(section.partition("\n")[0], None):
-                command, expected = step
-                hosts["one"].run(f"{command}; read -u 5 && echo $REPLY || cat app.log", expected)
-    assert not afterwards
+
+        def expect_from_application(command: str, expected: str) -> None:
+            hosts["one"].run(f"{command}; read -u 5 && echo $REPLY || cat app.log", expected)
+
+        follow(read_section("deploy-the-store.md", "Run a cluster"), hosts)
+        follow(read_section("deploy-the-store.md", "Connect an application"), hosts)
+        expect_from_application('exec 5< <(python -c "$APPLICATION" 2> app.log)', "locked")
+        follow(read_section("deploy-the-store.md", "Restart without downtime"), hosts)
+        follow(read_section("rotate-keys.md", "Members and their clients"), hosts)
+        follow(read_section("disaster-recovery.md", "Back up and verify"), hosts)
+        follow(read_section("disaster-recovery.md", "Try out a backup"), hosts)
+        expect_from_application("touch release", "released")
+
+        full_disk = read_section("deploy-the-store.md", "Recover from a full disk")
+        fill_volumes(hosts, full_disk)
+        follow(full_disk, hosts)
+
+        hosts["two"].run("unisono data set shop/config colour wrong")
+        follow(read_section("disaster-recovery.md", "Restore a backup"), hosts)
+        hosts["one"].run("unisono status", "...voters 3 of 3 present...")
+        hosts["one"].run(
+            "unisono data get shop/config colour --url tls://three:7001 --credentials web.pem",
+            "green",
+        )
+        expect_from_application("touch restored", "green")

@@ -79,9 +79,9 @@ def test_invalid_options_are_refused(arguments: str, environment: dict[str, str]
 
 def test_documented_variables_are_valid() -> None:
     """`tests/containers` checks those of the Compose file and the chart."""
-    for block in re.findall(
-        r"```sh\n(.*?)```", (DOCS / "deploy-the-store.md").read_text(), re.DOTALL
-    ):
+    blocks = (DOCS / "deploy-the-store.md").read_text().split("```")[1::2]
+    assert any("UNISONO_MEMBER_PEERS=" in block for block in blocks)
+    for block in blocks:
         environment = dict(re.findall(r"(UNISONO_MEMBER_\w+)=(.+)", block))
         unit = {"UNISONO_MEMBER_DATA_DIR": "data"}
         options = parse([], unit | environment | {"UNISONO_KEY": KEY})
