@@ -77,6 +77,62 @@ def test_invalid_options_are_refused(arguments: str, environment: dict[str, str]
         parse(arguments.split(), environment)
 
 
+@pytest.mark.parametrize(
+    ("arguments", "expected"),
+    [
+        ("--serve 127.0.0.1:7001", "--serve HOST:PORT needs --key-file or UNISONO_KEY"),
+        ("--serve nowhere", "--serve nowhere: invalid address"),
+        ("--serve unix:absent/socket", "--serve unix:absent/socket: No such file"),
+        (f"--serve unix:{'x' * 110}", "path too long"),
+        ("--key-file key --serve {busy}", "--serve {busy}: Address already in use"),
+        ("--key-file key --serve 192.0.2.1:7001", "--serve 192.0.2.1:7001: Cannot assign"),
+        ("--key-file key --probe {busy}", "--probe: {busy}: Address already in use"),
+        ("--allow-group no-such-group", "--allow-group: unknown group"),
+        ("--key-file key --data-dir /proc/data", "--data-dir: cannot create"),
+        ("--key-file absent/key", "cannot create the key file"),
+        ("--listen nowhere", "--listen: invalid address"),
+        ("--listen 0.0.0.0:7000", "set --advertise to"),
+        ("--failover-timeout 0.001", "--failover-timeout must be"),
+        ("--namespace a/b", "--namespace must be"),
+        ("--size 3 --key-file key --data-dir data", "needs --peers"),
+        ("--peers 127.0.0.1:1 127.0.0.1:2 --key-file key --data-dir data", "pass --listen="),
+        ("--peers 192.0.2.1:1", "set --listen to"),
+    ],
+)
+def test_member_names_a_bad_option_before_it_does_anything(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, arguments: str, expected: str
+) -> None:
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        busy = f"127.0.0.1:{server.getsockname()[1]}"
+        result = command("member", *arguments.format(busy=busy).split(), cwd=tmp_path)
+    assert result.returncode
+    assert expected.format(busy=busy) in result.stderr
+    assert "info:" not in result.stderr and "`" not in result.stderr
+    assert {each.name for each in tmp_path.rglob("*")} <= {"unisono-member"}
+
+
+def test_busy_ring_port_is_reported_without_advice_for_python() -> None:
+    with socket.socket(type=socket.SOCK_DGRAM) as busy:
+        busy.bind(("127.0.0.1", 0))
+        result = command("member", "--listen", f"127.0.0.1:{busy.getsockname()[1]}")
+    assert "another program is using it" in result.stderr
+    assert "embedded" not in result.stderr
+
+
+@pytest.mark.long
+def test_second_member_fails_before_it_forms_a_ring(tmp_path: Path) -> None:
+    first, other = tmp_path / "first", tmp_path / "other"
+    with member("--data-dir", first, "--serve", f"unix:{first}/member.sock"):
+        for directory, expected in (first, "in use by a running member"), (other, "another server"):
+            result = command(
+                "member", "--data-dir", directory, "--serve", f"unix:{first}/member.sock"
+            )
+            (line,) = result.stderr.splitlines()
+            assert expected in line
+    assert not other.exists()
+
+
 def test_documented_variables_are_valid() -> None:
     """`tests/containers` checks those of the Compose file and the chart."""
     blocks = (DOCS / "deploy-the-store.md").read_text().split("```")[1::2]

@@ -188,6 +188,19 @@ def _listen_at_path(path: str, mode: int) -> PathSocket:
     return listener
 
 
+def check_socket_path(path: str) -> None:
+    """Raise OSError unless a server could listen at `path`, without touching what is there."""
+    check_path(Path(path).parent, Role.PARENT)
+    _check_unused(path)
+    with socket.socket(socket.AF_UNIX) as trial:
+        trial.bind(temporary := _name_temporary(path))
+    os.unlink(temporary)
+
+
+def _name_temporary(path: str) -> str:
+    return f"{path}.{os.urandom(4).hex()}"
+
+
 @contextlib.contextmanager
 def _lock_path(path: str) -> Iterator[None]:
     """Keep two starting servers from both replacing a stale socket.
@@ -232,7 +245,7 @@ def _check_unused(path: str) -> None:
 
 def _bind(listener: PathSocket, path: str, mode: int) -> None:
     """Bind to a temporary name and rename it, so that clients never see an unfinished socket."""
-    temporary = f"{path}.{os.urandom(4).hex()}"
+    temporary = _name_temporary(path)
     with _lock_path(path):
         _check_unused(path)
         listener.bind(temporary)

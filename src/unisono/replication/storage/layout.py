@@ -162,8 +162,7 @@ class ExclusiveLock:
 
 def _in_use(directory: Path) -> StorageError:
     return StorageError(
-        f"{directory} is in use by a running member: stop it first, or give each member and each "
-        "`replicate()` a data directory of its own"
+        f"{directory} is in use by a running member: stop it first, or use another data directory"
     )
 
 

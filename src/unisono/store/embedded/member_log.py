@@ -66,7 +66,7 @@ EMBEDDED_TEMPLATES: Final = {
     LogEvent.QUORUM_CHANGED: Template(_INFO, "{majority}"),
     LogEvent.SETTINGS_DIFFER: Template(
         _WARNING,
-        "Members have different `peers`, `size` or `failover_timeout`. This is expected while "
+        "Members have different peers, sizes or failover timeouts. This is expected while "
         "you change them; afterwards, use the same values on all members",
     ),
     LogEvent.NODE_ID_TWICE: Template(logging.ERROR, "Two processes are running as {peer}"),

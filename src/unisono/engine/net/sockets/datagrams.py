@@ -53,8 +53,8 @@ _TOO_LARGE: Final = frozenset({errno.EMSGSIZE, errno.EINVAL})
 """The errors for segments that exceed the interface's MTU; older kernels use EINVAL."""
 _BIND_REMEDIES: Final = {
     errno.EADDRINUSE: "another program is using it; stop it, or use another address or port",
-    errno.EADDRNOTAVAIL: "it is not an address of this host; correct nodelist, bindnetaddr, or the "
-    "`listen` of an embedded member",
+    errno.EADDRNOTAVAIL: "it is not an address of this host; correct nodelist, bindnetaddr, or a "
+    "member's `listen`",
     errno.EACCES: "the port is privileged; choose a mcastport or `listen` port of 1026 or higher",
 }
 _TRANSIENT_ERRORS: Final = frozenset((errno.EADDRINUSE, errno.EADDRNOTAVAIL))

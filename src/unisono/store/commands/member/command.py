@@ -20,6 +20,7 @@ from unisono._os.command import (
     report_error,
 )
 from unisono.store.client.member_options import DEFAULT_NAMESPACE
+from unisono.store.wire.addresses import is_tcp
 
 VARIABLE_PREFIX: Final = "UNISONO_MEMBER_"
 DAEMON_VARIABLE: Final = f"{VARIABLE_PREFIX}DAEMON"
@@ -196,6 +197,8 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> argparse.
         command_parser.error(f"--name {options.name} looks like a daemon's URL: use --daemon")
     elif (options.size or len(options.peers)) > 1 and not has_key:
         command_parser.error("a cluster with several members needs --key-file or UNISONO_KEY")
+    if any(map(is_tcp, options.serve or ())) and not has_key:
+        command_parser.error("--serve HOST:PORT needs --key-file or UNISONO_KEY")
     if (options.size or len(options.peers)) > 1 and not options.data_dir:
         command_parser.error("a cluster with several members needs --data-dir")
     for name, value in DEFAULTS.items():

@@ -30,7 +30,6 @@ from unisono._daemon.logs import DaemonLog
 from unisono._daemon.scrape import MISSING_DEPENDENCY, PATH
 from unisono._os.command import EXIT_FAILED, EXIT_REFUSED, EXIT_USAGE, printable
 from unisono._os.linux.endpoint_server import check_instance_directory, make_instance_directory
-from unisono._os.linux.files import create_directory
 from unisono._os.linux.listen_socket import UNIX, Listener
 from unisono.blackbox.file_blackbox import FileBlackbox
 from unisono.engine.client.instance import find_instance
@@ -44,9 +43,11 @@ from unisono.store.client.url import (
     member_socket,
     private_socket,
 )
+from unisono.store.commands.member.checks import blame, check_address, check_data_dir, name_options
 from unisono.store.embedded.server import Server
 from unisono.store.metrics import measure_status, measure_store
 from unisono.store.server.clients import ServeOptions
+from unisono.store.server.gateway.local import UnixAccounts
 from unisono.store.server.keyring import refuse_old_list
 from unisono.store.server.member import Member
 from unisono.store.server.queries.monitoring import measure_replica, summarize_member
@@ -82,7 +83,7 @@ async def _run(options: argparse.Namespace, blackbox: FileBlackbox, running: Run
         service = _Service(options, blackbox, running)
         await service.run()
     except (UnisonoError, OSError) as error:
-        LOG.error("%s", error)
+        LOG.error("%s", name_options(error))
         # Every restart costs the other members a view change, and can cure only an I/O error.
         if isinstance(error, StorageError) and not is_io_error(error):
             return EXIT_REFUSED
@@ -105,9 +106,17 @@ class _Service:
         self._options = options
         self._blackbox = blackbox
         self._running = running
-        self._addresses, self._python_call = _choose_addresses(options)
         self._data_dir = choose_data_dir(options)
         self._server = self._create_server()
+        with blame("--allow-user or --allow-group"):
+            UnixAccounts(options.allow_user or (), options.allow_group or ())
+        check_data_dir(self._data_dir, is_default=options.data_dir is None)
+        self._addresses, self._python_call = _choose_addresses(options)
+        for address in self._addresses:
+            with blame(f"--serve {address}"):
+                check_address(
+                    address, self._data_dir, may_await_dns=bool(options.peers or options.listen)
+                )
         self._is_stopping = False
 
     async def run(self) -> None:
@@ -152,7 +161,8 @@ class _Service:
             probe = None
             if options.probe:
                 preload_metrics()
-                probe = stack.enter_context(closing(Listener(options.probe, is_public=True)))
+                with blame("--probe"):
+                    probe = stack.enter_context(closing(Listener(options.probe, is_public=True)))
             server = await stack.enter_async_context(self._server)
             admission = ServeOptions(
                 tuple(self._addresses),
@@ -239,7 +249,8 @@ def _choose_addresses(options: argparse.Namespace) -> tuple[list[str], str]:
         instance = find_instance(options.instance)
         path = member_socket(instance, options.namespace)
         if instance is None:
-            make_instance_directory(path.parent)
+            with blame(f"--daemon without --instance needs {path.parent}"):
+                make_instance_directory(path.parent)
         url = DAEMON + quote(str(instance.absolute()) if instance else "")
         if options.namespace != DEFAULT_NAMESPACE:
             url += f"?namespace={quote(options.namespace)}"
@@ -268,7 +279,7 @@ def _replace_wildcard(call: str, name: str) -> str:
 
 
 def choose_data_dir(options: argparse.Namespace) -> Path:
-    """Return the directory from the options, or else create the current user's default one.
+    """Return the directory from the options, or else the current user's default one.
 
     Raises:
         UsageError: If the user has nowhere to store data.
@@ -290,14 +301,7 @@ def choose_data_dir(options: argparse.Namespace) -> Path:
         name = "daemon"
     if options.namespace != DEFAULT_NAMESPACE:
         name += f"+{quote(options.namespace, safe='')}"
-    directory = root / "unisono" / name
-    try:
-        create_directory(directory)
-    except OSError as error:
-        raise UsageError(
-            f"cannot create the data directory {directory}: {error.strerror}; pass --data-dir"
-        ) from None
-    return directory
+    return root / "unisono" / name
 
 
 # -- Probes and metrics ----------------------------------------------------------------------------
