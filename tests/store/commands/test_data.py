@@ -109,6 +109,28 @@ def test_reading_creates_no_dict(run: Run) -> None:
         assert cluster.open("absent", blocking.Counter).add() == 1
 
 
+@pytest.mark.parametrize(
+    ("line", "status", "reason"),
+    [
+        ("get known-not a", 1, "there is no Dict 'known-not'"),
+        ("get know a", 1, "there is no Dict 'know'"),
+        ("get know", 0, "there is no Dict 'know'"),
+        ("get known a", 1, "'known' has no key 'a'"),
+        ("delete know a", 1, "there is no Dict 'know'"),
+        ("delete known a", 1, "'known' has no key 'a'"),
+        ("dead-letters list know", 0, "there is no Queue 'know'"),
+        ("dead-letters retry know 1", 1, "there is no Queue 'know'"),
+    ],
+)
+def test_missing_object_is_told_from_a_missing_key(
+    run: Run, capsysbinary: pytest.CaptureFixture[bytes], line: str, status: int, reason: str
+) -> None:
+    run("set known b 1")
+    name, *arguments = line.split()
+    assert COMMANDS[name].run(["--timeout", "60", *arguments]) == status
+    assert reason in capsysbinary.readouterr().err.decode()
+
+
 def test_watch_finishes_the_last_revision(run: Run) -> None:
     with blocking.connect() as cluster:
         cluster.open("pair", Dict).update({"host": "db2", "port": 5433})

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from unisono._os.command import CommandParser, between, printable
-from unisono.store.commands.client_command import EXIT_UNKNOWN, STATUSES, add_connection
+from unisono.store.commands.client_command import EXIT_UNKNOWN, STATUSES, Call, add_connection
 from unisono.store.server.admin.json_values import to_json
 
 EXIT_NO: Final = 1
@@ -47,6 +47,19 @@ def print_record(**fields: Any) -> None:
     print(
         json.dumps({name: json.loads(to_json(each)) for name, each in fields.items()}), flush=True
     )
+
+
+async def explain_absence(call: Call, kind: str, name: str) -> str:
+    """Return a message if an object does not exist, which reads as empty, or else ""."""
+    from unisono.store.state.catalog import ObjectPage
+
+    client = call.client
+    page = await client.admin._call(
+        "objects", (name.encode(),), client._session.timeout, ObjectPage
+    )
+    if page.rows and page.rows[0].name == name:
+        return ""
+    return f"there is no {kind} {name!r}; `unisono admin objects` lists those that exist"
 
 
 def decline(name: str, options: argparse.Namespace, reason: str) -> int:

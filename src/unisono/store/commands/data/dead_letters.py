@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
-from unisono._os.command import CommandParser
+from unisono._os.command import CommandParser, report_error
 from unisono.store.client.aio.job_queue import Queue
 from unisono.store.client.entries import Job
 from unisono.store.commands.client_command import STATUSES, Call, add_connection, run_client
@@ -51,8 +51,12 @@ async def _run(options: argparse.Namespace, call: Call) -> int:
             found.append(job.id)
             if options.action == "list":
                 _print_job(job, as_json=options.json)
+    absence = "" if found else await common.explain_absence(call, "Queue", options.queue)
     if missing := wanted.difference(found):
-        return common.decline(NAME, options, f"{options.queue!r} has no dead letter {min(missing)}")
+        reason = absence or f"{options.queue!r} has no dead letter {min(missing)}"
+        return common.decline(NAME, options, reason)
+    if absence:
+        report_error(NAME, absence)
     if options.action == "list":
         return 0
     verb, act = ("retried", queue.retry) if options.action == "retry" else ("purged", queue.discard)

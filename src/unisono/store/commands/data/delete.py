@@ -50,9 +50,9 @@ async def _delete(options: argparse.Namespace, call: Call) -> int:
         count = await table.delete_prefix(key)
     elif not (count := int(await table.delete(key, if_revision=options.revision))):
         condition = "" if options.revision is None else f" with revision {options.revision}"
-        return common.decline(
-            "data delete", options, f"{options.dict!r} has no key {key!r}{condition}"
-        )
+        absence = await common.explain_absence(call, "Dict", options.dict)
+        reason = absence or f"{options.dict!r} has no key {key!r}{condition}"
+        return common.decline("data delete", options, reason)
     if options.json:
         common.print_record(deleted=count)
     return 0

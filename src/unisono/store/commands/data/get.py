@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
-from unisono._os.command import CommandParser, printable
+from unisono._os.command import CommandParser, printable, report_error
 from unisono.store.client.aio.dictionary import Dict
 from unisono.store.commands.client_command import Call, run_client
 from unisono.store.commands.data import common
@@ -36,6 +36,8 @@ async def _get(options: argparse.Namespace, call: Call) -> int:
     table = await call.client.open(options.dict, Dict)
     call.limit.reschedule(None)  # the reader of the output may be slow
     if options.prefix or options.key is None:
+        if absence := await common.explain_absence(call, "Dict", options.dict):
+            report_error("data get", absence)  # but the listing succeeds, as it does in Python
         entries = table.entries(options.key or "")
         if options.json:
             records = [each._asdict() async for each in entries]
@@ -44,7 +46,9 @@ async def _get(options: argparse.Namespace, call: Call) -> int:
             async for each in entries:
                 print(f"{common.format_value(each.key)}\t{common.format_value(each.value)}")
     elif (entry := await table.entry(options.key)) is None:
-        return common.decline("data get", options, f"{options.dict!r} has no key {options.key!r}")
+        absence = await common.explain_absence(call, "Dict", options.dict)
+        reason = absence or f"{options.dict!r} has no key {options.key!r}"
+        return common.decline("data get", options, reason)
     elif options.json:
         common.print_record(**entry._asdict())
     else:
