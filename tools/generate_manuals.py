@@ -19,7 +19,7 @@ from unisono._base.config.directive import SectionSchema, Status
 from unisono._os.command import CommandParser
 from unisono.ais.daemon import main as aisd
 from unisono.ais.services.configuration import SECTIONS as AIS_SECTIONS
-from unisono.cli.main import COMMANDS, TOOLS, list_commands
+from unisono.cli.main import COMMANDS, PURPOSE, TOOLS, list_commands
 from unisono.engine.config.schema import SECTIONS
 from unisono.engine.daemon import main as daemon
 from unisono.fencing.agent.manual import ABOUT as ABOUT_AGENT
@@ -64,9 +64,6 @@ PATH_COMPLETION: Final = {
     "PATH": shtab.FILE,
 }
 
-ABOUT: Final = """\
-Unisono is a high\\-availability cluster engine. It delivers messages and membership changes to
-processes on several nodes in one total order."""
 CONFIGURATION: Final = """\
 The file uses the same syntax as Corosync. A section contains keys and nested sections:
 .PP
@@ -310,7 +307,7 @@ def overview(all_programs: Sequence[Program]) -> str:
             '.TH UNISONO 1 "" "Unisono" "Unisono manual"',
             ".SH NAME\nunisono \\- try out, operate and test a cluster",
             ".SH SYNOPSIS\n.B unisono\n\\fICOMMAND\\fR [\\fIARGUMENT\\fR ...]",
-            f".SH DESCRIPTION\n{ABOUT}",
+            f".SH DESCRIPTION\n{escape(PURPOSE)}",
             f".SH COMMANDS\n{table(commands)}",
             f".SH ENVIRONMENT\n{table(dict([INSTANCE]))}",
             SEE_ALSO,

@@ -1,4 +1,5 @@
-"""Unisono: replicated data, locks and totally ordered messages for a cluster.
+"""Unisono is a high-availability cluster engine that is compatible with Corosync, with a replicated
+store, fencing and supervision built on it.
 
 Reads are current, and a lock protects the writes under it::
 
@@ -8,7 +9,7 @@ Reads are current, and a lock protects the writes under it::
 
 `connect` creates a client, and `embedded` runs a member in this process. `unisono.blocking` has the
 same API without asyncio. The names are imported on first use.
-"""
+"""  # noqa: D205  # the project's description does not fit on one line
 
 from unisono._base.lazy import lazy_exports
 

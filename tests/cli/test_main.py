@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 from contextlib import suppress
@@ -37,12 +38,40 @@ def test_group_lists_its_commands(name: str, capsys: pytest.CaptureFixture[str])
 
 def test_command_without_its_group_gets_suggestion(capsys: pytest.CaptureFixture[str]) -> None:
     assert umbrella.main(["ready"]) == 2
-    assert "did you mean 'admin ready'?" in capsys.readouterr().err
+    assert "did you mean `unisono admin ready`?" in capsys.readouterr().err
 
 
 def test_command_of_another_group_gets_suggestion(capsys: pytest.CaptureFixture[str]) -> None:
     assert umbrella.main(["data", "send"]) == 2
-    assert "did you mean 'group send'?" in capsys.readouterr().err
+    assert "did you mean `unisono group send`?" in capsys.readouterr().err
+
+
+def test_similar_command_of_another_group_is_not_suggested(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    assert umbrella.main(["data", "list"]) == 2
+    assert capsys.readouterr().err.endswith("`unisono data --help` lists all commands\n")
+
+
+@in_one_test("group", ["", *(name for name, x in umbrella.COMMANDS.items() if not x.module)])
+def test_every_suggestion_is_another_complete_command(
+    group: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    words, own = {name.split()[-1] for name in umbrella.COMMANDS}, umbrella.list_commands(group)
+    for word in sorted({*words, *(f"{each}x" for each in words)}.difference(own)):
+        assert umbrella.main([*group.split(), word]) == 2
+        match = re.search(r"did you mean `unisono (.+?)( --help)?`\?", capsys.readouterr().err)
+        assert match or not (word in words or word[:-1] in own), word
+        if match:
+            name, asks_for_help = match.groups()
+            assert name != f"{group} {word}".strip()
+            assert bool(umbrella.COMMANDS[name].module) != bool(asks_for_help)
+            assert name.startswith(group) or name.split()[-1] == word
+
+
+def test_help_offers_both_ways_to_start() -> None:
+    last = _run("--help").stdout.splitlines()[-1]
+    assert "`unisono member`" in last and "`unisonod`" in last
 
 
 def test_unknown_command_is_reported() -> None:
@@ -54,7 +83,7 @@ def test_unknown_command_is_reported() -> None:
 def test_mistyped_command_gets_suggestion() -> None:
     result = _run("statsu")
     assert result.returncode == 2
-    assert result.stderr == "unisono: unknown command 'statsu'; did you mean 'status'?\n"
+    assert result.stderr == "unisono: unknown command 'statsu'; did you mean `unisono status`?\n"
 
 
 @in_one_test("name", [name for name, command in umbrella.COMMANDS.items() if command.module])

@@ -17,6 +17,7 @@ import pytest
 
 import unisono
 from tests.support.requirements import REQUIREMENTS, covering_tests
+from unisono.cli.main import usage
 
 ROOT = Path(__file__).resolve().parents[2]
 SOURCE = ROOT / "src" / "unisono"
@@ -145,6 +146,16 @@ def test_debian_packaging_matches_the_project() -> None:
     required = re.findall(r"(?m)^ python3-(\S+) \(>= (\S+)\),", control)
     assert [">=".join(pair) for pair in required] == project["dependencies"]
     assert (ROOT / "debian" / "changelog").read_text().split()[1] == f"({unisono.__version__})"
+
+
+def test_one_sentence_says_what_unisono_is() -> None:
+    sentence = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["description"]
+    assert sentence.startswith("Unisono is ")
+    for text in usage(), unisono.__doc__:
+        assert " ".join(text.split()).startswith(sentence)
+    pages = "README.md", "docs/index.md", "docs/explanation/faq.md"
+    for name in *pages, "debian/control", "packaging/man/man1/unisono.1":
+        assert sentence in " ".join((ROOT / name).read_text().replace("\\-", "-").split()), name
 
 
 def test_no_large_files_are_committed() -> None:

@@ -14,6 +14,11 @@ from typing import Final, NamedTuple, NoReturn
 from unisono._base.version import VERSION
 from unisono._os.command import EXIT_USAGE, run_command
 
+PURPOSE: Final = (
+    "Unisono is a high-availability cluster engine that is compatible with Corosync,\n"
+    "with a replicated store, fencing and supervision built on it."
+)
+
 
 class Command(NamedTuple):
     """A subcommand, whose module defines `run(arguments) -> int`, or a group of subcommands."""
@@ -114,11 +119,12 @@ def usage(group: str = "") -> str:
     """Return the help text of a group, or of the top level."""
     program = f"unisono {group}".strip()
     rows = "\n".join(f"  {name:<12} {summary}" for name, summary in list_commands(group).items())
-    hint = "" if group else " To start the daemon, run `unisonod`."
-    return (
+    text = (
         f"usage: {program} COMMAND [ARGUMENT ...]\n\n{rows}\n\n"
-        f"Run `{program} COMMAND --help` for details.{hint}"
+        f"Run `{program} COMMAND --help` for details."
     )
+    start = "To start a store, run `unisono member`. To start a cluster node, run `unisonod`."
+    return text if group else f"{PURPOSE}\n\n{text}\n{start}"
 
 
 def _load(module: str) -> Callable[[Sequence[str]], int]:
@@ -143,9 +149,11 @@ def _explain(group: str, word: str | None) -> int:
 
     program = f"unisono {group}".strip()
     hint = f"`{program} --help` lists all commands"
-    full_names = {name.split()[-1]: name for name in COMMANDS}
-    if matches := get_close_matches(word, full_names, n=1):
-        hint = f"did you mean {full_names[matches[0]]!r}?"
+    # A command outside the group is worth suggesting only under its exact name.
+    names = {x.split()[-1]: x for x in COMMANDS if x.startswith(group) or x.split()[-1] == word}
+    if matches := get_close_matches(word, names, n=1):
+        name = names[matches[0]]
+        hint = f"did you mean `unisono {name}{'' if COMMANDS[name].module else ' --help'}`?"
     print(f"{program}: unknown command {word!r}; {hint}", file=sys.stderr)
     return EXIT_USAGE
 
