@@ -50,7 +50,7 @@ from unisono.engine.client.request import REQUEST_ID, call
 from unisono.engine.commands.local_config import state_directory
 from unisono.engine.wire import stream_protocol
 from unisono.fencing.paths import fenced_endpoint
-from unisono.store.client.url import MEMBER_RUN_DIR, SYSTEM_MEMBER_SOCKET
+from unisono.store.client.url import MEMBER_RUN_DIR, MEMBER_STATE_DIR, SYSTEM_MEMBER_SOCKET
 from unisono.store.commands.client_command import add_location, find_url
 
 EXIT_DAMAGED: Final = 2
@@ -67,7 +67,6 @@ STATE_DIRECTORIES: Final = {
 }
 """The default state directories of the daemons other than unisonod."""
 MEMBER: Final = "unisono-member"
-MEMBER_DATA_DIR: Final = Path("/var/lib/unisono-member")
 _STATUS_ENDPOINTS: Final = {"unisono-fenced": fenced_endpoint, "unisono-aisd": ais_status_endpoint}
 
 
@@ -363,8 +362,8 @@ def _ask_member(options: argparse.Namespace) -> tuple[Path | str, bytes]:
                 options, "blackbox", (options.request,), bytes
             )
     except (ConnectionLost, Unavailable) as error:
-        if any(each.parent == MEMBER_RUN_DIR for each in sockets) and MEMBER_DATA_DIR.is_dir():
-            return _read_member_directory(MEMBER_DATA_DIR, is_current=options.request)
+        if any(each.parent == MEMBER_RUN_DIR for each in sockets) and MEMBER_STATE_DIR.is_dir():
+            return _read_member_directory(MEMBER_STATE_DIR, is_current=options.request)
         raise DumpError(f"{error}; pass its data directory if the member has stopped") from None
 
 
@@ -384,9 +383,12 @@ def _fetch(options: argparse.Namespace) -> tuple[Path | str, bytes]:
     except (DumpError, ConnectionLost) as error:
         if options.daemon or instance or _runs_ring_daemon():
             raise
-        if not any(map(os.path.exists, (SYSTEM_MEMBER_SOCKET, MEMBER_DATA_DIR))):
-            advice = find_url(options).advise()
-            raise DumpError(f"{error}; there is no member either ({advice})") from error
+        if not any(map(os.path.exists, (SYSTEM_MEMBER_SOCKET, MEMBER_STATE_DIR))):
+            url = find_url(options)
+            if absence := url.explain_absence():
+                report_error("blackbox", absence)
+                raise
+            raise DumpError(f"{error}; there is no member either ({url.advise()})") from error
         return _ask_member(options)
     return path, read_file(path)
 

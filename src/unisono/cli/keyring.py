@@ -143,6 +143,8 @@ def _find_daemon(options: argparse.Namespace) -> Url | None:
     url = find_url(options)
     if url.text:
         return url if url.has_daemon else None
+    if absence := url.explain_absence():
+        report_error("auth keyring", absence)  # the daemon's absence is reported next
     with suppress(OSError, UnisonoError), stream_endpoint(None).connect(1.0):
         return url
     # Without unisonod, the system's member has a ring of its own, or runs on Corosync's.

@@ -84,6 +84,8 @@ def run(arguments: Sequence[str]) -> int:
         parser().error("--fenced takes only --instance, not the location of a member")
     try:
         target = Target(options)
+        if not options.fenced:
+            target.report_absence("metrics")
         if options.listen is None:
             return asyncio.run(_print_once(target, is_fenced=options.fenced))
         listener = Listener(options.listen)

@@ -267,7 +267,9 @@ def run(arguments: Sequence[str]) -> int:
     """Print the status and return the exit status."""
     options = parser().parse_args(arguments)
     try:
-        return (_watch if options.watch else _show)(Target(options), options)
+        target = Target(options)
+        target.report_absence("status")
+        return (_watch if options.watch else _show)(target, options)
     except UnisonoError as error:
         hint = "; run `unisono doctor` for details" * isinstance(error, ConnectionLost)
         return report_error("status", printable(f"{error}{hint}"), as_json=options.json)

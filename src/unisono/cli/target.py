@@ -11,17 +11,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 from msgspec import msgpack
 
-from unisono._base.errors import (
-    ConnectionLost,
-    PermissionDenied,
-    Unavailable,
-    UnisonoError,
-    UsageError,
-)
+from unisono._base.errors import PermissionDenied, Unavailable, UnisonoError, UsageError
 from unisono._daemon.instance import Instance
-from unisono._os.command import between
-from unisono._os.linux.endpoint import Endpoint
-from unisono.engine.client.discovery import connect_stream, libqb_endpoint, stream_endpoint
+from unisono._os.command import between, report_error
+from unisono.engine.client.discovery import is_listening, libqb_endpoint, stream_endpoint
 from unisono.engine.client.instance import find_instance
 from unisono.store.client.url import DefaultTimeout
 from unisono.store.commands.client_command import add_location, connect, find_url
@@ -89,19 +82,24 @@ class Target:
             return False
         if not self.has_member() or self._has_seen_daemon:
             return True
-        if _listens(stream_endpoint(self.instance)):
+        if is_listening(stream_endpoint(self.instance)):
             self._has_seen_daemon = True
             return True
-        if _listens(libqb_endpoint(self.instance, "cpg")):
+        if is_listening(libqb_endpoint(self.instance, "cpg")):
             return False  # Corosync
         has_crashed = os.access(Instance(self.instance).pid_file, os.F_OK)
         return has_crashed or not self.url.may_lack_daemon
 
     def explain(self, error: object) -> str:
         """Return the daemon's failure, and how to get a member if there is none either."""
-        if self.has_member():
+        if self.has_member() or self.url.explain_absence():  # `report_absence` has given the remedy
             return str(error)
         return f"{error}; there is no member either ({self.url.advise()})"
+
+    def report_absence(self, command: str) -> None:
+        """Print the remedy if there is nothing to observe, ahead of what is said of the daemon."""
+        if absence := self.url.explain_absence():
+            report_error(command, absence)
 
     async def read(self, *, diagnosis: bool = True) -> Reading | None:
         """Ask the member, if there is one. The connection stays open until `aclose`."""
@@ -159,11 +157,3 @@ class Target:
         client, self._client = self._client, None
         if client is not None:
             await client.close()
-
-
-def _listens(endpoint: Endpoint) -> bool:
-    try:
-        connect_stream(endpoint).close()
-    except (UnisonoError, OSError) as error:
-        return not isinstance(error, ConnectionLost)
-    return True

@@ -130,6 +130,8 @@ def run(arguments: Sequence[str]) -> int:
         target = Target(options)
     except UnisonoError as error:
         return report_error("doctor", printable(str(error)), as_json=options.json)
+    if not options.config:
+        target.report_absence("doctor")
     reading = next(reversed(target.read_once(PEER_REPORT_SECONDS)), None)
     store = reading.store if reading else None
     reports, saved = _check_all(target, reading, options.config, options.since)
@@ -165,9 +167,10 @@ def _check_all(
         reports[MEMBER] = member
     elif not used:
         place = f"in {instance}" if instance else "on this host"
+        advice = "" if target.url.explain_absence() else f"For a member, {target.url.advise()}. "
         finding = Finding(
             f"No daemon is running or configured {place}, and no member was found",
-            f"For a member, {target.url.advise()}. To try the daemons out, use `unisono dev run`",
+            f"{advice}To try the daemons out, use `unisono dev run`",
         )
         reports[RING.name] = Report(State.NOT_CONFIGURED, [finding])
     state_dir = instance or state_directory(config)

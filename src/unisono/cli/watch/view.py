@@ -83,6 +83,7 @@ def run(arguments: Sequence[str]) -> int:
     except UnisonoError as error:
         print(f"unisono view: {error}", file=sys.stderr)
         return EXIT_FAILED
+    target.report_absence("view")
     try:
         asyncio.run(_serve(target, listener))
     finally:

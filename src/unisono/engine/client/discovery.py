@@ -8,7 +8,7 @@ import socket
 from enum import Enum
 from pathlib import Path
 
-from unisono._base.errors import ClusterError, CsError, UsageError
+from unisono._base.errors import ClusterError, ConnectionLost, CsError, UnisonoError, UsageError
 from unisono._os.linux.endpoint import (
     Endpoint,
     default_endpoint,
@@ -51,6 +51,15 @@ def status_endpoint(directory: Path | None) -> Endpoint:
 def libqb_endpoint(directory: Path | None, service: str) -> Endpoint:
     """Return the endpoint of a libqb service of unisonod or Corosync, such as "cpg"."""
     return default_endpoint(service) if directory is None else instance_endpoint(directory, service)
+
+
+def is_listening(endpoint: Endpoint) -> bool:
+    """Return True if a server is there, even if it would refuse this user. This never blocks."""
+    try:
+        connect_stream(endpoint).close()
+    except (UnisonoError, OSError) as error:
+        return not isinstance(error, ConnectionLost)
+    return True
 
 
 def connect_stream(endpoint: Endpoint) -> socket.socket:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypedDict, TypeVar
 from urllib.parse import quote, unquote
 
 from unisono._base.errors import UsageError
+from unisono._base.inline_calls import run_inline
 from unisono._os.systemd import has_systemd
 from unisono._os.trusted_path import find_own_directory
 from unisono.engine.client.instance import find_instance
@@ -37,6 +38,8 @@ DAEMON: Final = "daemon:"
 TLS: Final = "tls://"
 MEMBER_RUN_DIR: Final = Path("/run/unisono-member")
 """The runtime directory of unisono-member.service."""
+MEMBER_STATE_DIR: Final = Path("/var/lib/unisono-member")
+"""The data directory of unisono-member.service."""
 SYSTEM_MEMBER_SOCKET: Final = MEMBER_RUN_DIR / "member.sock"
 """The default store, whether or not its member runs on top of the daemon."""
 TIMEOUT_SECONDS: Final = 10.0
@@ -106,6 +109,26 @@ class Url(NamedTuple):
         """Whether this names the system's member, which can also run on a ring of its own."""
         return self.has_daemon and self.instance is None
 
+    def explain_absence(self) -> str:
+        """Return the remedy if no member is selected and none is to be expected, or else "".
+
+        A host with a daemon, or with the directories of the system's member, may be booting or
+        restarting that member. Its clients wait, like those of a selected member.
+        """
+        if self.text or run_inline.get():  # a simulation has nothing to do with this host
+            return ""
+        if any(map(os.path.exists, (MEMBER_RUN_DIR, MEMBER_STATE_DIR))):
+            return ""
+        from unisono._os.linux.endpoint import Endpoint
+        from unisono.engine.client.discovery import is_listening, libqb_endpoint, stream_endpoint
+
+        if is_listening(stream_endpoint(None)) or is_listening(libqb_endpoint(None, "cpg")):
+            return ""
+        select = f"export {URL_VARIABLE}={UNIX}"
+        if is_listening(Endpoint("member", private_socket())):
+            return f"No member is selected. Yours is running: {select}"
+        return f"No member is selected. Start one with `unisono member`, then: {select}"
+
     def advise(self) -> str:
         """Return what to do if no member answers."""
         if self.data_dir:
@@ -158,6 +181,7 @@ class Destination(NamedTuple):
         options: dict[str, Any] = {"timeout": self.timeout, "lease": self.lease}
         if self.url:
             options |= {"namespace": self.url.namespace, "advice": self.url.advise()}
+            options["explain_absence"] = self.url.explain_absence
         return options
 
     @property

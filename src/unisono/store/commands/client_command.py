@@ -46,14 +46,14 @@ def add_location(group: argparse._ArgumentGroup) -> None:
     group.add_argument(
         "--url",
         metavar="URL",
-        help=f"tls://HOST:PORT,..., unix:PATH or daemon: (default: ${URL_VARIABLE}, or the member "
-        f"of ${INSTANCE_VARIABLE} or ${DATA_DIR_VARIABLE}, or unix:{SYSTEM_MEMBER_SOCKET})",
+        help=f"unisono://HOST:PORT,..., unix:[PATH] or daemon: (default: ${URL_VARIABLE}, or the "
+        f"member of ${INSTANCE_VARIABLE} or ${DATA_DIR_VARIABLE}, or unix:{SYSTEM_MEMBER_SOCKET})",
     )
     group.add_argument(
         "--credentials",
         type=Path,
         metavar="FILE",
-        help="file from `unisono auth credentials`, for tls:// (default: $UNISONO_CREDENTIALS)",
+        help="file from `unisono auth credentials`, for TLS (default: $UNISONO_CREDENTIALS)",
     )
     add_instance(group)
     group.add_argument(

@@ -237,7 +237,7 @@ class Lock:
                     self._was_queued and "it is not free"
                 )
                 message = f"lock {self._name!r} was not acquired in time: {reason or error}"
-                raise Unavailable(message) from None
+                raise Unavailable(self._session.explain_absence() or message) from None
 
     async def _attempt(self, *, waits: bool) -> bool:
         session = self._session

@@ -14,6 +14,7 @@ from unisono._base.errors import (
     ConfigError,
     CsError,
     PermissionDenied,
+    Unavailable,
     WireError,
 )
 from unisono._base.levels import UPGRADE_GUIDE
@@ -174,6 +175,8 @@ class Roster:
         """Returns the name of a `Target` in messages."""
         self.advice = ""
         """What to tell the user if no member answers."""
+        self.explain_absence: Callable[[], str] = str
+        """Returns why it is pointless to wait for a missing socket, or "" if it may yet appear."""
         self.versions = LEVELS, VERSION
         self._count = count
         self._first_node: int | None = None
@@ -553,3 +556,8 @@ class Channel:
         elif lasting and (self.status is NO_STATUS or is_hopeless):
             lasting[-1].args = (self.explain(),)
             self._user.on_refused(lasting[-1])
+        elif FileNotFoundError in kinds and self.status is NO_STATUS:
+            if absence := self._roster.explain_absence():
+                self._user.on_refused(Unavailable(absence))
+            else:  # a retry must not probe the daemon each time
+                self._roster.explain_absence = str

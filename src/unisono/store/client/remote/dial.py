@@ -168,7 +168,7 @@ class Dialer:
         elif self._credentials is None and dialer.get() is None:
             raise UsageError(
                 f"connecting to {address} requires credentials: create a file with `unisono "
-                "auth credentials NAME`, and pass it as `credentials`"
+                "auth credentials NAME`, and set UNISONO_CREDENTIALS to its path"
             )
         elif _find_family(target.host) is None:
             self._names[address] = target

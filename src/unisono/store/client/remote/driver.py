@@ -49,6 +49,7 @@ class BaseDriver(ABC):
         lease: float | None = None,
         namespace: str | None = None,
         advice: str = "",
+        explain_absence: Callable[[], str] = str,
     ) -> None:
         """Check the settings, without connecting. Raises UsageError."""
         if timeout is not None and not is_duration(timeout, 0):
@@ -58,6 +59,7 @@ class BaseDriver(ABC):
             raise UsageError(f"invalid lease {lease!r}: expected {low:g} to {high:g} seconds")
         self.addresses, self.timeout = [*dict.fromkeys(addresses)], timeout
         self._dial, self._lease, self._namespace, self._advice = dial, lease, namespace, advice
+        self.explain_absence = explain_absence
         self.next_number: Callable[[], int] = count(1).__next__
         """Numbers tickets. It continues in a forked child, which may already have drawn one."""
         self._reset()
@@ -89,7 +91,7 @@ class BaseDriver(ABC):
         if isinstance(self._dial, Dialer):
             roster.poll_credentials = self._dial.poll_credentials
             roster.describe = self._dial.describe
-        roster.advice = self._advice
+        roster.advice, roster.explain_absence = self._advice, self.explain_absence
         self._core = ClientCore(self, roster, self.step, self._lease or 0, self.timeout or inf)
         self._core.keeper.is_inherited = forks.current().is_ancestor
         self._is_calling_back = False

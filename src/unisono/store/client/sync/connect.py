@@ -40,7 +40,8 @@ def connect(
     Args:
         url: The cluster's URL, or the path of a daemon's instance directory. The default is the
             environment variable `UNISONO_URL`, or else the member in `UNISONO_MEMBER_DATA_DIR`, or
-            else `daemon:`.
+            else `daemon:`. In the last case, calls fail immediately on a host that has neither a
+            daemon nor the system's member.
         credentials: For TLS, the file from `unisono auth credentials`, or an `ssl.SSLContext` for
             your own PKI. The default is the file that `UNISONO_CREDENTIALS` names.
         timeout: The deadline of each call, in seconds, except for calls whose purpose is to wait.

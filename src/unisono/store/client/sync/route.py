@@ -62,6 +62,10 @@ class Route:
             is_absent = isinstance(error, ConnectionLost) or error.code is CsError.ACCESS
             if not (is_absent and url and url.may_lack_daemon):
                 raise
+            if absence := url.explain_absence():
+                failure = ConnectionLost(absence)
+                failure.add_note(f"For process groups: {error}")
+                raise failure from None
             if reason := self.session.try_members():
                 error.args = (f"No member answered ({reason}), and no daemon either: {error}",)
                 raise

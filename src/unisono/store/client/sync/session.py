@@ -346,8 +346,8 @@ class Session(Driver):
         try:
             self.until(lambda: self.core.channel.is_greeted)
         except Unavailable:
-            reason = self.explain_unavailability()
-            raise Unavailable(f"no member answered in time ({reason})") from None
+            reason = f"no member answered in time ({self.explain_unavailability()})"
+            raise Unavailable(self.explain_absence() or reason) from None
 
     def try_members(self) -> str:
         """Try each member once. Return why none has answered, or else an empty string."""
