@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from unisono._base.crypto import AUTHKEY_BYTES_MAX, expand_hex_key
-from unisono._base.errors import CsError, UnisonoError, UsageError
+from unisono._base.errors import ConnectionLost, CsError, UnisonoError, UsageError
 from unisono._base.limits import KEYRING_SECONDS_MAX
 from unisono._os.command import CommandParser, between, printable, report_error
 from unisono._os.linux.key_file import read_key_file
@@ -116,7 +116,7 @@ def parser() -> CommandParser:
 def run(arguments: Sequence[str]) -> int:
     """Run a keyring command and return the exit status."""
     options = parser().parse_args(arguments)
-    verb = Verb[options.verb.upper()]
+    verb, url = Verb[options.verb.upper()], None
     try:
         argument = options.kid if options.file is None else _read_key(options.file)
         if (url := _find_daemon(options)) is None:
@@ -125,6 +125,8 @@ def run(arguments: Sequence[str]) -> int:
             response = _run_on_daemon(options, url.instance, verb, argument)
             lines = _DESCRIBE[verb](response.body)
     except UnisonoError as error:
+        if url and isinstance(error, ConnectionLost) and (absence := url.explain_absence()):
+            report_error("auth keyring", absence)
         return report_error("auth keyring", error, as_json=options.json)
     if options.json:
         print(json.dumps(response.body, indent=2))
@@ -143,8 +145,6 @@ def _find_daemon(options: argparse.Namespace) -> Url | None:
     url = find_url(options)
     if url.text:
         return url if url.has_daemon else None
-    if absence := url.explain_absence():
-        report_error("auth keyring", absence)  # the daemon's absence is reported next
     with suppress(OSError, UnisonoError), stream_endpoint(None).connect(1.0):
         return url
     # Without unisonod, the system's member has a ring of its own, or runs on Corosync's.

@@ -162,7 +162,8 @@ class ExclusiveLock:
 
 def _in_use(directory: Path) -> StorageError:
     return StorageError(
-        f"{directory} is in use by a running member: stop it first, or use another data directory"
+        f"{directory} is in use by a running member: stop it first, or give each replica a data "
+        "directory of its own"
     )
 
 

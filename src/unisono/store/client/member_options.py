@@ -9,6 +9,10 @@ from unisono._base.limits import NODES_MAX
 
 DEFAULT_NAMESPACE: Final = "default"
 NAMESPACE_BYTES_MAX: Final = 64
+SHARING_ADVICE: Final = (
+    "If that is another worker of this application, run one `unisono member` on the host, and "
+    "call unisono.connect() in place of embedded()"
+)
 
 
 class MemberOptions(NamedTuple):

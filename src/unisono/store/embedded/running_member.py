@@ -52,6 +52,7 @@ from unisono.engine.net.ust.context import (
 )
 from unisono.engine.net.ust.wire import PEER_ADDRESSES_SENT, Peers
 from unisono.engine.ring_interface import StoreVote
+from unisono.store.client.member_options import SHARING_ADVICE
 from unisono.store.embedded.member import DirectChannels, RingMember
 from unisono.store.embedded.member_log import BACKGROUND_LOG, MemberLog
 from unisono.store.embedded.peer_table import Addresses, NameResolver, NotResolved, Peer, PeerTable
@@ -68,10 +69,6 @@ NO_KEY_FILE: Final = Path("/nonexistent")
 SAVED_KEY: Final = Path("keys", "cluster.key")
 ORIGIN: Final = "origin"
 """The file that identifies the configured key. It is written last, and validates the saved keys."""
-SHARING_ADVICE: Final = (
-    "If that is another worker of this application, run one `unisono member` on the host, and "
-    "call unisono.connect() in place of embedded()"
-)
 _TOKEN_PER_NODE_NS: Final = 650 * MS
 """Corosync's `token_coefficient`, which embedded members apply only beyond five nodes."""
 _DEFAULT_CONFIGURATION: Final = """

@@ -13,14 +13,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import mkdtemp
-from typing import Final
+from typing import Any, Final
 
 from unisono._base.errors import ConfigError, UnisonoError, UsageError
 from unisono._os.linux.listen_socket import check_socket_path
 from unisono.replication.storage.layout import check_directory, check_layout, lock_directory
 from unisono.replication.storage.records import storage_errors
-from unisono.store.embedded.peer_table import Peer
-from unisono.store.embedded.running_member import SHARING_ADVICE
+from unisono.store.client.member_options import SHARING_ADVICE
 from unisono.store.wire.addresses import parse_address
 
 _NAMES: Final = "listen|advertise|peers|size|namespace|failover_timeout"
@@ -70,15 +69,16 @@ def check_address(address: str, data_dir: Path, *, may_await_dns: bool) -> None:
         if data_dir.exists() or Path(target).absolute().parent != data_dir:
             check_socket_path(target)
         return
+    bound: tuple[Any, ...] = ()
     try:
-        for family, *_, address in socket.getaddrinfo(*target, type=socket.SOCK_STREAM):
+        for family, *_, bound in socket.getaddrinfo(*target, type=socket.SOCK_STREAM):
             with socket.socket(family) as trial:  # it does not listen, so no client gets through
                 trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 if family == socket.AF_INET6:
                     trial.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-                trial.bind(address)
+                trial.bind(bound)
     except OSError as error:
         # A new container's name may lead nowhere, or to its old address, until the ring has formed.
         is_lasting = error.errno in {errno.EADDRINUSE, errno.EACCES}
-        if is_lasting or not (may_await_dns and Peer(*target).is_name):
+        if is_lasting or target.host in bound or not may_await_dns:
             raise
