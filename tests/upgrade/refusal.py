@@ -7,9 +7,11 @@ from tests.upgrade.hosts import Hosts
 from tests.upgrade.releases import Release
 
 
-def wait_for_refusal(hosts: Hosts, name: str, *both: Release) -> None:
+def wait_for_refusal(hosts: Hosts, name: str, *both: Release, start: int = 0) -> None:
+    """Wait for a refusal in the log of `name`, from the offset `start` onwards."""
+
     def is_reported() -> bool:
-        lines = re.findall("version mismatch.*", hosts.log(name))
+        lines = re.findall("version mismatch.*", hosts.log(name)[start:])
         return any(all(release.version in line for release in both) for line in lines)
 
     hosts.wait(f"{name} to report a refusal that names both releases", is_reported)
@@ -17,11 +19,14 @@ def wait_for_refusal(hosts: Hosts, name: str, *both: Release) -> None:
 
 def try_release(deployment: Deployment, refused: Release, running: Release, *clients: str) -> None:
     """Run `refused` on node 3. It and `clients` must report the mismatch while the others serve."""
+    hosts, previous = deployment.hosts, deployment.process(3)
+    logged = len(hosts.log(previous))  # an earlier process of that name may have refused its data
     deployment.start(3, refused)
     name = deployment.process(3)
-    with deployment.hosts.expendable(name):
-        for each in (name, *clients):
-            wait_for_refusal(deployment.hosts, each, refused, running)
+    with hosts.expendable(name):
+        wait_for_refusal(hosts, name, refused, running, start=logged if name == previous else 0)
+        for client in clients:
+            wait_for_refusal(hosts, client, refused, running)
         deployment.check_absence(3)
 
 

@@ -73,7 +73,11 @@ def test_store_is_refused(deploy: Deploy, pair: list[Release]) -> None:
     store.boot()
     check_directory_and_peer(store, other, DATA_DIR)
     assert_clients_refused(store, other, running)
-    assert_command_refused(store, other, "admin", "status", DATA_DIR)
+    if other.name == "head":  # the admin protocol is unchanged, so the new command can ask
+        members = store.hosts.query(1, other, "admin", "status", DATA_DIR)["members"]
+        assert {member["release"] for member in members} == {running.version}
+    else:  # the old command does not know the member's socket, and reads the files
+        assert_command_refused(store, other, "admin", "status", DATA_DIR)
 
     store.hosts.query(1, running, "admin", "backup", DATA_DIR, BACKUP)
     before = store.hosts.path(1, BACKUP).read_bytes()
