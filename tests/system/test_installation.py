@@ -142,7 +142,8 @@ def test_instruction_installs_what_it_is_for(
         build_wheel(place)
     if instruction.file_name:
         commit = place.run("git rev-parse HEAD", place.clone).strip()
-        text = instruction.text.replace("REPOSITORY@COMMIT", f"{place.clone.as_uri()}@{commit}")
+        url = f"file://localhost{place.clone}"  # Debian 12's pip rejects a URL without a host
+        text = instruction.text.replace("REPOSITORY@COMMIT", f"{url}@{commit}")
         (tmp_path / instruction.file_name).write_text(text)
     elif command.startswith("uv add"):
         place.run("uv init --bare --name orders")
