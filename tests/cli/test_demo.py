@@ -29,7 +29,7 @@ IN_NODES = """
 engine.PROGRAM = engine.PROGRAM[0], "-c", '''
 import asyncio, sys
 from unisono.cli.demo.replica import MessageList as List, main
-apply, restore = List.apply, List.restore
+apply = List.apply
 {}
 asyncio.run(main(*sys.argv[1:]))
 '''
@@ -53,7 +53,10 @@ tempfile.tempdir = {folder!r}
 FAULTS = {
     "reordered": (
         "engine",
-        IN_NODES.format("List.restore = lambda self, records: restore(self, [*records][::-1])"),
+        IN_NODES.format(
+            "if 'node3' in sys.argv[1]:\n"
+            "    List.apply = lambda self, m: self.messages.insert(-1, m.decode())"
+        ),
         "in the same order",
     ),
     "lost-everywhere": (

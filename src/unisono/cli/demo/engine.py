@@ -25,7 +25,7 @@ class Node(ChildProcess):
 
     def __init__(self, key_file: Path, number: int, peers: Sequence[str]) -> None:
         self._file = key_file.with_name(f"node{number}.json")
-        command = [*PROGRAM, self._file, key_file, peers[number - 1], *peers]
+        command: list[str | Path] = [*PROGRAM, self._file, key_file, peers[number - 1], *peers]
         super().__init__(f"node {number}", command, self._file.with_suffix(".log"))
 
     def kill(self) -> None:
@@ -91,7 +91,7 @@ def _compare(scenario: Scenario, nodes: Sequence[Node]) -> None:
 
     def have_settled() -> bool:
         reports[:] = [node.report() for node in nodes]
-        return all(not each.is_sending and each.index == reports[0].index for each in reports)
+        return all(not each.is_sending and each.applied == reports[0].applied for each in reports)
 
     for node in nodes:
         node.send_signal(signal.SIGUSR1)

@@ -29,7 +29,7 @@ class Report(NamedTuple):
     messages: Sequence[str] = ()
     nodes: int = 0
     """The number of nodes in the group, as this one sees it."""
-    index: int = 0
+    applied: int = 0
     """How far the replica has come in the order that all nodes share."""
     is_sending: bool = True
 
