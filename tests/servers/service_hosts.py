@@ -63,7 +63,7 @@ printf '127.0.0.1 localhost\n192.0.2.1 one\n192.0.2.2 two\n' >/etc/hosts
 
 
 @cache
-def _debs() -> dict[str, bytes]:
+def debs() -> dict[str, bytes]:
     """Return the packages in $UNISONO_DEBS, or else those built from the working tree."""
     with tempfile.TemporaryDirectory() as scratch:
         directory = os.environ.get("UNISONO_DEBS") or build_packages(Path(scratch), "--no-lintian")
@@ -74,7 +74,7 @@ def _debs() -> dict[str, bytes]:
 def hosts(route: str, count: int) -> Iterator[list[Container]]:
     """Boot containers and set them up by one of the routes in `INSTALL`."""
     drop_in = ROOT / "packaging" / "systemd" / "corosync-drop-in.conf"
-    files = {} if route == STOCK else _debs() | {drop_in.name: drop_in.read_bytes()}
+    files = {} if route == STOCK else debs() | {drop_in.name: drop_in.read_bytes()}
     with containers(debian_tree(PACKAGES), count) as booted:
         for host in booted:
             for name, content in files.items():
