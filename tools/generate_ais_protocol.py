@@ -118,6 +118,53 @@ object. To reopen an object after a reconnection, pass the `incarnation` from it
 | number | message | fields |
 |---|---|---|
 """
+FUNCTIONS = """
+## Requests for the standard functions
+
+A request's result is `Done` unless the table names another. A function and its asynchronous form
+use the same request, and a connection stands for a service handle. Error codes have the values of
+`SaAisErrorT`, as listed with [the standard functions](ais-functions.md).
+
+| function | request | result |
+|---|---|---|
+| `saClmClusterTrack` | `TrackCluster` | `ClusterView` |
+| `saClmClusterTrackStop` | `StopTracking` | |
+| `saClmClusterNodeGet` | `GetNode` | `ClusterNode` |
+| Closing or unlinking any object | `Close`, `Unlink` | |
+| `saCkptCheckpointOpen` | `OpenCheckpoint` | `Opened` |
+| `saCkptCheckpointRetentionDurationSet` | `SetRetention` | |
+| `saCkptCheckpointStatusGet` | `GetCheckpointStatus` | `CheckpointStatus` |
+| `saCkptActiveReplicaSet`, `saCkptCheckpointSynchronize` | `SetActiveReplica`, `Synchronize` | |
+| `saCkptSectionCreate` | `CreateSection` | `SectionName` |
+| `saCkptSectionDelete`, `saCkptSectionExpirationTimeSet` | `DeleteSection`, `SetExpiration` | |
+| `saCkptSectionIterationInitialize` | `Iterate` | `SectionNames` |
+| `saCkptSectionIterationNext` | `NextSection` | `SectionStatus` |
+| `saCkptCheckpointWrite`, `saCkptSectionOverwrite` | `Write`, `Overwrite` | |
+| `saCkptCheckpointRead` | `Read` | `ReadData` |
+| `saEvtChannelOpen` | `OpenChannel` | `Opened` |
+| `saEvtEventPublish` | `Publish` | `Published` |
+| `saEvtEventRetentionTimeClear` | `ClearRetention` | |
+| `saEvtEventSubscribe`, `saEvtEventUnsubscribe` | `Subscribe`, `Unsubscribe` | |
+| `saMsgQueueOpen` | `OpenQueue` | `Opened` |
+| `saMsgQueueStatusGet` | `GetQueueStatus` | `QueueStatus` |
+| `saMsgQueueRetentionTimeSet` | `SetQueueRetention` | |
+| `saMsgQueueGroupCreate`, `saMsgQueueGroupDelete` | `CreateGroup`, `Unlink` | |
+| `saMsgQueueGroupInsert`, `saMsgQueueGroupRemove` | `InsertQueue`, `RemoveQueue` | |
+| `saMsgQueueGroupTrack` | `TrackGroup`, until `Close` | `GroupMembers` |
+| `saMsgMessageSend`, `saMsgMessageReply` | `Send`, `Reply` | |
+| `saMsgMessageSendReceive` | `Send` with `reply_bytes_max` | `Replied` |
+| `saMsgMessageGet` | `Get` | `Received` |
+| `saMsgMessageCancel` | `CancelGets` | |
+| `saLckResourceOpen` | `OpenResource` | `Opened` |
+| `saLckResourceLock` | `Lock` | `Locked` |
+| `saLckResourceUnlock`, `saLckLockPurge` | `Unlock`, `Purge` | |
+
+Of the other requests, `CheckAccess` returns `AccessDecision`, `GetLimits` returns `Limits`,
+`ListObjects` returns `Objects`, and `GetOutcome` returns `Outcome`.
+
+The notifications are `Closed`, `QuorumChanged`, `ClusterView`, `SectionsChanged`, `EventDelivered`,
+`MessageArrived`, `QueueCapacity`, `GroupMembers`, `LockWanted`, `Renewed` and `Recalled`.
+"""
 
 
 def kind_name(kind: Any) -> str:
@@ -186,6 +233,7 @@ def text() -> str:
     lines += [
         f"| {number} | `{kind.__name__}` | {fields(kind)} |\n" for number, kind in MESSAGES.items()
     ]
+    lines.append(FUNCTIONS)
     return "".join(lines)
 
 

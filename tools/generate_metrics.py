@@ -15,7 +15,7 @@ HEAD = """\
 # Metrics
 
 `unisono metrics` exports these metrics to standard output or [over
-HTTP](../how-to/monitor.md#monitor-a-cluster-with-prometheus), and a member [serves them
+HTTP](../how-to/monitor.md#with-prometheus), and a member [serves them
 itself](../how-to/monitor.md#scrape-the-members). Their names, labels and units are
 stable. Counters are reset when the process starts; those of a log target are reset when the target
 is opened.
