@@ -10,12 +10,15 @@ from typing import Any, Final
 from tests.interop.engine.differential_driver import Burst, Event, Mark, Message, Ring, View
 from tests.rigs.namespaces.cpg_client import CpgClient
 from tests.rigs.namespaces.ring import LabError, RingLab
+from unisono.engine.totem.wire import TYPE_MCAST, TYPE_OFFSET, TYPE_SLICE
 
 GROUP: Final = "choir"
 CLIENT: Final = str(Path(__file__).with_name("differential_client.py"))
 WAIT_SECONDS_MAX: Final = 60
-SMALL_BYTES_MAX: Final = 700
-"""UDP length above which `drop_multicasts` drops packets. Tokens are smaller."""
+MULTICASTS: Final = (
+    f"meta l4proto udp @th,{8 * (8 + TYPE_OFFSET)},8 {{ {TYPE_MCAST}, {TYPE_SLICE} }}"
+)
+"""An nft match by message type. A limit on size would let Unisono resend a message in slices."""
 
 
 class RealDriver:
@@ -112,7 +115,7 @@ class RealDriver:
 
     def drop_multicasts(self, node: int) -> None:
         self._filtered_nodes.append(node)
-        self.lab.network.drop(node, f"meta l4proto udp udp length > {SMALL_BYTES_MAX}")
+        self.lab.network.drop(node, MULTICASTS)
 
     def restore_multicasts(self) -> None:
         for node in self._filtered_nodes:

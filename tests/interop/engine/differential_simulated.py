@@ -194,8 +194,8 @@ class SimulatedDriver:
         self.cluster.heal()
 
     def drop_multicasts(self, node: int) -> None:
-        rule = Rule(DatagramKind.MCAST, None, NodeId(node), UNLIMITED, "drop")
-        self.cluster.network.add_rule(rule)
+        for kind in (DatagramKind.MCAST, DatagramKind.SLICE):
+            self.cluster.network.add_rule(Rule(kind, None, NodeId(node), UNLIMITED, "drop"))
 
     def restore_multicasts(self) -> None:
         self.cluster.network.clear_faults(self._options)
