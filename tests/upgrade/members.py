@@ -40,6 +40,7 @@ class Members(Deployment):
         before = self._status(1)["level"]
         outcome = self.hosts.query(1, self.new, "admin", "raise-level", "--yes", DATA_DIR)
         assert outcome.get("previous_level") == before, outcome
+        self.client_releases = (self.new,)  # the members now refuse the old release's commands
         self.hosts.wait(
             "a higher level", lambda: all(self._status(n)["level"] > before for n in NODES)
         )
