@@ -10,6 +10,7 @@ from tests.engine.config.texts import HOST, RESOLVER, conf, errors_of, node, rea
 from tests.support.cases import in_one_test
 from unisono._base.ids import MS
 from unisono._base.limits import KNET_FRAME_BYTES_MAX
+from unisono._base.optional import describe_missing
 from unisono.engine.config import LoadedConfig, load
 from unisono.engine.config.schema import directive
 from unisono.engine.config.settings import KnetSettings, LinkSettings
@@ -274,7 +275,7 @@ def test_missing_compression_package_is_named_in_error(
 ) -> None:
     monkeypatch.setitem(sys.modules, "zstandard", None)  # makes the import fail
     [line] = errors_of(conf("knet_compression_model: zstd", transport="knet"))
-    assert line.endswith("zstd requires the Python package zstandard, which is not installed")
+    assert line.endswith(f"for zstd, {describe_missing('zstandard', 'python3-zstandard')}")
 
 
 @pytest.mark.parametrize("model", MODELS)

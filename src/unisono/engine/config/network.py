@@ -32,7 +32,7 @@ from unisono.engine.config.settings import (
     TransportSettings,
 )
 from unisono.engine.config.timers import token_ms
-from unisono.engine.wire.compression import MODELS, missing_package
+from unisono.engine.wire.compression import MODELS, check_installed
 
 _BROADCAST: Final = "255.255.255.255"
 _CLUSTER_ID_MASK: Final = 0xFFFF
@@ -78,9 +78,8 @@ def _check_compression(totem: Block) -> None:
         allowed = ", ".join(("none", *MODELS))
         reason = f"{model} is not supported; use one of these on all nodes: {allowed}"
         totem.error("knet_compression_model", reason)
-    elif package := missing_package(model):
-        reason = f"{model} requires the Python package {package}, which is not installed"
-        totem.error("knet_compression_model", reason)
+    elif remedy := check_installed(model):
+        totem.error("knet_compression_model", f"for {model}, {remedy}")
     elif level not in levels:
         allowed = f"allowed with {model}: {levels[0]}..{levels[-1]}"
         totem.error("knet_compression_level", f"found {level}; {allowed}")

@@ -5,13 +5,16 @@ Libraries are imported on first use, because few clusters enable compression and
 optional dependencies.
 """
 
+import sys
 from collections.abc import Callable
+from functools import cache
 from importlib import import_module
 from typing import Any, Final, NamedTuple
 
 from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import Buffer
 from unisono._base.limits import KNET_LZMA_BYTES_MAX, KNET_MESSAGE_BYTES_MAX
+from unisono._base.optional import describe_missing
 
 
 class _Model(NamedTuple):
@@ -106,17 +109,21 @@ MODELS: Final = {name: model.levels for name, model in _MODELS.items()}
 _BY_NUMBER: Final = {model.number: name for name, model in _MODELS.items()}
 
 
-def missing_package(model: str) -> str:
-    """Return the package to install for `model`, or an empty string if it is available."""
+def check_installed(model: str) -> str:
+    """Return how to install the package that `model` needs, or "" if it is available."""
     try:
         import_module(_MODELS[model].module)
     except ModuleNotFoundError:
-        return _package(model)
+        return _describe_missing(model)
     return ""
 
 
-def _package(model: str) -> str:
-    return _MODELS[model].module.partition(".")[0]
+@cache  # a peer can cause this error with every packet
+def _describe_missing(model: str) -> str:
+    package = _MODELS[model].module.partition(".")[0]
+    if package in sys.stdlib_module_names:
+        return f"this Python was built without the {package} module"
+    return describe_missing(package, f"python3-{package}")
 
 
 def compress(model: str, level: int, message: bytes) -> tuple[int, bytes]:
@@ -133,9 +140,7 @@ def compress(model: str, level: int, message: bytes) -> tuple[int, bytes]:
     try:
         library = import_module(codec.module)
     except ModuleNotFoundError as error:
-        raise UsageError(
-            f"compression model {model} requires the Python package {_package(model)}"
-        ) from error
+        raise UsageError(f"cannot compress with {model}: {_describe_missing(model)}") from error
     compressed = codec.compress(library, message, level)
     return (codec.number, compressed) if len(compressed) < len(message) else (0, message)
 
@@ -151,7 +156,7 @@ def decompress(number: int, data: Buffer) -> bytes:
     try:
         message = codec.decompress(import_module(codec.module), data)
     except ModuleNotFoundError as error:
-        raise WireError(f"cannot decompress {model} message: install {_package(model)}") from error
+        raise WireError(f"cannot decompress {model} message: {_describe_missing(model)}") from error
     except Exception as error:  # the libraries have no common exception type
         raise WireError(f"cannot decompress {model} message: {error}") from error
     if len(message) > KNET_MESSAGE_BYTES_MAX:

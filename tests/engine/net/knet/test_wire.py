@@ -1,5 +1,6 @@
 """Tests of the knet wire format against packets captured from libknet."""
 
+import re
 import sys
 from contextlib import suppress
 from typing import Any
@@ -13,6 +14,7 @@ from tests.support.cases import in_one_test, one_in
 from unisono._base.errors import UsageError, WireError
 from unisono._base.ids import NodeId
 from unisono._base.limits import KNET_MESSAGE_BYTES_MAX
+from unisono._base.optional import describe_missing
 from unisono.engine.net.knet.crypto import PacketCrypto, Seal, make_seal
 from unisono.engine.net.knet.wire import (
     Data,
@@ -27,7 +29,7 @@ from unisono.engine.net.knet.wire import (
     encode_message,
     encode_packet,
 )
-from unisono.engine.wire.compression import MODELS, compress, decompress, missing_package
+from unisono.engine.wire.compression import MODELS, check_installed, compress, decompress
 
 ONE = NodeId(1)
 CLOCK = encode_clock(3_000_000_007)
@@ -187,7 +189,7 @@ def test_compression_round_trips_and_limits_output_size(model: str, level: int) 
     number, text = compress(model, level, message)
     assert number and len(text) < 200
     assert decompress(number, text) == message
-    assert not missing_package(model)
+    assert not check_installed(model)
     for damaged in (text[:-9], text[:3], b"", text[:20] + b"~~~~" + text[24:]):
         with pytest.raises(WireError, match=f"{model} message"):
             decompress(number, damaged)
@@ -215,8 +217,9 @@ def test_missing_compression_package_is_named_in_error(
 ) -> None:
     monkeypatch.setitem(sys.modules, "lz4", None)  # simulate a missing package
     monkeypatch.delitem(sys.modules, "lz4.block", raising=False)
-    assert missing_package("lz4") == "lz4"
-    with pytest.raises(WireError, match="install lz4"):
+    remedy = describe_missing("lz4", "python3-lz4")
+    assert check_installed("lz4") == remedy
+    with pytest.raises(WireError, match=re.escape(remedy)):
         decompress(2, b"text")
-    with pytest.raises(UsageError, match="requires the Python package lz4"):
+    with pytest.raises(UsageError, match=re.escape(remedy)):
         compress("lz4", 0, b"text")
