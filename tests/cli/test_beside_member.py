@@ -30,7 +30,7 @@ WITH_MAJORITY = [
     ("data delete config size", 0, ""),
     ("data get config colour", 0, "green"),
     ("data watch config --after=1 --count=1", 0, "put"),
-    ("data dead-letters list jobs", 0, ""),
+    ("data dead-letters list jobs", 1, "there is no Queue"),
     ("lock job -- echo inside", 0, "inside"),
     ("status", 0, "{name}"),
     ("doctor --since=0", 0, "No problems found"),

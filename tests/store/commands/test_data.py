@@ -101,7 +101,7 @@ def test_bytes_pass_through_unchanged(run: Run, monkeypatch: pytest.MonkeyPatch)
 
 def test_reading_creates_no_dict(run: Run) -> None:
     assert [*map(run, ("get absent", "get absent a", "delete absent a"))] == [
-        (0, ""),
+        (1, ""),
         (1, ""),
         (1, ""),
     ]
@@ -114,11 +114,14 @@ def test_reading_creates_no_dict(run: Run) -> None:
     [
         ("get known-not a", 1, "there is no Dict 'known-not'"),
         ("get know a", 1, "there is no Dict 'know'"),
-        ("get know", 0, "there is no Dict 'know'"),
+        ("get know a --prefix", 1, "there is no Dict 'know'"),
+        ("get known a --prefix", 0, ""),
+        ("get know", 1, "there is no Dict 'know'"),
         ("get known a", 1, "'known' has no key 'a'"),
         ("delete know a", 1, "there is no Dict 'know'"),
         ("delete known a", 1, "'known' has no key 'a'"),
-        ("dead-letters list know", 0, "there is no Queue 'know'"),
+        ("dead-letters purge know", 1, "there is no Queue 'know'"),
+        ("dead-letters list know", 1, "there is no Queue 'know'"),
         ("dead-letters retry know 1", 1, "there is no Queue 'know'"),
     ],
 )

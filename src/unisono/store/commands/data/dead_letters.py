@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
-from unisono._os.command import CommandParser, report_error
+from unisono._os.command import CommandParser
 from unisono.store.client.aio.job_queue import Queue
 from unisono.store.client.entries import Job
 from unisono.store.commands.client_command import STATUSES, Call, add_connection, run_client
@@ -25,7 +25,7 @@ def parser() -> CommandParser:
         {
             **STATUSES,
             0: "the jobs were listed, retried or purged",
-            common.EXIT_NO: "an ID is not that of a dead letter, so nothing was changed",
+            common.EXIT_NO: "no such Queue or dead letter, so nothing was changed",
             **common.WRITE_STATUSES,
         },
     )
@@ -51,12 +51,10 @@ async def _run(options: argparse.Namespace, call: Call) -> int:
             found.append(job.id)
             if options.action == "list":
                 _print_job(job, as_json=options.json)
-    absence = "" if found else await common.explain_absence(call, "Queue", options.queue)
+    if not found and (absence := await common.explain_absence(call, "Queue", options.queue)):
+        return common.decline(NAME, options, absence)
     if missing := wanted.difference(found):
-        reason = absence or f"{options.queue!r} has no dead letter {min(missing)}"
-        return common.decline(NAME, options, reason)
-    if absence:
-        report_error(NAME, absence)
+        return common.decline(NAME, options, f"{options.queue!r} has no dead letter {min(missing)}")
     if options.action == "list":
         return 0
     verb, act = ("retried", queue.retry) if options.action == "retry" else ("purged", queue.discard)

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
-from unisono._os.command import CommandParser, printable, report_error
+from unisono._os.command import CommandParser, printable
 from unisono.store.client.aio.dictionary import Dict
 from unisono.store.commands.client_command import Call, run_client
 from unisono.store.commands.data import common
@@ -19,7 +19,7 @@ def parser() -> CommandParser:
         "Print the value of KEY in a replicated Dict. The read is linearizable. Strings and bytes "
         "are printed as they are, and other values as JSON. With --prefix, or without KEY, print "
         "one line for each key, in sorted order, with a tab before the value.",
-        {0: "the key exists, or keys were listed", common.EXIT_NO: "no such key"},
+        {0: "the key exists, or keys were listed", common.EXIT_NO: "no such key or Dict"},
     )
     parser.add_argument("key", nargs="?", type=common.parse_text, metavar="KEY", help="the key")
     parser.add_argument("--prefix", action="store_true", help="list all keys that start with KEY")
@@ -37,7 +37,7 @@ async def _get(options: argparse.Namespace, call: Call) -> int:
     call.limit.reschedule(None)  # the reader of the output may be slow
     if options.prefix or options.key is None:
         if absence := await common.explain_absence(call, "Dict", options.dict):
-            report_error("data get", absence)  # but the listing succeeds, as it does in Python
+            return common.decline("data get", options, absence)
         entries = table.entries(options.key or "")
         if options.json:
             records = [each._asdict() async for each in entries]
