@@ -112,10 +112,21 @@ def test_member_names_a_bad_option_before_it_does_anything(
     assert {each.name for each in tmp_path.rglob("*")} <= {"unisono-member"}
 
 
-def test_busy_ring_port_is_reported_without_advice_for_python() -> None:
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        "--listen 127.0.0.1:{0}",
+        "--listen 127.0.0.1:{0} --key-file key",
+        "--listen 0.0.0.0:{0} --advertise 127.0.0.1:{0} --key-file key",
+    ],
+)
+def test_busy_ring_port_is_reported_first_and_without_advice_for_python(
+    tmp_path: Path, arguments: str
+) -> None:
     with socket.socket(type=socket.SOCK_DGRAM) as busy:
         busy.bind(("127.0.0.1", 0))
-        result = command("member", "--listen", f"127.0.0.1:{busy.getsockname()[1]}")
+        result = command("member", *arguments.format(busy.getsockname()[1]).split(), cwd=tmp_path)
+    assert not (tmp_path / "key").exists()
     assert "another program is using it" in result.stderr
     assert "embedded" not in result.stderr
 

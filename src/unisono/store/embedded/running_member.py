@@ -43,6 +43,7 @@ from unisono.engine.driver.key_files import load_authkeys
 from unisono.engine.driver.keyring_driver import write_keys
 from unisono.engine.limits import extra_nodes
 from unisono.engine.net.links.events import PeerGone
+from unisono.engine.net.sockets.datagrams import bind_ring_socket, own_address
 from unisono.engine.net.ust.authkeys import Authkey, Authkeys
 from unisono.engine.net.ust.context import (
     PeersReceived,
@@ -163,10 +164,11 @@ class _MemberHandle:
     async def run(self) -> RunningMember:
         """Start the member and its peer tracker, and wait for a ring."""
         settings = self._make_settings(await self._resolve_local_address())
-        member = self._member = RingMember(settings, log=self._log, key_store=self._load_keys())
-        if self._spec.keyring.source:
-            self._spec.keyring.rotate = member.rotate
         try:
+            keys = self._load_keys(settings)
+            member = self._member = RingMember(settings, log=self._log, key_store=keys)
+            if self._spec.keyring.source:
+                self._spec.keyring.rotate = member.rotate
             member.start()
         except AddressUnavailable as error:
             if getattr(error.__cause__, "errno", 0) != errno.EADDRINUSE:
@@ -226,12 +228,14 @@ class _MemberHandle:
         settings = make_settings(spec.name, str(NO_KEY_FILE), spec.members, addresses)
         return replace(settings, failover=spec.failover)
 
-    def _load_keys(self) -> MemberKeyStore | None:
+    def _load_keys(self, settings: Settings) -> MemberKeyStore | None:
         keyring = self._spec.keyring
         keyring.cluster, source = self._spec.name, keyring.source
-        if isinstance(source, Path) and ensure_key_file(source):
-            text = f"created a new key in {source}: copy it to the members on other hosts"
-            self._log.write(logging.INFO, text)
+        if isinstance(source, Path) and not os.access(source, os.F_OK):
+            _check_port(settings)  # a member that cannot start must not leave a new key behind
+            if ensure_key_file(source):
+                text = f"created a new key in {source}: copy it to the members on other hosts"
+                self._log.write(logging.INFO, text)
         return MemberKeyStore(keyring, self._spec.data_dir) if source else None
 
     async def _await_ring(self, member: RingMember) -> None:
@@ -245,6 +249,13 @@ class _MemberHandle:
                 "timed out forming a ring: other members respond, but not all of them can reach "
                 "each other; see the warnings of the `unisono` logger"
             )
+
+
+def _check_port(settings: Settings) -> None:
+    """Raise ConfigError if the member has an address, and cannot bind to it."""
+    me = next(node for node in settings.nodes if node.node_id == settings.node_id)
+    for host in me.addresses:
+        bind_ring_socket(own_address(*(me.bind or (host, me.port))), on_log=None).close()
 
 
 # -- Engine settings -------------------------------------------------------------------------------
