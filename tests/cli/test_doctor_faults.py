@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from tests.cli.observed_cluster import SYSTEMD, ObservedCluster
+from tests.cli.observed_cluster import EPOCH_NS, SYSTEMD, ObservedCluster
 from unisono._base.ids import SECOND, NodeId
 from unisono._base.log_events import Log, LogEvent
 from unisono.cli.doctor.ring_rules import examine
@@ -89,6 +89,25 @@ def test_staggered_start_is_no_fault(transport: str) -> None:
     cluster.gray.form([3])
     cluster.gray.wait(4)
     assert cluster.doctor() == ("healthy", [], [])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_restart", [False, True])
+def test_last_report_of_a_silent_node_does_not_backdate_its_silence(is_restart: bool) -> None:
+    cluster = formed("knet", (1, 2, 3) if is_restart else (1, 3), nodes=3)
+    if is_restart:
+        cluster.gray.degrade("stop 2")
+    cluster.gray.wait(4)
+    cluster.status()  # node 3 reports that it cannot reach node 2, and is never asked again
+    cluster.gray.restore()
+    cluster.gray.form(() if is_restart else [2])
+    cluster.gray.wait(20)
+    cut_at = (EPOCH_NS + cluster.gray.now) / SECOND
+    cluster.gray.degrade("cut 3")
+    cluster.gray.wait(12)
+    (finding,) = [each for each in cluster.doctor().findings if each.end is None]
+    assert (finding.cause, finding.nodes) == ("silent", (3,))
+    assert finding.start == pytest.approx(cut_at, abs=4)
 
 
 @pytest.mark.long

@@ -144,9 +144,15 @@ class Evidence:
             interval = (last - start) / (incident["count"] - 1)
             if self.now - last < min(interval, RECURRENCE_SECONDS_MAX) + 1:
                 end = None  # the next occurrence is not due yet
+        reporter = incident["reporter"]
+        if end is None and incident["kind"] in _LINK_KINDS and reporter not in self.rows:
+            # A silent node cannot report the end. Its last report would backdate its own outage.
+            matrix = self.status["diagnosis"]["matrix"]
+            heard = [self.now - row["age_ms"] / 1_000 for row in matrix if row["node"] == reporter]
+            end = max([last, *heard])
         return Episode(
             incident["kind"],
-            incident["reporter"],
+            reporter,
             incident["node"] or 0,
             incident["link"],
             Period(start, math.inf if end is None else end),
