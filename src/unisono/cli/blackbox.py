@@ -42,6 +42,7 @@ from unisono.blackbox.dump_directory import (
 from unisono.blackbox.file_blackbox import CURRENT, PREVIOUS, to_dump
 from unisono.blackbox.libqb import decode_libqb, encode_libqb, is_libqb
 from unisono.blackbox.limits import LIBQB_DUMP_BYTES_MAX
+from unisono.cli.target import report_absence
 from unisono.engine.client.core import cs_error
 from unisono.engine.client.daemon_status import find_process
 from unisono.engine.client.discovery import status_endpoint
@@ -385,8 +386,8 @@ def _fetch(options: argparse.Namespace) -> tuple[Path | str, bytes]:
             raise
         if not any(map(os.path.exists, (SYSTEM_MEMBER_SOCKET, MEMBER_STATE_DIR))):
             url = find_url(options)
-            if absence := url.explain_absence():
-                report_error("blackbox", absence)
+            if url.explain_absence():
+                report_absence("blackbox", url)
                 raise
             raise DumpError(f"{error}; there is no member either ({url.advise()})") from error
         return _ask_member(options)

@@ -15,6 +15,7 @@ from unisono._base.limits import KEYRING_SECONDS_MAX
 from unisono._os.command import CommandParser, between, printable, report_error
 from unisono._os.linux.key_file import read_key_file
 from unisono.cli.pipes import is_pipe, open_input
+from unisono.cli.target import report_absence
 from unisono.engine.client.discovery import stream_endpoint
 from unisono.engine.client.request import KeyringResponse, send_keyring_command
 from unisono.engine.wire.stream_protocol import Verb
@@ -125,8 +126,8 @@ def run(arguments: Sequence[str]) -> int:
             response = _run_on_daemon(options, url.instance, verb, argument)
             lines = _DESCRIBE[verb](response.body)
     except UnisonoError as error:
-        if url and isinstance(error, ConnectionLost) and (absence := url.explain_absence()):
-            report_error("auth keyring", absence)
+        if url and isinstance(error, ConnectionLost):
+            report_absence("auth keyring", url)
         return report_error("auth keyring", error, as_json=options.json)
     if options.json:
         print(json.dumps(response.body, indent=2))

@@ -22,7 +22,7 @@ from unisono._daemon.scrape import MISSING_DEPENDENCY, PATH, serve_scrapes
 from unisono._os.command import CommandParser, printable
 from unisono._os.linux.listen_socket import Listener
 from unisono._os.linux.notify import Notifier
-from unisono.cli.target import Target, add_target
+from unisono.cli.target import Target, add_target, report_absence
 from unisono.engine.client.aio import node as aio
 from unisono.engine.client.daemon_status import read_status
 from unisono.engine.metrics import UP
@@ -85,7 +85,7 @@ def run(arguments: Sequence[str]) -> int:
     try:
         target = Target(options)
         if not options.fenced:
-            target.report_absence("metrics")
+            report_absence("metrics", target.url)
         if options.listen is None:
             return asyncio.run(_print_once(target, is_fenced=options.fenced))
         listener = Listener(options.listen)

@@ -26,7 +26,7 @@ from unisono.cli.health import (
     is_unhealthy,
     rates,
 )
-from unisono.cli.target import Reading, Target, add_target
+from unisono.cli.target import Reading, Target, add_target, report_absence
 from unisono.cli.watch.store_panel import HEALTHY, LABEL_WIDTH, format_panel, summarize_store
 from unisono.engine.client.sync.node import connect
 
@@ -268,7 +268,7 @@ def run(arguments: Sequence[str]) -> int:
     options = parser().parse_args(arguments)
     try:
         target = Target(options)
-        target.report_absence("status")
+        report_absence("status", target.url)
         return (_watch if options.watch else _show)(target, options)
     except UnisonoError as error:
         hint = "; run `unisono doctor` for details" * isinstance(error, ConnectionLost)

@@ -7,6 +7,7 @@ import asyncio
 import logging
 import os
 from contextlib import aclosing, suppress
+from glob import glob
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 from msgspec import msgpack
@@ -16,7 +17,8 @@ from unisono._daemon.instance import Instance
 from unisono._os.command import between, report_error
 from unisono.engine.client.discovery import is_listening, libqb_endpoint, stream_endpoint
 from unisono.engine.client.instance import find_instance
-from unisono.store.client.url import DefaultTimeout
+from unisono.engine.commands.local_config import state_directory
+from unisono.store.client.url import DefaultTimeout, Url, private_socket
 from unisono.store.commands.client_command import add_location, connect, find_url
 from unisono.store.server.admin.overview import Overview, decode_overview
 from unisono.store.wire.addresses import UNIX, is_tcp
@@ -51,6 +53,17 @@ def add_target(parser: argparse.ArgumentParser) -> None:
         metavar="SECONDS",
         help=f"how long to wait for a member (default: {TIMEOUT_SECONDS:g})",
     )
+
+
+def report_absence(command: str, url: Url) -> None:
+    """Print the remedy if there is nothing to observe, ahead of what is said of the daemon.
+
+    On a node whose daemon is down, a new member is not the remedy.
+    """
+    if absence := url.explain_absence():
+        is_node = glob("ringid_*", root_dir=state_directory())  # noqa: PTH207  it never raises
+        if not is_node or os.access(private_socket(), os.F_OK):
+            report_error(command, absence)
 
 
 class Target:
@@ -92,14 +105,9 @@ class Target:
 
     def explain(self, error: object) -> str:
         """Return the daemon's failure, and how to get a member if there is none either."""
-        if self.has_member() or self.url.explain_absence():  # `report_absence` has given the remedy
+        if self.has_member() or self.url.explain_absence():  # see `report_absence`
             return str(error)
         return f"{error}; there is no member either ({self.url.advise()})"
-
-    def report_absence(self, command: str) -> None:
-        """Print the remedy if there is nothing to observe, ahead of what is said of the daemon."""
-        if absence := self.url.explain_absence():
-            report_error(command, absence)
 
     async def read(self, *, diagnosis: bool = True) -> Reading | None:
         """Ask the member, if there is one. The connection stays open until `aclose`."""

@@ -50,6 +50,7 @@ def host(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
         for module in (aio_node, sync_node):
             monkeypatch.setattr(module, "open_session", refuse)
         monkeypatch.setenv("XDG_RUNTIME_DIR", name)
+        monkeypatch.setenv("STATE_DIRECTORY", name)
         for variable in ("URL", "TEST_URL", "INSTANCE", "MEMBER_DATA_DIR"):
             monkeypatch.delenv(f"UNISONO_{variable}", raising=False)
         yield root
@@ -80,6 +81,16 @@ def test_first_line_of_a_command_is_the_remedy(host: Path, words: str) -> None:
     first = result.stderr.splitlines()[0]
     assert result.returncode
     assert first.endswith(f": {SELECT}") and len(first) < 120
+
+
+@pytest.mark.parametrize("words", ["auth keyring show", "blackbox", "doctor", "metrics", "status"])
+def test_node_whose_daemon_is_down_is_not_told_to_start_a_member(host: Path, words: str) -> None:
+    assert START in command(*words.split()).stderr
+    (host / "ringid_1").touch()
+    result = command(*words.split())
+    assert result.returncode and "No member is selected" not in result.stderr
+    with listen(host / "unisono-member" / "member.sock"):
+        assert command(*words.split()).stderr.splitlines()[0].endswith(SELECT)
 
 
 def test_socket_of_a_killed_member_does_not_count_as_running(host: Path) -> None:

@@ -51,7 +51,7 @@ from unisono.cli.doctor.report import Cause, Commands, Finding, Report, State
 from unisono.cli.doctor.ring_rules import RECENT_MINUTES, examine
 from unisono.cli.doctor.store_rules import find_faults, find_risks, list_notes
 from unisono.cli.health import Names, format_rejection
-from unisono.cli.target import Reading, Target, add_target
+from unisono.cli.target import Reading, Target, add_target, report_absence
 from unisono.cli.watch.store_panel import format_panel, summarize_store
 from unisono.engine.commands.local_config import state_directory
 from unisono.fencing.paths import find_fenced_instances
@@ -131,7 +131,7 @@ def run(arguments: Sequence[str]) -> int:
     except UnisonoError as error:
         return report_error("doctor", printable(str(error)), as_json=options.json)
     if not options.config:
-        target.report_absence("doctor")
+        report_absence("doctor", target.url)
     reading = next(reversed(target.read_once(PEER_REPORT_SECONDS)), None)
     store = reading.store if reading else None
     reports, saved = _check_all(target, reading, options.config, options.since)

@@ -22,7 +22,7 @@ from unisono._daemon.http_server import Handler, HttpError, Request, Response, S
 from unisono._os.command import EXIT_FAILED, CommandParser
 from unisono._os.linux.listen_socket import UNIX, Listener
 from unisono.cli.events import Event
-from unisono.cli.target import Target, add_target
+from unisono.cli.target import Target, add_target, report_absence
 from unisono.cli.watch.poll import now, poll
 from unisono.cli.watch.snapshot import History, Snapshot
 
@@ -83,7 +83,7 @@ def run(arguments: Sequence[str]) -> int:
     except UnisonoError as error:
         print(f"unisono view: {error}", file=sys.stderr)
         return EXIT_FAILED
-    target.report_absence("view")
+    report_absence("view", target.url)
     try:
         asyncio.run(_serve(target, listener))
     finally:
