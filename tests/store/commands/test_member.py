@@ -87,6 +87,7 @@ def test_invalid_options_are_refused(arguments: str, environment: dict[str, str]
         ("--key-file key --serve {busy}", "--serve {busy}: Address already in use"),
         ("--key-file key --serve 192.0.2.1:7001", "--serve 192.0.2.1:7001: Cannot assign"),
         ("--key-file key --probe {busy}", "--probe: {busy}: Address already in use"),
+        ("--key-file key --serve 127.0.0.1:7001 --probe 127.0.0.1:7001", "different addresses"),
         ("--allow-group no-such-group", "--allow-group: unknown group"),
         ("--key-file key --data-dir /proc/data", "--data-dir: cannot create"),
         ("--key-file absent/key", "cannot create the key file"),

@@ -199,6 +199,8 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> argparse.
         command_parser.error("a cluster with several members needs --key-file or UNISONO_KEY")
     if any(map(is_tcp, options.serve or ())) and not has_key:
         command_parser.error("--serve HOST:PORT needs --key-file or UNISONO_KEY")
+    if options.probe in (options.serve or ()):
+        command_parser.error("--probe and --serve need different addresses")
     if (options.size or len(options.peers)) > 1 and not options.data_dir:
         command_parser.error("a cluster with several members needs --data-dir")
     for name, value in DEFAULTS.items():
