@@ -14,8 +14,9 @@ ROOT = Path(__file__).resolve().parents[2]
 @pytest.mark.slow
 def test_examples_work(tmp_path: Path) -> None:
     blocks = re.findall(r"(?s)```\w+\n(.*?)```", (ROOT / "README.md").read_text())
-    _make, store, program, _settings, corosync = blocks
-    lines = re.findall(r"(?m)^\$ (?:sudo )?(.*)", f"{store}$ python example.py\n{corosync}")
+    start, corosync, store, program, _settings = blocks
+    session = f"{start}{corosync}{store}$ python example.py\n"
+    lines = re.findall(r"(?m)^\$ (?!make )(?:sudo )?(.*)", session)
     script = "\n".join(["trap 'kill %1; wait' EXIT", *lines]).replace("/etc/corosync/", "")
     (tmp_path / ".venv").symlink_to(sys.prefix)
     (tmp_path / "example.py").write_text(program)
