@@ -63,7 +63,7 @@ class Ring:
         "_failed", "_failed_to_recv", "_interrupted_at", "_jitter", "_logged_mismatches", "_me",
         "_new_members", "_next_join_at", "_ordering", "_parked", "_proc", "_regular", "_revocable",
         "_token_ring_seq", "_visit", "backoff", "id", "known", "leases", "members",
-        "pause", "sequence", "state", "_is_proposal_new", "_needed", "progress",
+        "pause", "sequence", "state", "_is_proposal_new", "_needed", "progress", "_rejected_in",
     )  # fmt: skip
 
     def __init__(
@@ -108,6 +108,8 @@ class Ring:
         """The members that the health monitor has chosen to exclude since the last recovery."""
         self._needed: set[NodeId] = set()
         """The excluded nodes that have been called back for their votes since then."""
+        self._rejected_in: dict[NodeId, RingSeq] = {}
+        """The ring sequence number with which each of them first declared us failed."""
         self._failed_to_recv = False
         self.backoff = JoinBackoff()
         self._logged_mismatches: set[NodeId] = set()
@@ -448,8 +450,8 @@ class Ring:
             return self._count_agreement(join, now)
         if (proc <= our_proc and failed <= our_failed) or sender in our_failed:
             return False  # the join adds nothing; its sender will catch up from ours
-        if self._me in failed and sender in self._needed:
-            return False  # it is answering its exclusion, and will join from a ring of its own
+        if self._me in failed and self._is_answering_exclusion(join):
+            return False
         known = len(self._proc) + len(self._failed)
         for node in join.proc:
             self._add_to_proc(node)
@@ -480,6 +482,17 @@ class Ring:
         if self.state is State.GATHER and is_urgent and self._is_our_proposal(join):
             self._count_agreement(join, now)
         return True
+
+    def _is_answering_exclusion(self, join: Join) -> bool:
+        """Return True if a needed node rejects us only until it has formed a ring of its own.
+
+        If it still does so from a later ring, it has members that we have declared failed. Waiting
+        for it would then keep us out of that ring until the consensus timeout.
+        """
+        sender = join.system_from
+        if sender not in self._needed:
+            return False
+        return join.ring_seq <= self._rejected_in.setdefault(sender, join.ring_seq)
 
     def _is_our_proposal(self, join: Join) -> bool:
         """Return True if both sets are identical to ours, since they determine the membership."""
@@ -849,6 +862,7 @@ class Ring:
         self._failed = []
         self._revocable.clear()
         self._needed.clear()
+        self._rejected_in.clear()
         recovery = Recovery(self._context, commit, self._regular, self.members, now)
         self.leases.on_recovery(commit, now)
         self._visit.begin(self._new_members, recovery, now)
