@@ -84,11 +84,11 @@ def run(arguments: Sequence[str]) -> int:
         parser().error("--fenced takes only --instance, not the location of a member")
     try:
         target = Target(options)
+        listener = None if options.listen is None else Listener(options.listen)
         if not options.fenced:
             report_absence("metrics", target.url)
-        if options.listen is None:
+        if listener is None:
             return asyncio.run(_print_once(target, is_fenced=options.fenced))
-        listener = Listener(options.listen)
     except UnisonoError as error:
         _log(str(error))
         return EXIT_NO_METRICS
