@@ -7,6 +7,7 @@ import pytest
 from tests.simulation.gray.cluster import gray_cluster
 from tests.simulation.gray.deployment import Deployment
 from unisono._base.ids import NodeId
+from unisono.testing.simulator.checkers import Violation
 
 FAULTS = (
     "cut 3",
@@ -76,3 +77,13 @@ def run_cell(fault: str, transport: str, mode: str, timing: str, seed: int = 1) 
 @pytest.mark.slow
 def test_healthy_majority_keeps_serving(cell: str) -> None:
     run_cell(*cell.split("/"))
+
+
+@pytest.mark.slow
+@pytest.mark.xfail(
+    raises=Violation,
+    strict=True,
+    reason="with some seeds, brief outages stall the ring often enough for the node to be removed",
+)
+def test_node_with_brief_outages_stays_on_knet() -> None:
+    run_cell("flap 3 400 1000", "knet", "tolerant", "midlife", 47106420)
