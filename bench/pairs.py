@@ -51,5 +51,5 @@ class Ratio(NamedTuple):
         median = f"{self.median:.2f}\N{MULTIPLICATION SIGN}"
         spread = f"{self.low:.2f}\N{EN DASH}{self.high:.2f}"
         if self.includes_one:
-            return f"about equal ({median}, {spread})"
+            return f"inconclusive ({median}, {spread})"
         return f"{median} {word}".rstrip() + f" ({spread})"

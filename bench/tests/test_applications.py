@@ -48,8 +48,8 @@ def test_ratio_is_taken_within_each_round() -> None:
     ("ours", "expected"),
     [
         ([110, 150, 200], "1.50x faster (1.10-2.00)"),
-        ([99, 150, 200], "about equal (1.50x, 0.99-2.00)"),
-        ([50, 80, 100], "about equal (0.80x, 0.50-1.00)"),
+        ([99, 150, 200], "inconclusive (1.50x, 0.99-2.00)"),
+        ([50, 80, 100], "inconclusive (0.80x, 0.50-1.00)"),
         ([20, 25, 50], "**4.00x slower (2.00-5.00)**"),
     ],
 )
