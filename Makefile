@@ -2,7 +2,7 @@
 #
 #   make demo        kill a node of the cluster engine, then the primary of the store, and check the results
 #   make check       check formatting, lint, types, layering, spelling and conventions (under a minute)
-#   make test        run the quick tests, which need neither root nor external programs (under two minutes)
+#   make test        run the quick tests, which need neither root nor external programs (three minutes)
 #   make test-all    run the remaining tests: root, interoperability, browser and long (15 minutes)
 #   make acceptance  run the slow tests and the fault campaigns (root, up to 90 minutes); AREA=store selects one area
 #   make soak        run every slow test and guest, then fault campaigns until one fails; also takes AREA
@@ -71,7 +71,7 @@ format: dev
 	$(BIN)/ruff check --fix .
 
 test: dev
-	@echo 'about a minute and a half on two idle cores'
+	@echo 'about three minutes on two idle cores'
 	@UNISONO_EXAMPLES=25 $(PYTEST) --ignore tests/tidy -m "not (root or interop or long or slow)" $(PYTEST_ARGS)
 
 test-all: setup
