@@ -1,6 +1,7 @@
 """What the demos share: narration, checks, child processes and clean-up."""
 
 import json
+import logging
 import os
 import subprocess
 import sys
@@ -119,6 +120,8 @@ class Scenario:
 
 def play(name: str | None, script: Callable[[Scenario], None], *, as_json: bool) -> int:
     """Run a demo, clean up, print the verdict and return the exit status."""
+    # On a slow host, clients warn of the very outages that a demo causes and describes.
+    logging.getLogger("unisono").addHandler(logging.NullHandler())
     started, error = time.monotonic(), None
     with private_directory("unisono-demo-") as directory, ExitStack() as stack:
         scenario = Scenario(directory, stack, is_quiet=as_json)
