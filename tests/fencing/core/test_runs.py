@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from tests.fencing.core.runs import run
-from tests.fencing.core.simulation import Simulation
+from tests.fencing.core.simulation import Simulation, Violation
 from unisono.fencing.core.backend import Outcome
 from unisono.fencing.wire.protocol import OFF, REBOOT
 
@@ -14,6 +14,16 @@ from unisono.fencing.wire.protocol import OFF, REBOOT
 def test_responses_are_correct_under_random_faults() -> None:
     """Seed 43 has two hosts, which is cheap to run."""
     assert run(43).answers
+
+
+@pytest.mark.slow
+@pytest.mark.xfail(
+    raises=Violation,
+    strict=True,
+    reason="during a brief partition of two hosts, both take on the same status request",
+)
+def test_one_host_takes_a_request_during_a_brief_partition() -> None:
+    assert run(878439510).answers
 
 
 class Reboots(Simulation):

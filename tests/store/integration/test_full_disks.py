@@ -170,6 +170,16 @@ MUTANTS = {
 }
 
 
+@pytest.mark.slow
+@pytest.mark.xfail(
+    raises=AssertionError,
+    strict=True,
+    reason="with this seed, four of five members run out of space, and commits stop",
+)
+def test_five_members_keep_committing_on_full_volumes() -> None:
+    run_random_faults(878439508, rounds=6)
+
+
 @pytest.mark.long
 def test_majority_keeps_committing_on_full_volumes() -> None:
     assert run_random_faults(SEED, rounds=4)["filled"]
