@@ -6,6 +6,7 @@ import pytest
 
 from tests.fencing.core.runs import run
 from tests.fencing.core.simulation import Simulation, Violation
+from tests.simulation.model_cluster import ModelCluster
 from unisono.fencing.core.backend import Outcome
 from unisono.fencing.wire.protocol import OFF, REBOOT
 
@@ -23,7 +24,7 @@ def test_responses_are_correct_under_random_faults() -> None:
     reason="during a brief partition of two hosts, both take on the same status request",
 )
 def test_one_host_takes_a_request_during_a_brief_partition() -> None:
-    assert run(878439510).answers
+    assert run(878439510, kind=ModelCluster).answers
 
 
 class Reboots(Simulation):
