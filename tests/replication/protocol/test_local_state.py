@@ -202,6 +202,39 @@ def test_checkpoint_keeps_the_later_entries() -> None:
     assert (install.header.position.index, install.discards_log) == (2, False)
 
 
+def write_all(state: LocalState, disk: VirtualLog) -> None:
+    for _ in range(10):
+        if (transaction := state.take_transaction()) is None:
+            return
+        disk.write(transaction)
+        state.on_stored()
+    pytest.fail("the replica keeps writing")
+
+
+def test_entries_that_a_checkpoint_keeps_still_take_room() -> None:
+    state, disk = local_state(b"1", bytes(5_000), commit=2, checkpoint_bytes=1), VirtualLog()
+    write_all(state, disk)
+    assert [len(entry.data) for entry in disk.read().entries] == [5_000]
+    assert state.writes.log_bytes == 5_000 + ENTRY_OVERHEAD_BYTES
+
+
+def test_kept_entries_are_checkpointed_once_they_are_executed() -> None:
+    state, disk = local_state(b"1", bytes(5_000), commit=2, checkpoint_bytes=1), VirtualLog()
+    write_all(state, disk)
+    state.advance_commit(3)
+    state.execute_all()
+    write_all(state, disk)
+    assert disk.read().entries == []
+
+
+def test_abandoned_checkpoint_is_due_again() -> None:
+    state = local_state(b"1", commit=2, checkpoint_bytes=1)
+    state.begin_checkpoint()
+    state.writes.begin_receiving()
+    state.writes.is_receiving = False
+    assert state.writes.needs_checkpoint
+
+
 def test_caller_can_decline_to_encode_a_checkpoint() -> None:
     assert local_state(b"1", commit=1).take_transaction(may_checkpoint=False)
     state = local_state(b"1", b"2", commit=2, checkpoint_bytes=1)

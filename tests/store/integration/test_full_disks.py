@@ -170,13 +170,9 @@ MUTANTS = {
 }
 
 
-@pytest.mark.slow
-@pytest.mark.xfail(
-    raises=AssertionError,
-    strict=True,
-    reason="with this seed, four of five members run out of space, and commits stop",
-)
+@pytest.mark.long
 def test_five_members_keep_committing_on_full_volumes() -> None:
+    """The volumes fill up after idle backups have taken checkpoints far behind their logs."""
     run_random_faults(878439508, rounds=6)
 
 

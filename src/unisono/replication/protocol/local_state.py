@@ -255,6 +255,7 @@ class LocalState:
         while executor.position.index < self.commit and budget > 0:
             entry = log[executor.position.index + 1]
             budget -= len(entry.data) + ENTRY_OVERHEAD_BYTES
+            self.writes.is_snapshot_current = False
             if executor.execute(entry):
                 self.should_yield = True
                 break
@@ -312,7 +313,10 @@ class LocalState:
         """Start replacing the stored log with a snapshot, a few chunks per transaction."""
         if not self.is_damaged:
             header, records = self.executor.snapshot()
-            self.writes.begin_checkpoint(header, cut_into_chunks(records, self._tuning.chunk_bytes))
+            chunks = cut_into_chunks(records, self._tuning.chunk_bytes)
+            kept = self.log.between(header.position.index, self.log.head.index)
+            kept_bytes = sum(len(entry.data) + ENTRY_OVERHEAD_BYTES for entry in kept)
+            self.writes.begin_checkpoint(header, chunks, kept_bytes)
 
     # -- durability --------------------------------------------------------------------------------
 
@@ -513,6 +517,8 @@ class WriteQueue:
         """Whether a transaction is needed, if only for the metadata."""
         self.is_receiving = False
         """Whether a peer's snapshot occupies the staging area, so that no checkpoint may start."""
+        self.is_snapshot_current = True
+        """Whether no entry has been executed since the last checkpoint began."""
         self.log_bytes = 0
         """The size of the entries that follow the installed snapshot."""
         self.snapshot_bytes = 0
@@ -521,7 +527,7 @@ class WriteQueue:
         self._changes: list[Change] = []
         self._queued_bytes = self._queued_checkpoint_bytes = self._staged_bytes = 0
         self._covered_bytes = self._expected_bytes = 0
-        """`log_bytes` and the size of the state when the current checkpoint began."""
+        """The size of the entries that the current checkpoint replaces, and of its state."""
         self.checkpoint: Iterator[StageChunk | InstallSnapshot] | None = None
         """The rest of the current checkpoint, which is encoded on demand."""
 
@@ -535,7 +541,7 @@ class WriteQueue:
     @property
     def needs_checkpoint(self) -> bool:
         """Whether most of the store is obsolete, or the log has taken half of its room."""
-        if not self.log_bytes or self.checkpoint is not None or self.is_receiving:
+        if self.is_snapshot_current or self.checkpoint is not None or self.is_receiving:
             return False
         tuning, stored_bytes = self._tuning, self.snapshot_bytes + self.log_bytes
         if stored_bytes <= tuning.checkpoint_bytes and 2 * stored_bytes <= tuning.window_bytes:
@@ -568,6 +574,7 @@ class WriteQueue:
 
     def begin_receiving(self) -> None:
         """Reserve the staging area for a peer's snapshot, abandoning any checkpoint."""
+        self.is_snapshot_current &= self.checkpoint is None
         self.is_receiving, self.checkpoint = True, None
 
     def stage(self, chunk: StageChunk) -> None:
@@ -585,6 +592,7 @@ class WriteQueue:
             self._changes.append(change)
             self.snapshot_bytes, self._staged_bytes = self._staged_bytes, 0
             self.log_bytes = 0 if change.discards_log else self.log_bytes - self._covered_bytes
+            self.is_snapshot_current |= change.discards_log
             self.checkpoint = None
             self.is_dirty = True
 
@@ -595,11 +603,20 @@ class WriteQueue:
             self.stage(StageChunk(count - 1, chunk))
         self.install(InstallSnapshot(header, count, discards_log=True))
 
-    def begin_checkpoint(self, header: SnapshotHeader, chunks: Iterable[bytes]) -> None:
-        """Start writing a snapshot of the local state in the background."""
+    def begin_checkpoint(
+        self, header: SnapshotHeader, chunks: Iterable[bytes], kept_bytes: int
+    ) -> None:
+        """Start writing a snapshot of the local state in the background.
+
+        `kept_bytes` is the size of the entries that have not been executed. They stay in the log,
+        and would take the room of the next snapshot if they no longer counted.
+        """
         self.checkpoint = _checkpoint_changes(header, chunks)
-        self._covered_bytes, self._expected_bytes = self.log_bytes, self.measure_state()
-        self.is_dirty = True
+        self._covered_bytes, self._expected_bytes = (
+            self.log_bytes - kept_bytes,
+            self.measure_state(),
+        )
+        self.is_dirty = self.is_snapshot_current = True
 
     def advance_checkpoint(self) -> bool:
         """Queue the next part of the checkpoint. Return False if the transaction has enough."""
