@@ -153,6 +153,8 @@ class Client:
         self.machine = machine
         self.start = start
         self.changes = changes
+        self.other_side: set[int] = set()
+        """The host of a split pair that has quorum too, and cannot know of the first callback."""
         loop = asyncio.get_running_loop()
         self.called: asyncio.Future[int] = loop.create_future()
         self.answer: asyncio.Future[Result] = loop.create_future()
@@ -341,12 +343,14 @@ class Simulation:
             if seen.outcome is Outcome.SILENT:
                 return
         if client.called.done():  # the client accepts only one connection
-            if client.changes == self.changes:
+            if client.changes == self.changes and host.number not in client.other_side:
                 self.world.violations.append(
                     ("one answer", f"{client.name}: also host{host.number}")
                 )
             return
         client.called.set_result(host.number)
+        if len(self.hosts) == 2 and host.group is not None:
+            client.other_side = self.hosts.keys() - host.group.cluster.ring_nodes
         if client.action in (OFF, REBOOT):
             client.machine.wanted_until = self.cluster.now + EVICTION_TIMEOUT_SECONDS
         result = await backend.execute(client.action, client.machine.name, client.key)

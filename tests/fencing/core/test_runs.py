@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from tests.fencing.core.runs import run
-from tests.fencing.core.simulation import Simulation, Violation
+from tests.fencing.core.simulation import Simulation
 from tests.simulation.model_cluster import ModelCluster
 from unisono.fencing.core.backend import Outcome
 from unisono.fencing.wire.protocol import OFF, REBOOT
@@ -17,13 +17,9 @@ def test_responses_are_correct_under_random_faults() -> None:
     assert run(43).answers
 
 
-@pytest.mark.slow
-@pytest.mark.xfail(
-    raises=Violation,
-    strict=True,
-    reason="during a brief partition of two hosts, both take on the same status request",
-)
-def test_one_host_takes_a_request_during_a_brief_partition() -> None:
+@pytest.mark.long
+def test_agent_gets_a_true_answer_if_both_sides_of_a_split_pair_call_back() -> None:
+    """The VM runs on one host, and waits in the hook on the other. Either might be the survivor."""
     assert run(878439510, kind=ModelCluster).answers
 
 
