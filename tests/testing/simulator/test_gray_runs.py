@@ -80,10 +80,25 @@ def test_healthy_majority_keeps_serving(cell: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.xfail(
-    raises=Violation,
-    strict=True,
-    reason="with some seeds, brief outages stall the ring often enough for the node to be removed",
-)
 def test_node_with_brief_outages_stays_on_knet() -> None:
     run_cell("flap 3 400 1000", "knet", "tolerant", "midlife", 47106420)
+
+
+TOO_FREQUENT = pytest.mark.xfail(
+    raises=Violation,
+    strict=True,
+    reason="outages that recur within three pings cannot be told from 50% loss",
+)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("token_ms", "outage_ms"),
+    [(1_000, 180), (1_000, 450), (3_000, 650), pytest.param(1_000, 160, marks=TOO_FREQUENT)],
+)
+def test_node_that_is_down_half_of_the_time_stays(token_ms: int, outage_ms: int) -> None:
+    """Each outage costs few pings, but makes the ring miss a deadline."""
+    cluster = gray_cluster(3, Deployment("knet", token_ms=token_ms), seed=1)
+    cluster.form()
+    cluster.degrade(f"flap 3 {outage_ms} {2 * outage_ms}")
+    cluster.wait(10 * token_ms / 1_000)

@@ -128,13 +128,15 @@ def test_sick_node_is_called_back_for_its_vote(
     assert MODES[mode].failover_ms or not outcome.quorum_losses
 
 
-@pytest.mark.slow
-@pytest.mark.xfail(
+BACK_TOO_LATE: Final = pytest.mark.xfail(
     reason="at 50% loss, some seeds cost quorum before the node is back",
     raises=AssertionError,
     strict=True,
 )
-@pytest.mark.parametrize("second", ["leaves", "goes-silent"])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("second", ["leaves", pytest.param("goes-silent", marks=BACK_TOO_LATE)])
 def test_lossy_node_is_called_back_in_time_with_any_seed(second: str) -> None:
     for seed in range(1, 25):
         assert not fail(3, "ust-timers", second, "lossy", seed).quorum_losses

@@ -35,6 +35,10 @@ def test_stray_loss_after_an_outage_does_not_degrade_a_peer() -> None:
         assert measured("..." + "x" * length + "." * 10 + "x.").degradation is None, length
 
 
+def test_series_of_brief_outages_is_not_loss() -> None:
+    assert measured("...xxx...xxxx" * 5 + ".").severity[Verdict.LOSSY] == 0
+
+
 def test_degradation_outlasts_the_loss() -> None:
     assert measured("x." * 10 + "." * 10).degradation is Verdict.LOSSY
 

@@ -26,6 +26,11 @@ PINGS_MIN: Final = 16
 """The fewest pings by which loss is judged. As many prompt answers clear a peer's record."""
 LOSSY_SHARE: Final = 0.4
 """The round-trip loss at which a peer becomes lossy, or 23% in each direction."""
+OUTAGE_PINGS_MIN: Final = 3
+"""The fewest pings lost in an outage that makes the ring miss a deadline.
+
+If they counted as loss, brief outages would remove a node that survives longer ones.
+"""
 WINDOW_TIMEOUTS: Final = 6
 """How many timeouts a pause or a missed deadline is remembered."""
 ONE_WAY_TIMEOUTS: Final = 3
@@ -336,7 +341,8 @@ class Quality:
         """Record an answer. The round trip is None if a pause of this process distorted it."""
         loss = self._loss
         if loss.awaits(sent):
-            loss.answered(sent, ends_outage=loss.is_outage(loss.overtaken_by(sent)))
+            missed = loss.overtaken_by(sent)
+            loss.answered(sent, ends_outage=loss.is_outage(missed, OUTAGE_PINGS_MIN))
             if loss.streak == PINGS_MIN:  # the loss is over, so do not wait for the window to pass
                 loss.discard_losses()
         if round_trip_ns is not None:

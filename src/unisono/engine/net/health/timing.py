@@ -11,6 +11,8 @@ RETRY_NS: Final = 200 * MS
 """The shortest ping interval for a silent peer, which bounds the time that it needs to rejoin."""
 RETRY_FOR_NS: Final = 60 * SECOND
 """How long a silent peer is pinged at that rate. The links' own heartbeats continue afterwards."""
+HEARTBEATS_PER_TOKEN: Final = 15
+"""Three per deadline of the ring. With fewer, outages that miss one would look like random loss."""
 ROUND_NS: Final = 100 * MS
 """The interval whose stretching limits a large cluster to under 20 packets of a kind per second."""
 EVALUATION_NS: Final = MS
@@ -59,11 +61,12 @@ class Timing:
                 repair_ns=0,
                 token_ns=token_ns,
             )
+        heartbeat_ns = min(RETRY_NS, token_ns // HEARTBEATS_PER_TOKEN)
         return cls(
             is_fast=False,
             timeout_ns=token_ns,
-            heartbeat_ns=min(RETRY_NS, token_ns // 4),
-            probe_ns=min(RETRY_NS // 2, token_ns // 8),
+            heartbeat_ns=heartbeat_ns,
+            probe_ns=heartbeat_ns // 2,
             slow_ns=token_ns // 2,
             pause_ns=token_ns // 2,
             paused_share=0.75,

@@ -60,9 +60,9 @@ class LossWindow:
             return ()
         return [sent for sent in self._pending if sent < time_ns]
 
-    def is_outage(self, missed: Sequence[int]) -> bool:
+    def is_outage(self, missed: Sequence[int], pings_min: int = LOST_MIN) -> bool:
         """Return True if consecutive missing pings are too many to be random loss."""
-        return len(missed) >= LOST_MIN and self.streak >= STEADY_ANSWERS
+        return len(missed) >= pings_min and self.streak >= STEADY_ANSWERS
 
     def answered(self, time_ns: int, *, ends_outage: bool) -> None:
         """Record an answer. The pings that it overtakes are lost, unless it ends an outage."""
