@@ -227,6 +227,15 @@ def test_kept_entries_are_checkpointed_once_they_are_executed() -> None:
     assert disk.read().entries == []
 
 
+def test_entries_are_not_obsolete_until_they_are_executed() -> None:
+    """Otherwise, a replica would take one checkpoint after another while it replays its log."""
+    state = local_state(*[bytes(1_000)] * 10, commit=2, checkpoint_bytes=5_000)
+    assert not state.writes.needs_checkpoint
+    state.advance_commit(11)
+    state.execute_all()
+    assert state.writes.needs_checkpoint
+
+
 def test_abandoned_checkpoint_is_due_again() -> None:
     state = local_state(b"1", commit=2, checkpoint_bytes=1)
     state.begin_checkpoint()

@@ -254,8 +254,9 @@ class LocalState:
         executor, log, budget = self.executor, self.log, min(bytes_max, self._tuning.execute_bytes)
         while executor.position.index < self.commit and budget > 0:
             entry = log[executor.position.index + 1]
-            budget -= len(entry.data) + ENTRY_OVERHEAD_BYTES
-            self.writes.is_snapshot_current = False
+            size = len(entry.data) + ENTRY_OVERHEAD_BYTES
+            budget -= size
+            self.writes.executed_bytes += size
             if executor.execute(entry):
                 self.should_yield = True
                 break
@@ -517,10 +518,10 @@ class WriteQueue:
         """Whether a transaction is needed, if only for the metadata."""
         self.is_receiving = False
         """Whether a peer's snapshot occupies the staging area, so that no checkpoint may start."""
-        self.is_snapshot_current = True
-        """Whether no entry has been executed since the last checkpoint began."""
         self.log_bytes = 0
         """The size of the entries that follow the installed snapshot."""
+        self.executed_bytes = 0
+        """The part of `log_bytes` that a checkpoint would replace."""
         self.snapshot_bytes = 0
         self.backlog_bytes = 0
         """The size of the changes that are not durable yet."""
@@ -541,14 +542,15 @@ class WriteQueue:
     @property
     def needs_checkpoint(self) -> bool:
         """Whether most of the store is obsolete, or the log has taken half of its room."""
-        if self.is_snapshot_current or self.checkpoint is not None or self.is_receiving:
+        if not self.executed_bytes or self.checkpoint is not None or self.is_receiving:
             return False
         tuning, stored_bytes = self._tuning, self.snapshot_bytes + self.log_bytes
         if stored_bytes <= tuning.checkpoint_bytes and 2 * stored_bytes <= tuning.window_bytes:
             return False
         state_bytes = self.measure_state()
         live_bytes = min(state_bytes, self.snapshot_bytes)
-        if tuning.checkpoint_bytes < stored_bytes - live_bytes > live_bytes:
+        obsolete_bytes = self.snapshot_bytes + self.executed_bytes - live_bytes
+        if tuning.checkpoint_bytes < obsolete_bytes > live_bytes:
             return True
         limit = self.space.find_log_limit(state_bytes, self.snapshot_bytes, tuning)
         return 2 * self.log_bytes > limit
@@ -574,7 +576,6 @@ class WriteQueue:
 
     def begin_receiving(self) -> None:
         """Reserve the staging area for a peer's snapshot, abandoning any checkpoint."""
-        self.is_snapshot_current &= self.checkpoint is None
         self.is_receiving, self.checkpoint = True, None
 
     def stage(self, chunk: StageChunk) -> None:
@@ -591,8 +592,11 @@ class WriteQueue:
         if self._is_enabled:
             self._changes.append(change)
             self.snapshot_bytes, self._staged_bytes = self._staged_bytes, 0
-            self.log_bytes = 0 if change.discards_log else self.log_bytes - self._covered_bytes
-            self.is_snapshot_current |= change.discards_log
+            if change.discards_log:
+                self.log_bytes = self.executed_bytes = 0
+            else:
+                self.log_bytes -= self._covered_bytes
+                self.executed_bytes -= self._covered_bytes
             self.checkpoint = None
             self.is_dirty = True
 
@@ -612,11 +616,9 @@ class WriteQueue:
         and would take the room of the next snapshot if they no longer counted.
         """
         self.checkpoint = _checkpoint_changes(header, chunks)
-        self._covered_bytes, self._expected_bytes = (
-            self.log_bytes - kept_bytes,
-            self.measure_state(),
-        )
-        self.is_dirty = self.is_snapshot_current = True
+        self._covered_bytes, self._expected_bytes = self.executed_bytes, self.measure_state()
+        self.log_bytes = self.executed_bytes + kept_bytes  # without those that a new view replaced
+        self.is_dirty = True
 
     def advance_checkpoint(self) -> bool:
         """Queue the next part of the checkpoint. Return False if the transaction has enough."""
