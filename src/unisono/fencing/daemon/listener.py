@@ -143,7 +143,10 @@ class SignedListener:
             await authenticate(stream, self._signed.auth_type, admitted.key, context.challenges)
         except HandshakeError as error:
             context.admission.penalize(source.address, self._rules, context.clock())
-            text = f"{error}: compare the key files and the auth setting on both sides"
+            text = (
+                f"{error}: unless another host answered first, "
+                "compare the key files and the auth setting on both sides"
+            )
             context.drop(name, str(source), DropReason.PROOF, text)
             return None
         context.sessions.mark_authenticated()
