@@ -12,7 +12,7 @@ RETRY_NS: Final = 200 * MS
 RETRY_FOR_NS: Final = 60 * SECOND
 """How long a silent peer is pinged at that rate. The links' own heartbeats continue afterwards."""
 HEARTBEATS_PER_TOKEN: Final = 15
-"""Three per deadline of the ring. With fewer, outages that miss one would look like random loss."""
+"""Three per deadline of a small ring. With fewer, outages that miss one look like random loss."""
 ROUND_NS: Final = 100 * MS
 """The interval whose stretching limits a large cluster to under 20 packets of a kind per second."""
 EVALUATION_NS: Final = MS
