@@ -18,6 +18,9 @@ from unisono.engine.totem.context import State
 from unisono.engine.totem.wire import Lease, LeaseKind, decode_lease, encode_commit, encode_lease
 from unisono.testing.simulator import trace
 
+EXCLUSION_NS = 120_000 * MS
+"""25% loss is barely enough for an exclusion, which takes about half a minute with most seeds."""
+
 
 class Overlap(AssertionError):
     """A majority has installed a ring while a node outside it reports quorum."""
@@ -95,7 +98,7 @@ def test_lossy_node_is_awaited_until_it_acknowledges(dies: bool) -> None:
         """Let the card die before the report of the exclusion can be in flight."""
         return any(each._exclude.pending if dies else each.excluded for each in monitors)
 
-    assert cluster.scheduler.run_until(cluster.now + 20_000 * MS, is_due)
+    assert cluster.scheduler.run_until(cluster.now + EXCLUSION_NS, is_due)
     play(cluster, *(("cut 3", 2.5) if dies else ("-loss 3 0.25", 0.5)))
     assert_survivors(cluster, 1, 2)
 
@@ -208,7 +211,7 @@ def test_exclusion_is_revoked_if_a_second_member_fails_meanwhile(
     cluster.stop_probes()
     cluster.degrade(fault)
     monitor = host(cluster, 2).transport._health
-    assert cluster.scheduler.run_until(cluster.now + 20_000 * MS, lambda: bool(monitor.excluded))
+    assert cluster.scheduler.run_until(cluster.now + EXCLUSION_NS, lambda: bool(monitor.excluded))
     play(cluster, failure, f"-{fault}", 3)
     assert (seen(cluster, 2).members, seen(cluster, 2).quorum_losses) == ((2, 3), 0)
 

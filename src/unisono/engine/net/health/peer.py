@@ -25,7 +25,7 @@ LOSS_WINDOW_PINGS: Final = 64
 PINGS_MIN: Final = 16
 """The fewest pings by which loss is judged. As many prompt answers clear a peer's record."""
 LOSSY_SHARE: Final = 0.4
-"""The round-trip loss at which a peer becomes lossy, or 23% in each direction."""
+"""The round-trip loss at which a peer becomes lossy, or about 25% in each direction."""
 OUTAGE_PINGS_MIN: Final = 3
 """The fewest pings lost in an outage that makes the ring miss a deadline.
 
