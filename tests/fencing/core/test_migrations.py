@@ -5,6 +5,7 @@ from collections.abc import Collection
 
 import pytest
 
+from tests.fencing.core import test_evidence
 from tests.fencing.core.test_evidence import ALL, Script
 from tests.fencing.core.test_ownership import BOTH, move, play, restart, unfenceable
 from unisono.fencing.core.backend import Outcome
@@ -51,6 +52,24 @@ async def empty_and_reinstall(s: Script, number: int, way: str = "stopped") -> N
         )
     s.world.firewalled.add(number)
     s.reinstall(number)
+
+
+def test_renewed_confirmation_does_not_cover_a_later_migration() -> None:
+    """A restart ends a strict confirmation, which the other host could renew from its history."""
+
+    async def script(s: Script) -> None:
+        s.fence(3)
+        await asyncio.sleep(5)
+        s.world.firewalled.add(3)
+        s.reinstall(3)
+        await move(s, 3)
+        await restart(s, 2)
+        assert await s.status() is Outcome.FAILED
+        s.fence(3)
+        await asyncio.sleep(5)
+        assert await s.status() is Outcome.IS_OFF
+
+    test_evidence.play(script, is_strict=True)
 
 
 @pytest.mark.parametrize(

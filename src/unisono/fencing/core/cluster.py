@@ -148,6 +148,8 @@ class Cluster:
         """The nodes whose daemons have left the group with their node since the last ring."""
         self._expiry: dict[int, Nanos] = {}
         """When each host's confirmation expires under the strict rule, if that is known."""
+        self._migrated_at: dict[tuple[str, int], Nanos] = {}
+        """When this daemon learned of each migration that no host has accounted for."""
         self.request_ids = count(incarnation)
 
     # -- Group events ------------------------------------------------------------------------------
@@ -272,6 +274,8 @@ class Cluster:
             self.tenure.held |= machines.find_held(self.node, [PowerState.ON])
         for node, host in self.records.hosts.items():
             self.heartbeats.on_incarnation(node, host.incarnation, now)
+        migrations = ((key, vm.migration) for key, vm in machines.records.items() if vm.migration)
+        self._migrated_at = {each: self._migrated_at.get(each, now) for each in migrations}
 
     def _observe(self, operation: Operation, node: int, now: Nanos) -> None:
         """Draw the conclusions that hold only for an operation that is not being replayed."""
@@ -393,6 +397,12 @@ class Cluster:
 
     def is_ended_by(self, host: HostRecord, evidence: Evidence) -> bool:
         """Return True if the host has lost power, and cannot have returned since."""
+        # A confirmation clears the host of all migrations, even if it renews an earlier fencing.
+        # A VM that has migrated there since would then be reported as off.
+        for identity, vm in self.records.machines.records.items():
+            migrated_at = self._migrated_at.get((identity, vm.migration), NEVER)
+            if host.node in vm.suspects and migrated_at >= evidence.latest:
+                return False
         life = self.heartbeats.get(host.node)
         is_after_doubt = min(evidence.earliest, evidence.latest) > self.find_doubt(host.node)
         return is_after_doubt and evidence.ends(life.born_at, life.alive_at)
