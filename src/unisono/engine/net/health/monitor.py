@@ -383,7 +383,8 @@ class HealthMonitor:
         """Combine our verdicts with the peers' reports, act on the result, and report it."""
         self._update_timing(now)
         for peer in self._peers.values():
-            peer.is_unseen &= now < peer.added_at + self._timing.token_ns
+            if peer.is_unseen and now >= peer.added_at + self._timing.token_ns:
+                peer.stop_awaiting(now)
         self._gossip.expire(self._timing, now)
 
         electorate, reports = self._electorate(), self._gossip.reports()

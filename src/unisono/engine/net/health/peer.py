@@ -124,6 +124,16 @@ class PeerHealth:
         if self._blamed_until == NEVER:
             self._blamed_until = Nanos(0)
 
+    def stop_awaiting(self, now: Nanos) -> None:
+        """Start judging a peer that has never answered.
+
+        One that has joined the ring is running. As an absent peer, it would be removed at once.
+        """
+        self.is_unseen = False
+        if self.is_member:
+            self._waiting_since = now
+            self._set_state(Verdict.SUSPECT, now)
+
     def on_link_heartbeat(self, now: Nanos) -> None:
         """Record that a link which carries traffic has sent a ping of its own accord."""
         self._pinged_at = now
