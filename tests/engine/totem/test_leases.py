@@ -18,8 +18,9 @@ from unisono.engine.totem.context import State
 from unisono.engine.totem.wire import Lease, LeaseKind, decode_lease, encode_commit, encode_lease
 from unisono.testing.simulator import trace
 
-EXCLUSION_NS = 120_000 * MS
-"""25% loss is barely enough for an exclusion, which takes about half a minute with most seeds."""
+EXCLUSION_NS = 20_000 * MS
+LOSSY_EXCLUSION_NS = 30_000 * MS
+"""Lets the safety checks run while `test_lossy_node_is_excluded_in_time` fails."""
 
 
 class Overlap(AssertionError):
@@ -88,6 +89,19 @@ def test_false_report_of_an_exit_is_no_shortcut(deployment: Deployment) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.xfail(
+    raises=AssertionError,
+    strict=True,
+    reason="some random loss is taken for brief outages, and the exclusion takes 27 s",
+)
+def test_lossy_node_is_excluded_in_time() -> None:
+    cluster = watched(3, TOLERANT)
+    cluster.degrade("loss 3 0.25")
+    monitor = host(cluster, 2).transport._health
+    assert cluster.scheduler.run_until(cluster.now + EXCLUSION_NS, lambda: bool(monitor.excluded))
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("dies", [True, False])
 def test_lossy_node_is_awaited_until_it_acknowledges(dies: bool) -> None:
     cluster = watched(3, TOLERANT)
@@ -98,7 +112,7 @@ def test_lossy_node_is_awaited_until_it_acknowledges(dies: bool) -> None:
         """Let the card die before the report of the exclusion can be in flight."""
         return any(each._exclude.pending if dies else each.excluded for each in monitors)
 
-    assert cluster.scheduler.run_until(cluster.now + EXCLUSION_NS, is_due)
+    assert cluster.scheduler.run_until(cluster.now + LOSSY_EXCLUSION_NS, is_due)
     play(cluster, *(("cut 3", 2.5) if dies else ("-loss 3 0.25", 0.5)))
     assert_survivors(cluster, 1, 2)
 
@@ -211,7 +225,8 @@ def test_exclusion_is_revoked_if_a_second_member_fails_meanwhile(
     cluster.stop_probes()
     cluster.degrade(fault)
     monitor = host(cluster, 2).transport._health
-    assert cluster.scheduler.run_until(cluster.now + EXCLUSION_NS, lambda: bool(monitor.excluded))
+    wait_ns = EXCLUSION_NS if deployment is FAST else LOSSY_EXCLUSION_NS
+    assert cluster.scheduler.run_until(cluster.now + wait_ns, lambda: bool(monitor.excluded))
     play(cluster, failure, f"-{fault}", 3)
     assert (seen(cluster, 2).members, seen(cluster, 2).quorum_losses) == ((2, 3), 0)
 
