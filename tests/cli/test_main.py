@@ -41,6 +41,14 @@ def test_command_without_its_group_gets_suggestion(capsys: pytest.CaptureFixture
     assert "did you mean `unisono admin ready`?" in capsys.readouterr().err
 
 
+@in_one_test("verb", umbrella.SUGGESTED_VERBS)
+def test_verb_without_admin_gets_suggestion(verb: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert umbrella.main([verb]) == 2
+    assert f"did you mean `unisono admin {verb}`?" in capsys.readouterr().err
+    with pytest.raises(SystemExit, match="0"):
+        umbrella.main(["admin", verb, "--help"])
+
+
 def test_command_of_another_group_gets_suggestion(capsys: pytest.CaptureFixture[str]) -> None:
     assert umbrella.main(["data", "send"]) == 2
     assert "did you mean `unisono group send`?" in capsys.readouterr().err

@@ -92,6 +92,8 @@ COMMANDS: Final[dict[str, Command]] = {
     ),
 }
 """The subcommands by their full names, in the order of the help text."""
+SUGGESTED_VERBS: Final = ("backup", "members", "objects", "restore", "revoke")
+"""The verbs that `admin` parses by itself, and that users are likely to try without it."""
 TOOLS: Final = {
     "corosync": "unisono.engine.commands.cluster_daemon",
     "corosync-blackbox": "unisono.cli.recorder",
@@ -151,7 +153,9 @@ def _explain(group: str, word: str | None) -> int:
     hint = f"`{program} --help` lists all commands"
     # A command outside the group is worth suggesting only under its exact name.
     names = {x.split()[-1]: x for x in COMMANDS if x.startswith(group) or x.split()[-1] == word}
-    if matches := get_close_matches(word, names, n=1):
+    if word in SUGGESTED_VERBS:
+        hint = f"did you mean `unisono admin {word}`?"
+    elif matches := get_close_matches(word, names, n=1):
         name = names[matches[0]]
         hint = f"did you mean `unisono {name}{'' if COMMANDS[name].module else ' --help'}`?"
     print(f"{program}: unknown command {word!r}; {hint}", file=sys.stderr)
