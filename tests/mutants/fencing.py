@@ -181,3 +181,22 @@ OWNERSHIP: Final = (
     ),
 )
 """Mutants that `tests/fencing/core/test_ownership.py` kills."""
+MIGRATIONS: Final = (
+    Mutant(
+        "confirmation-ends-migrations",
+        "A confirmation accounts for migrations that its sender had not seen.",
+        MachineRecords,
+        "on_power_off",
+        "if not record.migration:",
+        "if True:",
+    ),
+    Mutant(
+        "any-fencing-ends-migrations",
+        "A fencing accounts for a migration that may have followed it.",
+        Cluster,
+        "find_ended_migrations",
+        "evidence.ends(at, at)",
+        "evidence.latest > at",
+    ),
+)
+"""Mutants that `tests/fencing/core/test_migrations.py` kills."""

@@ -1,4 +1,4 @@
-"""The store and AIS refuse the pinned release, and it refuses them. Nothing is changed."""
+"""The store, AIS and fencing refuse the pinned release, and it refuses them. Nothing is changed."""
 
 import json
 import re
@@ -10,10 +10,11 @@ import pytest
 from tests.support.file_tree import read_tree
 from tests.upgrade.ais import STATE_DIR, Ais
 from tests.upgrade.deployment import Deployment
+from tests.upgrade.fencing import Fencing
 from tests.upgrade.hosts import CLIENT_HOST
 from tests.upgrade.load import CREDENTIALS, DATA_DIR
 from tests.upgrade.members import SERVED, StandaloneMembers
-from tests.upgrade.refusal import assert_clients_refused, try_release
+from tests.upgrade.refusal import assert_clients_refused, assert_refused, try_release
 from tests.upgrade.releases import Release
 
 pytestmark = [pytest.mark.slow, pytest.mark.interop, pytest.mark.timeout(600)]
@@ -92,6 +93,17 @@ def test_ais_is_refused(deploy: Deploy, pair: list[Release]) -> None:
     ais.boot()
     check_directory_and_peer(ais, other, STATE_DIR)
     assert_clients_refused(ais, other, running)
+
+
+def test_fencing_peer_is_refused_until_all_hosts_are_replaced(
+    deploy: Deploy, pair: list[Release]
+) -> None:
+    """The releases share the state directory and the agents' protocol."""
+    running, other = pair
+    fencing = deploy(Fencing, running, other)
+    fencing.boot()
+    assert_refused(fencing, other, running)
+    fencing.replace_all(other)
 
 
 def test_keys_are_carried_over_by_the_commands(

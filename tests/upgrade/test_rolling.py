@@ -15,8 +15,8 @@ from tests.upgrade.ring import KnetRing, SecureRing
 pytestmark = [pytest.mark.slow, pytest.mark.interop, pytest.mark.timeout(1200)]
 
 
-COMPATIBLE = (SecureRing, KnetRing, Fencing)
-INCOMPATIBLE = (Ais, EmbeddedMembers, StandaloneMembers)
+COMPATIBLE = (SecureRing, KnetRing)
+INCOMPATIBLE = (Ais, Fencing, EmbeddedMembers, StandaloneMembers)
 """None can share a cluster with the pinned release; see test_previous_release.py."""
 
 

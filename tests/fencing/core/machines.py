@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from itertools import count
+from math import inf
 from random import Random
 
 from unisono.fencing.core.backend import DISCARD, Inventory, Machine, Outcome, Result, find
@@ -84,6 +85,8 @@ class GroundTruth:
         """The libvirt hook of each host that has one. It returns whether the VM may start."""
         self.fencings: dict[int, float] = {}
         """The time at which each host was last fenced."""
+        self.history_lost_at = inf
+        """The time since which the fencing history has been unreadable."""
         self.offsets = {host: random.uniform(-1e6, 1e6) for host in self.hosts}
         """Wall-clock offset of each host, in seconds."""
         self.watchers: dict[int, Callable[[], None]] = {}
@@ -91,7 +94,7 @@ class GroundTruth:
         """Inventory latency of the hypervisors that are slow."""
         self.before_listing: Callable[[int], None] = lambda host: None
         """Called with a host just before its VMs are listed."""
-        self.reported_until = float("inf")
+        self.reported_until = inf
         """Later arrivals may have broken the assumption that applies without the hook."""
         self.violations: list[tuple[str, str]] = []
         """The (property, description) of each violation observed."""
@@ -103,6 +106,13 @@ class GroundTruth:
     def is_unreported(self, machine: VirtualMachine) -> bool:
         """Return True if the VM came to an unguarded host that may not have told the others."""
         return machine.unguarded_at > self.reported_until
+
+    def reveal_history(self) -> None:
+        """End an outage of the history, whose new entries then claim to be recent."""
+        for host, fenced_at in self.fencings.items():
+            if fenced_at >= self.history_lost_at:
+                self.fencings[host] = self.now()
+        self.history_lost_at = inf
 
     def find(self, name: str) -> VirtualMachine:
         """Return the VM with this original name or UUID."""

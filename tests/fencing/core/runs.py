@@ -236,6 +236,8 @@ class Run(Simulation):
         target = self._other_than(source)
         if self.random.random() < 0.5:
             await self.stop_daemon(target)
+        if self.seed % 8 == 4:
+            self.world.history_lost_at = self.cluster.now
         self.random.choice((self.power_off, self.fence))(target)
         await asyncio.sleep(6)
         if self.random.random() < 0.3:
@@ -246,6 +248,7 @@ class Run(Simulation):
         if self.random.random() < 0.3:
             self._kill_daemon(source)
         await self.world.move(machine, target, 0.1)
+        self.world.reveal_history()
         if self.random.random() < 0.3:
             self._kill_daemon(source)
         self.start_daemon(source)

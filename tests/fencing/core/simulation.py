@@ -79,6 +79,8 @@ class History:
 
     async def read(self, host: sources.WatchedHost) -> Reading:
         await asyncio.sleep(self._world.random.uniform(0, 0.1))
+        if self._world.now() >= self._world.history_lost_at:
+            raise OSError("the history is unavailable")
         if (fenced := self._world.fencings.get(host.node)) is None:
             return Reading()
         return Reading({repr(fenced): 1}, age_ns=int((self._world.now() - fenced) * SECOND))

@@ -1,19 +1,26 @@
 """Runs that end in a migration. Both VMs start on host 2, and host 1 is asked."""
 
 import asyncio
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
+from unittest.mock import patch
 
 import pytest
 
 from tests.fencing.core import test_evidence
+from tests.fencing.core.simulation import Violation
 from tests.fencing.core.test_evidence import ALL, Script
 from tests.fencing.core.test_ownership import BOTH, move, play, restart, unfenceable
+from tests.mutants.fencing import MIGRATIONS
 from unisono.fencing.core.backend import Outcome
+from unisono.fencing.core.operations import HostFenced, Operation
+from unisono.fencing.daemon.host_group import HostGroup
 from unisono.fencing.wire.protocol import OFF
 
 pytestmark = pytest.mark.long
 OUTSIDE = 9
 with_and_without_hook = pytest.mark.parametrize("hooks", [(), BOTH])
+two_and_three_hosts = pytest.mark.parametrize("hosts", [2, 3])
 
 
 async def move_outside(s: Script) -> None:
@@ -52,6 +59,99 @@ async def empty_and_reinstall(s: Script, number: int, way: str = "stopped") -> N
         )
     s.world.firewalled.add(number)
     s.reinstall(number)
+
+
+async def migrate_to_reinstalled_host(s: Script, number: int) -> None:
+    s.world.firewalled.add(number)
+    s.reinstall(number)
+    await move(s, number)
+    assert s.places == [number]
+
+
+async def check_that_only_a_new_fencing_helps(s: Script, number: int) -> None:
+    await asyncio.sleep(5)
+    assert await s.status() is Outcome.FAILED
+    s.fence(number)
+    await asyncio.sleep(5)
+    assert await s.status() is Outcome.IS_OFF
+
+
+@contextmanager
+def delayed_confirmations() -> Iterator[None]:
+    """Hold up the confirmations that daemons have decided to send, until the block ends."""
+    commit, is_released, delayed = HostGroup.commit, asyncio.Event(), []
+
+    async def delay(group: HostGroup, *operations: Operation, **options: bool) -> None:
+        if any(isinstance(each, HostFenced) for each in operations):
+            delayed.append(operations)
+            await is_released.wait()
+        await commit(group, *operations, **options)
+
+    with patch.object(HostGroup, "commit", delay):
+        yield
+    is_released.set()
+    assert delayed
+
+
+@two_and_three_hosts
+def test_confirmation_in_flight_does_not_cover_a_migration(hosts: int) -> None:
+    async def script(s: Script) -> None:
+        await move(s, 1)
+        with delayed_confirmations():
+            s.fence(2)
+            await asyncio.sleep(5)
+            await migrate_to_reinstalled_host(s, 2)
+        await check_that_only_a_new_fencing_helps(s, 2)
+
+    play(script, (), hosts)
+
+
+@two_and_three_hosts
+def test_fencing_that_is_read_late_does_not_cover_a_migration(hosts: int) -> None:
+    """The history cannot be read until after the migration, and dates the fencing too late."""
+
+    async def script(s: Script) -> None:
+        await move(s, 1)
+        s.world.history_lost_at = s.cluster.now
+        s.fence(2)
+        await asyncio.sleep(5)
+        await migrate_to_reinstalled_host(s, 2)
+        s.world.reveal_history()
+        await check_that_only_a_new_fencing_helps(s, 2)
+
+    play(script, (), hosts)
+
+
+@two_and_three_hosts
+def test_migration_does_not_hold_up_the_other_vms_of_a_fenced_host(hosts: int) -> None:
+    async def script(s: Script) -> None:
+        await move(s, 1)
+        s.world.history_lost_at = s.cluster.now
+        s.fence(2)
+        await asyncio.sleep(5)
+        await move_outside(s)
+        s.world.reveal_history()
+        await asyncio.sleep(5)
+        assert await s.explain("vm2", 1) is Outcome.IS_OFF
+        assert await s.status() is Outcome.FAILED
+
+    play(script, (), hosts)
+
+
+@two_and_three_hosts
+def test_fencing_of_a_silent_target_accounts_for_the_run(hosts: int) -> None:
+    """The history is read right after the migration, to show that the fencing came later."""
+
+    async def script(s: Script) -> None:
+        await move(s, 1)
+        s.hosts[2].kill()
+        await move(s, 2)
+        await asyncio.sleep(1)
+        s.fence(2)
+        await asyncio.sleep(5)
+        assert await s.status() is Outcome.IS_OFF
+
+    play(script, (), hosts)
 
 
 def test_renewed_confirmation_does_not_cover_a_later_migration() -> None:
@@ -269,3 +369,16 @@ def test_ordinary_migration_leaves_no_doubt(is_clean: bool) -> None:
         assert await s.ask(OFF) is Outcome.DONE
 
     play(script)
+
+
+KILLERS = {
+    "confirmation-ends-migrations": test_confirmation_in_flight_does_not_cover_a_migration,
+    "any-fencing-ends-migrations": test_fencing_that_is_read_late_does_not_cover_a_migration,
+}
+
+
+@pytest.mark.mutant
+def test_mutants_are_killed() -> None:
+    for mutant in MIGRATIONS:
+        with mutant.applied(), pytest.raises(Violation, match="survives"):
+            KILLERS[mutant.name](2)

@@ -26,6 +26,7 @@ from unisono.fencing.core.operations import (
     StoredTable,
     StoreReply,
     StoreRequest,
+    TargetFenced,
     VirtdInventory,
     decode_operation,
     encode_operation,
@@ -44,7 +45,7 @@ OPERATIONS: tuple[Operation, ...] = (
     CommandResult(1, 9, Outcome.DONE, "", was_stopped=True), ReleaseRequest("key"),
     ConfirmationEnded(2, (0, 1)), StoreRequest(5), StoreReply(5),
     StoredTable(['["host",{"node":4,"name":"host4"}]'], is_last=True),
-    VirtdInventory(3, [WEB]),
+    VirtdInventory(3, [WEB]), TargetFenced(2, [(WEB.uuid, 4), ("d\udcffb", 5)]),
 )  # fmt: skip
 
 
@@ -56,14 +57,14 @@ def test_operations_round_trip(operation: Operation) -> None:
 @in_one_test(
     "data",
     [
-        b"", b"7", b"[]", b"{}", b'{"Heartbeat": 1}', b"\xff", b'[4, "HostInventory"]',
-        b'[4, "Other"]', b"[[]]", b"[Infinity]", b'["Heartbeat"]',
-        b'[4, "Heartbeat", 1]', b'[4, "StoreReply", "3"]', b'[4, "StoreReply", true]',
+        b"", b"7", b"[]", b"{}", b'{"Heartbeat": 1}', b"\xff", b'[5, "HostInventory"]',
+        b'[5, "Other"]', b"[[]]", b"[Infinity]", b'["Heartbeat"]',
+        b'[5, "Heartbeat", 1]', b'[5, "StoreReply", "3"]', b'[5, "StoreReply", true]',
         b"[" * 100_000,
-        b'[4, "StatusReply", 1, 2, "MAYBE", 0, 0]',
-        b'[4, "StatusReply", 1, 2, [], 0, 0]',
-        b'[4, "HostInventory", 1, 2, 3, "a", [["web", "", 1]], true]',
-        b'[4, "HostInventory", 1, 2, 3, "a", {}, true]',
+        b'[5, "StatusReply", 1, 2, "MAYBE", 0, 0]',
+        b'[5, "StatusReply", 1, 2, [], 0, 0]',
+        b'[5, "HostInventory", 1, 2, 3, "a", [["web", "", 1]], true]',
+        b'[5, "HostInventory", 1, 2, 3, "a", {}, true]',
     ],
 )  # fmt: skip
 def test_malformed_operation_raises_wire_error(data: bytes) -> None:

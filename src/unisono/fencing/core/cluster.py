@@ -39,6 +39,7 @@ from unisono.fencing.core.operations import (
     StoredTable,
     StoreReply,
     StoreRequest,
+    TargetFenced,
     decode_operation,
 )
 from unisono.fencing.core.records import HostRecord, Records
@@ -55,6 +56,7 @@ _CHANGES: Final = (
     StoredTable,
     HostResigned,
     HostFenced,
+    TargetFenced,
     ConfirmationEnded,
     CommandResult,
 )
@@ -397,15 +399,18 @@ class Cluster:
 
     def is_ended_by(self, host: HostRecord, evidence: Evidence) -> bool:
         """Return True if the host has lost power, and cannot have returned since."""
-        # A confirmation clears the host of all migrations, even if it renews an earlier fencing.
-        # A VM that has migrated there since would then be reported as off.
-        for identity, vm in self.records.machines.records.items():
-            migrated_at = self._migrated_at.get((identity, vm.migration), NEVER)
-            if host.node in vm.suspects and migrated_at >= evidence.latest:
-                return False
         life = self.heartbeats.get(host.node)
         is_after_doubt = min(evidence.earliest, evidence.latest) > self.find_doubt(host.node)
         return is_after_doubt and evidence.ends(life.born_at, life.alive_at)
+
+    def date_migrations(self, node: int) -> dict[tuple[str, int], Nanos]:
+        """Return the migrations that may have gone to a host, with a time when each was over."""
+        migrations = self.records.machines.find_migrations(node)
+        return {each: self._migrated_at[each] for each in migrations if each in self._migrated_at}
+
+    def find_ended_migrations(self, node: int, evidence: Evidence) -> list[tuple[str, int]]:
+        """Return the migrations that may have gone to a host, and were over before its fencing."""
+        return [each for each, at in self.date_migrations(node).items() if evidence.ends(at, at)]
 
     def _find_reusable(self) -> set[str]:
         """Return the vanished VMs whose names an absent majority may have given to new ones."""

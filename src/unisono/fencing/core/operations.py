@@ -128,7 +128,19 @@ class HostFenced(NamedTuple):
     is_retired: bool = False
     """Whether an administrator has given up its saved images and promised that it stays off."""
     is_repeated: bool = False
-    """Whether it only updates `was_reachable`, and so says nothing about later migrations."""
+    """Whether it only updates `was_reachable`, and so says nothing about later runs."""
+
+
+class TargetFenced(NamedTuple):
+    """Confirms that a host was powered off after migrations that may have gone to it.
+
+    `HostFenced` cannot imply this. It may rest on an older fencing, or be ordered after a migration
+    that its sender had not seen, and a VM on the rebooted host would then be reported as off.
+    """
+
+    node: int
+    migrations: list[tuple[str, int]]
+    """The identity of each VM, and its `MachineRecord.migration`."""
 
 
 class ConfirmationEnded(NamedTuple):
@@ -200,6 +212,7 @@ Operation: TypeAlias = (
     | Heartbeat
     | HostResigned
     | HostFenced
+    | TargetFenced
     | ConfirmationEnded
     | StatusQuery
     | ReleaseRequest

@@ -34,6 +34,7 @@ from unisono.fencing.core.operations import (
     Standing,
     StatusQuery,
     StoredTable,
+    TargetFenced,
     VirtdInventory,
 )
 from unisono.fencing.core.versions import GROUP_LEVELS, UnsupportedLevel
@@ -137,6 +138,8 @@ class Records:
                 self._on_resignation(node)
             case HostFenced():
                 self._on_fencing(operation)
+            case TargetFenced(other, migrations):
+                self.machines.on_target_off(other, migrations)
             case ConfirmationEnded(other, stamp) if host := self._change(other, stamp):
                 host.confirmation = None
             case CommandResult(was_stopped=True, identity=identity):
@@ -463,6 +466,11 @@ class MachineRecord:
         if node in self.suspects:
             self.suspects.remove(node)
 
+    def end_on(self, node: int) -> None:
+        """Record that the run has ended if it had moved to `node` unseen."""
+        self.expect_on(node)
+        self.clear(node)
+
     def merge(self, theirs: "MachineRecord", newer: Collection[int]) -> None:
         """Take the higher run, and what `theirs` says about the hosts that it knows better."""
         for node in newer:
@@ -563,12 +571,19 @@ class MachineRecords:
     def on_power_off(self, node: int, *, is_retired: bool) -> None:
         """Record that a host was powered off. Its saved images survive unless it is retired."""
         for record in self.records.values():
-            record.expect_on(node)
-            record.clear(node)
+            if not record.migration:  # see `TargetFenced`
+                record.end_on(node)
             if is_retired or record.holders.get(node) is not PowerState.SAVED:
                 record.holders.pop(node, None)
             if is_retired:
                 record.names.pop(node, None)
+
+    def on_target_off(self, node: int, migrations: Iterable[tuple[str, int]]) -> None:
+        """Record that a host was powered off after these migrations."""
+        for identity, migration in migrations:
+            record = self.records.get(identity)
+            if record is not None and record.migration == migration:
+                record.end_on(node)
 
     def limit_claims(self, node: int, held: Iterable[str]) -> None:
         """Record that a host would vouch only for the VMs in `held`, even after a restart."""
@@ -699,6 +714,11 @@ class MachineRecords:
     def find_suspected(self, node: int) -> tuple[str, ...]:
         """Return the identities of the VMs for which a host is a suspect."""
         return tuple(key for key, record in self.records.items() if node in record.suspects)
+
+    def find_migrations(self, node: int) -> list[tuple[str, int]]:
+        """Return the migrations that may have gone to a host, as in `TargetFenced`."""
+        suspected = ((key, self.records[key].migration) for key in self.find_suspected(node))
+        return [(key, migration) for key, migration in suspected if migration]
 
     def list_all(self, responsive: Collection[int]) -> list[Machine]:
         """Return all VMs, each under a target that resolves to it. Those with a copy are on.

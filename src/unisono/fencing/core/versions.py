@@ -18,7 +18,7 @@ from unisono._base.errors import StorageError, WireError
 from unisono._base.levels import Levels, clean_release, common, describe_mismatch
 from unisono._base.version import VERSION
 
-GROUP_LEVELS: Final = Levels(4, 4)
+GROUP_LEVELS: Final = Levels(5, 5)
 """The levels of the operations and snapshots."""
 STATE_LEVELS: Final = Levels(1, 1)
 """The levels of the files in the state directory."""

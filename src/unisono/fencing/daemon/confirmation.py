@@ -16,7 +16,7 @@ from typing import Final
 from unisono._base.errors import CommitUnknown, UnisonoError, UsageError
 from unisono._base.ids import MS, SECOND, Nanos
 from unisono.fencing.core.decision import Presence
-from unisono.fencing.core.operations import ConfirmationEnded, HostFenced
+from unisono.fencing.core.operations import ConfirmationEnded, HostFenced, TargetFenced
 from unisono.fencing.core.records import HostRecord
 from unisono.fencing.daemon.host_group import HostGroup
 from unisono.replication.takeover.evidence import NEVER, Evidence, Ledger
@@ -61,7 +61,7 @@ class Confirmer:
                     await self._group.next_change(CHECK_SECONDS)
                 probes = {node: task for node, task in probes.items() if not task.done()}
                 for node, host in self._group.cluster.records.hosts.items():
-                    if host.confirmation or (self._is_lost(host) and self._watch.sources):
+                    if host.confirmation or (self._awaits_fencing(host) and self._watch.sources):
                         probes[node] = probes.get(node) or tasks.create_task(self._poll(host))
                 await asyncio.sleep(CHECK_SECONDS)
 
@@ -135,7 +135,9 @@ class Confirmer:
 
         check()
         remaining = self._seconds * SECOND - max(0, loop_time() - evidence.earliest)
-        await group.commit(confirmation._replace(milliseconds=max(0, remaining // MS)))
+        confirmation = confirmation._replace(milliseconds=max(0, remaining // MS))
+        migrations = cluster.find_ended_migrations(confirmation.node, evidence)
+        await group.commit(confirmation, TargetFenced(confirmation.node, migrations))
         await group.announce()  # the commit may have spanned a lapse of quorum
         host = check()
         if host.confirmation is None or (confirmation.is_retired and not host.is_retired):
@@ -217,8 +219,13 @@ class Confirmer:
             raise UsageError(f"the loss of {name} has not been recorded yet: try again")
         return host
 
-    def _is_lost(self, host: HostRecord) -> bool:
-        return self._group.cluster.find_presence(host) is Presence.LOST and not host.is_retired
+    def _awaits_fencing(self, host: HostRecord) -> bool:
+        """Return True if a host is lost, or may have received a VM since it was confirmed."""
+        cluster = self._group.cluster
+        presence = cluster.find_presence(host)
+        if presence is Presence.CONFIRMED and not host.is_retired:
+            return bool(cluster.records.machines.find_migrations(host.node))
+        return presence is Presence.LOST and not host.is_retired
 
     def _list_hosts(self) -> list[WatchedHost]:
         """Return the other hosts, even before the table is merged, unless they are retired."""
@@ -230,10 +237,15 @@ class Confirmer:
             WatchedHost(
                 node,
                 cluster.names.get(node, ""),
-                max(cluster.heartbeats.get(node).born_at, cluster.find_doubt(node)),
+                # A fencing counts only if there was a reading without it after each of these.
+                max(
+                    cluster.heartbeats.get(node).born_at,
+                    cluster.find_doubt(node),
+                    *cluster.date_migrations(node).values(),
+                ),
                 is_present=is_available and node in cluster.ring_nodes,
                 is_lost=node not in cluster.ring_nodes
-                and (node not in hosts or self._is_lost(hosts[node])),
+                and (node not in hosts or self._awaits_fencing(hosts[node])),
             )
             for node in sorted(others)
         ]
@@ -254,7 +266,7 @@ class Confirmer:
             self._saved[key] = state
             group.is_unsaved.set()
         host = group.cluster.records.hosts.get(read.node)
-        if host and self._is_lost(host) and not group.unavailable_reason:
+        if host and self._awaits_fencing(host) and not group.unavailable_reason:
             with suppress(CommitUnknown, UsageError):
                 reason = await self._confirm_from(source, host, ledger)
                 if reason and reason != self._ignored.get(key):
@@ -269,6 +281,9 @@ class Confirmer:
             if not ledger.counts or ledger.read_at == NEVER:  # the source's test has said why
                 return ""
             return "the host has been up since then, or may have been"
+        is_confirmed = cluster.find_presence(host) is Presence.CONFIRMED
+        if is_confirmed and not cluster.find_ended_migrations(host.node, evidence):
+            return ""
         if self._was_silent.get(host.node) != host.stamp and await self._is_reachable(host.node):
             # It never went down, so perhaps only its storage was cut off.
             cluster.heartbeats.record(host.node, evidence.latest)

@@ -99,7 +99,7 @@ class WatchedHost(NamedTuple):
     listed_name: str = ""
     """Its name in the node list, if it has one."""
     born_at: Nanos = NEVER
-    """Changes whenever it may have rebooted."""
+    """Changes whenever it may have rebooted, or received something that a fencing must end."""
     is_present: bool = False
     is_lost: bool = False
     """Whether the caller is waiting for its fencing."""
