@@ -198,5 +198,21 @@ MIGRATIONS: Final = (
         "evidence.ends(at, at)",
         "evidence.latest > at",
     ),
+    Mutant(
+        "off-host-received-it",
+        "A VM that has left the cluster is attributed to a host that has been off all along.",
+        MachineRecords,
+        "on_target_off",
+        "if fencing.may_have_run:",
+        "if True:",
+    ),
+    Mutant(
+        "fenced-host-expects-all",
+        "A fencing accounts for a later migration out of the cluster.",
+        Records,
+        "_on_fencing",
+        "self._settle(self.present)",
+        "pass",
+    ),
 )
 """Mutants that `tests/fencing/core/test_migrations.py` kills."""

@@ -1,21 +1,25 @@
 """Runs that end in a migration. Both VMs start on host 2, and host 1 is asked."""
 
 import asyncio
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
+from functools import partial
 from unittest.mock import patch
 
 import pytest
 
 from tests.fencing.core import test_evidence
-from tests.fencing.core.simulation import Violation
+from tests.fencing.core.simulation import CONFIRMATION_SECONDS, History, Violation
 from tests.fencing.core.test_evidence import ALL, Script
 from tests.fencing.core.test_ownership import BOTH, move, play, restart, unfenceable
 from tests.mutants.fencing import MIGRATIONS
+from tests.simulation.model_cluster import ModelCluster
 from unisono.fencing.core.backend import Outcome
 from unisono.fencing.core.operations import HostFenced, Operation
 from unisono.fencing.daemon.host_group import HostGroup
 from unisono.fencing.wire.protocol import OFF
+from unisono.replication.takeover.evidence import Reading
+from unisono.replication.takeover.sources import WatchedHost
 
 pytestmark = pytest.mark.long
 OUTSIDE = 9
@@ -74,6 +78,16 @@ async def check_that_only_a_new_fencing_helps(s: Script, number: int) -> None:
     s.fence(number)
     await asyncio.sleep(5)
     assert await s.status() is Outcome.IS_OFF
+
+
+async def check_that_the_vm_is_outside(s: Script) -> None:
+    await s.list_machines(1)  # which may omit it, but must not show it as off
+    assert await s.explain("vm1", 1) is Outcome.FAILED
+    assert "migrate it back" in s.lines[-1]
+
+
+async def read_power_state(history: History, host: WatchedHost) -> Reading:
+    return Reading(is_off=host.node not in history._world.powered)
 
 
 @contextmanager
@@ -152,6 +166,51 @@ def test_fencing_of_a_silent_target_accounts_for_the_run(hosts: int) -> None:
         assert await s.status() is Outcome.IS_OFF
 
     play(script, (), hosts)
+
+
+@two_and_three_hosts
+@pytest.mark.parametrize("is_strict", [False, True])
+def test_host_that_stays_off_does_not_account_for_a_vm_outside(hosts: int, is_strict: bool) -> None:
+    """Unlike a history, a fence agent provides new evidence with every reading."""
+
+    async def script(s: Script) -> None:
+        await move(s, 1)
+        await s.lose(2)
+        await asyncio.sleep(5)
+        await move_outside(s)
+        await asyncio.sleep(2 * CONFIRMATION_SECONDS)
+        await check_that_the_vm_is_outside(s)
+
+    with patch.object(History, "read", read_power_state):
+        test_evidence.play(script, (), hosts, is_strict=is_strict, kind=ModelCluster)
+
+
+def test_fence_agent_accounts_for_a_run_on_a_silent_target() -> None:
+    async def script(s: Script) -> None:
+        await move(s, 1)
+        s.hosts[2].kill()
+        await move(s, 2)
+        await s.lose(2)
+        await asyncio.sleep(5)
+        assert await s.status() is Outcome.IS_OFF
+
+    with patch.object(History, "read", read_power_state):
+        play(script, ())
+
+
+def test_earlier_fencing_does_not_account_for_a_vm_outside() -> None:
+    """The fenced host returns with its hook, so it cannot have received the VM."""
+
+    async def script(s: Script) -> None:
+        await move(s, 1)
+        s.fence(2)
+        await asyncio.sleep(10)
+        await move_outside(s)
+        s.boot(2)
+        await asyncio.sleep(10)
+        await check_that_the_vm_is_outside(s)
+
+    play(script)
 
 
 def test_renewed_confirmation_does_not_cover_a_later_migration() -> None:
@@ -371,9 +430,17 @@ def test_ordinary_migration_leaves_no_doubt(is_clean: bool) -> None:
     play(script)
 
 
-KILLERS = {
-    "confirmation-ends-migrations": test_confirmation_in_flight_does_not_cover_a_migration,
-    "any-fencing-ends-migrations": test_fencing_that_is_read_late_does_not_cover_a_migration,
+KILLERS: dict[str, Callable[[], None]] = {
+    "confirmation-ends-migrations": partial(
+        test_confirmation_in_flight_does_not_cover_a_migration, 2
+    ),
+    "any-fencing-ends-migrations": partial(
+        test_fencing_that_is_read_late_does_not_cover_a_migration, 2
+    ),
+    "off-host-received-it": partial(
+        test_host_that_stays_off_does_not_account_for_a_vm_outside, 2, is_strict=False
+    ),
+    "fenced-host-expects-all": test_earlier_fencing_does_not_account_for_a_vm_outside,
 }
 
 
@@ -381,4 +448,4 @@ KILLERS = {
 def test_mutants_are_killed() -> None:
     for mutant in MIGRATIONS:
         with mutant.applied(), pytest.raises(Violation, match="survives"):
-            KILLERS[mutant.name](2)
+            KILLERS[mutant.name]()

@@ -260,7 +260,7 @@ def describe(host: HostState) -> str:
             "cluster.key_file"
         ),
         Presence.CONFIRMED: (
-            "was confirmed as off before the VM migrated: start unisono-fenced there, or run "
+            "may have been fenced before the VM migrated: start unisono-fenced there, or run "
             f"`unisono fence confirm {host.name}` again if it is still off"
         ),
         Presence.LOST: (

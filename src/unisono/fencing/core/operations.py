@@ -141,6 +141,10 @@ class TargetFenced(NamedTuple):
     node: int
     migrations: list[tuple[str, int]]
     """The identity of each VM, and its `MachineRecord.migration`."""
+    may_have_run: bool = True
+    """False if nothing suggests that the host was up. A VM that has left the cluster would
+    otherwise be taken to have ended on it.
+    """
 
 
 class ConfirmationEnded(NamedTuple):

@@ -138,8 +138,8 @@ class Records:
                 self._on_resignation(node)
             case HostFenced():
                 self._on_fencing(operation)
-            case TargetFenced(other, migrations):
-                self.machines.on_target_off(other, migrations)
+            case TargetFenced():
+                self.machines.on_target_off(operation)
             case ConfirmationEnded(other, stamp) if host := self._change(other, stamp):
                 host.confirmation = None
             case CommandResult(was_stopped=True, identity=identity):
@@ -173,6 +173,7 @@ class Records:
             host.is_guarded &= not confirmation.is_retired  # it may be reinstalled
             if not confirmation.is_repeated:
                 self.machines.on_power_off(host.node, is_retired=confirmation.is_retired)
+                self._settle(self.present)  # or the fencing would account for later migrations
 
     def _on_inventory(self, inventory: HostInventory, node: int) -> None:
         for other in (*inventory.nodes, node):
@@ -466,11 +467,6 @@ class MachineRecord:
         if node in self.suspects:
             self.suspects.remove(node)
 
-    def end_on(self, node: int) -> None:
-        """Record that the run has ended if it had moved to `node` unseen."""
-        self.expect_on(node)
-        self.clear(node)
-
     def merge(self, theirs: "MachineRecord", newer: Collection[int]) -> None:
         """Take the higher run, and what `theirs` says about the hosts that it knows better."""
         for node in newer:
@@ -572,18 +568,21 @@ class MachineRecords:
         """Record that a host was powered off. Its saved images survive unless it is retired."""
         for record in self.records.values():
             if not record.migration:  # see `TargetFenced`
-                record.end_on(node)
+                record.expect_on(node)
+                record.clear(node)
             if is_retired or record.holders.get(node) is not PowerState.SAVED:
                 record.holders.pop(node, None)
             if is_retired:
                 record.names.pop(node, None)
 
-    def on_target_off(self, node: int, migrations: Iterable[tuple[str, int]]) -> None:
-        """Record that a host was powered off after these migrations."""
-        for identity, migration in migrations:
+    def on_target_off(self, fencing: TargetFenced) -> None:
+        """Record that a host was off after some migrations."""
+        for identity, migration in fencing.migrations:
             record = self.records.get(identity)
             if record is not None and record.migration == migration:
-                record.end_on(node)
+                if fencing.may_have_run:
+                    record.expect_on(fencing.node)
+                record.clear(fencing.node)
 
     def limit_claims(self, node: int, held: Iterable[str]) -> None:
         """Record that a host would vouch only for the VMs in `held`, even after a restart."""

@@ -123,7 +123,9 @@ class Confirmer:
         warnings = "its address still responds" if is_up else "", group.file.error
         return "".join(f". Warning: {each}" for each in warnings if each)
 
-    async def _commit(self, confirmation: HostFenced, evidence: Evidence) -> None:
+    async def _commit(
+        self, confirmation: HostFenced, evidence: Evidence, *, may_have_run: bool = True
+    ) -> None:
         """Commit that a host was off; raise UsageError if it may be back."""
         group, cluster = self._group, self._group.cluster
 
@@ -137,7 +139,7 @@ class Confirmer:
         remaining = self._seconds * SECOND - max(0, loop_time() - evidence.earliest)
         confirmation = confirmation._replace(milliseconds=max(0, remaining // MS))
         migrations = cluster.find_ended_migrations(confirmation.node, evidence)
-        await group.commit(confirmation, TargetFenced(confirmation.node, migrations))
+        await group.commit(confirmation, TargetFenced(confirmation.node, migrations, may_have_run))
         await group.announce()  # the commit may have spanned a lapse of quorum
         host = check()
         if host.confirmation is None or (confirmation.is_retired and not host.is_retired):
@@ -237,7 +239,7 @@ class Confirmer:
             WatchedHost(
                 node,
                 cluster.names.get(node, ""),
-                # A fencing counts only if there was a reading without it after each of these.
+                # Only a reading after a boot or a migration can show that a fencing came later.
                 max(
                     cluster.heartbeats.get(node).born_at,
                     cluster.find_doubt(node),
@@ -290,6 +292,7 @@ class Confirmer:
             return "its address still responds"
         is_recent = loop_time() - evidence.earliest < self._seconds * SECOND
         if is_recent or host.is_guarded or not cluster.is_strict:
-            await self._commit(confirmation, evidence)
+            is_still_off = host.is_out and not ledger.counts  # a fence agent has no history
+            await self._commit(confirmation, evidence, may_have_run=not is_still_off)
             self._group.log(f"{source} confirms that {cluster.name_of(host.node)} was fenced")
         return ""
