@@ -123,6 +123,16 @@ def test_majority_keeps_quorum_without_leases(
     assert lab.losers <= set(parse_fault(fault).nodes)
 
 
+@pytest.mark.parametrize(("size", "slow"), [(4, 2), (4, 3), (5, 3)])
+@pytest.mark.parametrize("fault", ["stop", "crash"])
+def test_ring_that_forms_through_a_slow_node_keeps_quorum(size: int, slow: int, fault: str) -> None:
+    """Nodes that have committed send no joins, and each rotation takes most of a token timeout."""
+    lab = WatchedCluster(size, "udpu")
+    lab.play(f"delay {slow} 900 out", 2, f"{fault} {size}", 14)
+    assert lab.losers <= {size}
+    assert lab.members(1) == tuple(range(1, size))
+
+
 def test_deaf_node_stops_disturbing_the_others() -> None:
     lab = WatchedCluster(3, "udpu")
     lab.play("cut 3 in", 10)

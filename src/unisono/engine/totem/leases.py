@@ -211,6 +211,8 @@ class Leases:
         self._is_mixed = commit.failover_ms is None
         is_limited = tick_ns and len(commit.addr) > 1
         self._context.hold_ns_max = HOLD_TICKS * tick_ns if is_limited else NEVER
+        # The members sent their last joins two rotations ago, and the first token takes a third.
+        self._joins |= dict.fromkeys(commit.addr, now + self._timers_ns)
         self.gate.prune(now)
         for node in commit.addr:
             self.gate.promise(node, commit.ring.seq, now + self._term_ns)
