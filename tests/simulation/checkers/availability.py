@@ -20,6 +20,7 @@ from unisono.testing.simulator.trace import (
     HealthKnown,
     Installed,
     QuorumReported,
+    Ring,
     TokenPassed,
 )
 
@@ -193,7 +194,7 @@ class NeedlessRemoval(Checker):
     A token shows progress if all members have every message, or have received more of them. The
     view change that a removal causes cannot justify it, unless it lasts for a token timeout. A
     ring that has long been without quorum has nothing to lose: its members may join the main ring
-    one at a time.
+    one at a time. A node whose first recovery is interrupted was not a member yet.
     """
 
     name = "needless removal"
@@ -212,6 +213,9 @@ class NeedlessRemoval(Checker):
         """The node, end and length of each stall."""
         self._crashed_at: dict[NodeId, int] = {}
         self._inquorate_since: dict[NodeId, int] = {}
+        self._rings: dict[NodeId, Installed] = {}
+        """The last regular ring that each node has installed."""
+        self._installed: set[tuple[NodeId, Ring]] = set()
 
     def on_token_passed(self, fact: TokenPassed) -> None:
         node = fact.process.node
@@ -242,7 +246,14 @@ class NeedlessRemoval(Checker):
         else:
             self._inquorate_since.setdefault(fact.process.node, fact.time)
 
+    def _was_member(self, node: NodeId, observer: NodeId) -> bool:
+        last = self._rings.get(observer)
+        return last is None or node not in last.joined or (node, last.ring) in self._installed
+
     def on_installed(self, record: Installed) -> None:
+        if record.regular:
+            self._rings[record.process.node] = record
+            self._installed.add((record.process.node, record.ring))
         if not (self.is_armed and record.left) or len(record.members) < len(record.left):
             return
         if record.process.node in self._waits:  # a ring of one passes no token
@@ -253,7 +264,8 @@ class NeedlessRemoval(Checker):
         for node, ended_at, length_ns in self._stalls:
             if node in record.members and ended_at > since:
                 stalled_ns[node] += length_ns
-        running = [node for node in record.left if self._crashed_at.get(node, since) <= since]
+        members = (node for node in record.left if self._was_member(node, record.process.node))
+        running = [node for node in members if self._crashed_at.get(node, since) <= since]
         if running and 2 * max(stalled_ns.values(), default=0) < self.bounds.timeout_ns:
             text = f"node {record.process} removed node {running[0]} from a ring that made progress"
             raise self.fail(record.time, text)

@@ -52,6 +52,8 @@ def inquorate(time_ms: int) -> QuorumReported:
 
 
 DROPPED = Installed(SECOND, p(1), False, R1, (NodeId(1),), (NodeId(2),), ())
+ADMITTED = Installed(0, p(1), True, R1, (NodeId(1), NodeId(2)), (), (NodeId(2),))
+JOINED = [ADMITTED, Installed(0, p(2), True, R1, ADMITTED.members, (), (NodeId(1),))]
 STEADY = range(0, 1_000, 100)
 ALL = (1, 2, 3)
 SERVING = [healthy(ALL, 0), *(commit(node, 0) for node in ALL)]
@@ -69,6 +71,7 @@ VALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
     ("message is missing", NeedlessRemoval(), [*tokens(*STEADY, missing=1), DROPPED]),
     ("node exits", NeedlessRemoval(), [*tokens(*STEADY), Crashed(SECOND, p(2), True), DROPPED]),
     ("minority dissolves", NeedlessRemoval(), [inquorate(-60_000), *tokens(*STEADY), DROPPED]),
+    ("newcomer never arrives", NeedlessRemoval(), [ADMITTED, *tokens(*STEADY), DROPPED]),
     ("stalls end", BoundedStalls(), [*THIRD_SICK, *(commit(1, at) for at in (5, 9))]),
     ("node returns", Readmission(), [*RECOVERED, commit(3, 6), healthy(ALL, 99, 2)]),
     ("gap has another cause", ClientIsolation(), [*THIRD_SICK, commit(1, 2)]),
@@ -84,6 +87,7 @@ INVALID: list[tuple[str, Checker, Sequence[Record | Fact]]] = [
     ("healthy node loses quorum", QuorumKept(), [*THIRD_SICK, QuorumReported(SECOND, p(2), False)]),
     ("healthy node is excluded", NoFalseExclusion(), [*THIRD_SICK, ring((1, 3), 2)]),
     ("ring makes progress", NeedlessRemoval(), [*tokens(*STEADY), DROPPED]),
+    ("newcomer has arrived", NeedlessRemoval(), [*JOINED, *tokens(*STEADY), DROPPED]),
     ("removal costs quorum", NeedlessRemoval(), [*tokens(*STEADY), inquorate(950), DROPPED]),
     ("removal causes the stall", NeedlessRemoval(), [*tokens(0), Gathering(MS, p(1)), DROPPED]),
     ("stalls continue", BoundedStalls(), [*THIRD_SICK, *(commit(1, at) for at in (5, 9, 13, 17))]),
