@@ -89,6 +89,40 @@ def test_member_whose_first_pongs_are_lost_is_not_taken_for_absent() -> None:
     run_cell("loss 3 0.5 peers=1", "ust", "fast", "joining", 384384985)
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("transport", ["knet", "ust"])
+def test_node_that_cannot_send_its_message_costs_no_healthy_one(
+    transport: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The others miss that message for good, and must not take the blame for it themselves."""
+    # As with the default token timeout, the limit on rotations is reached first.
+    text = Deployment._text
+    monkeypatch.setattr(
+        Deployment, "_text", lambda *x: text(*x).replace("{", "{\nfail_recv_const: 20", 1)
+    )
+    cluster = gray_cluster(3, Deployment(transport, token_ms=1_000), seed=1)
+    cluster.form()
+    cluster.degrade("delay all 3")  # the token rotates less often, which makes the run cheaper
+    cluster.degrade("mtu 3 300 out")
+    cluster.send(NodeId(3), 1_000, safe=False)
+    cluster.wait(4)
+    assert cluster.meter.report(NodeId(1)).members == (1, 2)
+
+
+@pytest.mark.long
+@pytest.mark.xfail(
+    raises=Violation,
+    strict=True,
+    reason="with fast failover, a lossy newcomer is blamed for the stalls of its own admission",
+)
+def test_lossy_newcomer_stays_while_the_ring_makes_progress() -> None:
+    cluster = gray_cluster(3, Deployment("knet", 400, token_ms=1_000), seed=1)
+    cluster.form((1, 2))
+    cluster.degrade("loss 3 0.5 peers=1")
+    cluster.start(NodeId(3))
+    cluster.wait(6)
+
+
 TOO_FREQUENT = pytest.mark.xfail(
     raises=Violation,
     strict=True,

@@ -632,18 +632,22 @@ class Retransmission:
         The limit is both a number of visits and a token timeout, since a fast token can complete
         thousands of rotations before a retransmission arrives. As in Corosync, the node detects
         this itself; in the paper, the other members do.
+
+        Where there is a health monitor, it first gets the time that it needs to remove a member.
+        A sender whose message reaches no one would otherwise cost a healthy node its place.
         """
         if token.aru == last_aru and token.aru_addr != 0:
             self._fail_count += 1
         else:
             self._fail_count = 0
             self._fail_since = now
-        context = self._context
-        if (
-            self._fail_count <= context.settings.fail_recv_const
-            or token.aru_addr != context.me
-            or (now - self._fail_since < context.settings.token_timeout_ns and not is_alone)
-        ):
+        context, settings = self._context, self._context.settings
+        if self._fail_count <= settings.fail_recv_const or token.aru_addr != context.me:
+            return False
+        limit_ns = settings.token_timeout_ns
+        if settings.has_leases:
+            limit_ns += settings.token_timeout_ns + settings.consensus_ns
+        if now - self._fail_since < limit_ns and not is_alone:
             return False
         context.effects.append(Log(LogEvent.FAILED_TO_RECEIVE, context.me))
         return True
