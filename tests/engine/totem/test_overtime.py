@@ -16,6 +16,7 @@ from unisono._base.ids import MS, SECOND, NodeId
 from unisono.engine.ipc_interface import KeysChanged
 from unisono.engine.ring_interface import NodeDown, ReformRing
 from unisono.engine.totem import ring
+from unisono.engine.totem.context import State
 from unisono.engine.totem.leases import Leases
 from unisono.engine.totem.ring import Ring
 from unisono.engine.totem.wire import Join, encode_commit, encode_join
@@ -317,6 +318,22 @@ def test_joins_from_during_the_pause_vouch_for_nothing() -> None:
     lab[3].resume()
     lab.play(0.5)
     assert lab.losers == {3}
+
+
+def test_commit_token_from_before_the_pause_vouches_for_nothing() -> None:
+    """Node 2 has passed on the complete commit token, which waits in the socket of node 3."""
+    lab = WatchedCluster(3, "udpu")
+    lab[1].submit(ReformRing())
+    assert lab.cluster.scheduler.run_until(
+        lab.cluster.now + 5 * SECOND, lambda: lab[2].totem.state is State.RECOVERY
+    )
+    lab[3].pause()
+    lab.play(0.1, "cut 3", 10)
+    assert lab.members(1) == (1, 2)
+    lab[3].resume()
+    for _ in range(20):
+        lab.play(0.1)
+        assert not lab.ask(3)
 
 
 def test_report_from_during_the_pause_excludes_no_peer() -> None:

@@ -212,7 +212,7 @@ class Leases:
         is_limited = tick_ns and len(commit.addr) > 1
         self._context.hold_ns_max = HOLD_TICKS * tick_ns if is_limited else NEVER
         # The members sent their last joins two rotations ago, and the first token takes a third.
-        self._joins |= dict.fromkeys(commit.addr, now + self._timers_ns)
+        self._trust_members(now)
         self.gate.prune(now)
         for node in commit.addr:
             self.gate.promise(node, commit.ring.seq, now + self._term_ns)
@@ -227,10 +227,15 @@ class Leases:
                 self._renew_at = forwarded_at + RENEW_TICKS * tick_ns
                 self._schedule()
         if not is_installed:
-            self._joins |= dict.fromkeys(self._members, now + self._timers_ns)
+            self._trust_members(now)
         elif not self._tick_ns:
             self._round_trip_ns = 0
             self._restart_timers(now)
+
+    def _trust_members(self, now: Nanos) -> None:
+        """Let a token of the ring that is forming stand in for the joins of all its members."""
+        if now < self.expires_at:  # or one that has waited through a pause would restore quorum
+            self._joins |= dict.fromkeys(self._members, now + self._timers_ns)
 
     def _restart_timers(self, now: Nanos) -> None:
         if self._grace_ns > 0:
