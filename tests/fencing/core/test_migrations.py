@@ -185,9 +185,12 @@ def test_host_that_stays_off_does_not_account_for_a_vm_outside(hosts: int, is_st
         test_evidence.play(script, (), hosts, is_strict=is_strict, kind=ModelCluster)
 
 
-def test_fence_agent_accounts_for_a_run_on_a_silent_target() -> None:
+@pytest.mark.parametrize("is_clean", [False, True])
+def test_fence_agent_accounts_for_a_run_on_a_silent_target(is_clean: bool) -> None:
     async def script(s: Script) -> None:
         await move(s, 1)
+        if is_clean:
+            await s.stop_daemon(2)
         s.hosts[2].kill()
         await move(s, 2)
         await s.lose(2)
@@ -196,6 +199,22 @@ def test_fence_agent_accounts_for_a_run_on_a_silent_target() -> None:
 
     with patch.object(History, "read", read_power_state):
         play(script, ())
+
+
+def test_administrator_is_told_which_migrations_a_confirmation_ends() -> None:
+    """The hosts cannot tell a VM outside the cluster from one that died on a reinstalled host."""
+
+    async def script(s: Script) -> None:
+        await move(s, 1)
+        s.fence(2)
+        await asyncio.sleep(10)
+        assert "migrated" not in s.confirmer.explain("host2")
+        await move_outside(s)
+        assert await s.status() is Outcome.FAILED
+        assert "and the VM has not left the cluster" in s.lines[-1]
+        assert "none of them runs outside the cluster: vm1" in s.confirmer.explain("host2")
+
+    play(script)
 
 
 def test_earlier_fencing_does_not_account_for_a_vm_outside() -> None:

@@ -261,7 +261,8 @@ def describe(host: HostState) -> str:
         ),
         Presence.CONFIRMED: (
             "may have been fenced before the VM migrated: start unisono-fenced there, or run "
-            f"`unisono fence confirm {host.name}` again if it is still off"
+            f"`unisono fence confirm {host.name}` again if it is still off and the VM has not "
+            "left the cluster"
         ),
         Presence.LOST: (
             "is lost and has no current fencing confirmation: "

@@ -89,6 +89,11 @@ class HostRecord:
         """Whether an administrator has retired the host."""
         return self.confirmation is not None and self.confirmation.is_retired
 
+    @property
+    def was_confirmed(self) -> bool:
+        """Whether the host has been confirmed as off since its inventory, if only for a time."""
+        return self.confirmation is not None or self.changes > 1
+
     def may_have_missed_runs(self, inventory: "HostInventory | HostRecord") -> bool:
         """Return True if a VM can have come and gone unreported before the next `inventory`."""
         was_watching = (self.incarnation, self.ring) == (inventory.incarnation, inventory.ring)
@@ -100,13 +105,12 @@ class HostRecord:
 
         No daemon outlives a fencing. If one is in a later ring, the confirmation was a mistake.
         """
-        was_confirmed = self.confirmation is not None or self.changes > 1
         return (
             older.confirmation is not None
             and older.incarnation == self.incarnation != 0
             and older.version < self.version
             and 0 < self.ring < older.confirmation.ring
-            and not was_confirmed
+            and not self.was_confirmed
         )
 
 

@@ -78,13 +78,19 @@ class Confirmer:
 
     def explain(self, name: str, *, is_retiring: bool = False) -> str:
         """Describe the consequences of confirming a host; raise UsageError if ineligible."""
-        machines = self._group.cluster.records.machines.list_on(self._find(name).node)
-        images = " or saved" if is_retiring else ""
-        return (
+        node, records = self._find(name).node, self._group.cluster.records.machines
+        machines, images = records.list_on(node), " or saved" if is_retiring else ""
+        text = (
             f"{name} is lost. If you confirm, requests will be answered as if no VM were running"
             f"{images} there. VMs last seen running on it: {', '.join(machines) or 'none'}. If a "
             "VM runs there nevertheless, it may be started a second time and corrupt its data."
         )
+        if migrated := [records.records[key].name for key, _ in records.find_migrations(node)]:
+            text += (
+                " These VMs may have migrated there, and will count as off too. Confirm only if "
+                f"none of them runs outside the cluster: {', '.join(migrated)}."
+            )
+        return text
 
     async def confirm(self, name: str) -> str:
         """Commit an administrator's confirmation that the host is off, and describe its effect.
@@ -292,7 +298,7 @@ class Confirmer:
             return "its address still responds"
         is_recent = loop_time() - evidence.earliest < self._seconds * SECOND
         if is_recent or host.is_guarded or not cluster.is_strict:
-            is_still_off = host.is_out and not ledger.counts  # a fence agent has no history
+            is_still_off = host.was_confirmed and not ledger.counts  # an agent has no history
             await self._commit(confirmation, evidence, may_have_run=not is_still_off)
             self._group.log(f"{source} confirms that {cluster.name_of(host.node)} was fenced")
         return ""
