@@ -92,6 +92,16 @@ def test_staggered_start_is_no_fault(transport: str) -> None:
 
 
 @pytest.mark.long
+def test_late_starter_whose_links_fail_has_not_crashed() -> None:
+    cluster = formed("ust", (1, 2), nodes=3)
+    cluster.gray.degrade("delay all 300 out")
+    cluster.gray.start(NodeId(3))
+    cluster.gray.wait(8)
+    causes = [finding.cause for finding in cluster.doctor().findings]
+    assert "latency" in causes and "crashed" not in causes
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("is_restart", [False, True])
 def test_last_report_of_a_silent_node_does_not_backdate_its_silence(is_restart: bool) -> None:
     cluster = formed("knet", (1, 2, 3) if is_restart else (1, 3), nodes=3)

@@ -294,9 +294,17 @@ def _check_crashes(evidence: Evidence, node: int, stops: list[Episode]) -> Itera
     """Report exits. A firewall, or another host with the same address, also refuses packets."""
     name, commands = evidence.name(node), evidence.commands
     outages = evidence.episodes(Kind.LINK_DOWN, node=node)
-    onsets = [start for outage in outages for start in (outage.period.start, outage.last)]
+    silences = evidence.episodes(Kind.NO_CONTACT, node=node)
     reported = Period(0, 0)
     for at in _instants(evidence.episodes(Kind.EXITED, node=node)):
+        # The port of a node that has yet to start is closed too, and its links may fail later.
+        unused = {
+            (x.reporter, x.link)
+            for x in silences
+            if x.period.start - LAG_SECONDS <= at <= x.period.end
+        }
+        used = [outage for outage in outages if (outage.reporter, outage.link) not in unused]
+        onsets = [start for outage in used for start in (outage.period.start, outage.last)]
         was_up = any(abs(at - start) < LAG_SECONDS for start in onsets)
         was_stopped = any(stop.period.overlaps(Period(at, at), SHUTDOWN_SECONDS) for stop in stops)
         if not was_up or was_stopped or at < reported.end or node in evidence.out_of_sight:
