@@ -173,7 +173,8 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
         timer("downcheck", 1000, "Interval between checks of an interface that is down.",
             _UNIMPLEMENTED),
         count("fail_recv_const", 2500,
-            "Number of token rotations without an expected message before a new ring is formed."),
+            "Number of token rotations without an expected message before a new ring is formed. "
+            "That also takes a token timeout or, on knet and ust, two and the consensus timeout."),
         count("seqno_unchanged_const", 30,
             "Number of idle token rotations before the token is held."),
         count("miss_count_const", 5,
