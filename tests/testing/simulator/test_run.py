@@ -96,6 +96,17 @@ def test_regression_seed_passes(line: str) -> None:
     assert outcome.ok, f"{what}: {outcome.text}"
 
 
+@pytest.mark.slow
+@pytest.mark.xfail(
+    raises=AssertionError,
+    strict=True,
+    reason="a member that alone completes a recovery leaves and rejoins in the next view change",
+)
+def test_heavy_loss_on_all_paths_removes_no_member_while_another_rejoins() -> None:
+    outcome = run_seed(Request(884102231, 0, "", "gray"))
+    assert outcome.ok, outcome.text
+
+
 @pytest.mark.parametrize("nodes", [1, 5])
 def test_requested_node_count_is_used(nodes: int) -> None:
     assert len(draw_plan(Request(2, nodes)).nodes) == nodes
