@@ -69,6 +69,9 @@ class Credentials(NamedTuple):
     uid: int
     gid: int
 
+    def __str__(self) -> str:
+        return f"pid {self.pid} uid {self.uid}"
+
 
 def default_host_name(node: int) -> str:
     """Return the name of a node that has none in the node list. Every host derives the same one."""

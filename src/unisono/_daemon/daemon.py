@@ -51,6 +51,7 @@ from unisono._os.linux.process import (
     set_priority,
     unblock_signals,
 )
+from unisono._os.peer_guard import PEER_KEY
 from unisono._os.trusted_path import Role, check_path, errno_hint, explain_distrust
 from unisono.blackbox.control import BlackboxControl
 from unisono.blackbox.dump_directory import DUMP_SIGNAL, dump_subdirectory
@@ -346,7 +347,8 @@ class RunningDaemon:
         Signals are blocked again on exit.
 
         Args:
-            stop: Called on SIGTERM, SIGINT, SIGQUIT or an uncaught exception.
+            stop: Called on SIGTERM, SIGINT, SIGQUIT, or an uncaught exception that is not confined
+                to one peer.
             on_sighup: Called on SIGHUP.
         """
         loop = asyncio.get_running_loop()
@@ -357,8 +359,11 @@ class RunningDaemon:
 
         def on_error(_loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
             error = context.get("exception") or RuntimeError(context["message"])
+            if PEER_KEY in context:
+                self.log.write(Level.ERROR, "MAIN", context["message"])
             self.log.log_exception("MAIN", error)
-            stop(f"Stopping: {failure_text(error)}", status=EXIT_FATAL_ERROR, clean=False)
+            if PEER_KEY not in context:
+                stop(f"Stopping: {failure_text(error)}", status=EXIT_FATAL_ERROR, clean=False)
 
         loop.set_exception_handler(on_error)
         for signum in _STOP_SIGNALS:

@@ -20,7 +20,7 @@ from contextvars import Context, copy_context
 from typing import Final, NamedTuple
 
 from unisono._base.log_events import LOG_MESSAGES, Level, Log, LogEvent
-from unisono._daemon.logs import RateLimit
+from unisono._base.rate_limit import RateLimit
 from unisono._os import forks
 
 LOGGER: Final = logging.getLogger("unisono")
