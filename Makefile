@@ -1,23 +1,20 @@
-# Development tasks. Each target installs its own prerequisites.
+# Development tasks. Each target installs its own prerequisites. The times are for two idle cores.
 #
-#   make demo        kill a node of the cluster engine, then the primary of the store, and check the results
-#   make check       check formatting, lint, types, layering, spelling and conventions (under a minute)
-#   make test        run the quick tests, which need neither root nor external programs (three minutes)
-#   make test-all    run the remaining tests: root, interoperability, browser and long (15 minutes)
-#   make acceptance  run the slow tests and the fault campaigns (root, up to 90 minutes); AREA=store selects one area
-#   make soak        run every slow test and guest, then fault campaigns until one fails; also takes AREA
-#   make controls    run the tests whose subject is stock Corosync, etcd, Redis or the Spin model; also takes AREA
-#   make sim         simulate the ring with SEEDS seeds, starting at FIRST (SIM_ARGS=--help for more)
-#   make mutants     inject each known bug and find a seed for which a checker detects it
-#   make model       check the models of replication and fencing with spin (15 minutes; MODEL_ARGS=--quick)
-#   make bench       compare performance with Corosync; needs an idle machine
-#   make faults      inject faults into real daemons, with Corosync as the control (root, 10 minutes)
-#   make failover    compare failover times with etcd and Corosync (root, 10 minutes)
-#   make docs        build the documentation, with warnings as errors, and run its examples
-#   make deb         build the packages for Debian 13 in build/deb (as root, except on Debian 13)
-#   make rewrite     regenerate all generated files
-#   make all         check, docs, test, test-all
-#   make clean       remove the virtual environment, build output and caches
+#   make demo           kill a node of the cluster engine, then the primary of the store, and check the results
+#   make check          check formatting, lint, types, layering, spelling and conventions (under a minute)
+#   make test           run the quick tests, which need neither root nor external programs (three minutes)
+#   make test-all       run the rest of CI's tests: root, interoperability, browser and long (ten minutes)
+#   make release-check  run the slow tests in tests/release, and the quick tests with other versions (root, an hour)
+#   make fuzz           run every generator with fresh seeds until Ctrl-C, or for MINUTES; ONLY=store selects some
+#   make coverage       run `test` and `test-all` with branch coverage, and report it for each package
+#   make mutants        inject each known bug and find a seed for which a checker detects it
+#   make model          check the models of replication and fencing with spin (15 minutes; MODEL_ARGS=--quick)
+#   make bench          compare performance with Corosync; bench/README.md has the other benchmarks
+#   make docs           build the documentation, with warnings as errors, and run its examples
+#   make deb            build the packages for Debian 13 in build/deb (as root, except on Debian 13)
+#   make rewrite        format the code and regenerate all generated files
+#   make setup          install the development tools and, as root, the programs to test against
+#   make clean          remove the virtual environment, build output and caches
 #
 # PYTHON=/path/to/python3 selects the interpreter. Set BROWSER= to skip installing Chromium.
 
@@ -25,17 +22,15 @@ VENV ?= .venv
 BIN := $(VENV)/bin
 PYTHON ?=
 BROWSER ?= browser
-SEEDS ?= 300
-FIRST ?= 1
-NODES ?= 0
 WORKERS ?= 2
 PYTEST_ARGS ?=
-AREA ?=
+MINUTES ?=
+ONLY ?=
+FUZZ_ARGS ?=
 DEMO_ARGS ?=
 BENCH_ARGS ?=
 MUTANTS ?=
 MODEL_ARGS ?=
-SIM_ARGS ?=
 DEB_ARGS ?=
 
 # Always cache bytecode, outside the source tree. Otherwise every test worker and every daemon that it starts would
@@ -44,78 +39,69 @@ export PYTHONDONTWRITEBYTECODE :=
 export PYTHONPYCACHEPREFIX := $(abspath $(VENV))/pycache
 export PYTHON
 
-PYTEST := $(BIN)/pytest -n $(WORKERS) --dist loadfile
+install = bash tools/setup.sh $(1) "$(VENV)"
 
-.PHONY: run dev daemons spin setup demo check format test test-all acceptance sim mutants model bench \
-    guests soak controls faults failover docs deb rewrite all clean
+# The gates fix the order of the tests and of sets, so that a commit passes or fails for good.
+PYTEST := env PYTHONHASHSEED=1 $(BIN)/pytest --randomly-seed=1 --dist loadfile
+
+.PHONY: demo check test test-all release-check fuzz coverage mutants model bench docs deb rewrite setup clean
 .NOTPARALLEL:
 
-run dev:
-	@bash tools/setup.sh $@ "$(VENV)"
-
-daemons spin guests:
-	@bash tools/setup.sh $@
-
-setup: dev daemons spin
-	@for what in libvirt helm; do bash tools/setup.sh "$$what" "$(VENV)" || exit; done
-	@for what in prometheus $(BROWSER); do bash tools/setup.sh "$$what"; done
-
-demo: run
+demo:
+	@$(call install,run)
 	@$(BIN)/unisono dev demo $(DEMO_ARGS)
 
-check: dev
+check:
+	@$(call install,dev)
 	@BIN="$(BIN)" bash tools/check.sh
 
-format: dev
-	$(BIN)/ruff format .
-	$(BIN)/ruff check --fix .
-
-test: dev
+test:
+	@$(call install,dev)
 	@echo 'about three minutes on two idle cores'
-	@UNISONO_EXAMPLES=25 $(PYTEST) --ignore tests/tidy -m "not (root or interop or long or slow)" $(PYTEST_ARGS)
+	@UNISONO_EXAMPLES=25 $(PYTEST) -n $(WORKERS) --ignore tests/tidy -m "not (root or interop or long or slow)" $(PYTEST_ARGS)
 
 test-all: setup
-	@echo '10 to 15 minutes on two idle cores; failures are reported immediately'
-	@$(PYTEST) -m "(root or interop or long) and not slow" $(PYTEST_ARGS)
+	@echo 'about ten minutes on two idle cores; failures are reported immediately'
+	@$(PYTEST) -n $(WORKERS) -m "(root or interop or long) and not slow" $(PYTEST_ARGS)
 
-acceptance: setup guests
-	@$(BIN)/python -m tests.acceptance --jobs $(WORKERS) $(AREA)
+release-check: setup
+	@$(call install,guests)
+	@BIN="$(BIN)" PYTEST="$(PYTEST)" WORKERS=$(WORKERS) bash tests/release/run.sh
 
-soak: setup guests
-	@$(BIN)/python -m tests.acceptance --jobs $(WORKERS) --soak $(AREA)
+fuzz: setup
+	@$(BIN)/python -m tests.campaigns --jobs $(WORKERS) $(MINUTES:%=--minutes %) $(ONLY) $(FUZZ_ARGS)
 
-controls: setup guests
-	@$(BIN)/pytest -v -p no:randomly -p tests.acceptance.plugin -m control $(AREA:%=--area=%) $(PYTEST_ARGS)
+coverage: setup
+	@$(BIN)/python -m tools.measure_coverage $(MAKE) --keep-going --no-print-directory test test-all
 
-sim: run
-	@$(BIN)/python -m tests.simulation --seed $(FIRST) --seeds $(SEEDS) --nodes $(NODES) --jobs $(WORKERS) $(SIM_ARGS)
-
-mutants: dev
+mutants:
+	@$(call install,dev)
 	@$(BIN)/python -m tests.mutants --jobs $(WORKERS) $(MUTANTS)
 	@$(BIN)/python -m tools.generate_properties
 
-model: run spin
+model:
+	@$(call install,run)
+	@$(call install,spin)
 	@$(BIN)/python -m model $(MODEL_ARGS)
 
-bench: dev daemons
+bench:
+	@$(call install,dev)
+	@$(call install,daemons)
 	@$(BIN)/python -m bench.engine $(BENCH_ARGS)
 
-faults: dev daemons
-	@$(BIN)/python -m bench.engine.faults $(BENCH_ARGS)
-
-failover: dev daemons
-	@$(BIN)/python -m bench.store.failover $(BENCH_ARGS)
-
-docs: dev
+docs:
+	@$(call install,dev)
 	@BIN="$(BIN)" bash tools/docs.sh
 
 deb:
 	@bash tools/build_deb.sh $(DEB_ARGS)
 
-rewrite: dev
+rewrite:
+	@$(call install,dev)
 	@BIN="$(BIN)" bash tools/rewrite.sh
 
-all: check docs test test-all
+setup:
+	@for what in dev daemons spin libvirt helm prometheus $(BROWSER); do $(call install,$$what) || exit; done
 
 clean:
 	@if [ -e "$(VENV)/pyvenv.cfg" ]; then rm -rf "$(VENV)"; fi

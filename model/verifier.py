@@ -45,7 +45,7 @@ class Verifier:
     def __init__(self, directory: Path) -> None:
         """Prepare to build in `directory`. Raises VerifierError if a tool is missing."""
         if missing := find_missing_tools():
-            raise VerifierError(f"{' and '.join(missing)} not found: run `make spin` as root")
+            raise VerifierError(f"{' and '.join(missing)} not found: run `make setup` as root")
         self._directory = directory
         self._constants = read_constants()
         for source in SOURCE.glob("*.pml"):

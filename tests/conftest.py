@@ -31,23 +31,28 @@ from tests.support.cases import EXAMPLES
 from tests.support.quarantine import Quarantine
 
 settings.register_profile(
-    "dev", deadline=None, max_examples=EXAMPLES, suppress_health_check=[HealthCheck.too_slow]
-)
-settings.register_profile(
     "ci",
     deadline=None,
     derandomize=True,
     max_examples=EXAMPLES,
     suppress_health_check=[HealthCheck.too_slow],
 )
-settings.register_profile("thorough", deadline=None, max_examples=5_000)
-settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "ci" if os.environ.get("CI") else "dev"))
+settings.register_profile("thorough", deadline=None, derandomize=False, max_examples=5_000)
+settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "ci"))
 if settings.get_current_profile_name() != "thorough":
     # Hypothesis would parse every loaded module for literals to try. That takes each worker several
     # seconds, and makes a test's examples depend on which other tests have been collected.
     pytest.MonkeyPatch().setattr(providers, "_get_local_constants", cache(Constants))
 
 TESTS = Path(__file__).parent
+REPEATED_VARIABLES = ("PYTHONHASHSEED", "UNISONO_EXAMPLES")
+PYTEST = " ".join(
+    [
+        *(f"{name}={os.environ[name]}" for name in REPEATED_VARIABLES if name in os.environ),
+        f"{sys.executable} -m pytest",
+    ]
+)
+"""The start of a command that repeats a test of this run."""
 LONG_SECONDS_MAX = 600
 """Timeout for long tests and tests with real daemons, which may take minutes on a slow machine."""
 DAEMON_DIRECTORIES = ("interop", "system/life")
@@ -114,6 +119,10 @@ class _ImmediateFailureReporter:
             self._reporter.write_line(f"\nFAILED {report.nodeid}: {reason}", red=True)
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--no-skips", action="store_true", help="fail the tests that cannot run here")
+
+
 @pytest.hookimpl(trylast=True)
 def pytest_configure(config: pytest.Config) -> None:
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
@@ -129,6 +138,8 @@ def pytest_configure(config: pytest.Config) -> None:
     config.stash[STATE_HOMES] = (f"{state.name}/{number}" for number in count())
     config.stash[DESELECTED] = Counter()
     config.pluginmanager.register(Quarantine())
+    if config.getoption("no_skips"):
+        config.pluginmanager.register(selection.NoSkips())
     reporter = config.pluginmanager.get_plugin("terminalreporter")
     if reporter is not None and not hasattr(config, "workerinput"):
         config.pluginmanager.register(_ImmediateFailureReporter(reporter))
@@ -153,9 +164,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         if directory == "interop":
             item.add_marker(pytest.mark.interop)
         marks = {mark.name for mark in item.iter_markers()}
-        if marks & {"control", "soak"}:
-            item.add_marker(pytest.mark.slow)
-        is_long = marks & {"long", "slow", "control", "soak"} or directory in DAEMON_DIRECTORIES
+        is_long = marks & {"long", "slow"} or directory in DAEMON_DIRECTORIES
         if is_long and "timeout" not in marks:
             item.add_marker(pytest.mark.timeout(LONG_SECONDS_MAX))
         if reason := selection.skip_reason(item, directory):
@@ -176,7 +185,9 @@ def pytest_collection() -> Generator[None, object, object]:
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_finish() -> None:
-    """Exempt everything loaded so far from garbage collection, which would slow down every test."""
+    # The programs that tests start hash differently from each other, as they do in production.
+    os.environ.pop("PYTHONHASHSEED", None)
+    # Exempt everything loaded so far from garbage collection, which would slow down every test.
     gc.collect()
     gc.freeze()
     gc.set_threshold(GC_THRESHOLD, 20, 20)
@@ -234,8 +245,9 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     reporter = terminalreporter
     seed = getattr(reporter.config.option, "randomly_seed", None)
     for report in [*reporter.stats.get("failed", []), *reporter.stats.get("error", [])]:
+        marks = " -m slow" if "slow" in getattr(report, "keywords", ()) else ""
         order = f" -p randomly --randomly-seed={seed}" if isinstance(seed, int) else ""
-        reporter.write_line(f"repeat: {sys.executable} -m pytest '{report.nodeid}'{order}")
+        reporter.write_line(f"repeat: {PYTEST} '{report.nodeid}'{marks}{order}")
     if reporter.verbosity > 0:
         for line in requirements.table(reporter.stats):
             reporter.write_line(line)

@@ -1,8 +1,11 @@
 #!/usr/bin/env bash
-# Regenerate all generated files and summarise the changes for review.
+# Format the code, regenerate all generated files, and summarise the changes for review.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 bin=${BIN:-.venv/bin}
+
+"$bin/ruff" check --quiet --fix-only .
+"$bin/ruff" format --quiet .
 
 shopt -s extglob
 # Run generate_blocking.py first, because the other generators import its output.

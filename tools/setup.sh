@@ -9,8 +9,8 @@
 #   setup.sh browser       install Chromium, for the tests of the web pages
 #   setup.sh prometheus    install Prometheus and promtool, for the tests of the alerting rules
 #   setup.sh helm    VENV  add Helm from conda-forge, for the tests of the chart, unless it is on PATH
-#   setup.sh guests        install what builds and boots the Debian 13 guests of the acceptance tests
-#   setup.sh postgresql    install PostgreSQL, for the acceptance tests of the Patroni adapter
+#   setup.sh guests        install what builds and boots the Debian 13 containers and guests of the slow tests
+#   setup.sh postgresql    install PostgreSQL, for the slow tests of the Patroni adapter
 #
 # $PYTHON selects the interpreter; the default is Debian's. pip uses a cache only if $PIP_CACHE_DIR names one.
 # Debian packages are installed only when running as root, after reporting their number and size. Their services

@@ -1,7 +1,7 @@
 """Measure how long a fault of one node interrupts service, side by side with etcd and Corosync.
 
-Run `make failover` as root. Every trial uses a new cluster, so that no trial is affected
-by the fault of an earlier one. See bench/README.md for the rows and their targets.
+Run it as root. Every trial uses a new cluster, so that no trial is affected by the fault of an
+earlier one. See bench/README.md for the rows and their targets.
 """
 
 import argparse

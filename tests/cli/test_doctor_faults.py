@@ -64,7 +64,6 @@ def recover(cluster: ObservedCluster) -> None:
 
 
 @pytest.mark.parametrize(("fault", "transport", "is_joining"), CELLS)
-@pytest.mark.rotate(24)
 def test_leading_finding_names_node_and_cause(fault: str, transport: str, is_joining: bool) -> None:
     cluster = formed(transport, (1, 2, 4, 5) if is_joining else ALL, links=1 + ("link=" in fault))
     cluster.gray.degrade(fault)

@@ -10,7 +10,7 @@ import pytest
 from tests.contrib.airflow_trial.deployment import PACKAGES, Deployment
 from tests.contrib.trial_rig.environments import find_or_install
 
-pytestmark = [pytest.mark.alone, pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.timeout(3600)]
 
 TASKS = 200
 Trial = Callable[[str], dict[str, Any]]
@@ -38,7 +38,7 @@ def trial(
     return run
 
 
-@pytest.mark.soak
+@pytest.mark.slow
 def test_no_task_is_lost_or_fails(trial: Trial) -> None:
     """Only a task whose worker is killed while it runs may need a second try.
 
@@ -52,7 +52,7 @@ def test_no_task_is_lost_or_fails(trial: Trial) -> None:
     assert report["scheduler_exits"] == 0
 
 
-@pytest.mark.control
+@pytest.mark.slow
 def test_redis_needs_a_second_try_for_interrupted_tasks_too(trial: Trial) -> None:
     report = trial("redis")
     assert {*report["failed_tries"]} >= {*report["interrupted"]}

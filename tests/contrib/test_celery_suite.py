@@ -19,7 +19,7 @@ from tests.rigs.processes.downloads import find_redis
 from tests.rigs.processes.members import members
 from tests.rigs.processes.redis_server import redis_server
 
-pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(2400)]
 
 VERSION = "5.7.0"
 PACKAGES = [f"celery[redis,django,sqlalchemy,pydantic]=={VERSION}", "kombu==5.7.0"]

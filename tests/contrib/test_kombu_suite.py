@@ -16,7 +16,7 @@ from tests.rigs.processes.members import members
 from tests.rigs.processes.programs import free_ports
 from tests.rigs.processes.redis_server import redis_server
 
-pytestmark = [pytest.mark.slow, pytest.mark.alone]
+pytestmark = pytest.mark.slow
 
 ONLY_ON_REDIS = {
     f"TestBaseFailover.test_{name}": "It lists alternative URLs. One of ours names all the members."

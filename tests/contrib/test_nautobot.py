@@ -10,7 +10,7 @@ import pytest
 from tests.contrib.nautobot_trial.deployment import PACKAGES, Deployment
 from tests.contrib.trial_rig.environments import find_or_install
 
-pytestmark = [pytest.mark.alone, pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.timeout(3600)]
 
 Trial = Callable[[str], dict[str, Any]]
 
@@ -36,7 +36,7 @@ def trial(
     return run
 
 
-@pytest.mark.soak
+@pytest.mark.slow
 def test_no_job_and_no_request_fails(trial: Trial) -> None:
     report = trial("unisono")
     statuses = {name: [*counts] for name, counts in report["statuses"].items()}
@@ -45,7 +45,7 @@ def test_no_job_and_no_request_fails(trial: Trial) -> None:
     assert not report["never_finished"]
 
 
-@pytest.mark.control
+@pytest.mark.slow
 def test_redis_runs_jobs_but_may_fail_some_during_a_failover(trial: Trial) -> None:
     report = trial("redis")
     assert report["jobs"]["SUCCESS"] and report["jobs"].keys() <= {"SUCCESS", "FAILURE"}

@@ -90,15 +90,10 @@ def source(directory: Path) -> Path:
     return tree
 
 
-def marked(feature: str):
-    if feature == "patroni_api":  # patronictl must start within the ten seconds before a switchover
-        return pytest.param(feature, marks=pytest.mark.alone)
-    return feature
-
-
-@pytest.mark.soak
-@pytest.mark.parametrize("feature", [marked(feature) for feature in SCENARIOS])
+@pytest.mark.slow
+@pytest.mark.parametrize("feature", SCENARIOS)
 def test_behave_feature(directory: Path, source: Path, postgresql: Path, feature: str) -> None:
+    """`patroni_api` needs an idle machine, because patronictl must start within ten seconds."""
     tree = directory / feature
     shutil.copytree(source, tree)
     features, python = tree / "features", directory / "venv" / "bin" / "python"
@@ -131,13 +126,8 @@ def test_behave_feature(directory: Path, source: Path, postgresql: Path, feature
     assert not result.returncode
 
 
-@pytest.mark.parametrize(
-    "kind",
-    [
-        pytest.param(UnisonoStore, id="unisono", marks=pytest.mark.soak),
-        pytest.param(EtcdStore, id="etcd", marks=pytest.mark.control),
-    ],
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", [UnisonoStore, EtcdStore], ids=["unisono", "etcd"])
 def test_primary_survives_the_loss_of_its_key(
     directory: Path, postgresql: Path, tmp_path: Path, kind: type[UnisonoStore | EtcdStore]
 ) -> None:

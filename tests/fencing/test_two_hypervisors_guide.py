@@ -5,9 +5,9 @@ import re
 
 import pytest
 
-from tests.acceptance.plugin import area_of
 from tests.interop.fencing.guide import test_guide
 from tests.interop.fencing.guide.page import PAGE, REAL, STAND_INS, TYPED, read_sections
+from tests.release.lists import is_listed
 from tests.support.cases import in_one_test
 
 STEPS_MAX = 12
@@ -26,7 +26,7 @@ def test_slow_test_takes_every_block() -> None:
     assert list(sections) == list(test_guide.SECTIONS)
     for heading, blocks in sections.items():
         inspect.signature(test_guide.SECTIONS[heading]).bind("site", *blocks)
-    assert area_of(str(test_guide.__file__).rpartition("/tests/")[2]) == "fencing"
+    assert is_listed(test_guide.__file__)
 
 
 def test_every_command_is_real_or_has_a_stand_in() -> None:

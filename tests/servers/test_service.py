@@ -30,9 +30,7 @@ PACEMAKER_IS_UP = "crmadmin --status one | grep -Eq 'S_(IDLE|NOT_DC|PENDING|ELEC
 BAD_FILE = "logging {"
 
 
-@pytest.fixture(
-    scope="module", params=[pytest.param(STOCK, marks=pytest.mark.control), PACKAGE, DROP_IN]
-)
+@pytest.fixture(scope="module", params=[STOCK, PACKAGE, DROP_IN])
 def route(request):
     return request.param
 

@@ -4,22 +4,21 @@ import os
 import shutil
 import subprocess
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from functools import cache
 from typing import Final
 
 import pytest
 
 KINDS: Final = {
-    "control": ("do not run Unisono", "make controls"),
-    "soak": ("take up to hours", "make soak"),
-    "slow": ("take minutes", "make acceptance"),
+    "slow": ("take minutes", "make release-check, or pytest -m slow PATH"),
     "interop": ("run beside real Corosync daemons", "make test-all, as root"),
     "root": ("need root", "make test-all, as root"),
     "long": ("take longer", "make test-all"),
 }
 """For each mark, in order of precedence: a description of its tests and the command that runs them.
 """
+Report = pytest.TestReport | pytest.CollectReport
 NAMESPACES: Final = ("unshare", "--net", "--mount", "--pid", "--fork", "--propagation", "private")
 
 
@@ -40,8 +39,27 @@ def skip_reason(item: pytest.Item, directory: str) -> str:
     if (is_interop or directory == "system/life") and (error := _namespace_error()):
         return f"needs namespaces, which this system refuses: {error}"
     if is_interop and not shutil.which("corosync"):
-        return "needs Debian's corosync: make daemons"
+        return "needs Debian's corosync: make setup"
     return ""
+
+
+class NoSkips:
+    """A plugin that turns skips into failures, so that a gate cannot pass by running nothing."""
+
+    @pytest.hookimpl(wrapper=True, tryfirst=True)
+    def pytest_runtest_makereport(self) -> Generator[None, Report, Report]:
+        return self._fail_if_skipped((yield))
+
+    @pytest.hookimpl(wrapper=True, tryfirst=True)
+    def pytest_make_collect_report(self) -> Generator[None, Report, Report]:
+        return self._fail_if_skipped((yield))
+
+    @staticmethod
+    def _fail_if_skipped(report: Report) -> Report:
+        if report.skipped and not hasattr(report, "wasxfail"):
+            _path, _line, reason = report.longrepr
+            report.outcome, report.longrepr = "failed", reason
+        return report
 
 
 def count_by_mark(items: Iterable[pytest.Item]) -> Counter[str]:

@@ -130,10 +130,26 @@ def test_failures_are_reported_immediately_and_deselected_tests_at_the_end(
     assert first_report < result.stdout.index("= FAILURES =")
     left_out = [line for line in result.stdout.splitlines() if line.startswith("left out:")]
     assert left_out == [
-        "left out: tests that take minutes (2): make acceptance",
+        "left out: tests that take minutes (2): make release-check, or pytest -m slow PATH",
         "left out: tests that need root (1): make test-all, as root",
         "left out: tests that take longer (1): make test-all",
     ]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("case", "outcome"),
+    [
+        ("@pytest.mark.skip(reason='no root')\ndef test_it(): pass", "1 error"),
+        ("def test_it(): pytest.skip('no root')", "1 failed"),
+        ("pytest.importorskip('no_such_module')", "1 error"),
+        ("@pytest.mark.xfail\ndef test_it(): assert False", "1 xfailed"),
+    ],
+    ids=["mark", "call", "module", "xfail"],
+)
+def test_skip_fails_on_request(case: str, outcome: str, tmp_path: Path) -> None:
+    result = _run(f"import pytest\n{case}", tmp_path, "--no-skips")
+    assert result.stdout.splitlines()[-1].startswith(outcome), result.stdout
 
 
 @pytest.mark.long

@@ -54,8 +54,7 @@ def test_scenarios_without_faults_pass_on_one_simulated_cluster() -> None:
         "msg",
     ],
 )
-@pytest.mark.slow
-@pytest.mark.alone  # some steps have a margin of only 0.1 s
+@pytest.mark.slow  # needs an idle machine: some steps have a margin of only 0.1 s
 def test_scenarios_pass_with_real_daemons(tmp_path: Path, service: str) -> None:
     world = Daemons(tmp_path)
     with world.running():

@@ -102,7 +102,7 @@ def wait_for_gaps(pairs: list[Pair], gaps: int) -> None:
     [
         15,
         pytest.param(1_000, marks=pytest.mark.slow),
-        pytest.param(10_000, marks=[pytest.mark.soak, pytest.mark.timeout(600)]),
+        pytest.param(10_000, marks=[pytest.mark.slow, pytest.mark.timeout(600)]),
     ],
 )
 def test_threads_survive_repeated_disconnects(tmp_path: Path, protocol: str, gaps: int) -> None:

@@ -20,7 +20,7 @@ SECONDS_MAX = 200.0
 def probe(tmp_path_factory: pytest.TempPathFactory) -> str:
     """Compile the libcpg test program and return its path."""
     if not shutil.which("gcc") or not Path("/usr/include/corosync/cpg.h").exists():
-        pytest.skip("needs gcc and libcpg-dev: make daemons, as root")
+        pytest.skip("needs gcc and libcpg-dev: make setup, as root")
     directory = tmp_path_factory.mktemp("probe")
     for path in (directory, *directory.parents):
         if path.name.startswith(("probe", "pytest-")):

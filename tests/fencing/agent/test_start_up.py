@@ -25,7 +25,6 @@ def seconds(argv: Sequence[str]) -> float:
 
 
 @pytest.mark.slow
-@pytest.mark.alone
 def test_status_request_takes_little_longer_than_python_startup(
     tmp_path: Path, record_property: Callable[[str, object], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -204,7 +204,7 @@ class History:
         4,
         5,
         pytest.param(6, marks=pytest.mark.slow),
-        pytest.param(7, marks=pytest.mark.soak),
+        pytest.param(7, marks=pytest.mark.slow),
     ],
 )
 @pytest.mark.parametrize("has_hook", [False, True])

@@ -23,7 +23,7 @@ SIGKILL = 9
 def qb_blackbox(path: Path) -> list[str]:
     """Return the entries that qb-blackbox prints for a dump."""
     tool = shutil.which("qb-blackbox")
-    assert tool, "not installed: libqb-tools (run `make daemons` as root)"
+    assert tool, "not installed: libqb-tools (run `make setup` as root)"
     # qb-blackbox uses a fixed name in /dev/shm, and leaves the file behind if it crashes.
     for leftover in Path("/dev/shm").glob("qb-create_from_file-*"):
         leftover.unlink()

@@ -57,9 +57,7 @@ def load(lab: RingLab, attempt: int) -> CpgClient:
     return client
 
 
-@pytest.mark.parametrize(
-    "milliseconds", [20, pytest.param(1, marks=[pytest.mark.slow, pytest.mark.alone])]
-)
+@pytest.mark.parametrize("milliseconds", [20, pytest.param(1, marks=pytest.mark.slow)])
 def test_bb8_crash_dump_covers_last_milliseconds(
     milliseconds: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -89,7 +89,6 @@ def test_bb11_stalled_dump_writer_does_not_block_ring() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.alone
 def test_bb11_large_dump_under_load_does_not_delay_token(
     record_property: Callable[[str, object], None],
 ) -> None:

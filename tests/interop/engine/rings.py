@@ -16,7 +16,8 @@ _NUMBERS = itertools.count()
 """Counter that keeps marker labels unique."""
 SLOW = (pytest.mark.slow,)
 """Marks for cases that repeat another case with another transport or ring size."""
-CONTROL = (pytest.mark.control,)
+CONTROL = SLOW
+"""Marks for cases with only Corosync in the ring, which check the test itself."""
 NETS = (("udpu", 4), ("udp", 6), ("udp", 4), ("udpu", 6))
 
 

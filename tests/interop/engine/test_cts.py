@@ -1,7 +1,7 @@
 """Runs Pacemaker's Cluster Test Suite (CTS), unmodified, on three hosts.
 
-    .venv/bin/pytest -m soak tests/interop/engine/test_cts.py     # Unisono, and a mixed ring
-    .venv/bin/pytest -m control tests/interop/engine/test_cts.py  # Corosync
+    .venv/bin/pytest -m slow tests/interop/engine/test_cts.py             # all three rings
+    .venv/bin/pytest -m slow tests/interop/engine/test_cts.py -k mixed-   # or unisono-, corosync-
 
 CTS waits five minutes for each log line that does not come. To follow a run, read `cts.log`,
 `debug.log` and `messages` in the test's temporary directory.
@@ -36,7 +36,7 @@ from tests.interop.engine.cts.lab import VERSION, cts_lab, fetch
 from tests.interop.engine.cts.launcher import COMPONENTS
 from tests.interop.requirements import skip_without
 
-pytestmark = [pytest.mark.slow, pytest.mark.alone, pytest.mark.timeout(3_600)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(3_600)]
 
 GROUPS: Final = {
     "membership": [
@@ -51,9 +51,9 @@ GROUPS: Final = {
     ],
 }
 RINGS: Final = [
-    pytest.param("uuu", id="unisono", marks=pytest.mark.soak),
-    pytest.param("ucu", id="mixed", marks=pytest.mark.soak),
-    pytest.param("ccc", id="corosync", marks=pytest.mark.control),
+    pytest.param("uuu", id="unisono"),
+    pytest.param("ucu", id="mixed"),
+    pytest.param("ccc", id="corosync"),
 ]
 
 

@@ -240,7 +240,6 @@ def test_daemon_that_exits_is_an_error(capsys: pytest.CaptureFixture[str], tmp_p
 
 
 @pytest.mark.slow
-@pytest.mark.alone
 def test_no_node_loses_quorum_that_corosync_keeps(
     capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:

@@ -35,7 +35,6 @@ RINGS = [
 
 
 @pytest.mark.parametrize(("kinds", "transport", "family"), CONTROLS + OURS + RINGS)
-@pytest.mark.rotate(10)
 def test_small_and_large_messages_are_totally_ordered(
     make_lab: MakeLab, kinds: str, transport: str, family: int
 ) -> None:

@@ -132,7 +132,6 @@ def test_messages_are_totally_ordered(
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("kinds", "family", "links", "crypto"), [ring(*row) for row in LONG])
-@pytest.mark.rotate(3)
 def test_total_order_holds_under_load_loss_and_restarts(
     make_lab: MakeLab, kinds: str, family: int, links: int, crypto: tuple[str, str]
 ) -> None:

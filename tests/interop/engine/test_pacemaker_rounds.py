@@ -17,7 +17,6 @@ NODES: Final = [word for n in (1, 2, 3) for word in (f"node{n}", f"addr=10.79.0.
 
 
 @pytest.mark.parametrize("kinds", ["uuu", "ucu", "cuc"])
-@pytest.mark.rotate(1)
 def test_resource_fails_over_ten_times(
     kinds: str, tmp_path: Path, record_property: Callable[[str, object], None]
 ) -> None:

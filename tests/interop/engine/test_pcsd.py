@@ -233,13 +233,8 @@ def remove_node(cluster: Cluster) -> None:
     assert "2Node" in cluster.pcs("quorum status")
 
 
-@pytest.mark.parametrize(
-    "daemon",
-    [
-        pytest.param("unisono", marks=pytest.mark.soak),
-        pytest.param("corosync", marks=pytest.mark.control),
-    ],
-)
+@pytest.mark.slow
+@pytest.mark.parametrize("daemon", ["unisono", "corosync"])
 @pytest.mark.timeout(1800)
 def test_pcs_reconfigures_cluster(daemon: str, tmp_path: Path) -> None:
     skip_without(*PROGRAMS)

@@ -15,7 +15,7 @@ from tests.rigs.processes.programs import wait_until
 
 pytestmark = pytest.mark.skipif(
     not all(map(shutil.which, PROGRAMS)),
-    reason="not installed: corosync-qdevice corosync-qnetd (make daemons, as root)",
+    reason="not installed: corosync-qdevice corosync-qnetd (make setup, as root)",
 )
 
 

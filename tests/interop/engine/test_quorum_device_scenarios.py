@@ -231,6 +231,5 @@ def run_scenario(scenario: Scenario, kind: str) -> list[tuple[str, object]]:
 
 
 @pytest.mark.parametrize("name", SCENARIOS)
-@pytest.mark.rotate(4)
 def test_quorum_with_a_device_matches_corosync(name: str) -> None:
     assert run_scenario(SCENARIOS[name], "u") == run_scenario(SCENARIOS[name], "c")

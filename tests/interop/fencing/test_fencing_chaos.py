@@ -70,7 +70,7 @@ def tools() -> None:
     "requests",
     [
         pytest.param(200, marks=[pytest.mark.slow, pytest.mark.timeout(1200)]),
-        pytest.param(2000, marks=[pytest.mark.soak, pytest.mark.timeout(7200)]),
+        pytest.param(2000, marks=[pytest.mark.slow, pytest.mark.timeout(7200)]),
     ],
 )
 def test_answers_agree_with_qemu_processes(

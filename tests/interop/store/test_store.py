@@ -28,7 +28,7 @@ def lab() -> Iterator[RingLab]:
     ("kills", "cuts"),
     [
         pytest.param(KILLS, CUTS, marks=pytest.mark.slow),
-        pytest.param(MANY_KILLS, MANY_CUTS, marks=[pytest.mark.soak, pytest.mark.timeout(3_600)]),
+        pytest.param(MANY_KILLS, MANY_CUTS, marks=[pytest.mark.slow, pytest.mark.timeout(3_600)]),
     ],
 )
 def test_acknowledged_writes_survive_crashes_and_partitions(

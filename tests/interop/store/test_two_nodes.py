@@ -21,7 +21,7 @@ pytestmark = [
     pytest.mark.timeout(600),
     pytest.mark.skipif(
         not all(map(shutil.which, PROGRAMS)),
-        reason="not installed: corosync-qdevice corosync-qnetd (make daemons, as root)",
+        reason="not installed: corosync-qdevice corosync-qnetd (make setup, as root)",
     ),
 ]
 

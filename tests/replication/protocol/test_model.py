@@ -7,13 +7,13 @@ import pytest
 from model.catalogue import CHECKS, REACHABILITY, Bounds, Check
 from model.verifier import Verifier, VerifierError, find_missing_tools, read_constants, read_verdict
 
-LARGE = [pytest.mark.control, pytest.mark.timeout(900)]
+LARGE = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 
 @pytest.fixture(scope="module")
 def verifier(tmp_path_factory: pytest.TempPathFactory) -> Verifier:
     if missing := find_missing_tools():
-        pytest.skip(f"needs {' and '.join(missing)}: make spin, as root")
+        pytest.skip(f"needs {' and '.join(missing)}: make setup, as root")
     return Verifier(tmp_path_factory.mktemp("model"))
 
 

@@ -5,9 +5,8 @@ from pathlib import Path
 import pytest
 
 MARKS = [
-    pytest.mark.soak,
+    pytest.mark.slow,
     pytest.mark.root,
-    pytest.mark.alone,
     pytest.mark.timeout(3600),
     pytest.mark.skipif(not Path("/sys/fs/cgroup/memory").exists(), reason="needs cgroup v1"),
 ]

@@ -2,12 +2,4 @@
 
 import pytest
 
-ROTATION = pytest.mark.rotate(6, group="guests")
-"""The rotation of the tests that need the whole machine for minutes."""
-MARKS = [
-    pytest.mark.slow,
-    pytest.mark.root,
-    pytest.mark.alone,
-    ROTATION,
-    pytest.mark.timeout(3600),
-]
+MARKS = [pytest.mark.slow, pytest.mark.root, pytest.mark.timeout(3600)]

@@ -53,7 +53,7 @@ def snapshots() -> Iterator[Path]:
         yield Path(directory)
 
 
-@pytest.fixture(params=["unisono", pytest.param("corosync", marks=pytest.mark.control)])
+@pytest.fixture(params=["unisono", "corosync"])
 def daemon(request: pytest.FixtureRequest) -> str:
     """Select the daemon that is installed at first. Stock Corosync is the control."""
     return str(request.param)

@@ -56,7 +56,6 @@ async def test_each_command_counts_once_while_members_hang_and_die(cluster: Memb
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-@pytest.mark.alone
 def test_crowds_and_attacks_do_not_disturb_the_ring(
     record_property: Callable[[str, object], None],
 ) -> None:

@@ -10,7 +10,7 @@ from tests.system.life import cycles
 pytestmark = pytest.mark.root
 RING_SEQ_STEP_MIN = 4
 CYCLES = int(os.environ.get("UNISONO_CYCLES", "10000"))
-"""Number of cycles in `make soak`."""
+"""Number of cycles in the longest test."""
 
 
 def _check(count: int) -> None:
@@ -25,7 +25,7 @@ def test_restarts_leak_nothing(count: int) -> None:
     _check(count)
 
 
-@pytest.mark.soak
+@pytest.mark.slow
 @pytest.mark.timeout(20_100)
 def test_thousands_of_restarts_leak_nothing(
     record_property: Callable[[str, object], None],

@@ -45,7 +45,7 @@ def test_bb2_pid_reuse_does_not_affect_daemon(forks: int) -> None:
     _check(run_in_sandbox(reuse_pids, forks, forks // 40, pids=PIDS_MIN), forks)
 
 
-@pytest.mark.soak
+@pytest.mark.slow
 @pytest.mark.timeout(1500)
 def test_bb2_thousands_of_pid_reuses_do_not_affect_daemon() -> None:
     _check(run_in_sandbox(reuse_pids, 16_000, 200, pids=PIDS_MIN, seconds=1400), 16_000)
