@@ -9,6 +9,7 @@ import sys
 import tomllib
 from collections.abc import Iterator
 from functools import cache
+from itertools import chain
 from pathlib import Path
 from types import ModuleType
 
@@ -146,6 +147,21 @@ def test_debian_packaging_matches_the_project() -> None:
     required = re.findall(r"(?m)^ python3-(\S+) \(>= (\S+)\),", control)
     assert [">=".join(pair) for pair in required] == project["dependencies"]
     assert (ROOT / "debian" / "changelog").read_text().split()[1] == f"({unisono.__version__})"
+
+
+def test_every_dependency_has_a_lower_bound() -> None:
+    """`nox -s lowest` would otherwise test a recent version of it."""
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    declared = chain(project["dependencies"], *project["optional-dependencies"].values())
+    assert not [each for each in declared if not re.fullmatch(r"[\w-]+>=[\d.]+", each)]
+
+
+def test_libraries_of_the_debian_package_are_pinned_for_debian() -> None:
+    """`nox -s debian13` would otherwise test them in the version of dev.txt."""
+    control = (ROOT / "debian" / "control").read_text().partition("Package:")[2]
+    pins = (ROOT / "constraints" / "debian13.txt").read_text().replace("_", "-")
+    pinned = re.findall(r"(?m)^(\S+?)(?:-python)?==", pins)
+    assert set(re.findall(r"python3-([\w-]+)", control)) <= set(pinned)
 
 
 def test_one_sentence_says_what_unisono_is() -> None:
