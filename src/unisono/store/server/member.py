@@ -25,6 +25,7 @@ from unisono._base.errors import CommitUnknown, StorageError, UnisonoError, Usag
 from unisono._base.holds import FAILURE_DETECTION_SECONDS, PAIR_DECISION_SECONDS, default_lease
 from unisono._base.inline_calls import run_inline
 from unisono._base.limits import GROUP_NAME_BYTES_MAX, MIB, REPLICA_GROUP_PREFIX
+from unisono._daemon.time_shares import Demand, Stopwatch
 from unisono._os import forks
 from unisono._os.linux.memory import read_memory_limit, read_resident_bytes
 from unisono.replication.driver import LOG, ReplicaDriver
@@ -43,7 +44,6 @@ from unisono.store.limits import PRODUCER_PERCENT_MAX, REMOTE_LEASE_SECONDS_MAX
 from unisono.store.server.admin.live import StoreAdmin
 from unisono.store.server.audit import Audit
 from unisono.store.server.clients import ClientInfo
-from unisono.store.server.gateway.budget import Demand, Stopwatch
 from unisono.store.server.key_expiry import KeyExpiry
 from unisono.store.server.keyring import Keyring, check_restored_keys, digest_key
 from unisono.store.server.lease_expiry import LeaseExpiry, Renewals

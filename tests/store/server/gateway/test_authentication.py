@@ -27,6 +27,7 @@ from tests.support.loopback import LOOP
 from unisono import Counter, Dict, PermissionDenied, UsageError, blocking
 from unisono._base.errors import ConfigError
 from unisono._base.ids import Credentials, Pid
+from unisono._daemon.time_shares import Budget
 from unisono._os.linux.key_file import write_key_file
 from unisono._os.trusted_server import is_trusted_server
 from unisono.cli.admin import command as admin
@@ -35,7 +36,6 @@ from unisono.store.client.remote import dial
 from unisono.store.commands import credentials as command
 from unisono.store.server.certificates import NEVER, Authority
 from unisono.store.server.gateway import budget, listeners, local, server
-from unisono.store.server.gateway.budget import Budget
 from unisono.store.server.gateway.listeners import Handshakes, _Handshake
 from unisono.store.server.gateway.server import Gateway
 from unisono.store.wire import tls

@@ -11,9 +11,9 @@ from tests.store.support.raw_client import HELLO, RawClient, until
 from tests.store.support.simulated_members import Members
 from unisono import CommitUnknown, CsError, PermissionDenied, Unavailable
 from unisono._base.levels import Levels
+from unisono._daemon.time_shares import Stopwatch
 from unisono.replication.protocol.client import CommitCallback
 from unisono.store import limits
-from unisono.store.server.gateway.budget import Stopwatch
 from unisono.store.wire import messages
 from unisono.testing import Cluster
 

@@ -27,13 +27,14 @@ from unisono._base.errors import (
 )
 from unisono._base.levels import Levels, clean_release, describe_mismatch
 from unisono._base.version import VERSION
+from unisono._daemon.time_shares import Budget
 from unisono._os import forks
 from unisono._os.socket_driver import SEND_FLAGS, Socket
 from unisono.replication.admin import describe_call
 from unisono.store.limits import RESULT_BYTES_MAX
 from unisono.store.server.clients import Principal
 from unisono.store.server.gateway import budget
-from unisono.store.server.gateway.budget import Budget, Identity
+from unisono.store.server.gateway.budget import Identity
 from unisono.store.server.gateway.host import Host
 from unisono.store.server.gateway.writes import Writes
 from unisono.store.server.queries import Need, Query, find_handler

@@ -4,9 +4,10 @@ from collections import Counter
 from typing import Any, Protocol, TypeVar
 
 from unisono._base.errors import CsError
+from unisono._daemon.time_shares import Budget, Demand, Stopwatch
 from unisono._os.lease_host import ProcessIdentity
 from unisono.store.server.clients import Principal
-from unisono.store.server.gateway.budget import Budget, Demand, Identity, Stopwatch
+from unisono.store.server.gateway.budget import Identity
 from unisono.store.server.member import Member
 from unisono.store.server.queries import Query
 from unisono.store.wire import messages

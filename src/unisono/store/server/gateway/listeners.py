@@ -33,6 +33,7 @@ from typing import Any, Final, TypeAlias
 
 from unisono._base.errors import ConfigError, UsageError
 from unisono._base.holds import CLOCK_RATE_RATIO_MAX
+from unisono._daemon.time_shares import Budget, Demand
 from unisono._os import forks
 from unisono._os.exhaustion import EXHAUSTED
 from unisono._os.linux.files import protect_from_cleaning
@@ -47,7 +48,6 @@ from unisono.replication.interfaces import FilesLost
 from unisono.store.server.certificates import Authority, name_serial
 from unisono.store.server.clients import Principal, ServeOptions, name_certificate
 from unisono.store.server.gateway import budget
-from unisono.store.server.gateway.budget import Budget, Demand
 from unisono.store.server.gateway.host import Host
 from unisono.store.server.gateway.local import Accepting, UnixDoor
 from unisono.store.server.gateway.server import Gateway

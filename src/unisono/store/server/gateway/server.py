@@ -21,13 +21,14 @@ from typing import Final
 from unisono._base.errors import CsError
 from unisono._base.ids import Buffer
 from unisono._base.inline_calls import run_inline
+from unisono._daemon.time_shares import Budget, Demand
 from unisono._os.lease_host import lease_host
 from unisono._os.socket_driver import SEND_FLAGS, Socket, Watcher
 from unisono._os.wall_clock import wall_time
 from unisono.replication.driver import KeyMissing
 from unisono.store.server.clients import EMBEDDED_NAME, ClientInfo, Principal
 from unisono.store.server.gateway import budget
-from unisono.store.server.gateway.budget import Budget, Demand, Identity, find_memory_hogs
+from unisono.store.server.gateway.budget import Identity, find_memory_hogs
 from unisono.store.server.gateway.connection import Connection
 from unisono.store.server.member import Member
 from unisono.store.server.queries import load_handlers
