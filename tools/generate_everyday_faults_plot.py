@@ -3,7 +3,7 @@
 Usage: python -m tools.generate_everyday_faults_plot [--check]
 
 To measure again, replace `RESULTS` with the output of
-`python -m tests.interop.engine.everyday_faults --json`.
+`tests.interop.engine.everyday_faults.totals`.
 """
 
 import json

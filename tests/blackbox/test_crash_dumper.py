@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 import unisono
+from tests.support.cases import fuzzed
 from unisono._base.log_events import Log, LogEvent
 from unisono._os.linux.syscalls import pidfd_open
 from unisono.blackbox import crash_dumper, crash_dumper_process
@@ -424,7 +425,7 @@ def test_crash_is_detected_despite_surviving_child(
             os.close(descriptor)
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", fuzzed(range(40)))
 def test_bb11_snapshot_has_no_gaps_when_the_writer_overtakes_the_reader(
     recorder: Blackbox, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:

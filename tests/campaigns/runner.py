@@ -1,26 +1,34 @@
-"""Run campaigns in worker processes, and divide the time between them by their budgets."""
+"""Run the campaigns' seeds on workers, divide the time between them, and shrink their failures.
 
-import faulthandler
+The model is TigerBeetle's continuous fuzzing orchestrator, src/scripts/cfo.zig.
+"""
+
 import gc
-import logging
+import inspect
 import os
-import signal
 import sys
 import threading
 import time
-import traceback
 import warnings
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing
 from dataclasses import dataclass, field
-from multiprocessing import get_context
-from multiprocessing.connection import Connection, wait
-from typing import Any, Final, NamedTuple
+from functools import partial
+from math import inf
+from pathlib import Path
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from tests.campaigns.workers import Finished, Workers
+from tests.support import shrinker
 
 RUN_SECONDS_MAX: Final = 300
-"""The time after which a run counts as hung. The longest ones take a tenth of it."""
+"""The time after which a run counts as hung. Simulated runs take a tenth of it at most."""
 FAILURES_MAX: Final = 5
-"""The number of failures after which a campaign stops."""
+"""The number of failures after which a campaign stops, unless a number of runs was requested."""
+POLL_SECONDS: Final = 0.2
+
+Trace: TypeAlias = Callable[[str], object] | None
 
 
 class Campaign(NamedTuple):
@@ -29,15 +37,46 @@ class Campaign(NamedTuple):
     name: str
     area: str
     minutes: float
-    """The budget, in minutes of one core."""
-    run: Callable[[int], object]
-    """Runs one seed and raises if it fails. May return a `Counter` of events."""
+    """The share, in minutes of one worker. Only the ratios between the campaigns matter."""
+    run: Callable[..., object]
+    """Runs one seed and raises if it fails. May return a `Counter` of events.
+
+    Its keyword-only parameters are the campaign's options, which `--with` sets to strings. The
+    runner sets two itself: `trace` to `print` under `--trace`, and `directory` to an unused path.
+    """
     expects: tuple[str, ...] = ()
     """The events that show that the runs exercise what they should."""
     within: int = 20
     """The number of runs in which a working generator is practically certain to produce them."""
     rate: float = 0
     """The average per run that each of them must exceed, so that refusing to work is a failure."""
+    judge: Callable[[Counter[str]], str] = lambda _: ""
+    """Returns what else is wrong with the events of `within` runs or more, or ""."""
+    shrink: Callable[..., str] | None = None
+    """Takes a failing seed, a time limit in seconds and the options, and returns a small case."""
+    needs: tuple[str, ...] = ()
+    """The required programs, each as "a" or "a or b", and "root" for root with namespaces."""
+    run_seconds: float = 0
+    """The usual length of a run, if it is long. No run starts if less time than that is left."""
+
+    @property
+    def options(self) -> list[str]:
+        """The names of the keyword-only parameters of `run`."""
+        parameters = inspect.signature(self.run).parameters.values()
+        return [each.name for each in parameters if each.kind is each.KEYWORD_ONLY]
+
+
+class Settings(NamedTuple):
+    """The limits of a search, and what it passes to each run."""
+
+    first_seed: int
+    jobs: int
+    seconds: float
+    runs: float
+    """The number of runs of each campaign. Like `seconds`, it may be infinite."""
+    directory: Path
+    options: Mapping[str, object] = {}
+    shrink_seconds: float = shrinker.DEFAULT_SECONDS
 
 
 class Failure(NamedTuple):
@@ -57,6 +96,8 @@ class Tally:
     seconds: float = 0.0
     events: Counter[str] = field(default_factory=Counter)
     failures: list[Failure] = field(default_factory=list)
+    shrunk: Path | None = None
+    """The file with the shrunk case of the first failure."""
 
     @property
     def missing(self) -> list[str]:
@@ -64,18 +105,35 @@ class Tally:
         floor = self.campaign.rate * self.passed
         return [name for name in self.campaign.expects if self.events[name] <= floor]
 
+    def judge(self) -> str:
+        """Return what is wrong with the events of all runs together, or ""."""
+        if self.passed < self.campaign.within:
+            return ""
+        if missing := ", ".join(self.missing):
+            return f"{self.passed} runs produced too few of these events: {missing}"
+        return self.campaign.judge(self.events)
+
+
+class _Task(NamedTuple):
+    name: str
+    seed: int
+    shrinks: bool = False
+
+    def __str__(self) -> str:
+        return f"{'shrinking ' * self.shrinks}{self.name}, seed {self.seed}"
+
 
 def _count_resources() -> Counter[str]:
     return Counter(descriptors=len(os.listdir("/proc/self/fd")), threads=threading.active_count())
 
 
-def _run_guarded(campaign: Campaign, seed: int) -> Counter[str]:
+def _run_guarded(run: Callable[[], object]) -> Counter[str]:
     """Run one seed. Like a test, it fails on warnings, ignored exceptions and leaks."""
     ignored: list[Any] = []
     sys.unraisablehook = ignored.append
     warnings.simplefilter("error")
     before = _count_resources()
-    result = campaign.run(seed)
+    result = run()
     events = result if isinstance(result, Counter) else Counter()
     del result
     gc.collect()
@@ -85,96 +143,92 @@ def _run_guarded(campaign: Campaign, seed: int) -> Counter[str]:
     return events
 
 
-class _Worker:
-    """A process that runs one seed at a time."""
-
-    def __init__(self, campaigns: Sequence[Campaign]) -> None:
-        context = get_context("fork")
-        self.pipe, theirs = context.Pipe()
-        self._process = context.Process(target=self._serve, args=(theirs, campaigns))
-        with theirs:
-            self._process.start()
-
-    def _serve(self, pipe: Connection, campaigns: Sequence[Campaign]) -> None:
-        self.pipe.close()
-        signal.signal(signal.SIGINT, signal.SIG_IGN)
-        logging.getLogger().addHandler(logging.NullHandler())
-        gc.freeze()
-        gc.set_threshold(20_000, 20, 20)
-        by_name = {campaign.name: campaign for campaign in campaigns}
-        while True:
-            name, seed = pipe.recv()
-            faulthandler.dump_traceback_later(RUN_SECONDS_MAX, exit=True, file=2)
-            try:
-                pipe.send(_run_guarded(by_name[name], seed))
-            except BaseException:  # noqa: BLE001  # reported as a failure
-                pipe.send(traceback.format_exc())
-            faulthandler.cancel_dump_traceback_later()
-
-    def receive(self) -> Counter[str] | str:
-        """Return the events of the finished run, or the reason why it failed."""
-        try:
-            return self.pipe.recv()
-        except (EOFError, ConnectionError):
-            self._process.join()
-            status = self._process.exitcode
-            return f"the run crashed, or hung for {RUN_SECONDS_MAX} s (exit status {status})"
-
-    def close(self) -> None:
-        self._process.kill()
-        self._process.join()
-        self._process.close()
-        self.pipe.close()
-
-
-def choose(tallies: Sequence[Tally], *, has_time: bool) -> Tally | None:
-    """Return the campaign that has used the least of its budget. Each runs at least once."""
+def choose(tallies: Sequence[Tally], runs: float = inf, seconds_left: float = inf) -> Tally | None:
+    """Return the campaign that has used the least of its share, among those that may still run."""
     ready = [
         tally
         for tally in tallies
-        if (has_time or not tally.started) and len(tally.failures) < FAILURES_MAX
+        if tally.started < runs
+        and tally.campaign.run_seconds < seconds_left
+        and (runs < inf or len(tally.failures) < FAILURES_MAX)
     ]
     return min(
         ready, key=lambda each: (each.seconds / each.campaign.minutes, each.started), default=None
     )
 
 
-def run_all(
-    tallies: Sequence[Tally], first_seed: int, jobs: int, seconds: float
-) -> Iterator[tuple[Tally, Failure | None]]:
-    """Start runs with consecutive seeds for `seconds`, and yield the outcome of each."""
-    end = time.monotonic() + seconds
-    idle: list[_Worker] = []
-    busy: dict[Any, tuple[_Worker, Tally, int, float]] = {}
-    try:
-        while True:
-            while len(busy) < jobs and (tally := choose(tallies, has_time=time.monotonic() < end)):
-                worker = idle.pop() if idle else _Worker([each.campaign for each in tallies])
-                seed = first_seed + tally.started
-                tally.started += 1
-                busy[worker.pipe] = worker, tally, seed, time.monotonic()
-                worker.pipe.send((tally.campaign.name, seed))
-            if not busy:
-                break
-            worker, tally, seed, start = busy.pop(wait(busy)[0])
-            idle.append(worker)
-            result = worker.receive()
-            tally.seconds += time.monotonic() - start
-            if isinstance(result, str):
-                idle.pop().close()  # its remains could fail the next run
-                tally.failures.append(Failure(seed, result))
+class Search:
+    """Consecutive seeds of some campaigns, until the limits are reached or `stop` is called."""
+
+    def __init__(
+        self, campaigns: Sequence[Campaign], settings: Settings, log: Callable[[str], None]
+    ) -> None:
+        self.tallies = {campaign.name: Tally(campaign) for campaign in campaigns}
+        self._settings, self._log = settings, log
+        self._end = time.monotonic() + settings.seconds
+        self._workers = Workers(self._execute, settings.jobs)
+
+    def stop(self) -> None:
+        """End the search now. A signal handler may call this."""
+        self._end = -inf
+
+    def run(self) -> Iterator[tuple[Tally, Failure] | None]:
+        """Yield each failure, and None after any other run and every `POLL_SECONDS`."""
+        with closing(self._workers) as workers:
+            while (seconds_left := self._end - time.monotonic()) > 0:
+                self._start_runs(seconds_left)
+                if not workers.running:
+                    break
+                finished = workers.wait(min(seconds_left, POLL_SECONDS))
+                yield finished and self._record(finished)
+            for task in workers.running:
+                self._log(f"unfinished: {task}")
+        # Options narrow a generator, so that it need not produce its usual events.
+        for tally in () if self._settings.options else self.tallies.values():
+            if text := tally.judge():
+                tally.failures.append(Failure(None, text))
                 yield tally, tally.failures[-1]
-            else:
-                tally.passed += 1
-                tally.events += result
-                yield tally, None
-    finally:
-        for worker in (*idle, *(each[0] for each in busy.values())):
-            worker.close()
-    for tally in tallies:
-        if tally.missing and tally.passed >= tally.campaign.within:
-            text = (
-                f"{tally.passed} runs produced too few of these events: {', '.join(tally.missing)}"
-            )
-            tally.failures.append(Failure(None, text))
-            yield tally, tally.failures[-1]
+
+    def _start_runs(self, seconds_left: float) -> None:
+        tallies, runs = [*self.tallies.values()], self._settings.runs
+        while self._workers.has_room and (tally := choose(tallies, runs, seconds_left)):
+            task = _Task(tally.campaign.name, self._settings.first_seed + tally.started)
+            tally.started += 1
+            self._workers.start(task, RUN_SECONDS_MAX + 4 * tally.campaign.run_seconds)
+
+    def _execute(self, task: _Task) -> object:
+        """Run a task. This is called in a worker."""
+        campaign, options = self.tallies[task.name].campaign, dict(self._settings.options)
+        if task.shrinks:
+            return campaign.shrink(task.seed, self._settings.shrink_seconds, **options)
+        if "directory" in campaign.options:
+            options["directory"] = self._path(task)
+        try:
+            return _run_guarded(partial(campaign.run, task.seed, **options))
+        finally:
+            sys.stdout.flush()
+
+    def _path(self, task: _Task) -> Path:
+        self._settings.directory.mkdir(parents=True, exist_ok=True)
+        return self._settings.directory / f"{task.name}-{task.seed}"
+
+    def _record(self, finished: Finished) -> tuple[Tally, Failure] | None:
+        task, result, error, seconds = finished
+        tally = self.tallies[task.name]
+        if task.shrinks:
+            if not error:
+                tally.shrunk = self._path(task).with_suffix(".txt")
+                tally.shrunk.write_text(result, encoding="utf-8")
+            self._log(f"{task}: {error or f'wrote {tally.shrunk}'}")
+            return None
+        tally.seconds += seconds
+        if not error:
+            tally.passed += 1
+            tally.events += result
+            return None
+        # Later failures of a campaign mostly have the same cause as its first.
+        if tally.campaign.shrink and not tally.failures and self._settings.shrink_seconds:
+            seconds_max = RUN_SECONDS_MAX + self._settings.shrink_seconds
+            self._workers.start(task._replace(shrinks=True), seconds_max)
+        tally.failures.append(Failure(task.seed, error))
+        return tally, tally.failures[-1]

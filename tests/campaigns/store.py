@@ -9,9 +9,12 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
+from tests.campaigns.runner import Trace
 from tests.simulation.replication.generator import generate_plan
 from tests.simulation.replication.intruders import run_intruder_seed
-from tests.simulation.replication.run import run_seed
+from tests.simulation.replication.pair import run_pair_seed
+from tests.simulation.replication.plan import MEMBERS_MAX
+from tests.simulation.replication.run import run_plan, shrink
 from tests.store.conftest import shrink_chunks
 from tests.store.integration import (
     test_full_disks,
@@ -30,8 +33,8 @@ from tests.store.support.workload import disable_direct_channel
 from tests.testing import test_kv_store
 from tests.testing.simulator.full_stack import run_on_full_stack
 from unisono.testing import Process
+from unisono.testing.simulator.checkers import Violation
 
-replication = run_seed
 intruders = run_intruder_seed
 recipes = simulated.check
 kv_example = test_kv_store.test_replicas_converge_on_all_committed_writes_after_faults
@@ -45,6 +48,30 @@ def _small_chunks() -> Iterator[pytest.MonkeyPatch]:
     with pytest.MonkeyPatch.context() as patch:
         shrink_chunks(patch)
         yield patch
+
+
+def replication(seed: int, *, members: str = "0", trace: Trace = None) -> Counter[str]:
+    if not 0 <= int(members) <= MEMBERS_MAX:
+        raise ValueError(f"members must be from 0 to {MEMBERS_MAX}, got {members}")
+    plan = generate_plan(seed, int(members))
+    if trace:
+        trace(f"seed {seed}: {plan}")
+    return run_plan(plan, trace)
+
+
+def shrink_replication(seed: int, seconds: float, members: str = "0") -> str:
+    """Return the trace of a short plan that fails like a run of `replication`."""
+    shrunk = shrink(generate_plan(seed, int(members)), seconds)
+    lines = [f"seed {seed}: {shrunk}", str(shrunk.tuning)]
+    try:
+        run_plan(shrunk, lines.append)
+    except Violation as violation:
+        lines.append(str(violation))
+    return "\n".join(lines) + "\n"
+
+
+def pair(seed: int, *, trace: Trace = None) -> Counter[str]:
+    return run_pair_seed(seed, trace)
 
 
 def batching(seed: int) -> None:

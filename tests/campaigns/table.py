@@ -1,10 +1,13 @@
-"""The campaigns and their budgets."""
+"""The campaigns and their shares of the time."""
 
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
-from tests.campaigns import ais, fencing, ring, store
+from tests.campaigns import adapters, ais, daemons, fencing, ring, store, under_pytest
 from tests.campaigns.runner import Campaign
+from tests.interop.conftest import TOOLS as LAB_TOOLS
+from tests.interop.fencing.chaos.agents import FENCE_XVM
+from tests.interop.fencing.libvirt_host import TOOLS as LIBVIRT_TOOLS
 from tests.simulation.model_cluster import ModelCluster
 from unisono.testing import Cluster
 
@@ -15,23 +18,44 @@ SPLITS: Final = ("entitled", "removals", "reloads", "device votes", "accused", "
 RARE_PATHS: Final = ("received_snapshots", "refusals", "new_clusters", "unsurvivable")
 PROMISES: Final = ("logouts", "refusals", "numbers", "jobs", "ticks")
 ENCOUNTERS: Final = ("crossings", "ACCESS", "survived")
+LAB: Final = ("root", *LAB_TOOLS)
+
+
+def _ring_faults(name: str, minutes: float, *rest: Any, **choices: str) -> Campaign:
+    run, shrink = partial(ring.faults, **choices), partial(ring.shrink_faults, **choices)
+    return Campaign(name, "ring", minutes, run, *rest, shrink=shrink)
+
+
+def _test_with_daemons(name: str, run_seconds: float, test: str) -> Campaign:
+    run = partial(under_pytest.fuzzed_test, test)
+    return Campaign(name, "daemons", 1, run, needs=LAB, run_seconds=run_seconds)
+
 
 CAMPAIGNS: Final = (
-    Campaign("totem", "ring", 6.5, ring.faults, (*RECOVERIES, *DATA_PATHS), 50),
-    Campaign("reloads", "ring", 0.5, partial(ring.faults, profile="reloads"), RELOADS, 40),
+    _ring_faults("totem", 6.5, (*RECOVERIES, *DATA_PATHS), 50),
+    _ring_faults("reloads", 0.5, RELOADS, 40, profile="reloads"),
     Campaign("hung-disks", "ring", 0.25, ring.hung_disks),
-    Campaign("knet", "ring", 3, ring.knet, ("TOKEN_LOADED",), 50),
+    Campaign("knet", "ring", 3, ring.knet, ("TOKEN_LOADED",), 50, shrink=ring.shrink_knet),
     Campaign("congestion", "ring", 0.25, ring.congestion, ("MESSAGE_SLICED",), 30),
     Campaign("cargo", "ring", 0.25, ring.cargo, ("TOKEN_LOADED",), 10),
     Campaign("links", "ring", 0.25, ring.links),
     Campaign("key-rotation", "ring", 0.25, ring.key_rotation),
     Campaign("quorum", "ring", 1.5, ring.quorum),
     Campaign("quorum-walks", "ring", 0.25, ring.quorum_walk),
-    Campaign("gray", "ring", 2, partial(ring.faults, profile="gray")),
+    _ring_faults("gray", 2, profile="gray"),
     Campaign("gray-matrix", "ring", 2.5, ring.gray_cell),
     Campaign("cuts", "ring", 1.5, ring.cuts),
     Campaign("splits", "ring", 3, ring.splits, SPLITS, 300),
-    Campaign("replication", "store", 4, store.replication, RARE_PATHS, 500),
+    Campaign(
+        "replication",
+        "store",
+        4,
+        store.replication,
+        RARE_PATHS,
+        500,
+        shrink=store.shrink_replication,
+    ),
+    Campaign("pair", "store", 0.75, store.pair, ("responses",)),
     Campaign("slow-members", "store", 1, store.slow_members, ("lines", "disks"), 40),
     Campaign("intruders", "store", 0.25, store.intruders, ("refusals", "recovery"), 16),
     Campaign("replication-ring", "store", 1.5, store.full_stack, ("responses",)),
@@ -49,6 +73,14 @@ CAMPAIGNS: Final = (
     Campaign("remote-locks", "store", 0.5, store.remote_locks),
     Campaign("recipes", "store", 1, store.recipes, PROMISES, 1, rate=3),
     Campaign("remote-fuzz", "store", 0.5, store.remote_fuzz),
+    Campaign(
+        "redis",
+        "store",
+        1,
+        adapters.redis,
+        shrink=adapters.find_disagreement,
+        needs=("redis-server or apt-get",),
+    ),
     Campaign("ais-faults", "ais", 2, partial(ais.faults, ModelCluster), ("count",), 10),
     Campaign("ais-faults-ring", "ais", 1, partial(ais.faults, Cluster), ("count",), 10),
     Campaign("ais-hostile", "ais", 2, partial(ais.hostile, ModelCluster), ENCOUNTERS, 80),
@@ -70,4 +102,48 @@ CAMPAIGNS: Final = (
     ),
     Campaign("fencing-hangs", "fencing", 1, fencing.hangs),
     Campaign("fencing-histories", "fencing", 0.5, fencing.histories, ("off",)),
+    Campaign("properties", "units", 3, under_pytest.properties),
+    Campaign("fuzzed-tests", "units", 3, under_pytest.fuzzed_tests),
+    Campaign(
+        "everyday-faults",
+        "daemons",
+        4,
+        daemons.everyday_faults,
+        within=60,
+        judge=daemons.judge_everyday_totals,
+        needs=(*LAB, "corosync-qdevice", "corosync-qnetd"),
+        run_seconds=100,
+    ),
+    Campaign(
+        "fencing-chaos",
+        "daemons",
+        4,
+        daemons.fencing_chaos,
+        ("required", "required_during_faults"),
+        needs=(*LAB, *LIBVIRT_TOOLS, FENCE_XVM, "corosync-quorumtool"),
+        run_seconds=240,
+    ),
+    _test_with_daemons(
+        "corosync-scripts",
+        60,
+        "tests/interop/engine/test_differential.py"
+        "::test_random_script_results_match_across_implementations",
+    ),
+    _test_with_daemons(
+        "daemon-crashes",
+        90,
+        "tests/interop/engine/test_virtual_synchrony.py"
+        "::test_daemon_crashes_preserve_virtual_synchrony",
+    ),
+    _test_with_daemons(
+        "kv-example-daemons",
+        120,
+        "tests/interop/store/test_store.py"
+        "::test_acknowledged_writes_survive_crashes_and_partitions[18-6]",
+    ),
+    _test_with_daemons(
+        "interrupted-starts",
+        90,
+        "tests/system/life/test_start_up.py::test_interrupted_start_is_reported_and_cleaned_up",
+    ),
 )

@@ -4,7 +4,6 @@ A failure prints a short sequence of calls, which can be passed to `Comparison.p
 """
 
 import re
-import threading
 from collections.abc import Callable, Iterator
 from functools import partialmethod
 from pathlib import Path
@@ -17,7 +16,6 @@ from tests.contrib.differential.cache import Cache, Extensions
 from tests.contrib.differential.differences import DIFFERENCES
 from tests.contrib.differential.play import Comparison, Subject, start_comparison
 from tests.contrib.differential.results import Results
-from tests.rigs.processes.programs import wait_until
 from unisono.contrib._celery import transport
 from unisono.contrib.celery import Backend
 
@@ -30,11 +28,9 @@ LONG_RUN = 500
 
 
 @pytest.fixture
-def comparison(monkeypatch: pytest.MonkeyPatch) -> Iterator[Comparison]:
+def comparison() -> Iterator[Comparison]:
     with start_comparison() as comparison:
-        monkeypatch.setenv("UNISONO_URL", comparison.store.url)
         yield comparison
-    wait_until(lambda: all(each.name != "unisono-celery" for each in threading.enumerate()))
 
 
 def check_agreement(comparison: Comparison, kind: type[Subject], sequences: int) -> None:

@@ -5,12 +5,17 @@ Usage: python -m tests.mutants [--jobs J] [--seeds N] [--dry] [MUTANT ...]
 
 import argparse
 import sys
-from collections.abc import Sequence
-from multiprocessing import get_context
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from typing import Final
 
+from tests.campaigns.workers import Workers
 from tests.mutants.catalogue import MUTANTS
 from tests.mutants.results import Result, load, save
-from tests.mutants.search import SEEDS_MAX, Report, report
+from tests.mutants.search import SEEDS_MAX, Catch, find_catch
+
+SEED_SECONDS_MAX: Final = 10
+"""The average time per seed above which a search counts as hung."""
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -22,33 +27,31 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parser.parse_args(arguments)
     if unknown := set(options.mutants) - MUTANTS.keys():
         parser.error(f"no such mutant: {', '.join(sorted(unknown))}")
-    tasks = [(name, options.seeds) for name in options.mutants or MUTANTS]
-    with get_context("spawn").Pool(options.jobs) as pool:
-        reports = [_show(entry) for entry in pool.imap_unordered(report, tasks)]
-    survivors = sorted(entry.mutant for entry in reports if entry.catch is None)
+    catches = dict(_search(options.mutants or [*MUTANTS], options.seeds, options.jobs))
+    survivors = sorted(name for name, catch in catches.items() if catch is None)
     if not options.dry:
-        _write(reports)
-    print(f"{len(reports)} mutants, {len(survivors)} survived", *survivors)
+        _write(catches)
+    print(f"{len(catches)} mutants, {len(survivors)} survived", *survivors)
     return 1 if survivors else 0
 
 
-def _show(result: Report) -> Report:
-    catch = result.catch
-    status = (
-        f"caught by {catch.checker} at seed {catch.seed}" if catch else result.problem or "SURVIVED"
-    )
-    print(f"{result.mutant}: {status}, {result.seconds:.1f} s", flush=True)
-    return result
+def _search(names: Sequence[str], seeds: int, jobs: int) -> Iterator[tuple[str, Catch | None]]:
+    waiting = [*names]
+    workers = Workers(lambda name: find_catch(MUTANTS[name], range(1, seeds + 1)), jobs)
+    with closing(workers):
+        while waiting or workers.running:
+            while waiting and workers.has_room:
+                workers.start(waiting.pop(0), SEED_SECONDS_MAX * max(seeds, SEEDS_MAX))
+            name, catch, error, seconds = workers.wait()
+            status = f"caught by {catch.checker} at seed {catch.seed}" if catch else "SURVIVED"
+            print(f"{name}: {error or status}, {seconds:.1f} s", flush=True)
+            yield name, catch
 
 
-def _write(reports: Sequence[Report]) -> None:
-    known = {result.mutant: result for result in load()}
-    for entry in reports:
-        known.pop(entry.mutant, None)
-        if entry.catch is not None:
-            known[entry.mutant] = Result.of(entry.mutant, entry.catch)
-    results = [known[name] for name in MUTANTS if name in known]
-    save(results)
+def _write(catches: dict[str, Catch | None]) -> None:
+    known = {result.mutant: result for result in load() if result.mutant not in catches}
+    known |= {name: Result.of(name, catch) for name, catch in catches.items() if catch}
+    save(known[name] for name in MUTANTS if name in known)
 
 
 if __name__ == "__main__":

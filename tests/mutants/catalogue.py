@@ -1,5 +1,7 @@
 """The catalogue of all mutants, grouped by the component that they modify."""
 
+from importlib import import_module
+from pathlib import Path
 from typing import Final
 
 from tests.mutants.core import CORE
@@ -34,3 +36,14 @@ MUTANTS: Final = {mutant.name: mutant for package in PACKAGES.values() for mutan
 """All mutants, by name."""
 PACKAGE_OF: Final = {mutant.name: name for name, package in PACKAGES.items() for mutant in package}
 """The component of each mutant, by mutant name."""
+
+
+def find_mutant(name: str) -> Mutant | None:
+    """Return a mutant from any list in this directory, including those with tests of their own."""
+    for path in sorted(Path(__file__).parent.glob("*.py")):
+        if not path.name.startswith(("_", "test_")):
+            for group in vars(import_module(f"tests.mutants.{path.stem}")).values():
+                for each in group if isinstance(group, tuple | dict) else ():
+                    if isinstance(each, Mutant) and each.name == name:
+                        return each
+    return None

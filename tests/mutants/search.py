@@ -5,13 +5,11 @@ exception or a livelock if one is found soon afterwards. Runs are limited by the
 calls rather than by real time, so the result is the same on every machine.
 """
 
-import time
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, Protocol
 
 from tests.fencing.core.runs import judge_run
-from tests.mutants.catalogue import MUTANTS
 from tests.mutants.mutant import Mutant, SnippetMismatch
 from tests.simulation.conversation import run_conversation
 from tests.simulation.run import Request, run_seed
@@ -38,17 +36,6 @@ class Catch:
 
     checker: str
     seed: int
-
-
-@dataclass(frozen=True, slots=True)
-class Report:
-    """The result of a search. `catch` is None if the mutant survived or could not be applied."""
-
-    mutant: str
-    catch: Catch | None
-    seconds: float
-    problem: str = ""
-    """The reason why the mutant could not be applied."""
 
 
 class _Bounded:
@@ -123,14 +110,3 @@ def find_catch(mutant: Mutant, seeds: Iterable[int]) -> Catch | None:
             return catch
         crash = catch
     return crash
-
-
-def report(task: tuple[str, int]) -> Report:
-    """Search seeds 1 to `last` for the task `(mutant name, last)`. Runs in a worker process."""
-    name, last = task
-    begin = time.monotonic()
-    try:
-        catch = find_catch(MUTANTS[name], range(1, last + 1))
-    except SnippetMismatch as error:
-        return Report(name, None, 0.0, str(error))
-    return Report(name, catch, time.monotonic() - begin)

@@ -3,7 +3,3 @@
 The approach follows TigerBeetle's VOPR, FoundationDB's simulation testing and etcd's rafttest. See
 README.md for an overview.
 """
-
-from typing import Final
-
-COMMAND: Final = "python -m tests.simulation"

@@ -199,8 +199,7 @@ def _verdict(outcome: Outcome) -> str:
 def write_scenario(plan: Plan, outcome: Outcome, *, origin: str = "") -> str:
     """Return a scenario file that runs `plan`, with its `outcome` in the header comment.
 
-    `origin` identifies the run from which the plan was shrunk, such as the arguments of
-    `python -m tests.simulation`.
+    `origin` identifies the run from which the plan was shrunk, such as its seed.
     """
     prefix = f"Shrunk from {origin}. " if origin else ""
     lines = write_plan(plan)

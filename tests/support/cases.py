@@ -4,6 +4,7 @@ import inspect
 import os
 from collections.abc import Callable, Iterable, Sequence
 from functools import wraps
+from random import Random
 from typing import Any
 
 import pytest
@@ -18,6 +19,13 @@ CASE_CHARACTERS_MAX = 300
 def examples(number: int) -> int:
     """Scale a count of Hypothesis examples, given for a full run, to the current run."""
     return max(1, number * EXAMPLES // 100)
+
+
+def fuzzed(seeds: Sequence[Any]) -> Sequence[Any]:
+    """Return a test's fixed seeds, or fresh ones under `make fuzz`, which looks for this call."""
+    if (fresh := os.environ.get("UNISONO_SEED")) is None:
+        return seeds
+    return Random(fresh).sample(range(10**9), examples(len(seeds)))
 
 
 def one_in(step: int, cases: Iterable[Any], mark: Any = pytest.mark.long) -> list[Any]:

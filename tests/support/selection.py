@@ -23,7 +23,7 @@ NAMESPACES: Final = ("unshare", "--net", "--mount", "--pid", "--fork", "--propag
 
 
 @cache
-def _namespace_error() -> str:
+def namespace_error() -> str:
     """Return the error from creating namespaces, or "" if it works. Many containers forbid it."""
     result = subprocess.run([*NAMESPACES, "true"], check=False, capture_output=True, text=True)
     return result.stderr.strip()
@@ -36,7 +36,7 @@ def skip_reason(item: pytest.Item, directory: str) -> str:
         return ""
     if os.geteuid() != 0:
         return "needs root (network namespaces, other users' credentials)"
-    if (is_interop or directory == "system/life") and (error := _namespace_error()):
+    if (is_interop or directory == "system/life") and (error := namespace_error()):
         return f"needs namespaces, which this system refuses: {error}"
     if is_interop and not shutil.which("corosync"):
         return "needs Debian's corosync: make setup"

@@ -13,6 +13,7 @@ import pytest
 
 from tests.ais.daemon.serving import RawClient, Services
 from tests.ais.services.samples import mutated, sample
+from tests.support.cases import fuzzed
 from unisono._base.errors import CsError
 from unisono.ais.daemon import service
 from unisono.ais.limits import AIS_AUDIT_LINES_MAX, AIS_HANDLES_PER_CONNECTION_MAX
@@ -246,7 +247,8 @@ async def test_victim_is_unaffected_by_random_requests(
     lock = (await ann.ask(lck.OpenResource(b"hers", True))).handle
     table = (await ann.ask(OpenCheckpoint(b"count", 7, ATTRIBUTES))).handle
     attacks = [
-        asyncio.create_task(send_random_requests(services, node, node, count)) for node in (1, 2)
+        asyncio.create_task(send_random_requests(services, node, seed, count))
+        for node, seed in zip((1, 2), fuzzed([1, 2]), strict=False)
     ]
     steps = 0
     while not all(attack.done() for attack in attacks):

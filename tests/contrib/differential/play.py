@@ -1,6 +1,7 @@
 """Play sequences of calls to both products, and shrink a sequence on which they disagree."""
 
-import time
+import os
+import threading
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
@@ -9,11 +10,14 @@ from hashlib import sha256
 from itertools import count
 from random import Random
 from typing import Any, Final, NamedTuple, TypeAlias
+from unittest.mock import patch
 
 import redis
 from redis.exceptions import DataError, ResponseError
 
+from tests.rigs.processes.programs import wait_until
 from tests.rigs.processes.redis_server import redis_server
+from tests.support import shrinker
 from unisono.contrib._common import close_connections
 from unisono.testing import Store
 
@@ -135,15 +139,22 @@ class Comparison:
                 yield seed, found
 
     def shrink(
-        self, kind: type[Subject], found: Disagreement, allowed: Collection[str]
+        self,
+        kind: type[Subject],
+        found: Disagreement,
+        allowed: Collection[str],
+        seconds: float = SHRINK_SECONDS_MAX,
     ) -> Disagreement:
-        """Remove ever shorter runs of calls, as long as the products still disagree."""
-        deadline, size = time.monotonic() + SHRINK_SECONDS_MAX, len(found.calls)
-        while size := size // 2:
-            for start in reversed(range(0, len(found.calls) - size, size)):
-                if start + size < len(found.calls) and time.monotonic() < deadline:
-                    rest = [*found.calls[:start], *found.calls[start + size :]]
-                    found = self.play(kind, rest, allowed) or found
+        """Remove calls for as long as the products still disagree."""
+
+        def fails(calls: Sequence[Call]) -> bool:
+            nonlocal found
+            smaller = self.play(kind, calls, allowed)
+            found = smaller or found
+            return smaller is not None
+
+        removal = shrinker.Removal(lambda calls: calls, lambda _, kept: [kept])
+        shrinker.shrink(found.calls, fails, [removal], seconds)
         return found
 
     def _advance_redis(self, seconds: int) -> None:
@@ -155,8 +166,14 @@ class Comparison:
 
 @contextmanager
 def start_comparison() -> Iterator[Comparison]:
-    with redis_server() as url, redis.Redis.from_url(url) as client, Store() as store:
+    with (
+        redis_server() as url,
+        redis.Redis.from_url(url) as client,
+        Store() as store,
+        patch.dict(os.environ, UNISONO_URL=store.url),
+    ):
         try:
             yield Comparison(url, client, store)
         finally:
             close_connections()
+    wait_until(lambda: all(each.name != "unisono-celery" for each in threading.enumerate()))

@@ -18,6 +18,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from tests.engine.daemon.live_state import TIME, LiveNode, State
 from tests.mutants.reload import FROZEN_TIE_BREAKER
+from tests.support.cases import fuzzed
 from tests.support.loopback import LOOP
 from unisono._base.config.directive import STRING, Status
 from unisono.engine.config import ConfigErrors
@@ -237,7 +238,7 @@ def test_any_key_is_applied_pending_or_refused_on_every_transport(node: LiveNode
 @pytest.mark.slow
 @pytest.mark.parametrize("transport", TRANSPORTS)
 def test_many_reloadable_keys_change_together(node: LiveNode, transport: str) -> None:
-    random = Random(transport)
+    random = Random(fuzzed([transport])[0])
     keys = [key for key in KEYS if directive(key).can_change(is_knet=transport == "knet")]
 
     def generate() -> File:

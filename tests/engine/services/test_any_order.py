@@ -21,7 +21,7 @@ from tests.engine.wire.extra_codecs import (
     encode_reply_to_shutdown,
     encode_votequorum_trackstart,
 )
-from tests.support.cases import examples
+from tests.support.cases import examples, fuzzed
 from unisono._base.ids import SECOND, NodeId
 from unisono.engine.config.settings import QuorumSettings
 from unisono.engine.ipc_interface import Service
@@ -175,7 +175,7 @@ def step(random: Random, bus: Bus, clients: list[SilentClient]) -> None:
 def test_random_requests_leave_nodes_consistent(
     corosync_ids: tuple[int, ...],
 ) -> None:
-    for seed in range(RUNS):
+    for seed in fuzzed(range(RUNS)):
         random = Random(seed)
         bus, clients = (
             cluster(3, corosync_ids=corosync_ids, quorum=random.choice(OPTIONS)),

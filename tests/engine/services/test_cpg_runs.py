@@ -3,7 +3,7 @@
 from random import Random
 
 from tests.engine.services.bus import NOW, Bus, cluster
-from tests.support.cases import in_one_test
+from tests.support.cases import fuzzed, in_one_test
 from unisono._base.ids import NodeId, Seq
 from unisono.engine.ipc_interface import NotifyAll
 from unisono.engine.ring_interface import Delivered
@@ -53,7 +53,7 @@ def random_messages(bus: Bus, random: Random) -> list[Delivered]:
     return messages
 
 
-@in_one_test("seed", range(5))
+@in_one_test("seed", fuzzed(range(5)))
 def test_runs_are_delivered_like_single_messages(seed: int) -> None:
     one_by_one, in_runs = (with_groups().nodes[NodeId(1)] for _ in range(2))
     for message in (messages := random_messages(with_groups(), Random(seed))):

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from tests.engine.totem.ring import SETTINGS, Ring
 from tests.support import harness
-from tests.support.cases import examples, in_one_test, one_in
+from tests.support.cases import examples, fuzzed, in_one_test, one_in
 from tests.support.harness import HOP_NS
 from unisono._base.ids import MS, SEQ_MASK, Nanos, NodeId, RingId, RingSeq
 from unisono._base.log_events import Log, LogEvent
@@ -955,7 +955,7 @@ def test_single_bulk_sender_does_not_enable_batching() -> None:
 def test_random_senders_never_wait_for_hold_to_expire(seeds: int) -> None:
     """Without packet loss, no message should wait for the 50 ms hold timeout."""
     waits = []
-    for seed in range(seeds):
+    for seed in fuzzed(range(seeds)):
         random = Random(seed)
         members = random.randint(2, 6)
         ring = Ring(members, all_unisono=True)

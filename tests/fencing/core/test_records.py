@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from tests.support.cases import in_one_test
+from tests.support.cases import fuzzed, in_one_test
 from unisono._base.errors import WireError
 from unisono.fencing.core import records as records_module
 from unisono.fencing.core.backend import Outcome
@@ -90,7 +90,7 @@ def state(records: Records) -> list[bytes]:
 
 
 @pytest.mark.long
-@in_one_test("seed", range(20))
+@in_one_test("seed", fuzzed(range(20)))
 def test_replicas_restored_from_snapshots_stay_identical(seed: int) -> None:
     random, records = Random(seed), Records()
     copies = [records]

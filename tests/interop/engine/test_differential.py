@@ -28,7 +28,7 @@ from tests.interop.engine.differential_scripts import (
 )
 from tests.interop.engine.differential_simulated import SimulatedDriver
 from tests.rigs.namespaces.ring import LONG_TIMEOUTS, MakeLab, RingLab
-from tests.support.cases import one_in
+from tests.support.cases import fuzzed, one_in
 
 ALLOWED_DIFFERENCES: Final = {
     "departures": {Difference.STOP, Difference.AFTER_LEAVE},
@@ -92,7 +92,7 @@ def test_script_results_match_across_implementations(make_lab: MakeLab, title: s
     assert compare(make_lab, SCRIPTS[title], allowed) >= allowed & REQUIRED_DIFFERENCES
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", fuzzed(SEEDS))
 @pytest.mark.slow
 def test_random_script_results_match_across_implementations(make_lab: MakeLab, seed: int) -> None:
     compare(make_lab, generate_script(seed), RANDOM_SCRIPT_DIFFERENCES)

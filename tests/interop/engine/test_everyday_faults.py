@@ -1,14 +1,13 @@
 """The campaign of everyday faults: what its schedules cover, and that its scoring can fail."""
 
 import json
-import secrets
 from collections import Counter
 from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
 
-from tests.interop.engine.everyday_faults.__main__ import main
+from tests.campaigns.__main__ import main
 from tests.interop.engine.everyday_faults.runner import timeline
 from tests.interop.engine.everyday_faults.schedule import (
     CLUSTERS,
@@ -33,6 +32,7 @@ from tests.interop.engine.everyday_faults.scoring import (
     score,
     total,
 )
+from tests.interop.engine.everyday_faults.totals import summarize
 
 SCHEDULES = [generate(seed) for seed in SEEDS[:300]]
 TWO, _, THREE, *_ = LAYOUTS
@@ -234,9 +234,9 @@ def test_each_target_can_be_missed() -> None:
 
 @pytest.mark.long
 def test_daemon_that_exits_is_an_error(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
-    options = ["--replay", "5", "--daemon", "/bin/false", "--directory", str(tmp_path / "logs")]
-    assert main(options) == 2
-    assert "ERROR in seed 5: daemon on host" in capsys.readouterr().out
+    options = ["--seed=5", "--runs=1", "--with=daemon=/bin/false", f"--directory={tmp_path}"]
+    assert main(["everyday-faults", *options]) == 1
+    assert "SetupError: daemon on host" in capsys.readouterr().err
 
 
 @pytest.mark.slow
@@ -244,10 +244,10 @@ def test_no_node_loses_quorum_that_corosync_keeps(
     capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     """Play every layout on every transport. The other targets need more schedules to be stable."""
-    options = ["--seed", str(secrets.choice(SEEDS)), "--schedules", str(len(CLUSTERS))]
-    main([*options, "--json", "--directory", str(tmp_path / "logs")])
+    options = [f"--seed={SEEDS[0]}", f"--runs={len(CLUSTERS)}", "--jobs=8", "--json"]
+    main(["everyday-faults", *options, f"--directory={tmp_path}"])
     output = capsys.readouterr()
-    results = json.loads(output.out)
+    results = summarize(json.loads(output.out))
     assert len(results["schedules"]) == len(CLUSTERS), output.err
     assert results["unisono"]["needless_losses"] == 0, output.err
     assert results["unisono"]["needless_waits"] == 0, output.err

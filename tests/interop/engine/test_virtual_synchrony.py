@@ -13,6 +13,7 @@ from tests.interop.engine.evs_checker import EvsChecker
 from tests.rigs.namespaces.network import SECONDS_MAX
 from tests.rigs.namespaces.ring import RingLab
 from tests.rigs.namespaces.secure import secure
+from tests.support.cases import fuzzed
 
 CLIENT = str(Path(__file__).with_name("evs_client.py"))
 ROUNDS = 50
@@ -34,9 +35,9 @@ def wait_for_full_group(lab: RingLab, directory: Path, since: float) -> None:
     lab.wait("a view of all clients", is_complete)
 
 
-def crash_daemons(lab: RingLab, directory: Path) -> None:
+def crash_daemons(lab: RingLab, directory: Path, seed: int) -> None:
     """Kill and restart one or two daemons per round, sometimes while the ring is still forming."""
-    random = Random(1)
+    random = Random(seed)
     killed_at = 0.0
     wait_for_full_group(lab, directory, killed_at)
     for _ in range(ROUNDS):
@@ -64,7 +65,7 @@ def test_daemon_crashes_preserve_virtual_synchrony(tmp_path: Path, protocol: str
             command = lab.network.host(n).command(sys.executable, CLIENT, *arguments)
             clients.append(stack.enter_context(subprocess.Popen(command)))
             stack.callback(clients[-1].kill)
-        crash_daemons(lab, tmp_path)
+        crash_daemons(lab, tmp_path, fuzzed([1])[0])
         (tmp_path / "stop").touch()
         assert [client.wait(SECONDS_MAX) for client in clients] == [0] * len(APIS)
 

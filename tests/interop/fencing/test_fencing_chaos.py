@@ -1,16 +1,14 @@
 """The randomised fencing test, and checks that its oracle can fail."""
 
 import json
-import secrets
 import sys
-from collections.abc import Callable
 from itertools import count
 from pathlib import Path
 
 import pytest
 
+from tests.campaigns.__main__ import main
 from tests.interop.fencing.chaos import managers, oracle
-from tests.interop.fencing.chaos.__main__ import main
 from tests.interop.fencing.chaos.agents import FENCE_XVM, Answer
 from tests.interop.fencing.chaos.autostart import GRACE_SECONDS, Autostart
 from tests.interop.fencing.chaos.evidence import TICKS_PER_SECOND, Evidence, File, Process
@@ -74,22 +72,19 @@ def tools() -> None:
     ],
 )
 def test_answers_agree_with_qemu_processes(
-    requests: int,
-    tmp_path: Path,
-    record_property: Callable[[str, object], None],
-    capsys: pytest.CaptureFixture[str],
+    requests: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    seed = secrets.randbelow(10**9)
-    record_property("seed", seed)
-    status = main(
-        [f"--seed={seed}", f"--requests={requests}", "--directory", str(tmp_path), "--json"]
-    )
+    """Consecutive seeds use each layout once."""
+    count = len(LAYOUTS)
+    options = [f"--runs={count}", f"--jobs={count}", f"--with=requests={requests // count}"]
+    status = main(["fencing-chaos", "--seed=1", *options, f"--directory={tmp_path}", "--json"])
     output, progress = capsys.readouterr()
-    assert status == 0, f"seed {seed}: {progress}"
-    summary = json.loads(output)
-    assert summary["requests"] >= requests
-    assert all(layout["required"] for layout in summary["layouts"].values())
-    assert any(layout["required_during_faults"] for layout in summary["layouts"].values())
+    assert status == 0, progress
+    (summary,) = json.loads(output)["campaigns"]
+    events = summary["events"]
+    assert events["requests"] >= requests
+    assert all(events.get(f"required in {layout}") for layout in LAYOUTS)
+    assert events.get("required_during_faults")
 
 
 @pytest.mark.usefixtures("tools")

@@ -9,6 +9,7 @@ import pytest
 from tests.interop.store.store_lab import FAULTS, PROGRAM, LostWrite, Stores
 from tests.rigs.namespaces.ring import RingLab
 from tests.rigs.namespaces.secure import secure
+from tests.support.cases import fuzzed
 
 KILLS, CUTS = 18, 6
 MANY_KILLS, MANY_CUTS = 200, 50
@@ -34,7 +35,7 @@ def lab() -> Iterator[RingLab]:
 def test_acknowledged_writes_survive_crashes_and_partitions(
     lab: RingLab, kills: int, cuts: int, record_property: Callable[[str, object], None]
 ) -> None:
-    random = Random(f"{kills} and {cuts}")
+    random = Random(fuzzed([f"{kills} and {cuts}"])[0])
     rounds = [FAULTS[number % len(FAULTS)] for number in range(kills)] + ["cut"] * cuts
     random.shuffle(rounds)
     stores = Stores(lab)

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 import unisono
+from tests.support.cases import fuzzed
 from unisono._base.ids import NodeId
 from unisono.testing import Cluster, Process
 
@@ -57,7 +58,7 @@ def test_bulk_writes_on_a_slow_network_leave_the_ring_intact() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.parametrize("seed", fuzzed([1, 2, 3]))
 def test_idle_token_does_not_prolong_the_lease_of_a_failed_primary(seed: int) -> None:
     members = Members(seed)
 

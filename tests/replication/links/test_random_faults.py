@@ -4,6 +4,7 @@ import pytest
 
 from tests.mutants.mutant import Mutant
 from tests.replication.links.world import LinkedProcesses, Process
+from tests.support.cases import fuzzed
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono.replication.link_protocol import HEADER_BYTES, Inbound, Link, Outbound
 from unisono.replication.links import Links
@@ -96,7 +97,7 @@ def run(seed: int) -> LinkedProcesses:
     return world
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", fuzzed(SEEDS))
 def test_messages_arrive_once_and_in_order(seed: int) -> None:
     run(seed)
 

@@ -3,7 +3,7 @@
 from random import Random
 from typing import Any
 
-from tests.support.cases import in_one_test
+from tests.support.cases import fuzzed, in_one_test
 from unisono.replication.limits import SEALED_NONCES_MAX
 from unisono.replication.sealed.members import ProvenMembers, ProvenView, phase_id
 
@@ -111,7 +111,7 @@ def test_minority_waits_for_merged_view() -> None:
     assert prove(group, A, B, C) == view(A, B, C)
 
 
-@in_one_test("seed", range(20))
+@in_one_test("seed", fuzzed(range(20)))
 def test_all_members_compute_equal_views(seed: int) -> None:
     """Each member sees the same events, starting at its own first view."""
     random = Random(seed)

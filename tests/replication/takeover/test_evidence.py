@@ -1,11 +1,13 @@
 """Checks the rule for reports of fencing, also against a model of a host's true life."""
 
 from collections import Counter
+from collections.abc import Iterable
 from dataclasses import dataclass
 from random import Random
 
 import pytest
 
+from tests.support.cases import fuzzed
 from unisono._base.ids import SECOND, Nanos
 from unisono.replication.takeover.evidence import REQUESTERS_MAX, Ledger, Reading
 
@@ -148,9 +150,9 @@ class ObservedHost:
         return self.alive_at < max((each.date or 0 for each in self.history), default=0) <= self.now
 
 
-def find_faults(rule: str, seeds: int) -> Counter[str]:
+def find_faults(rule: str, seeds: Iterable[int]) -> Counter[str]:
     found: Counter[str] = Counter()
-    for seed in range(seeds):
+    for seed in seeds:
         world = ObservedHost(seed)
         for _ in range(60):
             world.step()
@@ -164,8 +166,8 @@ def find_faults(rule: str, seeds: int) -> Counter[str]:
 
 @pytest.mark.parametrize("seeds", [200, pytest.param(20_000, marks=pytest.mark.slow)])
 def test_fenced_host_counts_as_down_and_a_running_one_never(seeds: int) -> None:
-    assert find_faults("by_ledger", seeds).keys() == {"confirmed"}
+    assert find_faults("by_ledger", fuzzed(range(seeds))).keys() == {"confirmed"}
 
 
 def test_model_catches_a_rule_that_compares_dates() -> None:
-    assert find_faults("by_latest_date", 200).keys() == {"confirmed", "refused", "false off"}
+    assert find_faults("by_latest_date", range(200)).keys() == {"confirmed", "refused", "false off"}

@@ -7,6 +7,7 @@ from tests.simulation.replication.cluster import ModelCluster
 from tests.simulation.replication.director import Director
 from tests.simulation.replication.generator import generate_plan
 from tests.simulation.replication.plan import Plan
+from tests.support import shrinker
 from unisono._base.ids import SECOND
 from unisono.testing.simulated_host import BrokenInvariant
 from unisono.testing.simulator.checkers.checker import Violation
@@ -58,16 +59,20 @@ def find_violation(plan: Plan) -> Violation | None:
     return None
 
 
-def shrink(plan: Plan, name: str, should_stop: Callable[[], bool] = lambda: False) -> Plan:
-    """Remove steps from a plan for as long as it still fails the check `name` (delta debugging)."""
-    length = max(len(plan.steps) // 2, 1)
-    while length and not should_stop():
-        before = len(plan.steps)
-        for start in reversed(range(0, before, length)):
-            candidate = plan._replace(steps=plan.steps[:start] + plan.steps[start + length :])
-            violation = None if should_stop() else find_violation(candidate)
-            if violation is not None and violation.name == name:
-                plan = candidate
-        if length > 1 or len(plan.steps) == before:
-            length //= 2
-    return plan
+def shrink(plan: Plan, seconds: float = shrinker.DEFAULT_SECONDS) -> Plan:
+    """Remove steps from a plan for as long as it still fails the same check.
+
+    Raises:
+        ValueError: If `plan` does not fail.
+    """
+    if (original := find_violation(plan)) is None:
+        raise ValueError("expected a plan that fails, got no violation")
+
+    def fails(candidate: Plan) -> bool:
+        violation = find_violation(candidate)
+        return violation is not None and violation.name == original.name
+
+    steps = shrinker.Removal[Plan](
+        lambda each: each.steps, lambda each, kept: [each._replace(steps=tuple(kept))]
+    )
+    return shrinker.shrink(plan, fails, [steps], seconds)

@@ -15,6 +15,7 @@ import pytest
 
 import unisono
 from tests.store.support.lease_model import Exclusion, SkewedHost
+from tests.support.cases import fuzzed
 from unisono import LeaseLost, Lock, admin
 from unisono._base.errors import StorageError
 from unisono._base.ids import SECOND
@@ -168,7 +169,7 @@ def test_healthy_holder_survives_a_second_failure_while_the_ring_forms() -> None
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [0, 3])
+@pytest.mark.parametrize("seed", fuzzed([0, 3]))
 def test_holders_never_overlap_under_random_faults(seed: int, tmp_path: Path) -> None:
     cluster, exclusion, random = Cluster(3, seed=seed), Exclusion(), Random(seed)
     directory = tmp_path if seed % 2 else None

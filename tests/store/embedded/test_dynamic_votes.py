@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from tests.engine.services.quorum_world import QuorumModel, Ring, settings
-from tests.support.cases import examples
+from tests.support.cases import examples, fuzzed
 from unisono._base.ids import NodeId
 from unisono.engine.config.settings import QuorumSettings
 from unisono.engine.services.votes import QuorumState
@@ -37,7 +37,7 @@ def replaced(world: QuorumModel, gone: NodeId, new: NodeId) -> QuorumModel:
 
 @pytest.mark.parametrize("size", [2, 3, 4, 5])
 def test_at_most_one_partition_has_a_majority(size: int) -> None:
-    for seed in range(WALKS):
+    for seed in fuzzed(range(WALKS)):
         random, world = Random(f"{size}/{seed}"), newcomers(size)
         for step in range(STEPS):
             nodes = sorted(world.states)

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from tests.support.cases import one_in
+from tests.support.cases import fuzzed, one_in
 from unisono._base.ids import NodeId
 from unisono.store.embedded.peer_table import EXPIRY_SECONDS, Peer, PeerTable, node_id_of
 
@@ -82,7 +82,7 @@ class Members:
                 members.learn(gossip[members.node_id], self.now)
 
 
-@pytest.mark.parametrize("seed", one_in(3, range(5)))
+@pytest.mark.parametrize("seed", one_in(3, fuzzed(range(5))))
 def test_replaced_members_reconnect_despite_message_loss(seed: int) -> None:
     world = Members(seed)
     addresses = [JOIN, *(Peer(f"10.0.1.{host}", 7000) for host in range(SIZE - 1))]
@@ -100,7 +100,7 @@ def test_replaced_members_reconnect_despite_message_loss(seed: int) -> None:
     assert world.known() == set(addresses), "departed members have expired"
 
 
-@pytest.mark.parametrize("seed", one_in(3, range(5)))
+@pytest.mark.parametrize("seed", one_in(3, fuzzed(range(5))))
 def test_long_partition_heals_without_the_seed_member(seed: int) -> None:
     world = Members(seed)
     addresses = [JOIN, *(Peer(f"10.0.1.{host}", 7000) for host in range(SIZE - 1))]

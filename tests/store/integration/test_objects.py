@@ -9,6 +9,7 @@ from typing import Any, cast
 import pytest
 
 import unisono
+from tests.support.cases import fuzzed
 from unisono import Counter, Dict
 from unisono._base.errors import UsageError
 from unisono._base.limits import MIB
@@ -118,7 +119,7 @@ def test_write_is_never_sent_after_its_caller_gave_up() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [1])
+@pytest.mark.parametrize("seed", fuzzed([1]))
 def test_each_call_runs_once_while_members_crash(tmp_path: Path, seed: int) -> None:
     cluster = Cluster(3, seed=seed)
 

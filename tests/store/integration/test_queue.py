@@ -14,6 +14,7 @@ from unittest.mock import patch
 import pytest
 
 import unisono
+from tests.support.cases import fuzzed
 from unisono import CommitUnknown, Job, LeaseLost, Queue, QuotaExceeded, Unavailable, UsageError
 from unisono.store import limits
 from unisono.store.client.aio.job_queue import Consumer
@@ -699,7 +700,7 @@ def test_ids_are_unique_across_queues_deletions_and_restarts(tmp_path: Path) -> 
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in range(1, 10))]
+    "seed", fuzzed([0, *(pytest.param(n, marks=pytest.mark.slow) for n in range(1, 10))])
 )
 def test_prefetching_consumers_finish_every_job_under_faults(seed: int, tmp_path: Path) -> None:
     random, done = Random(seed), set[int]()

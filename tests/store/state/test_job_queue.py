@@ -8,6 +8,7 @@ import pytest
 
 from tests.mutants.mutant import Mutant
 from tests.store.state.queue_model import QueueModel
+from tests.support.cases import fuzzed
 from unisono.replication.levels import LEVELS
 from unisono.store import limits
 from unisono.store.state import job_queue, tables
@@ -118,7 +119,7 @@ def check_seed(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     assert one.queue.measure() == 0
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", fuzzed(range(3)))
 def test_replicas_agree_with_the_model(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     check_seed(seed, monkeypatch)
 

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.cases import fuzzed
 from unisono._base.errors import UsageError, WireError
 from unisono.replication.levels import LEVELS
 from unisono.store.limits import IMAGE_RECORD_BYTES
@@ -83,7 +84,7 @@ def check(table: Table, model: Model) -> None:
 
 
 @pytest.mark.parametrize("cls", [KeyTable, NumberTable])
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", fuzzed(range(2)))
 def test_table_matches_a_dict_across_rollbacks_and_images(
     monkeypatch: pytest.MonkeyPatch, cls: type[Table], seed: int
 ) -> None:

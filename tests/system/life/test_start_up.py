@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.cases import fuzzed
 from tests.system.life import listing
 from tests.system.life.daemons import DAEMON_COMMAND, SECONDS_MAX, Daemon, DaemonSetup, fork_daemon
 from tests.system.life.sandbox import PIDS_MIN, mount, reap, run_in_sandbox
@@ -111,7 +112,7 @@ def interrupt_start_up(method: str, mode: str, seed: int) -> dict[str, Any]:
 )
 @pytest.mark.slow
 def test_interrupted_start_is_reported_and_cleaned_up(method: str, mode: str) -> None:
-    results = run_in_sandbox(interrupt_start_up, method, mode, 20_251)
+    results = run_in_sandbox(interrupt_start_up, method, mode, fuzzed([20_251])[0])
     assert results["problems"] == []
     assert sum(results["statuses"].values()) == TRIALS
     assert mode == "foreground" or method == "exec" or results["statuses"].get("1", 0) > 2, results[

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.simulation.main import main
+from tests.simulation.run import Request, run_seed
 from unisono._base.ids import SECOND
 from unisono.engine.totem.ring_sequence import STEP, RingSequence
 from unisono.testing.simulator.node import StateDisk
@@ -23,7 +23,7 @@ def hang_disks(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def passes(seed: int) -> bool:
-    return not main(["--stack", "ring", "--profile", "crashes", "--jobs", "1", "--seed", str(seed)])
+    return run_seed(Request(seed, stack="ring", profile="crashes")).ok
 
 
 @pytest.mark.mutant

@@ -59,13 +59,8 @@ def test_closed_port_of_a_killed_daemon_does_not_shorten_the_timeouts() -> None:
 
 
 def run_seeds(seeds: Iterable[int], profile: str = "") -> None:
-    """Run the seeds, and fail with a reproduction command for each violation."""
-    failed = []
-    for seed in seeds:
-        outcome = run_seed(Request(seed, stack=KNET, profile=profile))
-        if not outcome.ok:
-            again = f"python -m tests.simulation --seed {seed} --stack knet --trace"
-            failed.append(explain(outcome, again + f" --profile {profile}" * bool(profile)))
+    outcomes = [run_seed(Request(seed, stack=KNET, profile=profile)) for seed in seeds]
+    failed = [explain(outcome) for outcome in outcomes if not outcome.ok]
     assert not failed, "\n".join(failed)
 
 

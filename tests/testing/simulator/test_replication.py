@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.simulation.main import main
+from tests.campaigns.__main__ import main
 from tests.simulation.replication.generator import generate_plan
 from tests.simulation.replication.history import History, MergeHistory
 from tests.simulation.replication.plan import HOSTS, Action, Plan, Step
@@ -151,18 +151,15 @@ def test_merge_history_rejects_a_dropped_write() -> None:
 
 @pytest.mark.long
 def test_command_prints_json(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["--profile", "replication", "--seeds", "2", "--jobs", "1", "--json"]) == 0
-    summary = json.loads(capsys.readouterr().out)
-    assert (summary["seeds"], summary["failures"]) == (2, [])
-    assert summary["counters"]["responses"]
+    assert main(["replication", "--seed=1", "--runs=2", "--jobs=1", "--json"]) == 0
+    (summary,) = json.loads(capsys.readouterr().out)["campaigns"]
+    assert (summary["passed"], summary["failures"]) == (2, [])
+    assert summary["events"]["responses"]
 
 
-@pytest.mark.parametrize(
-    "arguments", [["--json"], ["--profile", "replication", "--nodes", "7"]], ids=" ".join
-)
-def test_command_rejects_unsuitable_options(arguments: list[str]) -> None:
-    with pytest.raises(SystemExit, match="2"):
-        main(arguments)
+def test_command_rejects_too_many_members(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["replication", "--runs=1", "--with=members=7", "--shrink=0"]) == 1
+    assert "members must be from 0 to 6, got 7" in capsys.readouterr().err
 
 
 @pytest.mark.mutant
@@ -177,8 +174,6 @@ def test_command_reports_and_shrinks_a_planted_bug(
         lambda self, members: any(voter.id in members for voter in self.voters),
     )
     seed = next(seed for seed in range(50) if find_violation(generate_plan(seed)))
-    arguments = ["--profile", "replication", "--seed", str(seed)]
-    assert main(arguments) == 1
-    assert f"--seed {seed} --trace" in capsys.readouterr().out
-    assert main([*arguments, "--shrink", str(tmp_path / "trace")]) == 1
-    assert (tmp_path / "trace").read_text().count("---") < 15
+    assert main(["replication", f"--seed={seed}", "--runs=1", f"--directory={tmp_path}"]) == 1
+    assert f"replication --seed {seed} --runs 1" in capsys.readouterr().out
+    assert 0 < (tmp_path / f"replication-{seed}.txt").read_text().count("---") < 15

@@ -1,5 +1,6 @@
-"""Tests for complete simulator runs and the `python -m tests.simulation` command."""
+"""Tests for complete simulator runs, and for their options in `python -m tests.campaigns`."""
 
+import json
 import os
 import re
 import subprocess
@@ -10,8 +11,8 @@ from typing import Any
 
 import pytest
 
+from tests.campaigns.__main__ import main
 from tests.simulation import run
-from tests.simulation.main import main
 from tests.simulation.plan import draw_plan
 from tests.simulation.run import Request, run_seed
 from unisono.engine.net.ust.machine import SecureTransport
@@ -23,7 +24,6 @@ REGRESSIONS = [
 ]
 
 _DIGESTS = """
-from tests.simulation.report import explain
 from tests.simulation.run import Request, run_seed
 for seed in (3, 7):
     for stack in ("ring", "services", "secure"):
@@ -112,80 +112,61 @@ def test_requested_node_count_is_used(nodes: int) -> None:
     assert len(draw_plan(Request(2, nodes)).nodes) == nodes
 
 
-@pytest.mark.parametrize("option", ["--nodes=-1", "--nodes=99", "--seeds=0"])
-def test_out_of_range_option_exits_with_status_2(
-    option: str, capsys: pytest.CaptureFixture[str]
-) -> None:
-    with pytest.raises(SystemExit) as ended:
-        main([option])
-    assert ended.value.code == 2
-    assert "expected a number from" in capsys.readouterr().err
+def fuzz(seed: int, *arguments: str) -> int:
+    return main(["totem", f"--seed={seed}", "--runs=1", *arguments])
 
 
-def test_unwritable_html_file_gives_one_line_error(
+@pytest.mark.parametrize("option", ["nodes=-1", "nodes=99", "stack=none", "profile=none"])
+def test_invalid_option_is_explained(option: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert fuzz(2, "--with", option, "--shrink=0") == 1
+    assert re.search("must be from 0 to|expected one of", capsys.readouterr().err)
+
+
+def test_unwritable_html_file_is_an_error(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     page = tmp_path / "missing" / "run.html"
-    assert main(["--seed", "2", "--nodes", "1", "--html", str(page)]) == 1
-    assert (
-        capsys.readouterr().err
-        == f"python -m tests.simulation: {page}: No such file or directory\n"
-    )
+    assert fuzz(2, "--with=nodes=1", f"--with=html={page}", "--shrink=0") == 1
+    assert f"No such file or directory: '{page}'" in capsys.readouterr().err
 
 
 @pytest.mark.long
-def test_passing_seed_prints_one_line_and_exits_with_status_0(
-    capsys: pytest.CaptureFixture[str],
-) -> None:
-    assert main(["--seed", "2", "--nodes", "2"]) == 0
-    lines = capsys.readouterr().out.splitlines()
-    assert len(lines) == 1
-    assert re.match(r"seed 2 \w+ nodes 2: ok,", lines[0])
+def test_trace_ends_with_a_summary_of_the_run(capfd: pytest.CaptureFixture[str]) -> None:
+    assert fuzz(2, "--with=nodes=2", "--trace") == 0
+    *records, summary, _tally = capfd.readouterr().out.splitlines()
+    assert len(records) > 10
+    assert re.match(r"seed 2 \w+ nodes 2: ok,", summary)
 
 
 @pytest.mark.long
-def test_multiple_seeds_report_throughput(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["--seed", "3", "--seeds", "2", "--profile", "calm", "--jobs", "1"]) == 0
-    *seeds, speed, verdict = capsys.readouterr().out.splitlines()
-    assert [line.split()[2] for line in seeds] == ["calm", "calm"]
-    assert "events/s" in speed
-    assert "simulated hours per minute" in speed
-    assert verdict == "2 seeds, 0 failed"
+def test_multiple_seeds_report_simulated_time(capsys: pytest.CaptureFixture[str]) -> None:
+    assert fuzz(3, "--runs=2", "--with=profile=calm", "--jobs=1", "--json") == 0
+    (row,) = json.loads(capsys.readouterr().out)["campaigns"]
+    assert (row["passed"], row["failures"]) == (2, [])
+    assert row["events"]["simulated seconds"] > 0
+    assert "Crashed" not in row["events"]
 
 
 @pytest.mark.long
 def test_html_option_writes_page_without_affecting_the_run(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     page = tmp_path / "run.html"
-    assert main(["--seed", "3", "--nodes", "2", "--html", str(page)]) == 0
+    assert fuzz(3, "--with=nodes=2", f"--with=html={page}", "--trace") == 0
     digest = run_seed(Request(3, 2)).digest[:16]
-    assert digest in capsys.readouterr().out
+    assert digest in capfd.readouterr().out
     assert "token moves were not recorded" not in page.read_text()
 
 
 @pytest.mark.long
-def test_shrink_option_writes_scenario(
+def test_failing_seed_is_shrunk_to_a_scenario_and_its_command_printed(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("unisono.testing.simulator.cluster.Cluster.recovery_bound", lambda *_: 1)
-    scenario = tmp_path / "small.txt"
-    arguments = ["--seed", "4", "--nodes", "2", "--profile", "calm", "--seconds", "3"]
-    assert main([*arguments, "--shrink", str(scenario)]) == 1
-    failed = re.search(r"FAILED ([a-z ]+),", capsys.readouterr().out)
+    options = "--with=nodes=2", "--with=profile=calm", "--shrink=3", f"--directory={tmp_path}"
+    assert fuzz(4, *options) == 1
+    printed = capsys.readouterr().err
+    assert "tests.campaigns totem --seed 4 --runs 1 --with nodes=2 --with profile=calm\n" in printed
+    failed = re.search(r"nodes 2: FAILED ([a-z ]+),", printed)
     assert failed
-    assert failed[1] in scenario.read_text()
-
-
-@pytest.mark.long
-def test_failing_seed_prints_reproduction_command(
-    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("unisono.testing.simulator.cluster.Cluster.recovery_bound", lambda *_: 1)
-    assert main(["--seed", "2", "--nodes", "2", "--commit", "abc"]) == 1
-    printed = capsys.readouterr().out
-    assert "FAILED" in printed
-    assert (
-        "reproduce with: python -m tests.simulation --seed 2 --nodes 2 --trace   (commit abc)"
-        in printed
-    )
+    assert failed[1] in (tmp_path / "totem-4.txt").read_text()

@@ -18,7 +18,7 @@ from tests.simulation.plan_text import (
 )
 from tests.simulation.run import Outcome, Request, run_plan
 from tests.simulation.script import ScriptError, run_script
-from tests.simulation.shrink import describe, failure_of, shrink
+from tests.simulation.shrink import failure_of, shrink
 from tests.simulation.shrink_moves import compress_time, smaller_messages, without_node
 from tests.simulation.workload import ClientAction, Message
 from tests.support.cases import in_one_test
@@ -82,16 +82,14 @@ def first_failure() -> tuple[Plan, Outcome]:
 @pytest.mark.timeout(600)
 def test_shrunk_plan_is_smaller_and_reproduces_the_failure() -> None:
     plan, outcome = first_failure()
-    output: list[str] = []
     # The clock ticks once per check, which limits the search to 500 runs.
-    shrunk = shrink(plan, outcome.name, seconds=500, progress=output.append, clock=count().__next__)
+    shrunk = shrink(plan, seconds=500, clock=count().__next__)
     rerun = run_plan(shrunk)
     assert rerun.name == outcome.name
     assert len(shrunk.nodes) < len(plan.nodes)
     assert len(shrunk.faults) * 2 <= len(plan.faults)
     assert len(shrunk.messages) * 4 <= len(plan.messages)
     assert shrunk.length_ns <= plan.length_ns
-    assert output[-1].endswith(describe(shrunk))
 
     text = write_scenario(shrunk, rerun, origin=f"--seed {plan.seed} --stack ring")
     assert text.startswith(f"# Shrunk from --seed {plan.seed} --stack ring. Result: ")
@@ -169,7 +167,7 @@ def test_value_with_whitespace_cannot_be_written() -> None:
 
 def test_shrink_rejects_plan_that_does_not_fail() -> None:
     with pytest.raises(ValueError, match="got no violation"):
-        shrink(small_plan(), "liveness")
+        shrink(small_plan())
 
 
 @pytest.fixture
@@ -206,7 +204,7 @@ LARGE = small_plan(
 def test_shrink_keeps_only_relevant_events_and_their_pairs(
     runs: list[Plan],
 ) -> None:
-    shrunk = shrink(LARGE, "bad")
+    shrunk = shrink(LARGE)
     assert sorted(message.size for message in shrunk.messages) == [13, 31]
     assert [item.pair for item in shrunk.faults] == [4, 4]
     assert shrunk.nodes == (ONE,)
@@ -217,7 +215,7 @@ def test_shrink_keeps_only_relevant_events_and_their_pairs(
 
 def test_shrink_returns_best_plan_at_time_limit(runs: list[Plan]) -> None:
     ticks = count()
-    shrunk = shrink(LARGE, "bad", seconds=20, clock=lambda: float(next(ticks)))
+    shrunk = shrink(LARGE, seconds=20, clock=lambda: float(next(ticks)))
     assert len(runs) < 25
     assert len(shrunk.messages) >= 2
 

@@ -11,6 +11,7 @@ import pytest
 
 from tests.engine.net.ust.mutations import FORGERIES, forgeries
 from tests.engine.net.ust.network import KEYS, Network
+from tests.support.cases import fuzzed
 from unisono._base.errors import WireError
 from unisono._base.ids import Nanos, NodeId
 from unisono._base.log_events import LogEvent
@@ -118,7 +119,7 @@ DECODERS: dict[str, tuple[Callable[[bytes], object], Sequence[bytes], int]] = {
 def test_decoder_raises_only_wire_error_on_forgeries(name: str) -> None:
     decode, genuine, count = DECODERS[name]
     outcomes: Counter[str] = Counter()
-    for packet in forgeries(genuine, count, seed=len(name)):
+    for packet in forgeries(genuine, count, seed=fuzzed([len(name)])[0]):
         try:
             decode(packet)
         except WireError:
@@ -184,7 +185,7 @@ def test_forgeries_are_counted_and_change_nothing(
     frames = {number: list(frames) for number, frames in network.frames.items()}
     before, events = counted(network, 2), len(network.events[2])
     uncounted = 0
-    for number, packet in enumerate(forgeries(genuine, count, seed=len(kinds))):
+    for number, packet in enumerate(forgeries(genuine, count, seed=fuzzed([len(kinds)])[0])):
         network.inject(2, [packet], source)
         # A forged fragment is not counted itself; its frame is, as lost or spoiled.
         is_fragment = packet[1:4] == FRAGMENT_PREFIX and len(packet) > HEADER_BYTES

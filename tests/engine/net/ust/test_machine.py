@@ -6,7 +6,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from tests.engine.net.ust.network import KEYS, Network
-from tests.support.cases import in_one_test
+from tests.support.cases import fuzzed, in_one_test
 from unisono._base.crypto import derive
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.log_events import LogEvent
@@ -390,7 +390,7 @@ def test_idle_traffic_is_bounded() -> None:
 
 @pytest.mark.parametrize(
     ("seed", "count"),
-    [(3, 500), *(pytest.param(n, 5_000, marks=pytest.mark.long) for n in range(3))],
+    [(3, 500), *(pytest.param(n, 5_000, marks=pytest.mark.long) for n in fuzzed(range(3)))],
 )
 def test_corrupted_packets_never_raise_or_produce_frames(
     seed: int,

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from tests.support.cases import examples, in_one_test
+from tests.support.cases import examples, fuzzed, in_one_test
 from unisono._base.crypto import ClusterKeys, derive
 from unisono._base.errors import WireError
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
@@ -135,7 +135,7 @@ def test_simultaneous_hellos_yield_one_session() -> None:
     assert a.peer.current.name == b.peer.current.name
 
 
-@in_one_test("seed", range(examples(25)))
+@in_one_test("seed", fuzzed(range(examples(25))))
 def test_handshake_survives_loss_duplication_and_reordering(seed: int) -> None:
     random = Random(seed)
     a, b = pair(seed)

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.engine.net.ust.rotating import KEYS, NEW, OLD, OTHER, RotatingCluster
-from tests.support.cases import examples, in_one_test, one_in
+from tests.support.cases import examples, fuzzed, in_one_test, one_in
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND, ClientId, Nanos, NodeId
 from unisono._base.log_events import LogEvent
@@ -43,7 +43,7 @@ def rotate(world: RotatingCluster, node: int = 1, key: Authkey = NEW) -> None:
 # -- the three steps -------------------------------------------------------------------------------
 
 
-@in_one_test("seed", range(examples(20)))
+@in_one_test("seed", fuzzed(range(examples(20))))
 def test_all_nodes_accept_key_before_any_activates_it(seed: int) -> None:
     world = RotatingCluster(4, seed)
     incompatible_pairs: list[tuple[int, int]] = []
@@ -233,7 +233,7 @@ def test_show_includes_last_report_of_absent_node() -> None:
 # -- two operators ---------------------------------------------------------------------------------
 
 
-@in_one_test("seed", range(examples(20)))
+@in_one_test("seed", fuzzed(range(examples(20))))
 def test_concurrent_installs_agree_on_one_key(seed: int) -> None:
     world = RotatingCluster(3, seed)
     world.settle()
@@ -248,7 +248,7 @@ def test_concurrent_installs_agree_on_one_key(seed: int) -> None:
     assert all_nodes_have(world, "next", won[0])
 
 
-@in_one_test("seed", range(examples(20)))
+@in_one_test("seed", fuzzed(range(examples(20))))
 def test_concurrent_use_and_remove_agree(seed: int) -> None:
     world = RotatingCluster(3, seed)
     world.run_command(1, INSTALL, NEW.raw)
@@ -336,7 +336,7 @@ def test_partitioned_node_with_live_sessions_catches_up() -> None:
     assert all_nodes_have(world, "previous", None)
 
 
-@in_one_test("seed", range(examples(10)))
+@in_one_test("seed", fuzzed(range(examples(10))))
 def test_diverged_partitions_converge_on_one_key(seed: int) -> None:
     world = RotatingCluster(5, seed)
     world.settle()

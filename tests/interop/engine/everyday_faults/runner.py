@@ -1,26 +1,26 @@
 """Plays one schedule to Corosync and to our daemon at the same time, and describes the result."""
 
+import fcntl
 import os
 import shutil
 import time
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from itertools import count
 from pathlib import Path
-from threading import Barrier, BrokenBarrierError, Semaphore
-from typing import Final, NamedTuple
+from threading import Barrier, BrokenBarrierError
+from typing import Any, Final, NamedTuple
 
 from tests.interop.engine.everyday_faults import scoring
-from tests.interop.engine.everyday_faults.cluster import LateError, ScheduledRing
+from tests.interop.engine.everyday_faults.cluster import LateError, ScheduledRing, build_probe
 from tests.interop.engine.everyday_faults.schedule import Schedule
 from tests.interop.engine.everyday_faults.scoring import Figures, Trace, View
 
 ATTEMPTS_MAX: Final = 3
 """How often a schedule is started if the machine is too busy to play it on time."""
 COLUMN_WIDTH: Final = 46
-_BOOTING: Final = Semaphore(2)
-"""Staggers the schedules, because starting the daemons takes more CPU than running them."""
+BOOTING_SCHEDULES_MAX: Final = 2
 
 
 class Result(NamedTuple):
@@ -34,6 +34,20 @@ class Result(NamedTuple):
     attempts: int
     timeline: str
 
+    def to_json(self) -> dict[str, Any]:
+        """Return the schedule's row in results.json."""
+        return {
+            "seed": self.schedule.seed,
+            "layout": self.schedule.layout.name,
+            "transport": self.schedule.transport,
+            "episodes": ", ".join(episode.name for episode in self.schedule.episodes),
+            "unisono": self.unisono._asdict(),
+            "corosync": self.corosync._asdict(),
+            "losses_after_stall": self.losses_after_stall,
+            "load": self.load,
+            "attempts": self.attempts,
+        }
+
 
 def run(schedule: Schedule, unisonod: Path, directory: Path) -> Result:
     """Play and score a schedule, leaving its timeline and all logs in `directory`.
@@ -42,6 +56,7 @@ def run(schedule: Schedule, unisonod: Path, directory: Path) -> Result:
         SetupError: If a cluster did not start, a process exited, or a fault was not applied.
         NetworkError: If a namespace or a network command failed.
     """
+    build_probe()  # before the two sides would race to build it
     for attempts in count(1):
         try:
             ours, theirs = _play(schedule, unisonod, directory)
@@ -63,6 +78,14 @@ def run(schedule: Schedule, unisonod: Path, directory: Path) -> Result:
     )
 
 
+@contextmanager
+def _turn_to_boot(schedule: Schedule, directory: Path) -> Iterator[None]:
+    """Stagger the workers of a search, since starting daemons takes more CPU than running them."""
+    with directory.with_name(f".boot-{schedule.seed % BOOTING_SCHEDULES_MAX}").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
 def _play(schedule: Schedule, unisonod: Path, directory: Path) -> tuple[Trace, Trace]:
     booted = Barrier(3)
 
@@ -82,7 +105,7 @@ def _play(schedule: Schedule, unisonod: Path, directory: Path) -> tuple[Trace, T
 
     their_transport = "knet" if schedule.transport == "ust" else schedule.transport
     with ThreadPoolExecutor(2) as threads:
-        with _BOOTING, suppress(BrokenBarrierError):
+        with _turn_to_boot(schedule, directory), suppress(BrokenBarrierError):
             ours = threads.submit(play_side, "unisono", str(unisonod), schedule.transport)
             theirs = threads.submit(play_side, "corosync", "corosync", their_transport)
             booted.wait()
