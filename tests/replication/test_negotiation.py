@@ -1,5 +1,6 @@
 """The choice of the format level in a view change, and peers with another protocol."""
 
+import re
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -23,7 +24,7 @@ from unisono.replication.protocol.messages import (
     StartView,
     StartViewChange,
 )
-from unisono.replication.protocol.planning import Blocked
+from unisono.replication.protocol.planning import NO_INTACT_LOG, Blocked, check_level
 from unisono.replication.protocol.replica import Mismatch
 from unisono.replication.protocol.settings import ReplicaSettings
 
@@ -74,6 +75,35 @@ def test_voter_that_lacks_the_level_does_not_count() -> None:
     assert isinstance(blocked, Blocked)
     assert "c (release 0.2.0) supports format level 1" in blocked.reason
     assert "(release 0.3.0) uses level 2" in blocked.reason
+
+
+def test_no_view_starts_if_no_holder_of_the_log_supports_its_level() -> None:
+    blocked = decide(report("a", RAISED), report("b", RAISED), upgraded("c"))
+    assert isinstance(blocked, Blocked)
+    assert blocked.reason.startswith(f"{NO_INTACT_LOG.reason}; version mismatch: member a")
+
+
+@pytest.mark.parametrize("old", "ac")
+def test_replica_that_lacks_the_level_stops_and_the_others_report_it(old: str) -> None:
+    replica = Harness()
+    replica.deliver(StartViewChange(VIEW, 5))
+    for name in {*"abc"} - {old}:
+        replica.deliver(upgraded(name, RAISED, view=2, view_id=VIEW), name)
+    mismatch = f"member {old} (release 0.2.0) supports format level 1"
+    if old == "a":
+        with pytest.raises(StorageError, match=re.escape(mismatch)):
+            replica.deliver(report(old, THREE, view_id=VIEW), old)
+    else:
+        replica.deliver(report(old, THREE, view_id=VIEW), old)
+        assert [mismatch in event.reason for event in replica.core.events] == [True]
+
+
+@pytest.mark.parametrize(
+    ("found", "remedy"), [(1, "Run the previous release"), (4, "Run a release that supports")]
+)
+def test_remedy_depends_on_whether_data_is_too_old_or_too_new(found: int, remedy: str) -> None:
+    with pytest.raises(StorageError, match=remedy):
+        check_level(found, Levels(2, 3), "the log")
 
 
 def test_view_record_of_an_unsupported_level_is_not_stored() -> None:

@@ -93,3 +93,17 @@ def test_only_a_minority_is_evicted() -> None:
     view = make_view("abc", voters("abc"))
     assert view.can_spare({process("c")})
     assert not view.can_spare({process("b"), process("c")})
+
+
+def test_operator_sees_what_each_participant_has_reported_as_stored() -> None:
+    view = make_view("abcd", voters("abc"))
+
+    def list_holders(index: int) -> str:
+        return "".join(name for name in "abcd" if view.has_stored(process(name), index))
+
+    announce(view, "ab")
+    announce(view, "cd", is_stored=False)
+    assert (list_holders(FIRST), list_holders(FIRST + 1)) == ("ab", "")
+    acknowledge(view, "a", 20)
+    view.surveyed[process("d")] = 15
+    assert [*map(list_holders, (15, 16, 21))] == ["ad", "a", ""]

@@ -41,6 +41,13 @@ def test_late_backup_gets_batches_until_it_has_a_waiting_client() -> None:
     assert prepared(primary) == [("bc", 1, 5, 4)]
 
 
+def test_large_batch_is_sent_without_waiting_for_the_timer() -> None:
+    primary = defer_both()
+    primary.deliver(Request(VIEW, 2, [bytes(70_000)]), "a")
+    assert prepared(primary) == [("bc", 1, 3, 2)]
+    assert not primary.core.is_batching
+
+
 def test_backup_whose_window_is_always_full_is_told_of_commits() -> None:
     """Otherwise it would execute nothing, and start a view change because nothing commits."""
     primary = defer_both()

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from tests.replication.protocol.builders import (
@@ -19,8 +20,10 @@ from tests.replication.protocol.builders import (
     settings,
     voters,
 )
-from unisono._base.errors import CommitUnknown, StorageError, WireError
+from tests.support.cases import in_one_test
+from unisono._base.errors import ClusterError, CommitUnknown, CsError, StorageError, WireError
 from unisono.replication.limits import SESSIONS_MAX
+from unisono.replication.protocol import executor
 from unisono.replication.protocol.client import Client
 from unisono.replication.protocol.executor import Executor
 from unisono.replication.protocol.local_state import COMMIT_DELAY_TICKS, RESERVED_VIEWS, LocalState
@@ -32,17 +35,26 @@ from unisono.replication.protocol.log import (
     make_entry,
 )
 from unisono.replication.protocol.messages import GetState, NewState, Part, Request, StartView
-from unisono.replication.protocol.settings import Space, Tuning
+from unisono.replication.protocol.settings import ReplicaSettings, Space, Tuning
 from unisono.replication.protocol.storage import (
+    RECORD_BYTES_MAX,
     AppendEntries,
     ClientRow,
     Contents,
     InstallSnapshot,
     RecordAssembler,
+    SnapshotHeader,
     StageChunk,
     cut_into_chunks,
 )
-from unisono.replication.protocol.transfer import CatchUp, Donation, Fetch, is_busy
+from unisono.replication.protocol.transfer import (
+    CatchUp,
+    Donation,
+    Donations,
+    Fetch,
+    InvalidTransfer,
+    is_busy,
+)
 from unisono.testing.simulated_host import VirtualLog
 
 
@@ -51,13 +63,13 @@ def executed(state: LocalState) -> list[bytes]:
     return list(state.executor.machine.snapshot())
 
 
-def reopen(state: LocalState, **findings: Any) -> LocalState:
+def reopen(state: LocalState, *, defers_replay: bool = False, **findings: Any) -> LocalState:
     transaction = state.take_transaction()
     assert transaction is not None
     entries = state.log.between(0, state.log.head.index)
     contents = Contents(transaction.metadata, entries=entries)._replace(**findings)
     reopened = LocalState(settings(), Operations(), Random(2).randbytes)
-    for _ in reopened.load(contents):
+    for _ in reopened.load(contents, defers_replay=defers_replay):
         pass
     return reopened
 
@@ -176,6 +188,12 @@ def test_restart_keeps_identity_promise_and_uncommitted_entries() -> None:
     assert (reopened.log.head, executed(reopened)) == (state.log.head, [b"1"])
 
 
+def test_replay_can_be_left_until_after_the_restart() -> None:
+    reopened = reopen(local_state(b"1", b"2", commit=2), defers_replay=True)
+    assert (reopened.executor.position, reopened.commit) == (ORIGIN, 2)
+    assert executed(reopened) == [b"1"]
+
+
 @pytest.mark.parametrize("finding", ["is_copy", "is_rolled_back"])
 def test_store_that_may_be_stale_takes_a_new_identity(finding: str) -> None:
     state = local_state(b"1")
@@ -191,6 +209,37 @@ def test_damaged_store_remembers_what_it_had_and_donates_nothing() -> None:
     assert respond(reopened, request_state(local_state(), view=0)) == []
     assert Part.SNAPSHOT in transfer(state, reopened)
     assert (reopened.is_damaged, executed(reopened)) == (False, [b"1"])
+
+
+def test_damaged_state_is_never_checkpointed() -> None:
+    """The store would pass its next verification with the wrong contents."""
+    state = local_state(b"1", commit=2, checkpoint_bytes=1)
+    state.is_damaged = True
+    transaction = state.take_transaction()
+    assert transaction is not None
+    assert [*map(type, transaction.changes)] == [AppendEntries]
+
+
+def test_damaged_replica_accepts_the_snapshot_of_an_empty_donor() -> None:
+    """Such a snapshot has no configuration."""
+    donor, recipient = (
+        LocalState(settings(), Operations(), Random(2).randbytes),
+        local_state(b"1", commit=2),
+    )
+    recipient.is_damaged = True
+    request = request_state(recipient, view=0)
+    list(map(Fetch(request, recipient, settings()).receive, respond(donor, request)))
+    assert (recipient.is_damaged, recipient.cluster, executed(recipient)) == (False, b"", [])
+
+
+def test_merge_in_memory_encodes_no_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+    state = LocalState(
+        ReplicaSettings("a", 3), machine := Operations([b"own"]), Random(1).randbytes
+    )
+    header, records = local_state(b"other", commit=2).executor.snapshot()
+    monkeypatch.delattr(Operations, "snapshot")
+    state.merge(header, records)
+    assert (machine, state.commit) == ([b"own", b"other"], 4)
 
 
 def test_checkpoint_keeps_the_later_entries() -> None:
@@ -249,6 +298,32 @@ def test_caller_can_decline_to_encode_a_checkpoint() -> None:
     state = local_state(b"1", b"2", commit=2, checkpoint_bytes=1)
     assert state.take_transaction(may_checkpoint=False) is None
     assert state.take_transaction()
+
+
+def test_prepared_checkpoint_is_encoded_in_steps_and_is_the_same() -> None:
+    prepared, unprepared = (
+        local_state(*[bytes(1_000)] * 3, commit=4, checkpoint_bytes=1, chunk_bytes=1_000)
+        for _ in range(2)
+    )
+    steps = len([*prepared.prepare_transaction()])
+    transaction = prepared.take_transaction()
+    assert transaction is not None and transaction == unprepared.take_transaction()
+    assert steps == len(transaction.changes) - 1 > 1
+
+
+def test_checkpoint_adds_only_one_chunk_to_a_full_transaction() -> None:
+    state = local_state(*[bytes(1_000)] * 3, commit=4, checkpoint_bytes=1, chunk_bytes=1_000)
+    state.writes.space = Space(10**9, transaction_bytes=2_000)
+    transaction = state.take_transaction()
+    assert transaction is not None
+    assert [*map(type, transaction.changes)] == [AppendEntries, StageChunk]
+
+
+@in_one_test("state_bytes", [0, 10**6, 10**9, 10**11])
+def test_needed_room_is_divided_as_it_was_estimated(state_bytes: int) -> None:
+    needed = Space.needed_for(state_bytes, state_bytes, Tuning())
+    space = Space.within(needed.data_bytes + 2 * needed.transaction_bytes, Tuning())
+    assert space == pytest.approx(needed, abs=2)
 
 
 def test_backlog_counts_changes_until_they_are_stored() -> None:
@@ -341,6 +416,47 @@ def test_transfer_with_a_missing_or_altered_chunk_changes_nothing() -> None:
         assert recipient.log.head.index == 1
 
 
+HEADER = msgpack.encode(SnapshotHeader(ORIGIN, 1, voters("abc", removed=("name",)), {}))
+
+
+@in_one_test(
+    "part, data",
+    [
+        (Part.HEADER, b"\xc1"),
+        (Part.HEADER, HEADER.replace(b"name", b"\xff" * 4)),
+        (Part.HEADER, b"\x95" + HEADER[1:] + b"\x91" * 200_000),  # an unknown, deeply nested field
+        (Part.SNAPSHOT, (RECORD_BYTES_MAX + 1).to_bytes(4, "little")),
+        (Part.ENTRIES, *cut_into_chunks([b"\x90"], 100)),
+        (Part.END, b""),
+    ],
+)
+def test_undecodable_chunk_only_fails_the_transfer(part: Part, data: bytes) -> None:
+    """Any other exception would stop the replica."""
+    recipient = local_state(b"1", commit=2)
+    fetch = Fetch(request_state(recipient), recipient, settings())
+    with pytest.raises(InvalidTransfer):
+        fetch.receive(NewState(fetch.id, 0, part, data))
+    assert (recipient.log.head.index, executed(recipient)) == (2, [b"1"])
+
+
+def test_transfer_with_a_malformed_view_record_changes_nothing() -> None:
+    donor, recipient = local_state(b"1", commit=2), local_state()
+    donor.log.append(make_entry(donor.log.head, b"", 2, (0, 0), b"\xc1"))
+    donor.advance_commit(3)
+    with pytest.raises(InvalidTransfer):
+        transfer(donor, recipient)
+    assert recipient.log.head.index == 1
+
+
+def test_donor_abandons_a_transfer_whose_recipient_stays_silent() -> None:
+    donations = Donations(Tuning(backoff_ticks_max=3))
+    donations.on_request(request_state(local_state()), process("b"))
+    for _ in range(4):
+        assert process("b") in donations.active
+        donations.tick()
+    assert not donations.active
+
+
 @given(st.lists(st.binary(max_size=40)), st.integers(1, 50))
 def test_records_survive_any_chunk_size(records: list[bytes], size: int) -> None:
     assembler, chunks = RecordAssembler(), list(cut_into_chunks(records, size))
@@ -358,6 +474,15 @@ def test_client_resends_only_what_was_not_executed() -> None:
     sender.start_view(ClientRow(1, 1))
     assert outcomes == [None]
     assert sender.take_request(b"new") == Request(b"new", 2, [b"2"])
+
+
+def test_oversized_operation_is_refused_with_those_submitted_beside_it() -> None:
+    sender = Client(client("a"), 8_000, operation_bytes_max=10)
+    with pytest.raises(ClusterError, match=r"11 bytes \(maximum 10\)") as raised:
+        sender.submit((b"small", bytes(11)), lambda _: None)
+    assert raised.value.code is CsError.TOO_BIG
+    sender.submit((bytes(10),), lambda _: None)
+    assert sender.take_request(b"view") == Request(b"view", 1, [bytes(10)])
 
 
 def test_urgent_operation_overtakes_only_what_has_never_been_sent() -> None:
@@ -384,6 +509,29 @@ def test_forgotten_client_does_not_retry_what_it_has_sent() -> None:
     sender.start_view(ClientRow(0, 900))
     assert [type(each) for each in outcomes] == [CommitUnknown]
     assert sender.take_request(b"new") == Request(b"new", 1, [b"unsent"])
+
+
+def test_full_client_table_evicts_the_client_that_has_been_absent_longest(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(executor, "SESSIONS_MAX", 3)
+    state = local_state(b"1", commit=2)
+    for view, names in enumerate(["bc", "bd"], 2):
+        state.check_invariants()
+        state.start_view(state.log.head, record(view, voters("abc"), names))
+        state.advance_commit(state.log.head.index)
+        state.execute_all()
+    assert [*state.executor.sessions] == [*map(client, "cbd")]
+    state.check_invariants()
+
+
+def test_invariant_notices_a_client_that_a_table_with_room_has_lost() -> None:
+    state = local_state(b"1", b"2", commit=2)
+    state.check_invariants()
+    del state.executor.sessions[client("a")]
+    state.advance_commit(3)
+    with pytest.raises(AssertionError, match="operations were lost"):
+        state.check_invariants()
 
 
 def test_client_that_was_evicted_and_has_returned_is_not_a_conflict() -> None:

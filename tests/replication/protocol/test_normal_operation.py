@@ -3,8 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
-from tests.replication.protocol.builders import client, process
-from tests.replication.protocol.test_replica import VIEW, Harness
+from tests.replication.protocol.builders import Operations, client, process, voters
+from tests.replication.protocol.test_replica import VIEW, Harness, await_primary
+from unisono.replication.protocol.client import OPERATION_BYTES_MAX
 from unisono.replication.protocol.log import ENTRY_OVERHEAD_BYTES, Position, make_entry
 from unisono.replication.protocol.messages import (
     CheckView,
@@ -132,6 +133,35 @@ def test_only_the_primary_prepares() -> None:
     assert (backup.core.state.log.head.index, backup.core.counters["malformed_messages"]) == (1, 1)
 
 
+def test_backup_ignores_what_is_meant_for_the_primary() -> None:
+    backup = Harness().establish()
+    backup.prepare(b"x", stored=2)
+    backup.deliver(Request(VIEW, 1, [b"y"]), "c")
+    backup.deliver(PrepareOk(VIEW, 2, 0, 2), "c")
+    backup.core.end_batch()
+    assert not backup.core.take_direct()
+    assert (backup.core.state.log.head.index, backup.core.state.commit) == (2, 1)
+    assert backup.core.counters["malformed_messages"] == 1
+
+
+def test_acknowledgement_in_the_name_of_the_primary_does_not_stand_in_for_its_disk() -> None:
+    primary = Harness(primary="a").establish()
+    primary.deliver(Request(VIEW, 1, [b"x"]))
+    prepared(primary)
+    primary.core.on_transfer(process("a"))
+    for name in "ab":
+        primary.deliver(PrepareOk(VIEW, 2, 0, 2), name)
+    assert primary.core.state.commit == 1
+
+
+def test_primary_drops_requests_beyond_the_windows_of_all_participants() -> None:
+    primary = Harness(primary="a", window_bytes=4_000).establish()
+    for number in range(1, 9):
+        assert not primary.core.counters["malformed_messages"]
+        primary.deliver(Request(VIEW, number, [bytes(OPERATION_BYTES_MAX)]))
+    assert primary.core.counters["malformed_messages"] == 1
+
+
 def test_primary_stays_within_a_window_of_the_fastest_majority() -> None:
     primary = Harness(primary="a", is_durable=False, window_bytes=4_000).establish()
     primary.deliver(Request(VIEW, 1, [KILOBYTE] * 9))
@@ -173,6 +203,20 @@ def test_backup_that_needs_trimmed_entries_does_not_wait_for_a_timeout() -> None
     for expected in [StartViewChange], []:
         primary.core.take_direct()
         assert [type(decode_message(each)) for each in primary.core.take_messages()] == expected
+
+
+def test_voter_that_needs_trimmed_entries_is_evicted_only_once_its_line_is_empty() -> None:
+    """The view change would otherwise have to queue behind those entries."""
+    sizes = {"window_bytes": 4_000, "retained_bytes": 1_000, "retained_bytes_max": 2_000}
+    primary = Harness(primary="a", is_durable=False, is_mergeable=False, **sizes).establish()
+    for number in range(1, 20):
+        primary.deliver(Request(VIEW, number, [KILOBYTE]))
+        primary.direct(Prepare)
+        primary.deliver(PrepareOk(VIEW, number + 1, number * 1_000, number + 1))
+    for count, is_evicted in (1, False), (2, True):
+        primary.deliver(PrepareOk(VIEW, count + 1, count * 1_000, count + 1), "c")
+        primary.core.take_direct()
+        assert bool(primary.sent(StartViewChange)) == is_evicted
 
 
 def test_view_starts_without_a_backup_that_is_fetching_its_log() -> None:
@@ -232,6 +276,48 @@ def test_primary_that_waits_for_disks_is_not_suspected() -> None:
             backup.deliver(answer)
 
 
+@pytest.mark.parametrize(("sender", "is_suspected"), [("b", False), ("c", True), ("d", True)])
+def test_primary_is_not_suspected_while_its_own_large_message_is_arriving(
+    sender: str, is_suspected: bool
+) -> None:
+    backup, proposals = await_primary(), []
+    for _ in range(2 * Tuning().eviction_ticks):
+        backup.core.on_transfer(process(sender))
+        proposals += backup.wait(1)
+    assert bool(proposals) == is_suspected
+
+
+@pytest.mark.parametrize(("is_durable", "stored"), [(True, 1), (False, 2)])
+def test_survey_asks_the_other_participants_what_they_have_stored(
+    is_durable: bool, stored: int
+) -> None:
+    backup = Harness(is_durable=is_durable)
+    backup.core.survey()
+    assert not backup.core.take_direct()
+    backup.establish().prepare(b"x")
+    backup.core.survey()
+    assert backup.direct(CheckView) == [("bc", CheckView(VIEW, 0))]
+    backup.deliver(ViewOk(VIEW, 0, 0, 2), "c")
+    assert backup.core.view
+    assert backup.core.view.surveyed == {process("a"): stored, process("c"): 2}
+
+
+def test_only_participant_surveys_itself() -> None:
+    primary = Harness(primary="a", is_durable=False)
+    start = primary.start_message()
+    alone = replace(
+        start.record,
+        configuration=voters("a", is_durable=False),
+        participants=start.record.participants[:1],
+    )
+    primary.deliver(StartViewChange(VIEW, 5))
+    primary.deliver(replace(start, record=alone))
+    primary.acknowledge("a")
+    primary.core.survey()
+    assert not primary.core.take_direct()
+    assert primary.core.view and primary.core.view.surveyed == {process("a"): 1}
+
+
 def test_waiting_primary_asks_for_reports_that_may_be_lost() -> None:
     primary = Harness(primary="a").establish()
     primary.deliver(Request(VIEW, 1, [b"x"]))
@@ -273,3 +359,14 @@ def test_busy_replica_executes_as_fast_as_it_receives(primary: str) -> None:
             replica.prepare(data, stored=number + 1)
     assert replica.core.state.commit == 41
     assert len(replica.executed) >= 32
+
+
+def test_busy_replica_yields_after_an_expensive_entry(monkeypatch: pytest.MonkeyPatch) -> None:
+    """That holds however far it has fallen behind the entries that arrive."""
+    backup = Harness(is_durable=False, window_bytes=4_000).establish()
+    monkeypatch.setattr(Operations, "apply", lambda self, entry: not self.append(entry.data))
+    for number in range(1, 11):
+        backup.prepare(KILOBYTE, stored=number + 1)
+    assert (backup.core.state.commit, len(backup.executed)) == (11, 1)
+    backup.core.execute()
+    assert len(backup.executed) == 2

@@ -6,6 +6,7 @@ from tests.replication.protocol.builders import process, voters
 from tests.replication.protocol.test_active_view import make_view
 from tests.replication.protocol.test_replica import VIEW, Harness
 from unisono._base.errors import CommitUnknown
+from unisono.replication.limits import READ_ROUNDS_MAX
 from unisono.replication.protocol.messages import (
     CheckView,
     Prepare,
@@ -41,6 +42,27 @@ def test_reads_share_one_confirmation_and_need_no_log_entry() -> None:
     reader.confirm(1)
     assert reader.done == [None] * 3
     assert reader.core.take_transaction() is None
+
+
+def test_reads_beyond_the_rounds_in_flight_wait_and_share_the_next() -> None:
+    reader = Reader()
+    asked = [bool(reader.read()) for _ in range(READ_ROUNDS_MAX + 2)]
+    assert asked == [True] * READ_ROUNDS_MAX + [False] * 2
+    reader.confirm(READ_ROUNDS_MAX)
+    assert len(reader.done) == READ_ROUNDS_MAX
+    assert reader.read(0) == [("b", CheckView(VIEW, READ_ROUNDS_MAX + 1))]
+    reader.confirm(READ_ROUNDS_MAX + 1)
+    assert reader.done == [None] * (READ_ROUNDS_MAX + 2)
+
+
+def test_stopping_replica_fails_its_sent_and_unsent_reads_once() -> None:
+    reader = Reader()
+    reader.read()
+    reader.core.reads.submit(reader.done.append)
+    reader.core.reads.abandon()
+    reader.confirm(1)
+    assert not reader.read(0)
+    assert [*map(type, reader.done)] == [CommitUnknown] * 2
 
 
 def test_only_a_fresh_confirmation_counts() -> None:

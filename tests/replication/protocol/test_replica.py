@@ -6,7 +6,7 @@ from typing import TypeVar
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from msgspec import msgpack
+from msgspec import ValidationError, msgpack
 from msgspec.structs import replace
 
 from tests.replication.protocol.builders import (
@@ -18,10 +18,11 @@ from tests.replication.protocol.builders import (
     report,
     voters,
 )
-from unisono._base.errors import StorageError
+from unisono._base.errors import StorageError, WireError
 from unisono.replication.protocol.log import ORIGIN, Participant, Position, make_entry
 from unisono.replication.protocol.messages import (
     PROBE,
+    RECOUNT,
     DoViewChange,
     GetState,
     Message,
@@ -37,6 +38,7 @@ from unisono.replication.protocol.messages import (
 )
 from unisono.replication.protocol.settings import ReplicaSettings, Tuning
 from unisono.replication.protocol.transfer import Donation
+from unisono.replication.replica import BufferedReceiver
 from unisono.testing.simulated_host import CheckedReplica
 
 M = TypeVar("M")
@@ -382,6 +384,104 @@ def test_log_of_an_abandoned_view_is_not_installed() -> None:
     assert replica.core.state.log.head == ORIGIN
 
 
+def catch_up(replica: Harness, *, needs_snapshot: bool = False) -> list[Message]:
+    """Start a view without the replica, which then asks b for entries. Return the response."""
+    replica.deliver(StartViewChange(VIEW, 1))
+    replica.deliver(replace(replica.start_message(), record=record(1, voters("abc"), "bc")))
+    (request,) = replica.sent(GetState)
+    donor = local_state(b"x", commit=2)
+    if needs_snapshot:
+        donor.log.trim(0, 2)
+    return [*Donation(request, Tuning(transfer_window=9)).take(donor)]
+
+
+@pytest.mark.parametrize("error", [ValidationError, WireError])
+def test_replica_stops_if_its_state_machine_cannot_restore_a_snapshot(
+    error: type[Exception], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """If it took that for a failed transfer, it would serve its old state with the new log."""
+
+    def restore(_records: object) -> None:
+        raise error("unknown layout")
+
+    monkeypatch.setattr(Operations, "begin_restore", lambda _: BufferedReceiver(restore))
+    replica = Harness(is_durable=False)
+    *chunks, end = catch_up(replica, needs_snapshot=True)
+    for message in chunks:
+        replica.deliver(message)
+    with pytest.raises(error, match="unknown layout"):
+        replica.deliver(end)
+
+
+@pytest.mark.parametrize("error", [ValidationError, WireError])
+def test_operation_that_raises_during_a_transfer_is_not_skipped(
+    error: type[Exception], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def apply(*_arguments: object) -> None:
+        raise error("unknown operation")
+
+    replica = Harness(is_durable=False)
+    header, *_ = catch_up(replica, needs_snapshot=True)
+    replica.core.state.adopt(local_state(b"x").log.between(0, 2))
+    replica.core.state.advance_commit(2)
+    monkeypatch.setattr(Operations, "apply", apply)
+    with pytest.raises(error, match="unknown operation"):
+        replica.deliver(header)
+
+
+def test_malformed_transfer_is_counted_and_abandoned() -> None:
+    replica = Harness(is_durable=False)
+    entries, end = catch_up(replica)
+    for message in entries, replace(end, data=b"\xc1"), end:
+        replica.deliver(message)
+    assert (replica.core.counters["failed_transfers"], replica.core.state.log.head) == (1, ORIGIN)
+
+
+def test_committed_entries_that_arrive_during_a_view_change_do_not_restart_it() -> None:
+    replica = Harness(is_durable=False)
+    response = catch_up(replica)
+    replica.deliver(StartViewChange(b"view 6", 6))
+    for message in response:
+        replica.deliver(message)
+    assert replica.executed == [b"x"]
+    assert not replica.sent(StartViewChange)
+
+
+@pytest.mark.parametrize(("sender", "is_kept"), [("b", True), ("c", False)])
+def test_transfer_times_out_unless_a_large_message_of_its_donor_is_arriving(
+    sender: str, is_kept: bool
+) -> None:
+    replica = Harness(is_durable=False)
+    response = catch_up(replica)
+    for _ in range(Tuning().retry_ticks + 1):
+        replica.core.on_transfer(process(sender))
+        replica.core.tick()
+    assert bool(replica.sent(StartViewChange)) != is_kept
+    for message in response:
+        replica.deliver(message)
+    assert bool(replica.executed) == is_kept
+
+
+def test_announcement_of_a_process_outside_the_view_does_not_count() -> None:
+    replica = Harness()
+    start = replica.start_message()
+    without_c = replace(start.record, participants=start.record.participants[:2])
+    replica.deliver(StartViewChange(VIEW, 5))
+    replica.deliver(replace(start, record=without_c))
+    replica.store()
+    replica.acknowledge("ac")
+    assert not replica.core.is_synced
+    replica.acknowledge("b")
+    assert replica.core.is_synced
+
+
+def test_recount_is_granted_once_and_only_to_the_group() -> None:
+    replica = Harness().establish()
+    for sender, is_granted in ("d", False), ("b", True), ("c", False):
+        replica.deliver(RECOUNT, sender)
+        assert bool(replica.sent(StartViewChange)) == is_granted
+
+
 def test_rejected_replica_stops_with_the_reason() -> None:
     replica = Harness()
     replica.deliver(StartViewChange(VIEW, 5))
@@ -414,6 +514,25 @@ def test_view_change_does_not_wait_for_a_primary_that_has_withdrawn() -> None:
         )
     (start,) = replica.sent(StartView)
     assert start.record.lagging == (process("b"),)
+
+
+def test_peer_that_has_withdrawn_is_not_listed_as_responsive() -> None:
+    replica = collect_reports("bc")
+    replica.deliver(Withdraw(), "b")
+    assert [each.name for each in replica.core.responsive_peers] == ["c"]
+
+
+def test_voter_gives_up_its_vote_while_its_disk_is_overdue_or_it_has_withdrawn() -> None:
+    replica = Harness().establish()
+    assert replica.core.voting_quorum == 2
+    replica.core.state.check_disk()
+    replica.core.take_transaction()
+    replica.wait(Tuning().eviction_ticks)
+    assert replica.core.voting_quorum == 0
+    replica.core.on_stored()
+    assert replica.core.voting_quorum == 2
+    replica.core.suspend()
+    assert replica.core.voting_quorum == 0
 
 
 def test_idle_replica_needs_no_timer() -> None:

@@ -18,7 +18,7 @@ from unisono.replication.protocol.configuration import Configuration, Reconfigur
 from unisono.replication.protocol.local_state import LocalState
 from unisono.replication.protocol.messages import DoViewChange, StartView
 from unisono.replication.protocol.normal_operation import ActiveView
-from unisono.replication.protocol.planning import Blocked, Proposal
+from unisono.replication.protocol.planning import NO_INTACT_LOG, Blocked, Proposal
 from unisono.replication.protocol.view_change import ViewChange
 
 THREE = voters("abc")
@@ -266,6 +266,12 @@ def test_cluster_in_memory_starts_over_if_only_a_discarded_state_is_left() -> No
     assert (participants(view), view.position.index) == ("abc", 0)
 
 
+@pytest.mark.parametrize("is_mergeable", [False, True])
+def test_no_view_starts_if_every_member_has_discarded_its_state(is_mergeable: bool) -> None:
+    changes = {"is_damaged": True, "configurations": (), "is_mergeable": is_mergeable}
+    assert decide(*(replace(report(name, IN_MEMORY), **changes) for name in "abc")) == NO_INTACT_LOG
+
+
 def test_durable_cluster_needs_the_operator_after_losing_most_disks() -> None:
     assert is_blocked(report("a", THREE), wiped("b"), wiped("c"))
 
@@ -297,6 +303,19 @@ def test_copies_start_only_if_each_member_has_its_own() -> None:
     assert is_blocked(copy("a", "a"), copy("b", "b"))
     assert is_blocked(copy("a", "a"), copy("b", "a"), copy("c", "a"))
     assert voter_ids(start(copy("a", "a"), copy("b", "b"), copy("c", "c"))) == "ABC"
+
+
+@pytest.mark.parametrize(("since_us", "expected"), [(100, "abc"), (9_000, "def")])
+def test_copies_displace_the_originals_only_if_those_were_started_afterwards(
+    since_us: int, expected: str
+) -> None:
+    moved = voters("def", token_base=5_000)
+    view = start(
+        *(report(name, THREE, serving_since_us=since_us) for name in "abc"),
+        *(report(name, moved, view=2, serving_since_us=5_000) for name in "def"),
+    )
+    assert voter_ids(view) == expected
+    assert bool(view.rejected) == (expected == "abc")
 
 
 def test_foreign_store_is_rejected_however_recent_it_is() -> None:
@@ -342,6 +361,17 @@ def test_restored_data_seeds_a_new_cluster() -> None:
     configuration = view.record.configuration
     assert (view.donor, configuration.token_base) == (process("b"), 5_000 + 2**32)
     assert configuration.predecessor == CLUSTER
+
+
+def test_new_cluster_is_not_founded_by_clones_or_from_different_restores() -> None:
+    one, other = (voters("", cluster=b"", predecessor=x, declared_size=3) for x in (b"1", b"2"))
+    for reports in (
+        (report("a"), report("b", member=b"a")),
+        (report("a", one), report("b", other)),
+    ):
+        decision = decide(*reports, report("c"))
+        assert isinstance(decision, Blocked)
+        assert "are clones, or hold different restores" in decision.reason
 
 
 def test_data_directory_is_rejected_by_a_cluster_in_memory() -> None:

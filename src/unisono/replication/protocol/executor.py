@@ -22,7 +22,7 @@ class SnapshotReceiver(Protocol):
         """Add the next record. Raises WireError if it is malformed."""
 
     def finish(self) -> None:
-        """Replace the state with the snapshot."""
+        """Replace the state with the snapshot. Any exception stops the replica."""
 
 
 class StateMachine(Protocol):

@@ -23,6 +23,8 @@ MEMBER_ID_BYTES: Final = 16
 """The size of member and cluster IDs."""
 BATCH_BYTES: Final = 256 * KIB
 """The size at which a `Request` or a `Prepare` takes no further operations."""
+DECODING_ERRORS: Final = (DecodeError, UnicodeError, RecursionError)
+"""What msgspec raises for malformed input."""
 _TAGS_PER_VERSION: Final = 16
 _TAG: Final = _TAGS_PER_VERSION * PROTOCOL_VERSION
 
@@ -256,7 +258,7 @@ def decode_message(data: bytes | memoryview) -> Message:
     """Decode a message. Raises WireError if it is malformed."""
     try:
         message: Message = _decode(data)
-    except (DecodeError, UnicodeError, RecursionError) as error:
+    except DECODING_ERRORS as error:
         raise WireError(f"invalid replication message of {len(data)} bytes: {error}") from error
     return message
 
@@ -265,6 +267,6 @@ def find_foreign_version(data: bytes | memoryview) -> int | None:
     """Return the protocol version of a message that `decode_message` rejects, if it is another."""
     try:
         version = msgpack.decode(data, type=_Tagged).tag // _TAGS_PER_VERSION
-    except (DecodeError, UnicodeError, RecursionError):
+    except DECODING_ERRORS:
         return None
     return None if version == PROTOCOL_VERSION else version

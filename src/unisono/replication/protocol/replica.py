@@ -59,7 +59,14 @@ from unisono.replication.protocol.planning import (
 from unisono.replication.protocol.rivals import Rival, describe_stranger
 from unisono.replication.protocol.settings import BUSY_TICKS, PeerTimer, ReplicaSettings
 from unisono.replication.protocol.storage import Transaction
-from unisono.replication.protocol.transfer import CatchUp, Donations, Fetch, Trailer, is_busy
+from unisono.replication.protocol.transfer import (
+    CatchUp,
+    Donations,
+    Fetch,
+    InvalidTransfer,
+    Trailer,
+    is_busy,
+)
 from unisono.replication.protocol.view_change import ViewChange
 
 PROMPT_BYTES_MAX: Final = 4_096
@@ -788,7 +795,7 @@ class ReplicaCore:
         self.counters["received_bytes"] += len(message.data)
         try:
             trailer = fetch.receive(message)
-        except WireError:
+        except InvalidTransfer:
             self.counters["failed_transfers"] += 1
             self._catch_up.end_fetch()
             return  # the retry timer starts over

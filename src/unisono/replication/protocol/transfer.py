@@ -10,16 +10,23 @@ installed until the whole response has arrived.
 """
 
 from collections.abc import Collection, Iterator, Mapping
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, assert_never
 
-from msgspec import DecodeError, msgpack
+from msgspec import msgpack
 
 from unisono._base.errors import WireError
 from unisono.replication.protocol.configuration import ProcessId
 from unisono.replication.protocol.executor import SnapshotReceiver
 from unisono.replication.protocol.local_state import LocalState
-from unisono.replication.protocol.log import ENTRY_OVERHEAD_BYTES, LogEntry, Position, follows
+from unisono.replication.protocol.log import (
+    ENTRY_OVERHEAD_BYTES,
+    LogEntry,
+    Position,
+    decode_view_record,
+    follows,
+)
 from unisono.replication.protocol.messages import (
+    DECODING_ERRORS,
     DoViewChange,
     GetState,
     MoreState,
@@ -39,6 +46,10 @@ STAGNANT_ROUNDS_MAX: Final = 8
 """How many fetches may fail to narrow the gap before a replica joins nevertheless."""
 RECENT_ENTRIES: Final = 64
 """How many entries show which replica is busy."""
+
+
+class InvalidTransfer(WireError):
+    """A response is incomplete or malformed. Nothing of it has been installed."""
 
 
 class Trailer(NamedTuple):
@@ -170,33 +181,43 @@ class Fetch:
         """Consume a chunk. After the last one, install the response and return its trailer.
 
         Raises:
-            WireError: If the response is incomplete or malformed. The state is then unchanged.
+            InvalidTransfer: If the response is incomplete or malformed. It may be requested again.
             StorageError: If the response conflicts with entries that are committed here.
         """
+        # The state machine changes only outside the `try`. If its errors passed for the donor's,
+        # the replica would continue with a state that does not result from its log.
+        if message.part is Part.HEADER:
+            self._state.execute_all()  # the snapshot is compared with all that is committed here
+        try:
+            trailer = self._collect(message)
+        except (WireError, *DECODING_ERRORS) as error:
+            raise InvalidTransfer(f"invalid state transfer: {error}") from error
+        if trailer is not None:
+            self._install(trailer)
+        return trailer
+
+    def _collect(self, message: NewState) -> Trailer | None:
         if message.sequence != self._received:
             raise WireError(f"expected chunk {self._received}, got chunk {message.sequence}")
         self._received, self.idle_ticks = self._received + 1, 0
-        try:
-            match message.part:
-                case Part.HEADER:
-                    self._begin_snapshot(_decode_header(message.data))
-                case Part.SNAPSHOT:
-                    self._add_chunk(message.data)
-                case Part.ENTRIES:
-                    self._entries += map(_decode_entry, self._assembler.feed(message.data))
-                case Part.END:
-                    trailer = _decode_trailer(message.data)
-                    self._verify(trailer)
-                    self._install(trailer)
-                    return trailer
-        except DecodeError as error:
-            raise WireError(f"invalid state transfer: {error}") from error
+        match message.part:
+            case Part.HEADER:
+                self._begin_snapshot(_decode_header(message.data))
+            case Part.SNAPSHOT:
+                self._add_chunk(message.data)
+            case Part.ENTRIES:
+                self._entries += map(_decode_entry, self._assembler.feed(message.data))
+            case Part.END:
+                trailer = _decode_trailer(message.data)
+                self._verify(trailer)
+                return trailer
+            case _:
+                assert_never(message.part)
         return None
 
     def _begin_snapshot(self, header: SnapshotHeader) -> None:
         state = self._state
         state.check_configuration(header.configuration)
-        state.execute_all()
         self._header, self.has_snapshot = header, True
         is_covered = state.is_damaged or state.executor.is_covered_by(header, needs_proof=True)
         if self._is_mergeable and not is_covered:
@@ -223,10 +244,12 @@ class Fetch:
         for entry in self._entries:  # a gap or a foreign entry would make the states diverge
             is_valid = is_valid and follows(entry, position)
             position = entry.position
+            if not entry.client:
+                decode_view_record(entry.data)  # so that it cannot fail halfway through `_install`
         if self.until is not None:
             is_valid = is_valid and position.index >= self.until.index
         if not (is_valid and self._assembler.is_complete and trailer.commit <= position.index):
-            raise WireError("invalid state transfer: the entries do not continue the log")
+            raise WireError("the entries do not continue the log")
 
     def _install(self, trailer: Trailer) -> None:
         state, header = self._state, self._header
