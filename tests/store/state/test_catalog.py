@@ -3,13 +3,15 @@
 from typing import Any
 
 import pytest
+from msgspec import msgpack
 
 from tests.store.support.lab import CLIENT, MEMBER, NAME, Requests
 from tests.support.cases import in_one_test
-from unisono._base.errors import UsageError, WireError
+from unisono._base.errors import StorageError, UsageError, WireError
 from unisono.replication.protocol.log import LogEntry
-from unisono.store.state.catalog import Catalog
-from unisono.store.state.operations import ClientWrite
+from unisono.store.state.catalog import FORMAT, Catalog
+from unisono.store.state.object_table import BUILTIN_TYPES, CatalogObject, ObjectRecord, ObjectRow
+from unisono.store.state.operations import ClientWrite, Connect, Delete, Evict, Tick
 from unisono.store.wire.keys import encode_key
 from unisono.store.wire.plain_values import encode
 
@@ -42,6 +44,7 @@ def test_snapshot_is_as_of_the_call() -> None:
     log.call(*(put(f"K{number}", [number]) for number in range(100)))
     records = log.catalogs[0].snapshot()
     log.call(put("K5", "late"), ("delete", "K6"), put("NEW", 1))
+    log.call(put("K7", "later"))
     receiver = recipient.begin_restore()
     for record in records:
         receiver.add(record)
@@ -98,7 +101,96 @@ def test_malformed_batch_changes_nothing(runs: Any) -> None:
     assert catalog.export(NAME) == {"a": 1}
 
 
-@in_one_test("record", [b"", b"H\xc1", b"O\x90", b"S\x90", b"X"])
+@in_one_test(
+    "kind, name, call",
+    [
+        ("Tree", b"other", ("add", 1)),
+        ("Counter", b"", ("add", 1)),
+        ("objects", NAME, ("clear",)),
+        ("objects", NAME, ("delete", NAME)),
+    ],
+)
+def test_request_for_an_impossible_object_or_command_is_refused(
+    kind: str, name: bytes, call: tuple[Any, ...]
+) -> None:
+    log = Requests()
+    log.call(put("a", 1))
+    assert log.call(call, kind=kind, name=name) == ["UsageError"]
+    assert [*log.catalogs[0].objects] == [NAME]
+
+
+@in_one_test(
+    "operation",
+    [Tick(NAME, 0, 100, 0, 0), Tick(b"missing", 0, 100, 0, 0), Delete(b"missing"), Evict(999)],
+)
+def test_operation_whose_target_has_gone_or_been_replaced_changes_nothing(operation: Any) -> None:
+    log = Requests()
+    log.call(("add", 1), kind="Counter")
+    before = [*log.catalogs[0].snapshot()]
+    log.append(operation)
+    assert [*log.catalogs[0].snapshot()] == before
+
+
+def test_deleted_counter_starts_again_from_zero() -> None:
+    log = Requests()
+    log.call(("add", 5), kind="Counter")
+    assert log.catalogs[0].read_builtin("Counter", NAME).get() == 5
+    assert log.call(("delete",), ("delete",), kind="objects") == [True, False]
+    assert log.catalogs[0].read_builtin("Counter", NAME).get() == log.catalogs[0].used_bytes == 0
+
+
+def test_set_finds_only_its_own_elements() -> None:
+    log = Requests()
+    log.call(("add", "a"), kind="Set")
+    state = log.catalogs[0].read_builtin("Set", NAME)
+    assert [*map(state.contains, "ab")] == [True, False]
+    with pytest.raises(UsageError):
+        state.contains(["a"])
+
+
+@in_one_test("kind", BUILTIN_TYPES)
+def test_new_object_holds_nothing_for_a_lease(kind: str) -> None:
+    state = Requests().catalogs[0].read_builtin(kind, NAME)
+    assert (state.list_leases(), state.has_lease(1), state.end_lease(1, 9, 1, 0)) == ([], False, 0)
+
+
+def test_replaced_object_leaves_nothing_in_the_indexes() -> None:
+    log = Requests()
+    log.call(put("a", 1))
+    (catalog,) = log.catalogs
+    catalog.objects[NAME] = CatalogObject(ObjectRow(NAME, "Set"), catalog.leases)
+    assert ([*catalog.objects], catalog.objects.history_bytes) == ([NAME], 0)
+
+
+def test_large_catalog_is_checked_at_every_other_entry() -> None:
+    log = Requests()
+    (catalog,) = log.catalogs
+    for number in range(64):
+        log.append(Connect(b"%d" % number, 0, 1, 8.0))
+    catalog.used_bytes += 1
+    with pytest.raises(AssertionError, match="refuse different writes"):
+        catalog.check_invariants()
+    log.view()
+    catalog.check_invariants()
+
+
+UNKNOWN_OBJECT = b"O" + msgpack.encode(ObjectRecord(ObjectRow(NAME, "Tree"), is_packable=True))
+
+
+@in_one_test("record", [b"", b"H\xc1", b"O\x90", b"S\x90", b"X", UNKNOWN_OBJECT])
 def test_malformed_snapshot_record_is_rejected(record: bytes) -> None:
     with pytest.raises(WireError):
         Catalog().begin_restore().add(record)
+
+
+def test_snapshot_without_a_header_is_rejected() -> None:
+    log = Requests()
+    log.call(put("a", 1))
+    with pytest.raises(WireError, match="no header"):
+        log.catalogs[0].begin_restore().finish()
+    assert log.catalogs[0].export(NAME) == {"a": 1}
+
+
+def test_snapshot_of_another_layout_is_refused_with_both_levels() -> None:
+    with pytest.raises(StorageError, match=rf"level {FORMAT + 1}\b.* level {FORMAT}\b"):
+        Catalog().begin_restore().add(b"H" + msgpack.encode([FORMAT + 1, "anything"]))

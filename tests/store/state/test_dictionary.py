@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from tests.store.support.lab import NAME, Requests, list_events, restore
+from unisono._base.errors import Compacted, UsageError
 from unisono.store.state import dictionary, tables, timers
 from unisono.store.state.catalog import Catalog
 from unisono.store.state.dictionary import DictState
@@ -274,6 +275,66 @@ def test_publication_leaves_a_long_eviction_to_later_steps(monkeypatch: pytest.M
     assert len(log.items._items) == 10
     assert log.call(("evict",)) == [True]
     assert [*log.items._items] == [*"89", "chunk", "second"]
+
+
+def test_lease_takes_a_bounded_number_of_keys_and_each_only_once(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(dictionary, "KEYS_PER_STEP_MAX", 2)
+    log = Requests()
+    (lease,) = log.call(("grant", 1), kind="leases")
+    results = log.call(*(("put", key, b"1", None, lease) for key in "abac"))
+    assert results == [2, 3, 4, "QuotaExceeded"]
+    log.catalogs[0].check_invariants()
+    log.call(("revoke", lease), kind="leases")
+    assert log.items.count("") == 0
+
+
+def test_get_many_returns_the_values_that_fit_into_a_page(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dictionary, "KEY_PAGE_BYTES", 4)
+    log = Requests()
+    log.call(("update", {"a": b"1", "b": b"large"}))
+    assert log.items.get_many(["a", "missing"]) == [b"1", None]
+    assert log.items.get_many(["a", "b", "a"]) == [b"1", b"large"]
+    with pytest.raises(UsageError, match="expected a list of keys, got str"):
+        log.items.get_many("ab")
+
+
+def test_reader_learns_which_keys_are_of_an_earlier_generation() -> None:
+    log = Requests()
+    log.call(("set_limits", None, 4_000, True), ("put", "old", b"1"), ("put", "new", bytes(1_000)))
+    assert log.items.get_aging(["old", "new", "missing"]) == [
+        [b"1", True],
+        [bytes(1_000), False],
+        [None, False],
+    ]
+    log.call(("use", {"old": None}))
+    assert log.items.get_aging(["old"]) == [[b"1", False]]
+
+
+def test_keys_of_a_prefix_are_listed_in_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tables, "KEYS_PER_PAGE_MAX", 2)
+    log = Requests()
+    log.call(("update", dict.fromkeys(KEYS, b"1")))
+    assert log.items.scan_keys("a", "") == [["a", "a/1"], "a/2"]
+    assert log.items.scan_keys("a", "a/2") == [["a/2", "a0"], None]
+
+
+def test_watch_from_a_revision_that_the_cluster_has_lost_fails() -> None:
+    log = Requests()
+    (revision,) = log.call(("put", "a", b"1"))
+    log.items.history.require(revision)
+    with pytest.raises(Compacted):
+        log.items.history.require(revision + 1)
+
+
+def test_restore_does_not_fail_the_watch_of_a_dict_that_has_never_changed() -> None:
+    log = Requests()
+    log.call(("set_limits", 5, None, False))
+    log.view(token_base=1_000)
+    assert log.items.revision() == dictionary.FIRST_REVISION
+    assert log.call(("put", "a", b"1")) == [1_001]
+    assert not log.items.history.is_compacted(dictionary.FIRST_REVISION)
 
 
 def _wrap(cls: type, name: str, change: Callable[..., Any]) -> tuple[type, str, Any]:

@@ -221,6 +221,20 @@ def test_idlest_history_is_reclaimed_and_none_is_charged(monkeypatch: pytest.Mon
     assert sum(each.size for each in catalog.describe()) == catalog.used_bytes < 21 * KIB
 
 
+def test_large_write_loses_its_own_history_if_the_idle_ones_are_too_small(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(limits, "WATCH_HISTORIES_BYTES_MIN", 128 * KIB)
+    for size, is_kept in (200_000, True), (300_000, False):
+        log = Requests()
+        log.append(SetQuota(MIB))
+        for number in range(10):
+            log.call(("put", "a", b"1"), name=b"%d" % number)
+        log.call(("put", "a", bytes(size)))
+        assert log.items.history.is_compacted(1) != is_kept
+        assert log.catalogs[0].objects.history_bytes <= 256 * KIB
+
+
 def test_packed_dict_skips_the_revisions_that_a_restore_has_lost() -> None:
     log = Requests()
     for name in NAME, b"a", b"b":

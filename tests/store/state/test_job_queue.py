@@ -13,8 +13,9 @@ from unisono.replication.levels import LEVELS
 from unisono.store import limits
 from unisono.store.state import job_queue, tables
 from unisono.store.state.commands import CommandContext
-from unisono.store.state.job_queue import JobIndexes, QueueState
+from unisono.store.state.job_queue import JobCounts, JobIndexes, QueueState
 from unisono.store.state.leases import LeaseTable
+from unisono.store.state.object_table import QueueIndex
 from unisono.store.state.operations import Tick
 from unisono.store.wire.payloads import Failure
 
@@ -209,6 +210,30 @@ def test_batch_of_purges_takes_one_step() -> None:
     replica = Replica()
     replica.run(1, "put", *[(b"job", 0, 1, 0)] * 300)
     assert replica.run(1, "purge", (False, None), (False, None)) == [[256, 300], [0, 300]]
+
+
+def test_each_connection_reserves_a_bounded_number_of_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "RESERVATIONS_PER_LEASE_MAX", 2)
+    replica = Replica()
+    replica.run(1, "put", *[(b"job", 0, 1, 0)] * 3)
+    *reserved, refused = replica.run(1, "reserve", *((ticket, None) for ticket in range(3)))
+    assert [row[0] for row in reserved] == [1, 2]
+    assert refused.startswith("QuotaExceeded('too many jobs reserved")
+    assert replica.run(2, "reserve", (0, None))[0][0] == 3
+
+
+def test_index_totals_all_queues_and_lists_first_those_that_need_attention() -> None:
+    index = QueueIndex()
+    index.update(b"app/idle", None, JobCounts(delayed=1))
+    index.update(b"app/new", None, JobCounts(ready=2, due_at=200))
+    index.update(b"app/old", None, old := JobCounts(ready=1, due_at=100))
+    index.update(b"app/stuck", None, JobCounts(reserved=4, dead=5))
+    index.update(b"other", None, JobCounts(ready=1, dead=1, due_at=150))
+    assert index.totals == (4, 1, 4, 6, 100)
+    assert index.select((b"app/",), 2) == [b"app/stuck", b"app/old"]
+    assert index.select((b"app/",), 5) == [b"app/stuck", b"app/old", b"app/idle", b"app/new"]
+    index.update(b"app/old", old, None)
+    assert (index.count, index.totals) == (4, (3, 1, 4, 6, 150))
 
 
 def test_age_reveals_a_starving_priority() -> None:

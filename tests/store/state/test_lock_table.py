@@ -61,6 +61,25 @@ def test_hand_over_wakes_no_other_waiter() -> None:
     assert set(table.woken) == {(KIND, (ONE, 1)), (KIND, (TWO, 1)), (KIND, b"job")}
 
 
+def test_shared_holders_admit_each_other_but_do_not_overtake_a_writer() -> None:
+    table = Table()
+    for number, is_shared in enumerate([True, True, False, True], 1):
+        table.run(ONE, "enter", number, 1, is_shared, b"", True)
+        table.check_invariants()
+    assert table.holders() == [1, 2]
+    holders = [table.run(ONE, "leave", number) or table.holders() for number in (1, 2, 3)]
+    assert holders == [[2], [3], [4]]
+
+
+def test_users_of_a_semaphore_or_a_barrier_must_agree_on_its_size() -> None:
+    table = Table()
+    table.run(ONE, "enter", 1, 2, False, b"", True)
+    table.run(ONE, "arrive", 2, 2)
+    assert table.run(TWO, "enter", 1, 3, False, b"", True) is UsageError
+    assert table.run(TWO, "arrive", 2, 3) is UsageError
+    assert TWO not in table.accounts
+
+
 def test_ended_lease_neither_passes_a_fence_nor_gets_a_grant_before_its_removal() -> None:
     table = Table()
     token, *_ = [table.enter(lease, lease) for lease in LEASES]
@@ -82,6 +101,25 @@ def test_break_is_reported_until_the_holder_leaves(force: bool) -> None:
     assert [*table.leases.live[ONE].notices] == [(KIND, 1)]
     table.run(ONE, "leave", 1)
     assert (table.leases.live[ONE].notices, table.holders()) == ({}, [2])
+
+
+def test_repeated_break_is_reported_once() -> None:
+    table = Table()
+    table.enter(ONE, 1)
+    assert [table.run(TWO, "break", False) for _ in range(2)] == [True, True]
+    assert [*table.leases.live[ONE].notices] == [(KIND, 1)]
+    table.leases.check_invariants()
+
+
+def test_only_a_session_with_many_notices_loses_its_oldest(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "NOTICES_MAX", 35)
+    table = Table()
+    for lease, count in (ONE, 40), (TWO, 2):
+        for number in range(count):
+            table.enter(lease, number)
+            table.run(THREE, "break", True)
+    assert [*table.leases.live[ONE].notices] == [(KIND, number) for number in range(5, 40)]
+    assert len(table.leases.live[TWO].notices) == 2
 
 
 def test_client_cannot_batch_expensive_commands() -> None:

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 import unisono
+from tests.replication.protocol.builders import record, voters
 from tests.store.support.lab import (
     CLIENT,
     NAME,
@@ -18,9 +19,12 @@ from tests.store.support.lab import (
 )
 from unisono import Dict, Put, Queue, QuotaExceeded, Set
 from unisono._base.limits import KIB, MIB
+from unisono.replication.levels import LEVELS
 from unisono.store import limits
+from unisono.store.state.collection_types import CounterState
 from unisono.store.state.dictionary import DictState
-from unisono.store.state.operations import ClientWrite
+from unisono.store.state.operations import Capacity, ClientWrite, SetQuota
+from unisono.store.wire.payloads import decode_results
 
 BLOB = bytes(200 * KIB)
 
@@ -221,3 +225,40 @@ def test_backlog_drains_although_producers_and_other_writers_fill_the_store() ->
             assert (await jobs.count(), await results.count()) == (0, backlog)
 
     simulate(work, size=1)
+
+
+def test_only_a_consumer_may_exceed_the_quota_and_only_a_little() -> None:
+    log = Requests()
+    log.call(("put", bytes(MIB), 0, 1, 0), kind="Queue", name=b"jobs")
+    log.append(SetQuota(log.catalogs[0].used_bytes))
+    result = "put", "result", bytes(30 * KIB)
+    assert log.call(result) == ["QuotaExceeded"]
+    log.call(("reserve", 1, None), kind="Queue", name=b"jobs")
+    assert log.call(result, ("put", "second", b"1")) == [2, "QuotaExceeded"]
+
+
+def test_object_is_not_created_at_the_quota_even_if_its_command_does_not_check(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(CounterState, "_require_room", lambda *_: None)
+    log = Requests()
+    log.append(SetQuota(0))
+    assert log.call(("add", 1), kind="Counter") == ["QuotaExceeded"]
+    assert not log.catalogs[0].objects
+
+
+@pytest.mark.parametrize(("is_memory", "limit"), [(False, "volume"), (True, "memory")])
+def test_budget_is_what_a_majority_of_the_voters_can_hold(is_memory: bool, limit: str) -> None:
+    log = Requests()
+    (catalog,) = log.catalogs
+    catalog.start_view(log.index, record(2, voters("abc", level=LEVELS.high), "abcd"))
+    for name, size, budget in (
+        ("d", KIB, limits.QUOTA_BYTES),
+        ("a", KIB, limits.QUOTA_BYTES),
+        ("b", MIB, MIB),
+    ):
+        log.append(Capacity(name.encode(), name, size, is_memory))
+        assert catalog.budget_bytes == budget
+    log.call(("put", "a", bytes(MIB)), ("put", "b", b"1"))
+    error = str(decode_results(log.outcome)[1].error)
+    assert f"the {limit} of member b has room for 1.0 MiB" in error

@@ -23,18 +23,21 @@ from unisono.store import limits
 from unisono.store.state.catalog import Catalog
 from unisono.store.state.leases import derive_verifier
 from unisono.store.state.operations import (
+    AddKey,
     ClientWrite,
     Connect,
     Evict,
     Expire,
     LeaseCheckpoint,
     Renewal,
+    Revoke,
     SetQuota,
     encode_operation,
 )
 from unisono.store.wire import payloads
 from unisono.store.wire.keys import SESSION_LEASE
-from unisono.store.wire.payloads import Failure, decode_error, decode_results
+from unisono.store.wire.payloads import Failure, decode_error, decode_results, encode_error
+from unisono.store.wire.permissions import WRITES_NOTHING
 
 NAME = b"object"
 MEMBER = b"member"
@@ -66,10 +69,10 @@ class Log:
 class Client:
     """A session in the first catalog of a log."""
 
-    def __init__(self, log: Log) -> None:
+    def __init__(self, log: Log, **credentials: Any) -> None:
         self.log, self.catalog = log, log.catalogs[0]
         client = derive_verifier(b"%d" % log.index)
-        log.append(Connect(client, 0, 0, 8.0))
+        log.append(Connect(client, 0, 0, 8.0, **credentials))
         self.row = self.catalog.leases.sessions[client]
 
     def compose(self, kind: str, *calls: tuple[Any, ...], **fields: Any) -> ClientWrite:
@@ -119,6 +122,61 @@ def test_write_needs_every_fence() -> None:
     with pytest.raises(LeaseLost, match=str(fences[1])):
         holder.write("Counter", ("add", 1), fences=fences)
     assert holder.write("Counter", ("add", 1), fences=fences[:1]) == 2
+
+
+def test_write_that_a_member_has_refused_only_uses_up_its_number() -> None:
+    client = Client(Log())
+    with pytest.raises(PermissionDenied, match="refused"):
+        client.write("Counter", ("add", 1), refusal=encode_error(PermissionDenied("refused")))
+    assert (client.write("Counter", ("add", 10)), client.row.number) == (10, 2)
+
+
+def test_write_without_commands_only_checks_its_fences() -> None:
+    client = Client(log := Log())
+    token = client.lock()
+    for fence, is_accepted in (token, True), (token + 1, False):
+        log.append(request := replace(client.compose("", fences=(fence,)), runs=b""))
+        assert client.row.outcomes[request.number][0] == is_accepted
+
+
+@pytest.mark.parametrize("entry", ["ann", "ann:1"])
+def test_revoked_client_can_neither_write_nor_undo_its_revocation(entry: str) -> None:
+    client = Client(log := Log(), certificate="ann:1")
+    log.append(Revoke(entry, is_revoked=True))
+    log.append(Revoke(entry, is_revoked=False, certificate="ann:1"))
+    log.append(client.compose("Counter", ("add", 1)))
+    assert not client.catalog.objects
+    log.append(Revoke(entry, is_revoked=False, certificate="bob:2"))
+    assert client.write("Counter", ("add", 10)) == 10
+
+
+def test_revocations_and_known_keys_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    """An empty entry would match every local client."""
+    monkeypatch.setattr(limits, "REVOCATIONS_MAX", 2)
+    monkeypatch.setattr(limits, "KNOWN_KEYS_MAX", 2)
+    log = Log()
+    for name in "", "a", "b", "c", "c":
+        log.append(Revoke(name, is_revoked=True))
+        log.append(AddKey(name))
+    revocations = log.catalogs[0].revocations
+    assert ([*revocations.entries], revocations.keys) == (["a", "b"], ["b", "c"])
+
+
+def test_repeated_connect_does_not_reset_a_session() -> None:
+    client = Client(log := Log())
+    client.write("Counter", ("add", 1))
+    before = [*client.catalog.snapshot()]
+    log.append(Connect(client.row.client, 0, 0, 8.0))
+    assert [*client.catalog.snapshot()] == before
+
+
+def test_one_identity_cannot_take_all_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "SESSIONS_GUARANTEED", 2)
+    monkeypatch.setattr(limits, "REMOTE_SESSIONS_MAX", 6)
+    log = Log()
+    for identity in "aaaabbbcd":
+        log.append(Connect(b"%d" % log.index, 0, 0, 8.0, identity=identity))
+    assert "".join(each.identity for each in log.catalogs[0].leases.sessions.values()) == "aaabbc"
 
 
 def test_expiry_is_void_after_a_renewal_a_write_or_a_view() -> None:
@@ -198,6 +256,45 @@ def test_session_is_not_renewed_or_revoked_by_others() -> None:
         assert other.write("leases", (command, client.write("leases", ("grant", 5))))
 
 
+def test_lease_is_of_no_use_to_a_client_with_other_permissions() -> None:
+    owner = Client(log := Log(), identity="ann", scope=b"ann's")
+    other = Client(log, identity="bob", scope=b"bob's")
+    lease = owner.write("leases", ("grant", 5))
+    for kind, call in ("leases", ("revoke", lease)), ("Dict", ("put", "key", b"", None, lease)):
+        with pytest.raises(PermissionDenied, match="belongs to another client"):
+            other.write(kind, call)
+    assert owner.write("leases", ("revoke", lease)) is True
+    assert owner.write("leases", ("revoke", lease)) is False
+
+
+def test_leases_are_granted_only_to_writers_and_up_to_a_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(limits, "GRANTED_LEASES_MAX", 1)
+    writer, reader = Client(log := Log()), Client(log, scope=WRITES_NOTHING)
+    with pytest.raises(PermissionDenied, match="no write permission"):
+        reader.write("leases", ("grant", 5))
+    writer.write("leases", ("grant", 5))
+    with pytest.raises(QuotaExceeded, match="too many leases"):
+        writer.write("leases", ("grant", 5))
+
+
+def test_session_can_be_closed_twice_in_one_batch() -> None:
+    client = Client(log := Log())
+    client.lock()
+    log.append(client.compose("leases", ("close",), ("close",)))
+    assert not (client.catalog.leases.live or client.catalog.locks.tickets)
+
+
+def test_second_forced_view_restarts_the_lock_delay_without_shortening_it() -> None:
+    """The first has ended the sessions from which the length is taken."""
+    Client(log := Log()).lock()
+    for _ in range(2):
+        log.view(is_forced=True)
+    counters = log.catalogs[0].locks.counters
+    assert (counters.delayed_at, counters.seconds_max) == (log.index, 8.0)
+
+
 def test_object_is_created_by_the_first_write_that_changes_it() -> None:
     client = Client(log := Log())
     client.write("Dict", ("delete", "a"))
@@ -223,6 +320,14 @@ def test_unacknowledged_results_crowd_out_only_their_own(monkeypatch: pytest.Mon
     assert [*modest.row.outcomes] == [1]
     modest.write("Dict", put("a", 1), received=1)
     assert [*modest.row.outcomes] == [2]
+
+
+def test_results_are_discarded_only_until_there_is_room(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "SESSION_RESULT_BYTES_MAX", 50_000)
+    smaller, larger = Client(log := Log()), Client(log)
+    for client, size in (smaller, 20_000), (larger, 40_000):
+        log.append(client.compose("Dict", put("a", bytes(size)), ("pop", "a")))
+    assert ([*smaller.row.outcomes], [*larger.row.outcomes]) == ([1], [])
 
 
 def test_errors_keep_their_class_or_the_nearest_known_one() -> None:

@@ -5,6 +5,7 @@ from collections.abc import Iterable
 from copy import deepcopy
 from itertools import islice, product
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -122,6 +123,35 @@ def test_changes_outside_a_command_are_rejected() -> None:
     assert {**table} == {"a": b"1"}
 
 
+def test_missing_key_raises_and_leaves_its_neighbour_alone() -> None:
+    table = load(KeyTable, [])
+    table._journal.undo = []
+    table["b"] = b"1"
+    for use in (
+        table.__getitem__,
+        table.__delitem__,
+        lambda key: table.write_cells(key, array("Q", (1,))),
+    ):
+        with pytest.raises(KeyError):
+            use("a")
+    check(table, {"b": [b"1", UNSET, UNSET]})
+
+
+def test_big_endian_host_swaps_the_columns_of_an_image(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    table = load(KeyTable, [])
+    table._journal.undo = []
+    table.insert("a", b"1", cells := array("Q", (1, 2)))
+    with monkeypatch.context() as patch:
+        patch.setattr(tables, "sys", SimpleNamespace(byteorder="big"))
+        (record,) = table.snapshot()
+        copy = load(KeyTable, [record])
+    assert copy.read_cells("a") == table.read_cells("a") == cells
+    cells.byteswap()
+    assert decode(record)[-1] == cells.tobytes()
+
+
 def test_records_are_bounded_and_sparse_pages_are_merged() -> None:
     table = NumberTable(journal := Journal())
     journal.undo = []
@@ -145,6 +175,12 @@ def test_malformed_page_raises_wire_error(page: list[Any]) -> None:
     loader.add(encode([0, "_items", [b"a\0"], b"", bytes(32)]))
 
 
+def test_image_cannot_put_a_container_into_an_attribute() -> None:
+    state = DictState(LeaseTable([]), 0)
+    with pytest.raises(WireError, match="not an atom"):
+        state.load().add(encode([{"_keys_max": [1]}, {}, {}]))
+
+
 class FailingState(DictState):
     @command(level=LEVELS.high)
     def fail(self) -> None:
@@ -155,8 +191,15 @@ class FailingState(DictState):
     def invent(self) -> None:
         self.unknown = 1
 
+    @command(level=LEVELS.high)
+    def hoard(self) -> None:
+        self._keys_max = [1]
 
-@pytest.mark.parametrize(("name", "error"), [("fail", "too late"), ("invent", "must define")])
+
+@pytest.mark.parametrize(
+    ("name", "error"),
+    [("fail", "too late"), ("invent", "must define"), ("hoard", "cannot hold a list")],
+)
 def test_failed_command_leaves_every_part_unchanged(name: str, error: str) -> None:
     state = FailingState(LeaseTable([]), 0)
     before = [*state.snapshot()]

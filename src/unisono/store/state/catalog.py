@@ -19,7 +19,7 @@ The catalog performs no I/O and calls nothing outside itself. It returns `effect
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import chain, islice
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, assert_never
 
 from msgspec import DecodeError, Struct, msgpack
 
@@ -70,6 +70,7 @@ from unisono.store.state.operations import (
     Evict,
     Expire,
     LeaseCheckpoint,
+    Maintenance,
     Renewal,
     Revoke,
     SetQuota,
@@ -201,7 +202,7 @@ class Catalog:
         may_sweep = False  # a tiny operation can remove thousands of holdings or timers
         try:
             operation = decode_entry(entry.data)
-            if type(operation) is ClientWrite:
+            if isinstance(operation, ClientWrite):
                 request, outcome = operation, self._run_request(operation)
                 may_sweep = operation.kind == "leases"
             else:
@@ -214,7 +215,7 @@ class Catalog:
         is_small &= self._keys_touched <= limits.NAMED_KEYS_PER_TURN
         return Applied(self._effects.copy(), request, outcome, may_sweep or not is_small)
 
-    def _maintain(self, entry: LogEntry, operation: object) -> None:
+    def _maintain(self, entry: LogEntry, operation: Maintenance) -> None:
         """Execute an operation that a member has composed."""
         # A lagging member may log a request after its sender's revocation, even one to undo that.
         if self.revocations.covers(getattr(operation, "certificate", "")):
@@ -250,6 +251,8 @@ class Catalog:
                 self._limit_tables()
             case Delete(name):
                 self._delete_object(name)
+            case _:
+                assert_never(operation)
 
     def start_view(self, index: int, view: ViewRecord) -> list[Effect]:
         """Execute a view record."""

@@ -6,6 +6,7 @@ the gateway requires write permission on the object's name for every command, an
 for every query.
 """
 
+from abc import abstractmethod
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -243,9 +244,9 @@ class ObjectState(Tracked):
 
     # -- what a type overrides ---------------------------------------------------------------------
 
+    @abstractmethod
     def export(self) -> Any:
         """Return the contents as plain values, or an iterator over them."""
-        raise NotImplementedError
 
     def measure(self) -> int:
         """Return the approximate memory of the contents, in constant time."""

@@ -134,9 +134,8 @@ class Delete(_Record, frozen=True, tag=52):
     certificate: str = ""
 
 
-Operation: TypeAlias = (
-    ClientWrite
-    | Connect
+Maintenance: TypeAlias = (
+    Connect
     | Renewal
     | Expire
     | LeaseCheckpoint
@@ -149,6 +148,8 @@ Operation: TypeAlias = (
     | Capacity
     | Delete
 )
+"""The operations that members compose."""
+Operation: TypeAlias = ClientWrite | Maintenance
 
 encode_operation: Final = msgpack.Encoder().encode
 decode_entry: Final = msgpack.Decoder(Operation).decode

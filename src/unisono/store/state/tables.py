@@ -19,6 +19,7 @@ that can be rebuilt, such as the order of a ranked column's pages.
 """
 
 import sys
+from abc import abstractmethod
 from array import array
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator, Mapping, Sequence
@@ -105,14 +106,14 @@ class Table(Collection, Mapping[Any, bytes]):
         self._last_place: _Place = b"", 0, 0, None
 
     @staticmethod
+    @abstractmethod
     def pack(key: Any, /) -> bytes:
         """Return the head for a key."""
-        raise NotImplementedError
 
     @staticmethod
+    @abstractmethod
     def unpack(entry: bytes, /) -> Any:
         """Return the key of an entry or a head."""
-        raise NotImplementedError
 
     def measure_entry(self, key: Any, value_bytes: int = 0) -> int:
         """Return what an entry adds to `memory_bytes`."""
@@ -577,9 +578,7 @@ class SortedList:
             del self._blocks[number], self._bounds[min(number, len(self._bounds) - 1)]
 
     def add_many(self, items: list[Any]) -> None:
-        """Insert ascending items that are not in the list, in one step if they will be adjacent."""
-        if not items:
-            return
+        """Insert one or more ascending, new items, in one step if they will be adjacent."""
         number = bisect_left(self._bounds, items[0])
         block = self._blocks[number]
         start = bisect_left(block, items[0])

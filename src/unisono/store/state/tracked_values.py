@@ -4,6 +4,7 @@ Every change of an object goes through its `Journal`. That lets a replica roll b
 raises, and reject changes outside a command.
 """
 
+from abc import abstractmethod
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn, TypeAlias
 
@@ -43,16 +44,17 @@ class Journal:
 class Collection:
     """An attribute that has its own records in an image, and adds its own undo records."""
 
+    @abstractmethod
     def __len__(self) -> int:
-        raise NotImplementedError
+        """Return the number of items."""
 
+    @abstractmethod
     def snapshot(self, *labels: Any) -> Iterator[bytes]:
         """Return the contents as of this call, as encoded lists `[*labels, entries, *fields]`."""
-        raise NotImplementedError
 
+    @abstractmethod
     def load(self, entries: list[bytes], *fields: Any) -> None:
         """Add the next record of `snapshot`. Raises ValueError or TypeError if it is malformed."""
-        raise NotImplementedError
 
 
 class Tracked:
