@@ -25,6 +25,7 @@ from blockbuster import BlockBuster
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 from hypothesis.internal.constants_ast import Constants
+from hypothesis.internal.entropy import deterministic_PRNG
 
 from tests.support import process_group, requirements, selection
 from tests.support.cases import EXAMPLES
@@ -196,7 +197,10 @@ def pytest_collection_finish() -> None:
     # The programs that tests start hash differently from each other, as they do in production.
     os.environ.pop("PYTHONHASHSEED", None)
     # Exempt everything loaded so far from garbage collection, which would slow down every test.
-    gc.collect()
+    # Hypothesis registers its generator on first use, and warns unless `gc.get_referrers` finds the
+    # owner. That function does not see frozen objects, which on newer Pythons include the owner.
+    with deterministic_PRNG():
+        gc.collect()
     gc.freeze()
     gc.set_threshold(GC_THRESHOLD, 20, 20)
 
