@@ -24,12 +24,13 @@ CONDA_FORGE = ["--override-channels", "--channel=conda-forge"]
 
 
 def interpreter(version: str) -> dict[str, Any]:
-    """Return session options for this exact release of Python, from PATH or else conda-forge."""
+    """Return session options for this version of Python: an installed one, or conda-forge's."""
     # A list puts the version into the environment's name, so that a new one gets a new environment.
     options = {"python": [version]}
-    if program := shutil.which(f"python{version.rpartition('.')[0]}"):
+    parts = version.split(".")
+    for program in filter(None, [sys.executable, shutil.which("python{}.{}".format(*parts))]):
         found = subprocess.run([program, "-V"], check=False, capture_output=True, text=True)
-        if found.stdout.split() == ["Python", version]:
+        if found.stdout.removeprefix("Python ").strip().split(".")[: len(parts)] == parts:
             return options
     return options | {"venv_backend": "micromamba", "venv_params": CONDA_FORGE}
 
@@ -64,7 +65,7 @@ def make_test(session: nox.Session, *options: str) -> None:
     session.run("make", "test", f"BIN={session.bin}", f"PYTEST_ARGS={arguments}", external=True)
 
 
-@nox.session(python=["3.11"])
+@nox.session(**interpreter("3.11"))
 def pinned(session: nox.Session) -> None:
     """Test with the versions in constraints/dev.txt."""
     install(session, [])
@@ -85,7 +86,8 @@ def newest(session: nox.Session) -> None:
     make_test(session)
 
 
-@nox.session(**interpreter("3.11.0"))
+# Not 3.11.0: conda-forge built that for a C library without O_PATH, prlimit and other essentials.
+@nox.session(**interpreter("3.11"))
 def lowest(session: nox.Session) -> None:
     """Test with the lowest versions that pyproject.toml allows."""
     install(session, read_pins("lowest") + lowest_pins(), *EXTRAS["patroni"], *EXTRAS["tooz"])
