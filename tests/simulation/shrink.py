@@ -112,8 +112,7 @@ def _simplify(plan: Plan) -> Iterator[Plan]:
     yield replace(plan, is_stream=True)
     yield replace(plan, deployment=replace(plan.deployment, link_mode="passive"))
     yield replace(plan, starts=tuple((0, node) for _, node in plan.starts))
-    for smaller in smaller_messages(plan):
-        yield smaller(plan)
+    yield from smaller_messages(plan)
 
 
 def _shorten_gaps(plan: Plan) -> Iterator[Plan]:

@@ -4,9 +4,8 @@ Each produces a valid plan; `shrink` determines whether it still fails.
 """
 
 from bisect import bisect_right
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import replace
-from functools import partial
 from itertools import accumulate, pairwise
 from typing import Any, Final
 
@@ -107,38 +106,23 @@ def compress_time(plan: Plan, gap_ns: int) -> Plan:
     )
 
 
-def smaller_messages(plan: Plan) -> Iterator[Callable[[Plan], Plan]]:
-    """Yield transformations that make messages smaller, agreed instead of safe, or fewer."""
+def smaller_messages(plan: Plan) -> Iterator[Plan]:
+    """Yield the plan with messages that are smaller, agreed instead of safe, or fewer."""
+    messages, actions = plan.messages, plan.actions
     for size in (8, 100, 1_000):
-        yield partial(_sized, size=size)
-    yield _agreed
+        yield replace(
+            plan,
+            messages=tuple(replace(item, size=min(item.size, size)) for item in messages),
+            actions=tuple(replace(a, sizes=tuple(min(n, size) for n in a.sizes)) for a in actions),
+        )
+    yield replace(
+        plan,
+        messages=tuple(replace(item, safe=False) for item in messages),
+        actions=tuple(replace(item, safe=False) for item in actions),
+    )
     for count in (1, 4):
-        yield partial(_limit_batch, count=count)
-    for number, action in enumerate(plan.actions):
+        yield replace(plan, actions=tuple(replace(a, sizes=a.sizes[:count]) for a in actions))
+    for number, action in enumerate(actions):
         if len(action.sizes) > 1:
-            yield partial(_halved, number=number)
-
-
-def _sized(plan: Plan, *, size: int) -> Plan:
-    actions = [replace(a, sizes=tuple(min(item, size) for item in a.sizes)) for a in plan.actions]
-    messages = [replace(item, size=min(item.size, size)) for item in plan.messages]
-    return replace(plan, messages=tuple(messages), actions=tuple(actions))
-
-
-def _agreed(plan: Plan) -> Plan:
-    messages = [replace(item, safe=False) for item in plan.messages]
-    actions = [replace(item, safe=False) for item in plan.actions]
-    return replace(plan, messages=tuple(messages), actions=tuple(actions))
-
-
-def _limit_batch(plan: Plan, *, count: int) -> Plan:
-    actions = [replace(item, sizes=item.sizes[:count]) for item in plan.actions]
-    return replace(plan, actions=tuple(actions))
-
-
-def _halved(plan: Plan, *, number: int) -> Plan:
-    actions = list(plan.actions)
-    if number < len(actions):
-        sizes = actions[number].sizes
-        actions[number] = replace(actions[number], sizes=sizes[: (len(sizes) + 1) // 2])
-    return replace(plan, actions=tuple(actions))
+            halved = replace(action, sizes=action.sizes[: (len(action.sizes) + 1) // 2])
+            yield replace(plan, actions=(*actions[:number], halved, *actions[number + 1 :]))

@@ -277,7 +277,7 @@ def test_compressing_time_preserves_order_and_short_gaps() -> None:
 def test_each_message_transformation_changes_one_thing() -> None:
     action = ClientAction(1, ONE, "send", 0, b"red", True, (500, 4, 5_000), True)
     plan = small_plan(actions=(action,), messages=(Message(1, ONE, 400, True),))
-    variants = [change(plan) for change in smaller_messages(plan)]
+    variants = [*smaller_messages(plan)]
     assert [(item.actions[0].sizes, item.actions[0].safe) for item in variants] == [
         ((8, 4, 8), True),
         ((100, 4, 100), True),
