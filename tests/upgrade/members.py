@@ -49,6 +49,8 @@ class Members(Deployment):
 class EmbeddedMembers(Members):
     """An application that is its own client, and also uses a process group."""
 
+    hides_lost_state = True
+
     def __init__(self, hosts: Hosts, old: Release, new: Release) -> None:
         super().__init__(hosts, old, new)
         self._names: dict[int, str] = {}

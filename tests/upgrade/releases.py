@@ -1,22 +1,26 @@
-"""The releases that the upgrade tests run: the pinned commit, this tree, and variants of this tree.
+"""The releases that the upgrade tests run: pinned commits, this tree, and variants of this tree.
 
 A release is a copy of `src` with a directory of commands that import from it. All releases share
 the interpreter and the dependencies of the tests.
 """
 
+import io
 import os
 import re
 import shlex
 import shutil
 import subprocess
 import sys
+import tarfile
 import tomllib
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-PINNED: Final = "a40348808dba266edb4451dee2ab35d46adf7f7c"
-"""The commit of the previous release. See "Making a release" in CONTRIBUTING.md."""
+PINNED: Final = "d90ebc8819281b554ded63cb72657dca557d83a9"
+"""The commit of the previous release, 0.5.0. See "Making a release" in CONTRIBUTING.md."""
+RELEASE_0_4: Final = "a40348808dba266edb4451dee2ab35d46adf7f7c"
+"""The commit of 0.4.0, which shares a ring with this tree but is refused by the other services."""
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 BUILD: Final = ROOT / "build" / "upgrade" / os.environ.get("PYTEST_XDIST_WORKER", "main")
@@ -101,27 +105,43 @@ def _empty_directory(name: str) -> Path:
     return directory
 
 
-def from_commit(commit: str) -> Release:
-    """Extract a commit from the history. Raises MissingHistory if it is not there."""
-    argv = ["git", "archive", commit, *_PATHS]
-    archive = subprocess.run(argv, cwd=ROOT, capture_output=True)
+def _archive(commit: str, *paths: str) -> bytes:
+    archive = subprocess.run(["git", "archive", commit, *paths], cwd=ROOT, capture_output=True)
     if archive.returncode:
         raise MissingHistory(
             f"cannot extract commit {commit}: {archive.stderr.decode().strip()}. The upgrade tests "
             "need a git checkout with history; in a shallow clone, run `git fetch --unshallow`"
         )
+    return archive.stdout
+
+
+def read_files(commit: str, pattern: str) -> dict[str, bytes]:
+    """Return the contents of the files of a commit that match a git pathspec, by path."""
+    with tarfile.open(fileobj=io.BytesIO(_archive(commit, pattern))) as tar:
+        return {each.name: file.read() for each in tar if (file := tar.extractfile(each))}
+
+
+def from_commit(commit: str) -> Release:
+    """Extract a commit from the history. Raises MissingHistory if it is not there."""
+    archive = _archive(commit, *_PATHS)
     directory = _empty_directory(commit[:8])
-    subprocess.run(["tar", "-x", "-C", directory], input=archive.stdout, check=True)
+    subprocess.run(["tar", "-x", "-C", directory], input=archive, check=True)
     release = Release(directory)
     release.install_commands()
     return release
 
 
 def from_working_tree(name: str) -> Release:
-    """Copy the working tree, including its uncommitted changes."""
+    """Copy the working tree, including its uncommitted changes.
+
+    The copy gets a version of its own. The tree keeps that of the previous release until the next
+    one is made, so the tests could not tell which of the two a node reports.
+    """
     directory = _empty_directory(name)
     subprocess.run(["cp", "-a", "--parents", *_PATHS, directory], cwd=ROOT, check=True)
     release = Release(directory)
+    major, minor, patch = re.findall(r"\d+", release.version)[:3]
+    release.replace("_base/version.py", release.version, f"{major}.{minor}.{int(patch) + 1}")
     release.install_commands()
     return release
 

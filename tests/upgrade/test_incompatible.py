@@ -50,17 +50,18 @@ def test_release_without_a_common_level_is_refused(
         assert_clients_refused(deployment, distant, head)
 
 
+@pytest.mark.parametrize("old", ["pinned", "head"])
 @pytest.mark.parametrize("kind", [Ais, EmbeddedMembers])
 def test_rollback_from_a_raised_level_is_refused(
-    deploy: Deploy, release: Callable[[str], Release], kind: type[Deployment]
+    deploy: Deploy, release: Callable[[str], Release], kind: type[Deployment], old: str
 ) -> None:
     """The administrator has skipped the preparation, or made the upgrade final."""
-    head, following = release("head"), release("next")
-    deployment = deploy(kind, head, following)
+    previous, following = release(old), release("next")
+    deployment = deploy(kind, previous, following)
     deployment.boot()
     deployment.replace_all(following)
     deployment.finish_upgrade()
-    assert_refused(deployment, head, following)
+    assert_refused(deployment, previous, following)
 
 
 def test_silent_change_of_an_encoding_is_caught(

@@ -1,4 +1,9 @@
-"""Adjacent releases upgrade and roll back one node at a time, under load."""
+"""Adjacent releases upgrade and roll back one node at a time, under load.
+
+The older release creates the cluster, and the clients and commands of both releases use nodes of
+both. The simulated next release always has a higher level than this tree, so levels are negotiated
+in some of the cases even while this tree has the same ones as the previous release.
+"""
 
 from collections import Counter
 from collections.abc import Callable
@@ -15,16 +20,16 @@ from tests.upgrade.ring import KnetRing, SecureRing
 pytestmark = [pytest.mark.slow, pytest.mark.interop, pytest.mark.timeout(1200)]
 
 
-COMPATIBLE = (SecureRing, KnetRing)
-INCOMPATIBLE = (Ais, Fencing, EmbeddedMembers, StandaloneMembers)
-"""None can share a cluster with the pinned release; see test_previous_release.py."""
+RINGS = (SecureRing, KnetRing)
+SERVICES = (*RINGS, Ais, Fencing, EmbeddedMembers, StandaloneMembers)
 
 
 @pytest.mark.parametrize(
     ("kind", "old", "new"),
     [
-        *((kind, "pinned", "head") for kind in COMPATIBLE),
-        *((kind, "head", "next") for kind in (*COMPATIBLE, *INCOMPATIBLE)),
+        *((kind, "pinned", "head") for kind in SERVICES),
+        *((kind, "head", "next") for kind in SERVICES),
+        *((kind, "0.4.0", "head") for kind in RINGS),
     ],
 )
 def test_upgrade_and_rollback(

@@ -1,7 +1,7 @@
-"""The files of earlier releases are refused by version, and not one byte of them changes.
+"""The files of releases before 0.5.0 are refused by version, and not one byte of them changes.
 
 Each `golden/files-*.xz` has a backup and the data directory of a member, as that release wrote
-them. tests/upgrade also runs the members, daemons and clients of the pinned release.
+them. tests/upgrade also runs the members, daemons and clients of 0.4.0.
 """
 
 import lzma

@@ -1,4 +1,4 @@
-"""The store, AIS and fencing refuse the pinned release, and it refuses them. Nothing is changed."""
+"""The store, AIS and fencing refuse release 0.4.0, and it refuses them. Nothing is changed."""
 
 import json
 import re
@@ -24,7 +24,7 @@ BACKUP = "/run/backup"
 URL = ("--url", f"tls://{SERVED[0]}", "--credentials", CREDENTIALS, "--timeout", "120")
 
 
-@pytest.fixture(params=[("head", "pinned"), ("pinned", "head")], ids="-refuses-".join)
+@pytest.fixture(params=[("head", "0.4.0"), ("0.4.0", "head")], ids="-refuses-".join)
 def pair(request: pytest.FixtureRequest, release: Callable[[str], Release]) -> list[Release]:
     """Provide the release that the cluster runs, and the other one."""
     return [*map(release, request.param)]
@@ -110,7 +110,7 @@ def test_keys_are_carried_over_by_the_commands(
     deploy: Deploy, release: Callable[[str], Release]
 ) -> None:
     """This is the procedure of docs/how-to/upgrade.md, with the old credentials."""
-    old, new = release("pinned"), release("head")
+    old, new = release("0.4.0"), release("head")
     store = deploy(StandaloneMembers, old, new)
     hosts, keys = store.hosts, {"colour": "green", "limits/web": {"rate": [1, 2.5]}}
 
