@@ -1,10 +1,10 @@
 """Descriptions of the engine's formats, which `test_formats` compares with those in `golden`.
 
 Each has the encoding of sample messages, and the layouts and numbers that the wire modules define,
-which also reveals additions. `python -m tests.engine.formats` records the formats of a new level.
+which also reveals additions. `python -m tests.engine.formats` records the levels that have not been
+released, and appends new entries to the extensible formats.
 """
 
-import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from enum import Enum
@@ -14,6 +14,7 @@ from types import ModuleType
 from typing import get_args, get_type_hints, is_typeddict
 
 from tests.engine.services.bus import settings
+from tests.support import golden
 from unisono._base.crypto import derive, group_key
 from unisono._base.ids import MS, Nanos, NodeId, Pid, RingId, RingSeq
 from unisono._base.levels import Levels
@@ -264,7 +265,18 @@ EXTENSIBLE: dict[str, Describe] = {
 }
 """The formats that may gain entries within a level."""
 
+
+def _join(lines: Iterable[str]) -> bytes:
+    return "".join(f"{line}\n" for line in lines).encode()
+
+
+def main() -> None:
+    golden.record({GOLDEN / name: _join(describe()) for name, describe in LAYOUTS.items()})
+    for name, describe in EXTENSIBLE.items():
+        path = GOLDEN / name
+        known = path.read_text().splitlines() if path.exists() else []
+        path.write_bytes(_join([*known, *(line for line in describe() if line not in known)]))
+
+
 if __name__ == "__main__":
-    for file_name, describe in (LAYOUTS | EXTENSIBLE).items():
-        if "--unreleased" in sys.argv or not (GOLDEN / file_name).exists():
-            (GOLDEN / file_name).write_text("".join(f"{text}\n" for text in describe()))
+    main()

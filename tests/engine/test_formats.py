@@ -3,13 +3,11 @@
 import pytest
 
 from tests.engine.formats import EXTENSIBLE, GOLDEN, LAYOUTS
+from tests.support import golden
 from unisono.engine.wire.announcement import RING_LEVELS
 from unisono.engine.wire.stream_protocol import STREAM_LEVELS
 
-ADVICE = (
-    "a format has changed: raise its level (see docs/decisions/0022), and record that with "
-    "`python -m tests.engine.formats`. Add --unreleased if no release has used this level"
-)
+ADVICE = f"{golden.ADVICE}, and record that with `python -m tests.engine.formats`"
 
 
 @pytest.mark.parametrize("name", LAYOUTS)

@@ -1,7 +1,7 @@
 """Tests that no format of the fencing daemon changes without a new level.
 
 Each file in `golden` holds the bytes of one level. If a level has no file yet, the test writes one
-and fails. Never change the file of a released level.
+and fails. To record an unreleased level again, delete its file.
 """
 
 import asyncio
@@ -16,6 +16,7 @@ import pytest
 from tests.ais.wire.formats import describe
 from tests.fencing.core.test_records import OPERATIONS, WEB
 from tests.support.file_tree import read_tree
+from tests.support.golden import ADVICE, record
 from unisono._base.errors import StorageError
 from unisono._base.ids import Nanos
 from unisono._base.levels import Levels
@@ -38,9 +39,9 @@ GOLDEN = Path(__file__).with_name("golden")
 def compare(name: str, lines: Iterable[str]) -> None:
     path, text = GOLDEN / name, "".join(f"{line}\n" for line in lines)
     if not path.exists():
-        path.write_text(text)
-        pytest.fail(f"recorded a new level in {path}: commit it")
-    assert text == path.read_text(), "a format has changed: see unisono.fencing.core.versions"
+        record({path: text.encode()})
+        pytest.fail(f"{path} was missing: commit it if its level is new, or else restore it")
+    assert text == path.read_text(), ADVICE
 
 
 def test_permanent_formats_are_unchanged() -> None:

@@ -1,14 +1,12 @@
 """Record the AIS formats in tests/ais/wire/golden, one file per version.
 
-Usage: python -m tests.ais.wire.formats [--unreleased]
+Usage: python -m tests.ais.wire.formats
 
-This creates the files of new versions. With --unreleased it also rewrites those of the current
-versions, which is right only as long as no release has used them.
+This writes the files of the current versions, except those that have been released.
 """
 
 import json
 import lzma
-import sys
 from collections.abc import Iterator
 from enum import Enum
 from pathlib import Path
@@ -16,6 +14,7 @@ from random import Random
 from typing import Any, get_args, get_origin, get_type_hints
 
 from tests.ais.services.test_random import OPEN_REQUESTS, RequestGenerator
+from tests.support import golden
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND
 from unisono._base.levels import Levels
@@ -188,11 +187,7 @@ def read_history(level: int) -> tuple[list[bytes], list[bytes]]:
 
 def main() -> None:
     files = {GOLDEN / name: "\n".join([*lines(), ""]).encode() for name, lines in LAYOUTS.items()}
-    GOLDEN.mkdir(exist_ok=True)
-    for path, data in (files | {history_path(LEVELS.high): record_history()}).items():
-        if sys.argv[1:] == ["--unreleased"] or not path.exists():
-            path.write_bytes(data)
-            print(f"{path.name}: written")
+    golden.record(files | {history_path(LEVELS.high): record_history()})
 
 
 if __name__ == "__main__":

@@ -3,13 +3,11 @@
 import pytest
 
 from tests.ais.wire.formats import GOLDEN, LAYOUTS, create_state, read_history
+from tests.support import golden
 from unisono.ais.services.state import Snapshot, State
 from unisono.ais.wire.versions import LEVELS
 
-ADVICE = (
-    "a format has changed: give it a new version (see unisono.ais.wire.versions), and record that "
-    "with `python -m tests.ais.wire.formats`. Add --unreleased if no release has used this version"
-)
+ADVICE = f"{golden.ADVICE}, and record that with `python -m tests.ais.wire.formats`"
 SUPPORTED = range(LEVELS.low, LEVELS.high + 1)
 
 

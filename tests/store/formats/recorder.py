@@ -1,14 +1,12 @@
 """Record the formats of replicated objects in `golden`, one set of files per format level.
 
-Usage: python -m tests.store.formats.recorder [--unreleased]
+Usage: python -m tests.store.formats.recorder
 
-This creates the files of a new level. With --unreleased it also rewrites those of the current
-level, which is right only as long as no release has used it.
+This writes the files of the highest level, unless it has been released.
 """
 
 import asyncio
 import lzma
-import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, date, datetime, time, timedelta
@@ -27,6 +25,7 @@ import unisono
 from tests.ais.wire.formats import describe
 from tests.store.state.test_fuzzing import Fuzzer
 from tests.store.support.simulated_members import Members
+from tests.support import golden
 from unisono import Counter, Dict, Put, Queue, Set, admin
 from unisono.admin import StoreStatus
 from unisono.replication import envelope
@@ -227,11 +226,7 @@ def main() -> None:
         f"encodings-{level}.txt": "\n".join([*describe_encodings(level), ""]).encode(),
         f"samples-{level}.xz": record_samples(),
     }
-    GOLDEN.mkdir(exist_ok=True)
-    for name, data in files.items():
-        if sys.argv[1:] == ["--unreleased"] or not (GOLDEN / name).exists():
-            (GOLDEN / name).write_bytes(data)
-            print(f"{name}: written")
+    golden.record({GOLDEN / name: data for name, data in files.items()})
 
 
 if __name__ == "__main__":

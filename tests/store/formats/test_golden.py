@@ -8,6 +8,7 @@ from msgspec import convert, msgpack
 
 from tests.store.formats import recorder
 from tests.store.formats.recorder import CONTENTS, GOLDEN
+from tests.support import golden
 from unisono import admin
 from unisono.replication.levels import LEVELS
 from unisono.replication.protocol.log import LogEntry, decode_view_record
@@ -19,11 +20,7 @@ from unisono.store.state.catalog import Catalog
 from unisono.store.state.object_table import BUILTIN_TYPES
 from unisono.store.wire import messages
 
-ADVICE = (
-    "a format has changed: enable the change from a new level (see unisono.replication.levels), "
-    "and record that with `python -m tests.store.formats.recorder`. Add --unreleased if no "
-    "release has used the current level"
-)
+ADVICE = f"{golden.ADVICE}, and record that with `python -m tests.store.formats.recorder`"
 SUPPORTED = range(LEVELS.low, LEVELS.high + 1)
 
 
