@@ -184,7 +184,7 @@ SMALL_CLUSTER_NODES: Final = 5
 
 def extra_nodes(node_count: int) -> int:
     """Return by how many nodes a cluster exceeds a small one."""
-    return max(0, node_count - SMALL_CLUSTER_NODES)
+    return node_count - SMALL_CLUSTER_NODES if node_count > SMALL_CLUSTER_NODES else 0
 
 
 def stretch(interval: int, node_count: int) -> int:
@@ -194,4 +194,4 @@ def stretch(interval: int, node_count: int) -> int:
     rises to three halves, because the packets of a larger cluster also take longer to process.
     """
     extra = extra_nodes(node_count)
-    return interval + interval * extra * min(32 + extra, 96) // 64
+    return interval + interval * extra * min(32 + extra, 96) // 64 if extra else interval

@@ -76,6 +76,9 @@ class Timer(IntEnum):
     PROGRESS = 16
 
 
+_TIMERS: Final = tuple(Timer)
+"""The timers by index. Calling `Timer` takes ten times as long."""
+
 COUNTERS: Final = (
     "token_visits",
     "messages_sent",
@@ -141,4 +144,4 @@ class Timers:
             return None
         index = self.deadlines.index(earliest)
         self.deadlines[index] = NEVER
-        return Timer(index)
+        return _TIMERS[index]

@@ -69,7 +69,7 @@ class Configuration(Struct, frozen=True, array_like=True):
     @property
     def current_ids(self) -> tuple[bytes, ...]:
         """The IDs of the voters that count towards a quorum."""
-        return (self.sole,) if self.sole else tuple(voter.id for voter in self.voters)
+        return (self.sole,) if self.sole else tuple([voter.id for voter in self.voters])
 
     @property
     def quorum_size(self) -> int:

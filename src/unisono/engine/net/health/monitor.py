@@ -333,7 +333,8 @@ class HealthMonitor:
 
     def _schedule(self, peer: PeerHealth, now: Nanos) -> None:
         due = min(self._ping_at(peer), peer.verdict_at(self._timing))
-        self.deadline = min(self.deadline, max(due, now))
+        if due < self.deadline:
+            self.deadline = min(self.deadline, max(due, now))
 
     def _request_evaluation(self, now: Nanos) -> None:
         earliest = max(now, self._evaluated_at + self._timing.evaluation_ns)
@@ -368,6 +369,9 @@ class HealthMonitor:
 
     def _update_pace(self, now: Nanos) -> None:
         timing, peers = self._timing, self._peers.values()
+        if not extra_nodes(len(peers)):  # too few to overload this node, however late they are
+            self._pace = timing
+            return
         is_overloaded = extra_nodes(sum(peer.extra_pings > 0 for peer in peers))
         if is_overloaded and not any(peer.quality.is_losing_packets for peer in peers):
             for peer in peers:  # so many late pongs say nothing about any one peer

@@ -311,7 +311,10 @@ class PeerHealth:
 class Quality:
     """Recent measurements for one peer, over whichever of its links answers first."""
 
-    __slots__ = ("_faults", "_loss", "_pauses", "_round_trips", "severity")
+    __slots__ = (
+        "_faults", "_loss", "_pauses", "_round_trips", "degradation", "is_losing_packets",
+        "round_trip_ns", "severity",
+    )  # fmt: skip
 
     def __init__(self) -> None:
         self._round_trips: deque[int] = deque(maxlen=ROUND_TRIP_SAMPLES)
@@ -322,26 +325,17 @@ class Quality:
         """Each measurement as a multiple of the threshold at which it degrades the peer."""
         self._faults: list[Verdict] = []
         """The measurements that have reached their threshold, and not fallen below half of it."""
-
-    @property
-    def degradation(self) -> Verdict | None:
+        self.degradation: Verdict | None = None
         """What is wrong with the peer, if anything."""
-        return self._faults[0] if self._faults else None
-
-    @property
-    def round_trip_ns(self) -> int:
+        self.round_trip_ns = 0
         """The delay of the path itself, without queueing and pauses."""
-        return min(self._round_trips, default=0)
+        self.is_losing_packets = False
+        """Whether the loss is a quarter of what makes the peer lossy, or more."""
 
     @property
     def needs_observation(self) -> bool:
         """Whether something is amiss, so that pings must continue while the ring is idle."""
         return bool(self.degradation or self._pauses) or self.is_losing_packets
-
-    @property
-    def is_losing_packets(self) -> bool:
-        """Whether the loss is a quarter of what makes the peer lossy, or more."""
-        return 4 * self.severity[Verdict.LOSSY] >= 1
 
     def on_ping(self, now: Nanos) -> None:
         """Record a ping that was sent over all links."""
@@ -357,13 +351,14 @@ class Quality:
                 loss.discard_losses()
         if round_trip_ns is not None:
             self._round_trips.append(round_trip_ns)
+            self.round_trip_ns = min(self._round_trips)
 
     def on_pause(self, length_ns: int, now: Nanos) -> None:
         """Record that the peer has just answered after a pause or an outage."""
         self._pauses.append((now, length_ns))
 
     def update(self, timing: Timing, now: Nanos) -> None:
-        """Recompute `severity` and `degradation`."""
+        """Recompute `severity` and what follows from it."""
         window_ns = WINDOW_TIMEOUTS * timing.timeout_ns
         if self._pauses and now - self._pauses[-1][0] > PINGS_MIN * timing.heartbeat_ns:
             self._pauses.clear()
@@ -381,3 +376,5 @@ class Quality:
             for kind, severity in self.severity.items()
             if severity >= (0.5 if kind in self._faults else 1)
         ]
+        self.degradation = self._faults[0] if self._faults else None
+        self.is_losing_packets = 4 * self.severity[Verdict.LOSSY] >= 1

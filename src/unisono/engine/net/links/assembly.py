@@ -129,9 +129,9 @@ class Assembly(Generic[Tag]):
     @property
     def deadline(self) -> Nanos | None:
         """When the oldest partial frame expires, or None."""
-        for partial in self._partials.values():
-            return Nanos(partial.created_at + REASSEMBLY_TIMEOUT_NS)
-        return None
+        if not self._partials:
+            return None
+        return Nanos(next(iter(self._partials.values())).created_at + REASSEMBLY_TIMEOUT_NS)
 
     def expire(self, now: Nanos) -> int:
         """Discard the partial frames that have timed out, and return their number."""

@@ -136,8 +136,9 @@ class Link:
         """When the next ping or timeout is due, or None."""
         if not self._is_running:
             return None
-        timeouts = (self._down_at, self.quality.miss_at) if self.is_up else ()
-        return earliest(self._ping_at, self.path.deadline, *timeouts)
+        if not self.is_up:
+            return earliest(self._ping_at, self.path.deadline)
+        return earliest(self._ping_at, self.path.deadline, self._down_at, self.quality.miss_at)
 
     @property
     def _down_at(self) -> Nanos:
@@ -296,7 +297,8 @@ class Link:
         self.path.on_heartbeat_answered(sent, self.heartbeats.loss.percent, now)
         if time_ns in self._outstanding:
             del self._outstanding[time_ns]
-            self._expire_older_pings(time_ns)
+            if self._outstanding:
+                self._expire_older_pings(time_ns)
             if is_timely:
                 self._postpone_ping(sent)
                 self._count_pong(now)

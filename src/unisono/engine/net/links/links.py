@@ -76,6 +76,8 @@ class Links:
         )
         self._links = {config.number: self._make_link(config) for config in configs}
         self.numbers: tuple[int, ...] = tuple(sorted(self._links))
+        self.any_up = False
+        """Whether any link is up."""
         self.unsolicited_pongs = 0
         """The number of pongs that matched no outstanding ping."""
         self.frames_sent = 0
@@ -120,6 +122,7 @@ class Links:
         self._probes.clear()
         self._probes += waiting
         self.numbers = tuple(sorted(self._links))
+        self.any_up = any(link.is_up for link in self._links.values())
         self._mode = mode
         self._by_priority = _by_priority(self._links)
         self._choice = select_links(self._by_priority, mode)
@@ -164,11 +167,6 @@ class Links:
     def is_up(self, link: int) -> bool:
         """Return True if `link` exists and is up."""
         return link in self._links and self._links[link].is_up
-
-    @property
-    def any_up(self) -> bool:
-        """Whether any link is up."""
-        return any(link.is_up for link in self._links.values())
 
     @property
     def carries_frames(self) -> bool:
@@ -401,6 +399,7 @@ class Links:
 
     def _on_link_changed(self, number: int) -> None:
         self._changes.append((number, self._links[number].is_up))
+        self.any_up = any(link.is_up for link in self._links.values())
         self._choose()
 
     def _log_path(self, link: Link) -> None:
@@ -470,7 +469,7 @@ def update_quality(links: Sequence[Link], now: Nanos) -> list[Link]:
         for link in up
         if link.heartbeats.median_ns and not link.quality.is_unresponsive
     ]
-    best_ns = min(latencies, default=None)
+    best_ns = min(latencies) if latencies else None
     changed = []
     for link in up:
         was_degraded = bool(link.quality.problem)

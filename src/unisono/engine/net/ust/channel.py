@@ -263,7 +263,7 @@ class Channel:
                 return self.links.chosen()
 
     def _transmit(self, links: Sequence[int], packet: bytes) -> None:
-        paths = tuple((self.node, link) for link in links)
+        paths = tuple([(self.node, link) for link in links])
         self._effects.append(Transmit(paths, [packet]))
 
     def status(self) -> "PeerStatus":

@@ -413,7 +413,7 @@ _RECORD_CLASSES: Final[dict[RecordType, type[Record]]] = {
     RecordType.SPOILED: Corrupted,
 }
 _RECORD_TYPES: Final = {record: record_type for record_type, record in _RECORD_CLASSES.items()}
-_KNOWN_RECORD_TYPES: Final = {int(record_type) for record_type in RecordType}
+_KNOWN_RECORD_TYPES: Final = {int(record_type): record_type for record_type in RecordType}
 _ROTATE: Final = Struct(">?3x4sHH")
 assert _ROTATE.size == 12
 _ADDRESS_HEADER: Final = Struct(">BH")
@@ -470,10 +470,8 @@ def decode_records(body: Buffer) -> list[Record]:
                 f"invalid record of type {number}: length {length} with {end - offset} bytes "
                 f"remaining, reserved byte {zero} (expected 0)"
             )
-        if number in _KNOWN_RECORD_TYPES:
-            records.append(
-                _decode_record(RecordType(number), bytes(body[offset : offset + length]))
-            )
+        if (record_type := _KNOWN_RECORD_TYPES.get(number)) is not None:
+            records.append(_decode_record(record_type, bytes(body[offset : offset + length])))
         offset += length
     if offset != end:
         raise WireError(f"too many records in packet (maximum {RECORDS_MAX})")
@@ -481,20 +479,19 @@ def decode_records(body: Buffer) -> list[Record]:
 
 
 def _decode_record(record_type: RecordType, body: bytes) -> Record:
+    if (layout := _RECORD_LAYOUTS.get(record_type)) is not None:
+        if len(body) != layout.size:
+            raise WireError(
+                f"invalid {record_type.name} record size {len(body)}: expected {layout.size} bytes"
+            )
+        return _RECORD_CLASSES[record_type](*layout.unpack(body))
     if record_type is RecordType.PAD:
         return Pad(len(body))
     if record_type is RecordType.ROTATE:
         return _decode_rotate(body)
     if record_type is RecordType.PEERS:
         return _decode_peers(body)
-    if record_type is RecordType.CONTROL:
-        return _decode_control(body)
-    layout = _RECORD_LAYOUTS[record_type]
-    if len(body) != layout.size:
-        raise WireError(
-            f"invalid {record_type.name} record size {len(body)}: expected {layout.size} bytes"
-        )
-    return _RECORD_CLASSES[record_type](*layout.unpack(body))
+    return _decode_control(body)
 
 
 def _decode_control(body: bytes) -> Control:
