@@ -72,7 +72,7 @@ DEFAULT_UID: Final = 1_000
 """The default user ID and group ID of simulated processes."""
 EPOCH_NS: Final = 1_700_000_000 * SECOND
 """The wall-clock time at the start of a run."""
-SOCKET_DELAY_NS: Final = (5_000, 50_000)
+SOCKET_DELAYS_NS: Final = range(5_000, 50_001)
 """The range from which the latency of a local socket is sampled."""
 START_SPREAD_NS: Final = 50 * MS
 FORM_NS_MAX: Final = 60 * SECOND
@@ -833,4 +833,4 @@ class Cluster:
         return NodeId(node)
 
     def _draw_arrival_ns(self) -> int:
-        return self._world.now + self._random.randint(*SOCKET_DELAY_NS)
+        return self._world.scheduler.now + self._random.choice(SOCKET_DELAYS_NS)

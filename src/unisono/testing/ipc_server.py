@@ -408,7 +408,8 @@ class Direction:
 
     def schedule(self, call: Callable[..., None], *arguments: Any) -> None:
         """Schedule `call(*arguments)` to run at the other end, after all earlier calls."""
-        self._free_at = max(self._free_at, self._draw_arrival_ns())
+        if (arrival := self._draw_arrival_ns()) > self._free_at:
+            self._free_at = arrival
         self._at(self._free_at, call, *arguments)
 
 
@@ -477,11 +478,11 @@ class WatchableSocket:
     def _notify(self) -> None:
         """Run the readiness callbacks that are due."""
         while self._on_readable is not None and (self._arrived or self._peer_closed):
-            unread = next(iter(self._arrived), None)
+            unread = self._arrived[0] if self._arrived else None
             self._on_readable()
             # A reader may leave the socket alone until a later iteration of the loop, which would
             # never come if it were called again at once.
-            if unread is next(iter(self._arrived), None):
+            if unread is (self._arrived[0] if self._arrived else None):
                 self._schedule_reader()
                 break
         if self._on_writable is not None and self._is_writable():

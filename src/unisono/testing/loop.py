@@ -101,12 +101,11 @@ class _Task(asyncio.Task[Any]):
 class _Future(asyncio.Future[Any]):
     """A future that hashes by creation order."""
 
-    def __init__(self, *, ordinal: int, loop: asyncio.AbstractEventLoop) -> None:
-        self._ordinal = ordinal
-        super().__init__(loop=loop)
+    __slots__ = ("ordinal",)
+    ordinal: int
 
     def __hash__(self) -> int:
-        return self._ordinal
+        return self.ordinal
 
 
 class _AutojumpSelector(SelectSelector):
@@ -172,7 +171,9 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
     def create_future(self) -> asyncio.Future[Any]:
         """Return a future that hashes by creation order."""
-        return _Future(ordinal=next(self._ordinals), loop=self)
+        future = _Future(loop=self)
+        future.ordinal = next(self._ordinals)
+        return future
 
     def run_in_executor(
         self,

@@ -33,7 +33,7 @@ def fabric(links: int = 2) -> tuple[Fabric, Scheduler, list[tuple[NodeId, int, b
     subject = Fabric(scheduler, "test", QUIET_NETWORK, links)
     arrived: list[tuple[NodeId, int, bytes]] = []
     for node in (ONE, TWO):
-        subject.attach(node, lambda packet, source, link: arrived.append((source, link, packet)))
+        subject.attach(node, lambda link, packet, source: arrived.append((source, link, packet)))
     return subject, scheduler, arrived
 
 

@@ -10,8 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
+from functools import cache
 from random import Random
-from typing import Any, Final, cast, get_args
+from typing import Any, Final, NamedTuple, cast, get_args
 
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono.engine.config.settings import LinkSettings, RingSettings, Settings
@@ -117,14 +118,15 @@ class Addresses:
 
     def __init__(self, nodes: Sequence[NodeId]) -> None:
         self.positions: Final = {node: position for position, node in enumerate(nodes, 1)}
+        self.origin: Final = cache(lambda node, link: Origin(node, link, self.address(node, link)))
+        """Returns the origin of the packets that a node sends over a link."""
 
     def address(self, node: NodeId, link: int) -> str:
         """Return the node's address and port on the given link."""
         return f"10.{link}.0.{self.positions[node]}:{PORT + link}"
 
 
-@dataclass(frozen=True, slots=True)
-class Origin:
+class Origin(NamedTuple):
     """The apparent source of a packet. `node` is None if the address belongs to no node."""
 
     node: NodeId | None
@@ -186,10 +188,10 @@ class LinkedCluster(Cluster):
         return host
 
     def _attach(self, *hosts: SimulatedNode) -> None:
-        def deliver(packet: bytes, source: NodeId, link: int) -> None:
+        def deliver(link: int, packet: bytes, source: NodeId) -> None:
             for host in hosts:
                 if isinstance(host, LinkedNode):
-                    host.arrive_over(packet, source, link)
+                    host.arrive_over(link, packet, source)
 
         self.fabric.attach(hosts[0].node, deliver)
 
@@ -430,9 +432,9 @@ class LinkedNode(SimulatedNode):
 
     # -- input -------------------------------------------------------------------------------------
 
-    def arrive_over(self, packet: bytes, source: NodeId, link: int) -> None:
+    def arrive_over(self, link: int, packet: bytes, source: NodeId) -> None:
         """Receive a packet from another node."""
-        self.arrive_from(packet, Origin(source, link, self.addresses.address(source, link)))
+        self.arrive_from(packet, self.addresses.origin(source, link))
 
     def arrive_from(self, packet: bytes, origin: Origin) -> None:
         """Receive a packet whose origin may be spoofed."""
@@ -449,7 +451,8 @@ class LinkedNode(SimulatedNode):
             self._schedule_processing()
         elif not self._is_reading:
             self._is_reading = True
-            self.world.scheduler.after(self._read_ns, self._read_all, self.process.incarnation)
+            scheduler = self.world.scheduler
+            scheduler.at(scheduler.now + self._read_ns, self._read_all, self.process.incarnation)
 
     def _refuse(self, origin: Origin) -> None:
         """Answer a packet for a stopped daemon with a rate-limited port-unreachable error."""
@@ -490,13 +493,16 @@ class LinkedNode(SimulatedNode):
             self._drive()
 
     def _catch_up(self) -> None:
+        inbox, reads = self._inbox, 0
         while True:
-            for _ in range(min(READ_PER_WAKE_MAX, len(self._inbox))):
-                if self._inbox:
-                    self._read(*self._take())
+            while inbox and reads < READ_PER_WAKE_MAX:
+                reads += 1
+                packet, origin = self._take()
+                self._read(packet, origin)
             self._expire_due()
-            if not self._inbox or self.paused:
+            if not inbox or self.paused:
                 return
+            reads = 0
 
     def intercept(self, wrap: Callable[[Inlet], Inlet]) -> None:
         """Wrap the callback through which the transport passes datagrams to the ring."""
@@ -510,10 +516,9 @@ class LinkedNode(SimulatedNode):
         if transport is not None:
             run_effects(transport.drain, self._execute, lambda: self.transport is transport)
 
-    def _due(self) -> int | None:
-        due = super()._due()
+    def _set_timer(self, due: int | None) -> None:
         own: int | None = self.transport.deadline() if self.transport is not None else None
-        return own if due is None or (own is not None and own < due) else due
+        super()._set_timer(own if due is None or (own is not None and own < due) else due)
 
     def _expire_due(self) -> None:
         transport = self.transport
@@ -537,7 +542,7 @@ class LinkedNode(SimulatedNode):
         self.frames_sent += 1
         self._report_submitted(target, [datagram])
         self._send_frames(SendTo(target, datagram), [datagram], target)
-        self._set_timer()
+        self._set_timer(self.core.deadline() if self.core else None)
 
     def _send_all(self, effect: SendAll) -> None:
         self._observer.sent(effect.datagrams)
@@ -562,23 +567,25 @@ class LinkedNode(SimulatedNode):
         self._drive_transport()
 
     def _report_submitted(self, target: NodeId, frames: Sequence[bytes]) -> None:
-        for listener in self._submit_listeners:
+        if self._submit_listeners:
             for frame in frames:
-                listener(trace.FrameSubmitted(self._now, self.process, target, frame))
+                self.world.trace.emit(trace.FrameSubmitted(self._now, self.process, target, frame))
 
     def _transmit(self, effect: Transmit) -> None:
-        copies = [(path, packet) for path in effect.paths for packet in effect.packets]
         if self._is_sending_all and self.crash_in_send is not None:
             skips, choice = self.crash_in_send
             if not skips:
-                self._send_partially(copies, len(effect.packets), choice)
+                self._send_partially(effect, choice)
                 return
             self.crash_in_send = (skips - 1, choice)
-        for path, packet in copies:
-            self._send_packet(path, packet)
+        for path in effect.paths:
+            for packet in effect.packets:
+                self._send_packet(path, packet)
 
-    def _send_partially(self, copies: list[tuple[Path, bytes]], count: int, choice: int) -> None:
+    def _send_partially(self, effect: Transmit, choice: int) -> None:
         """Send some of the packets, ordered by path or by packet, and then crash."""
+        count = len(effect.packets)
+        copies = [(path, packet) for path in effect.paths for packet in effect.packets]
         if choice & 1:
             copies = [copy for first in range(count) for copy in copies[first::count]]
         for path, packet in copies[: (choice >> 1) % (len(copies) or 1)]:
@@ -587,8 +594,8 @@ class LinkedNode(SimulatedNode):
 
     def _send_packet(self, path: Path, packet: bytes) -> None:
         target, link = path
-        for listener in self._packet_listeners:
-            listener(trace.PacketSent(self._now, self.process, target, link, packet))
+        if self._packet_listeners:
+            self.world.trace.emit(trace.PacketSent(self._now, self.process, target, link, packet))
         self.fabric.send(self.node, target, link, packet)
 
     def _arrived(self, effect: FramesReceived) -> None:
@@ -603,9 +610,9 @@ class LinkedNode(SimulatedNode):
         assert core is not None
         if self._accept_listeners:
             seal = self._seal_of(datagram)
-            for listener in self._accept_listeners:
-                listener(trace.FrameAccepted(self._now, self.process, source, datagram, seal))
-        if self._take_direct(datagram, source):
+            fact = trace.FrameAccepted(self._now, self.process, source, datagram, seal)
+            self.world.trace.emit(fact)
+        if self.on_direct and self._take_direct(datagram, source):
             return
         self._observer.read(datagram)
         self._ring_has_input = self._has_input = True

@@ -3,6 +3,7 @@
 A payload starts with a serial number, followed by a pattern derived from that number.
 """
 
+from functools import lru_cache
 from hashlib import blake2b
 from typing import Final
 
@@ -10,17 +11,18 @@ NUMBER_BYTES: Final = 8
 _SIZE_SHIFT: Final = 64
 
 
-def key_of(group: bytes, *pieces: bytes | bytearray | memoryview) -> int:
+def key_of(group: bytes, payload: bytes | bytearray | memoryview) -> int:
     """Return a message's trace key, which combines its size with a hash of group and content.
 
     The hash has 64 bits because 32-bit checksums do collide in runs of a few thousand messages.
     """
-    content = blake2b(group, digest_size=8)
-    size = 0
-    for piece in pieces:
-        content.update(piece)
-        size += len(piece)
-    return size << _SIZE_SHIFT | int.from_bytes(content.digest(), "little")
+    return _key_of(group, bytes(payload))
+
+
+@lru_cache(maxsize=64)  # every node and every client delivers the same message
+def _key_of(group: bytes, payload: bytes) -> int:
+    digest = blake2b(group + payload, digest_size=8).digest()
+    return len(payload) << _SIZE_SHIFT | int.from_bytes(digest, "little")
 
 
 def size_of(key: int) -> int:

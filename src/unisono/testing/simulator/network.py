@@ -35,8 +35,8 @@ RECORDED_MAX: Final = 512
 Link: TypeAlias = tuple[NodeId, NodeId]
 """A (source, target) pair. Each direction is a separate link."""
 Inlet: TypeAlias = Callable[[bytes, NodeId], None]
-LinkInlet: TypeAlias = Callable[[bytes, NodeId, int], None]
-"""A callback that receives a packet, its source node and its link number."""
+LinkInlet: TypeAlias = Callable[[int, bytes, NodeId], None]
+"""A callback that receives a link number, a packet and its source node."""
 
 
 class DatagramKind(IntEnum):
@@ -599,9 +599,9 @@ class Fabric:
         """The number of packets dropped for exceeding the path MTU."""
 
     def attach(self, node: NodeId, inlet: LinkInlet) -> None:
-        """Register `inlet(packet, source, link)` to receive the packets for `node`."""
+        """Register `inlet(link, packet, source)` to receive the packets for `node`."""
         for link, plane in enumerate(self.planes):
-            plane.attach(node, partial(_deliver_on_link, inlet, link))
+            plane.attach(node, partial(inlet, link))
 
     def send(self, source: NodeId, target: NodeId, link: int, packet: bytes) -> None:
         """Send a packet over one link, which may delay, duplicate or drop it."""
@@ -717,7 +717,3 @@ class Fabric:
         self.max_payload[:] = [self.path_bytes] * len(self.planes)
         for plane in self.planes:
             plane.clear_faults(options)
-
-
-def _deliver_on_link(inlet: LinkInlet, link: int, packet: bytes, source: NodeId) -> None:
-    inlet(packet, source, link)

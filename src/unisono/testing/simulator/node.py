@@ -91,6 +91,8 @@ READING_NS: Final = 3 * MS
 MILLION: Final = 1_000_000
 SYNC: Final = "sync"
 """The pseudo-state for the part of `State.OPERATIONAL` in which the services synchronise."""
+_GATHER: Final = list(State).index(State.GATHER)
+"""The number by which the log identifies that state."""
 TRACED_EVENTS: Final = (
     Delivered,
     ConfigurationChanged,
@@ -198,6 +200,7 @@ class SimulatedNode:
         self._batch = 0
         self._clock = NodeClock(world.scheduler)
         self._observer = PacketObserver(self.process, world.trace, world.scheduler, world.epochs)
+        self._add = world.trace.add
         self._message_listeners = world.trace.subscribers(trace.MessageSent)
         self._handlers: dict[type, Callable[[Any], None]] = {
             SendTo: self._send_to,
@@ -513,7 +516,7 @@ class SimulatedNode:
 
     def _read(self, datagram: bytes, source: NodeId) -> None:
         core = self.core
-        if core is not None and not self._take_direct(datagram, source):
+        if core is not None and not (self.on_direct and self._take_direct(datagram, source)):
             self._observer.read(datagram)
             core.receive(datagram, source, self._clock.now)
             self._drive()
@@ -533,9 +536,13 @@ class SimulatedNode:
                     self._measure("kept multicasts", core.refused, BUFFERED_MULTICASTS_MAX)
             if self.trap is not None:
                 self._check_trap(self.trap)
-            if not effects and not self._submit_notification(core) and not self._read_client(core):
-                self._set_timer()
-                break
+            if not effects:
+                if self._notifications:
+                    core.submit(self._notifications.popleft(), self._clock.now)
+                    self._has_input = True
+                elif not (self.waiting and self._read_client(core)):
+                    self._set_timer(core.deadline())
+                    break
             while effects:
                 budget -= 1
                 if budget < 0:
@@ -564,16 +571,9 @@ class SimulatedNode:
             self.trap = None
             self.crash_after = trap.effects
 
-    def _submit_notification(self, core: NodeCore) -> bool:
-        if not self._notifications:
-            return False
-        core.submit(self._notifications.popleft(), self._clock.now)
-        self._has_input = True
-        return True
-
     def _read_client(self, core: NodeCore) -> bool:
         """Pass one client request to the core. Return False if none can be read."""
-        if not self.waiting or core.paused:
+        if core.paused:
             return False
         held = self._held
         at = next(
@@ -601,8 +601,8 @@ class SimulatedNode:
         self._has_input = True
         return True
 
-    def _set_timer(self) -> None:
-        due = self._due()
+    def _set_timer(self, due: int | None) -> None:
+        """Arrange to wake up by `due`, the core's deadline on this node's clock."""
         if due is None:
             return
         if self._clock.is_skewed:
@@ -611,10 +611,6 @@ class SimulatedNode:
         if timer_at is None or due < timer_at:
             self._timer_at = due
             self.world.scheduler.at(due, self._wake, self.process.incarnation, due)
-
-    def _due(self) -> int | None:
-        """Return the core's next deadline, or None if there is none."""
-        return None if self.core is None else self.core.deadline()
 
     def _wake(self, incarnation: int, due: int) -> None:
         if incarnation != self.process.incarnation or due != self._timer_at:
@@ -632,7 +628,7 @@ class SimulatedNode:
         if due is not None and due <= now:
             core.expire(now)
         elif not (self._notifications or self.waiting or self._has_input):
-            self._set_timer()
+            self._set_timer(due)
             return
         self._drive()
 
@@ -726,7 +722,7 @@ class SimulatedNode:
     def _on_log(self, effect: Log) -> None:
         log_events = self.world.log_events
         log_events[effect.event] = log_events.get(effect.event, 0) + 1
-        if effect.event is LogEvent.STATE_ENTERED and list(State)[effect.a] is State.GATHER:
+        if effect.a == _GATHER and effect.event is LogEvent.STATE_ENTERED:
             self.world.trace.emit(trace.Gathering(self._now, self.process))
 
     def _discard(self, effect: Discard) -> None:
@@ -785,9 +781,6 @@ class SimulatedNode:
     @property
     def _now(self) -> Nanos:
         return self.world.scheduler.now
-
-    def _add(self, record: trace.Record) -> None:
-        self.world.trace.add(record)
 
     def _measure(self, what: str, value: int, bound: int) -> None:
         self._add(trace.Measured(self._now, self.process, what, value, bound))

@@ -138,14 +138,18 @@ class PacketObserver:
 
     def read(self, datagram: bytes) -> None:
         """Observe a datagram that the node reads. Only messages are of interest."""
-        for carried in _cargo_of(datagram):
-            self.read(carried)
-        if datagram[_KIND : _KIND + 1] == _SLICE and _is_first_slice(datagram):
-            self.read(datagram[wire.SLICE_LAYOUT.size :])  # the node may come to have all of it
-        if datagram[_KIND : _KIND + 1] == _MCAST and self._mcast_received_listeners:
+        if not self._mcast_received_listeners:
+            return
+        kind = datagram[_KIND : _KIND + 1]
+        if kind == _MCAST:
             self._unreported.append(datagram)
             if len(self._unreported) >= UNREPORTED_MAX:
                 self._report_received()
+        elif kind == _SLICE and _is_first_slice(datagram):
+            self.read(datagram[wire.SLICE_LAYOUT.size :])  # the node may come to have all of it
+        else:
+            for carried in _cargo_of(datagram):
+                self.read(carried)
 
     def _report_received(self) -> None:
         """Report the current ring's multicasts that were read since the last report."""

@@ -30,13 +30,14 @@ class Scheduler:
         self.calls = 0
         self.calls_max = calls_max
         self.instant_calls_max = CALLS_PER_INSTANT_MAX
-        self._heap: list[tuple[int, int, Callable[..., None], tuple[Any, ...]]] = []
+        self._heap: list[tuple[Nanos, int, Callable[..., None], tuple[Any, ...]]] = []
         self._ordinal = 0
 
     def at(self, time: int, call: Callable[..., None], *arguments: Any) -> None:
         """Schedule `call(*arguments)` at `time`, or at the current time if that has passed."""
         self._ordinal += 1
-        heappush(self._heap, (max(time, self.now), self._ordinal, call, arguments))
+        due = Nanos(time) if time > self.now else self.now  # `max` takes four times as long
+        heappush(self._heap, (due, self._ordinal, call, arguments))
 
     def after(self, delay: int, call: Callable[..., None], *arguments: Any) -> None:
         """Schedule `call(*arguments)` to run `delay` nanoseconds from now."""
@@ -54,7 +55,7 @@ class Scheduler:
         while heap and heap[0][0] <= time:
             due, _, call, arguments = heappop(heap)
             if due > self.now:
-                self.now = Nanos(due)
+                self.now = due
                 spins = 0
             spins += 1
             if spins > self.instant_calls_max:
@@ -71,7 +72,8 @@ class Scheduler:
             call(*arguments)
             if stop is not None and stop():
                 return True
-        self.now = Nanos(max(time, self.now))
+        if time > self.now:
+            self.now = Nanos(time)
         return False
 
     @property

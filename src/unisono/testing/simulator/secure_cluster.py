@@ -330,7 +330,8 @@ class RecordingCipher:
 
     def record_encryption(self, key: bytes, nonce: bytes) -> None:
         """Report an encryption to the checkers."""
-        self._trace.emit(trace.Sealed(self._clock(), self._process, key, nonce))
+        if self._trace.subscribers(trace.Sealed):
+            self._trace.emit(trace.Sealed(self._clock(), self._process, key, nonce))
 
     def seal_of(self, frame: bytes) -> bytes:
         """Return the key and nonce from which `frame` was just decrypted, or b"" if not just one.
@@ -338,14 +339,15 @@ class RecordingCipher:
         If several decryptions had the same plaintext, prefer one that has not been returned before,
         since duplicates are decrypted before the receiver drops them.
         """
-        seals = [seal for seal, content in self.decrypted if content.endswith(frame)]
-        fresh = [seal for seal in seals if seal not in self._attributed]
-        if not fresh and any(_is_fragment(content, frame) for _, content in self.decrypted):
-            return b""
-        for seal in (fresh or seals)[:1]:
-            self._attributed.add(seal)
-            return seal
-        return b""
+        repeated = b""
+        for seal, content in self.decrypted:
+            if content.endswith(frame):
+                if seal not in self._attributed:
+                    self._attributed.add(seal)
+                    return seal
+                repeated = repeated or seal
+        is_fragmented = any(_is_fragment(content, frame) for _, content in self.decrypted)
+        return b"" if is_fragmented else repeated
 
     def reset_attribution(self) -> None:
         """Forget which frames were accepted, after the node has been rolled back."""

@@ -639,7 +639,7 @@ class Trace:
     def add(self, record: Record) -> None:
         """Append a record and pass it to the watchers and listeners. Their exceptions propagate."""
         lines = self._lines
-        lines.append(f"{record.time} {record}\n")
+        lines.append(f"{record.time} {record!s}\n")
         if len(lines) >= LINES_HASHED_AT_ONCE:
             self._digest()
         self.last.append(record)
