@@ -181,7 +181,8 @@ class SimulatedClient:
                 with contextlib.suppress(WireError):
                     for payload in decode_batch(batch):
                         self._delivered(trace.Member(node_id, pid), payload)
-                        self._committed(key_of(self.group, payload), transitional)
+                        if self._uncommitted:
+                            self._committed(key_of(self.group, payload), transitional)
             case stream_protocol.View(members, joined, left, quorate):
                 self._is_quorate = quorate
                 self._viewed(members, joined, left)

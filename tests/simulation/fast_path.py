@@ -5,10 +5,11 @@ comparison runs on two copies of the ring's state machine and leaves the origina
 """
 
 import copyreg
+import pickle
 from collections import deque
 from collections.abc import Callable
-from copy import deepcopy
 from enum import Enum
+from functools import cache
 from random import Random
 from types import MethodType
 from typing import Any, Final
@@ -27,8 +28,9 @@ COMPARED_CHANCE: Final = 0.3
 COMPARISONS_MAX: Final = 40
 CACHES: Final = {"_prefixes"}
 """Attributes that are pure caches, and are excluded from comparisons."""
+_ATOMS: Final = (int, type(None), float, str, bytes, Enum)
 
-# Lets deepcopy handle memoryviews.
+# Lets pickle handle memoryviews.
 copyreg.pickle(memoryview, lambda view: (memoryview, (bytes(view),)))
 
 
@@ -84,7 +86,7 @@ class RandomFastPath(FastPath):
 
 def compare_sending(totem: Totem, request: Multicast, now: Nanos) -> bool:
     """Return True if the fast path can send the message. Raises Violation if the paths differ."""
-    fast, general = deepcopy(totem), deepcopy(totem)
+    fast, general = _copy_twice(totem)
     effects = fast.try_fast_send(request.group, request.payload, now)
     if effects is not None:
         general.submit(request, now)
@@ -94,12 +96,18 @@ def compare_sending(totem: Totem, request: Multicast, now: Nanos) -> bool:
 
 def compare_receiving(totem: Totem, datagram: Buffer, source: NodeId | None, now: Nanos) -> bool:
     """Return True if the fast path accepts the datagram. Raises Violation if the paths differ."""
-    fast, general = deepcopy(totem), deepcopy(totem)
+    fast, general = _copy_twice(totem)
     delivered = fast.try_fast_receive(datagram, source, now)
     if delivered is not None:
         general.receive(datagram, source, now)
     _compare(fast, general, None if delivered is None else [delivered], now)
     return delivered is not None
+
+
+def _copy_twice(totem: Totem) -> tuple[Totem, Totem]:
+    """Return two deep copies, in a fraction of the time that `deepcopy` takes."""
+    state = pickle.dumps(totem)
+    return pickle.loads(state), pickle.loads(state)  # noqa: S301  # pickled on the previous line
 
 
 def _compare(fast: Totem, general: Totem, effects: list[Any] | None, now: Nanos) -> None:
@@ -125,7 +133,7 @@ def _effect_order(effect: object) -> int:
 
 def _state_of(value: object, memo: dict[int, object]) -> object:
     """Convert a state machine's state to nested lists and dicts that can be compared."""
-    if value is None or isinstance(value, int | float | str | bytes | Enum):
+    if isinstance(value, _ATOMS):
         return value
     if isinstance(value, memoryview | bytearray):
         return bytes(value)
@@ -137,15 +145,20 @@ def _state_of(value: object, memo: dict[int, object]) -> object:
         return {key: _state_of(item, memo) for key, item in value.items()}
     if id(value) in memo:  # the parts of a machine share objects
         return memo[id(value)]
-    names = [name for kind in type(value).__mro__ for name in getattr(kind, "__slots__", ())]
-    assert names, f"cannot compare {type(value).__name__}: it has no __slots__"
-    parts = {name: getattr(value, name) for name in names if name not in CACHES}
+    cls: type = type(value)
     memo[id(value)] = {
         name: _state_of(part, memo)
-        for name, part in parts.items()
-        if not isinstance(part, MethodType)
+        for name in _compared_slots(cls)
+        if not isinstance(part := getattr(value, name), MethodType)
     }
     return memo[id(value)]
+
+
+@cache
+def _compared_slots(cls: type) -> list[str]:
+    names = [name for kind in cls.__mro__ for name in getattr(kind, "__slots__", ())]
+    assert names, f"cannot compare {cls.__name__}: it has no __slots__"
+    return [name for name in names if name not in CACHES]
 
 
 def _difference(found: object, expected: object, where: str = "totem") -> str:

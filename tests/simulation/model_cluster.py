@@ -8,7 +8,7 @@ has no flow control, quorum is a simple majority, and a one-way cut acts as a pa
 import json
 import pickle
 from collections.abc import Callable, Iterable, Sequence
-from functools import partial
+from functools import lru_cache, partial
 from random import Random
 from types import SimpleNamespace
 from typing import Any, NamedTuple
@@ -127,18 +127,15 @@ class _Daemon:
             self._multicast(connection.member, reason)
 
     def _multicast(self, sender: _Member, body: bytes | Reason, *, is_safe: bool = False) -> None:
-        self._groups.send(Message((self.id, 0), pickle.dumps((sender, body)), is_safe))
+        self._groups.send(Message((self.id, 0), pickle.dumps((*sender, body)), is_safe))
 
     # -- from the model ----------------------------------------------------------------------------
 
     def deliver(self, message: Message | Membership) -> None:
         assert isinstance(message, Message) and message.data is not None
-        sender, body = pickle.loads(message.data)  # noqa: S301  # pickled by `_multicast`
+        sender, body = _unpack(message.data, message.is_safe)
         if isinstance(body, bytes):
-            flags = 0 if message.is_safe else stream.BATCH_TRANSITIONAL
-            self._notify(
-                sender.group, stream.encode_batch_frame(sender.node, sender.pid, body, flags)
-            )
+            self._notify(sender.group, body)
             return
         self._change({sender}, body)
         if sender in self._local and body is Reason.JOIN:
@@ -187,6 +184,16 @@ class _Daemon:
         for member, connection in self._local.items():
             if member.group == group and member in self.members:
                 self._unless_paused(connection.socket.send, frame)
+
+
+@lru_cache(maxsize=1)  # the daemons deliver a message one after the other
+def _unpack(data: bytes, is_safe: bool) -> tuple[_Member, bytes | Reason]:
+    """Return a multicast's sender, and either the frame for clients or why it joins or leaves."""
+    node, pid, group, body = pickle.loads(data)  # noqa: S301  # pickled by `_multicast`
+    if isinstance(body, bytes):
+        flags = 0 if is_safe else stream.BATCH_TRANSITIONAL
+        body = stream.encode_batch_frame(node, pid, body, flags)
+    return _Member(node, pid, group), body
 
 
 def _groups_of(members: Iterable[_Member]) -> set[bytes]:

@@ -3,7 +3,7 @@
 See docs/explanation/security.md, section 8 of NIST SP 800-38D, and RFC 6479.
 """
 
-from hashlib import blake2b
+from collections import defaultdict
 from struct import Struct
 from typing import Final
 
@@ -128,7 +128,7 @@ class NonceUniqueness(Checker):
     )
 
     def __init__(self) -> None:
-        self._nonces: dict[bytes, set[bytes]] = {}
+        self._nonces: defaultdict[bytes, set[bytes]] = defaultdict(set)
         self._writers: dict[bytes, NodeId] = {}
         self._ephemerals: dict[bytes, bytes] = {}
         self._pairs: dict[tuple[Process, NodeId, bytes], bytes] = {}
@@ -136,7 +136,7 @@ class NonceUniqueness(Checker):
     def on_sealed(self, fact: Sealed) -> None:
         """Check that only one node encrypts with this key, and that the nonce is new."""
         writer = self._writers.setdefault(fact.key, fact.process.node)
-        nonces = self._nonces.setdefault(fact.key, set())
+        nonces = self._nonces[fact.key]
         if writer != fact.process.node or fact.nonce in nonces:
             raise self.fail(
                 fact.time,
@@ -204,7 +204,7 @@ class SingleAcceptance(Checker):
         self._encrypted_at[fact.key + fact.nonce] = fact.time
 
     def on_frame_submitted(self, fact: FrameSubmitted) -> None:
-        frame = (fact.process.node, _digest(fact.frame))
+        frame = (fact.process.node, fact.frame)
         self._sent[frame] = self._sent.get(frame, 0) + 1
 
     def on_rolled_back(self, fact: RolledBack) -> None:
@@ -234,20 +234,15 @@ class SingleAcceptance(Checker):
                     f"{fact.process} accepted a frame from {fact.origin} that was encrypted at "
                     f"{encrypted_at} ns, before the receiver started",
                 )
-        digest = _digest(fact.frame)
-        key = (fact.process, fact.origin, digest)
+        key = (fact.process, fact.origin, fact.frame)
         accept_count = self._accept_counts[key] = self._accept_counts.get(key, 0) + 1
-        sent = self._sent.get((fact.origin, digest), 0)
+        sent = self._sent.get((fact.origin, fact.frame), 0)
         if accept_count > sent:
             raise self.fail(
                 fact.time,
                 f"{fact.process} accepted a {len(fact.frame)}-byte frame from {fact.origin} "
                 f"{accept_count} times, but it was sent {sent} times",
             )
-
-
-def _digest(frame: bytes) -> bytes:
-    return blake2b(frame, digest_size=16).digest()
 
 
 ALL_NODES = NodeId(0)
@@ -269,10 +264,10 @@ class Authenticity(Checker):
         self._sent: dict[tuple[NodeId, bytes], set[NodeId]] = {}
 
     def on_frame_submitted(self, fact: FrameSubmitted) -> None:
-        self._sent.setdefault((fact.process.node, _digest(fact.frame)), set()).add(fact.target)
+        self._sent.setdefault((fact.process.node, fact.frame), set()).add(fact.target)
 
     def on_frame_accepted(self, fact: FrameAccepted) -> None:
-        targets = self._sent.get((fact.origin, _digest(fact.frame)))
+        targets = self._sent.get((fact.origin, fact.frame))
         if targets is None:
             raise self.fail(
                 fact.time,

@@ -137,7 +137,7 @@ class GrayCluster(LinkedCluster):
         self.scheduler.after(self.poll_ns, self._poll)
         if self.liveness.settled:
             for node in self.nodes:
-                if len(self.meter.report(node).members) > 1:
+                if len(self.meter.members(node)) > 1:
                     self._oracle.forget(_down(node))
         self._report_health()
         for probe in self.probes.values():

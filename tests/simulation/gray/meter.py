@@ -50,8 +50,12 @@ class Meter:
         self._add_gap(report, node)
         return report
 
+    def members(self, node: NodeId) -> tuple[NodeId, ...]:
+        """Return the members of the node's current ring, or () if it has none."""
+        return self._report(node).members
+
     def _report(self, node: NodeId) -> Report:
-        return self._reports.setdefault(node, Report())
+        return self._reports.get(node) or self._reports.setdefault(node, Report())
 
     def _add_gap(self, report: Report, node: NodeId) -> None:
         gap_ns = self._scheduler.now - self._committed_at.get(node, self._reset_at)
