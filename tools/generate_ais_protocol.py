@@ -7,13 +7,14 @@ import sys
 from collections.abc import Iterator
 from enum import IntEnum
 from types import NoneType
-from typing import Any, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, get_args, get_origin, get_type_hints
 
 from tools.pages import REFERENCE, finish
 from unisono.ais.limits import AIS_ITEMS_MAX
 from unisono.ais.wire import ckpt, clm, evt, lck, msg, objects
 from unisono.ais.wire.messages import MESSAGES
 from unisono.ais.wire.objects import Response
+from unisono.ais.wire.records import Bound
 from unisono.ais.wire.stream import FrameKind, Goodbye, Hello, Welcome
 from unisono.ais.wire.versions import CLIENT_LEVELS
 
@@ -91,6 +92,12 @@ library can always write the widest one.
 | record | array |
 | list | array of at most {AIS_ITEMS_MAX:,} items |
 | optional | nil, or the value |
+
+The tables below give the maximum length of each list and byte string in a request. The daemon
+refuses a request that exceeds one without decoding the rest, and may do so before it has answered
+earlier requests. The code is TOO_BIG for the data of an event or a message, NOT_EXIST for the name
+of an existing section, BAD_HANDLE for an incarnation, and otherwise INVALID_PARAM. A request that
+is too short to have a message number closes the connection.
 
 `Hello` and `Goodbye` are not MessagePack. Their layout never changes, so that any two releases can
 report a version mismatch:
@@ -174,6 +181,13 @@ def kind_name(kind: Any) -> str:
     if kind in (int, bool, bytes):
         return {int: "integer", bool: "boolean", bytes: "byte string"}[kind]
     origin, arguments = get_origin(kind), get_args(kind)
+    if origin is Annotated:
+        inner_type, *_, bound = arguments
+        if not isinstance(bound, Bound):
+            return kind_name(inner_type)
+        if inner_type is bytes:
+            return f"byte string (up to {bound.length_max:,})"
+        return f"list (up to {bound.length_max:,}) of {kind_name(get_args(inner_type)[0])}"
     if origin is tuple:
         return f"list of {kind_name(arguments[0])}"
     if NoneType in arguments:
@@ -184,7 +198,7 @@ def kind_name(kind: Any) -> str:
 
 def fields(record: Any) -> str:
     """Return the fields of a record and their types."""
-    hints = get_type_hints(record)
+    hints = get_type_hints(record, include_extras=True)
     return "; ".join(f"{name}: {kind_name(hints[name])}" for name in record._fields) or "none"
 
 

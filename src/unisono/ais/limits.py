@@ -87,7 +87,7 @@ AIS_TIMERS_MAX: Final = 4_096
 AIS_REQUEST_BYTES_MAX: Final = CPG_ATOMIC_BYTES_MAX - KIB
 """The maximum size of a request, which must fit in one group message."""
 AIS_ITEMS_MAX: Final = 65_536
-"""The maximum length of any list in a message. It bounds the cost of decoding a hostile one."""
+"""The maximum length of any list in a message. Those in requests have lower bounds."""
 AIS_FAULTS_MAX: Final = 16
 """The maximum number of internal errors that are buffered until they are logged."""
 AIS_AUDIT_LINES_MAX: Final = 100

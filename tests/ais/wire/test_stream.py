@@ -84,6 +84,23 @@ def test_run_ends_at_sequence_gap_or_size_limit() -> None:
     ]
 
 
+@pytest.mark.parametrize("valid", [0, 1])
+@pytest.mark.parametrize("length", [0, 15, 16, 17])
+def test_run_ends_before_frame_without_message_number(valid: int, length: int) -> None:
+    """The bytes after the header look like a batchable request, but are not part of the frame."""
+    message = encode_message(Opened(5))
+    before = encode_frame(FrameKind.REQUEST, Opened(5), 1) * valid
+    data = before + HEADER.pack(length, FrameKind.REQUEST, bytes(3), 1 + valid) + message[:2]
+    frames = FrameReader(batchable=frozenset((message[:2],))).feed(data)
+    if valid:
+        assert [*split_run(next(frames).body)] == [message]
+    if length < HEADER.size:
+        with pytest.raises(WireError, match=f"invalid frame length {length}"):
+            next(frames)
+    else:
+        assert [*frames] == [Frame(FrameKind.REQUEST, 1 + valid, message[: length - HEADER.size])]
+
+
 def test_result_fast_path_matches_generic_encoding() -> None:
     for response in (DONE_RESPONSE, Response(CsError.OK, b"because"), Response(CsError.ACCESS)):
         assert encode_results(7, (response,)) == encode_frame(FrameKind.RESULT, response, 7)

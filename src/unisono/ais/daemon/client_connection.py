@@ -227,6 +227,8 @@ class ClientConnection:
             self._handler.request_run(self, frame.sequence, frame.requests, frame.body)
         elif frame.kind == FrameKind.REQUEST:
             self._check_sequence(frame)
+            if len(frame.body) < 2:
+                raise WireError(f"request of {len(frame.body)} bytes has no message number")
             if frame.body[:2] in _CLOSING_REQUESTS:
                 with suppress(WireError):  # reported when the request is executed
                     self._closing_requests[frame.sequence] = decode_message(frame.body)

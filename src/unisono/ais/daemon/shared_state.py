@@ -74,7 +74,7 @@ from unisono.ais.wire.objects import (
     Trust,
 )
 from unisono.ais.wire.records import encode
-from unisono.ais.wire.series import split_run
+from unisono.ais.wire.series import decode_run, split_run
 from unisono.ais.wire.versions import LEVELS, NO_LEVEL, UnsupportedLevel, check_level
 from unisono.engine.values import Gap, View
 from unisono.replication.admin import AIS_LOG_NAME, LOG, NO_OBJECTS, LogAdmin, create_admin_server
@@ -238,14 +238,17 @@ class SharedState:
             if self.driver and self.driver.explain_lost_peer():
                 reason = f"{self.unavailable_reason}; the request was not executed".encode()
             self._deliver(Reply(connection, sequence, Response(CsError.TRY_AGAIN, reason)))
-            return
-        body = with_steady_time(body, self._clocks.to_steady_time)
-        self.requests.add(connection, sequence, body)
-        self._send_soon()
+        elif refusal := self.state.check_bounds(body):
+            self._deliver(Reply(connection, sequence, refusal))
+        else:
+            body = with_steady_time(body, self._clocks.to_steady_time)
+            self.requests.add(connection, sequence, body)
+            self._send_soon()
 
     def request_run(self, connection: ConnectionId, sequence: int, run: bytes) -> None:
         """Submit a run of `BATCHABLE` requests, as one operation if possible."""
-        is_batchable = self.has_quorum and not is_costly(self.state, run)
+        is_valid = not any(self.state.check_bounds(series.first) for series in decode_run(run))
+        is_batchable = self.has_quorum and is_valid and not is_costly(self.state, run)
         if is_batchable and self.requests.add_run(connection, sequence, run):
             return
         for number, body in enumerate(split_run(run), sequence):

@@ -20,6 +20,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from unisono._base.errors import CsError
 from unisono.ais.limits import AIS_ENTRY_NAMES_BYTES_MAX, AIS_POLICY_ENTRIES_MAX
 from unisono.ais.services.context import RequestError
+from unisono.ais.wire.evt import Few
 from unisono.ais.wire.messages import MESSAGES
 from unisono.ais.wire.objects import (
     ALL_RIGHTS,
@@ -45,7 +46,7 @@ _FLAGS: Final = {"owner": "is_owner", "same": "is_same", "everybody": "everybody
 _EMPTY_ENTRY: Final = Entry(0)
 _DEFAULT_NAMESPACE: Final = Namespace(b"", (Entry(0, everybody=True),))
 _POLICY_FIELDS: Final = {
-    kind: [name for name, annotation in kind.__annotations__.items() if annotation == Policy]
+    kind: [name for name, each in kind.__annotations__.items() if each in (Policy, Few[Entry])]
     for kind in MESSAGES.values()
 }
 """The fields that contain policy entries, by message type."""

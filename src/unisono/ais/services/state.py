@@ -52,6 +52,7 @@ from unisono.ais.services.policy import (
     decide,
     find_rule,
 )
+from unisono.ais.wire.bounds import check_record
 from unisono.ais.wire.messages import (
     DONE,
     MESSAGES,
@@ -689,6 +690,12 @@ class State:
         return self.collections[request.kind].list_objects(connection, request)
 
     # -- Interface for the daemon ------------------------------------------------------------------
+
+    def check_bounds(self, data: bytes) -> Response | None:
+        """Return the refusal for a request that must not be decoded, because that may be costly."""
+        kind = MESSAGES.get(int.from_bytes(data[:2], "little"))
+        is_decoded = kind in self._handlers and len(data) <= AIS_REQUEST_BYTES_MAX  # see `_read`
+        return check_record(kind, data[2:]) if is_decoded else None
 
     def dry_run(self, connection: ConnectionId, data: bytes) -> Response | None:
         """Evaluate a request without changing the state.

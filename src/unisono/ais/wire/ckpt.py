@@ -5,13 +5,19 @@ AIS specification.
 """
 
 from enum import IntEnum
-from typing import Final, NamedTuple
+from typing import Annotated, Final, NamedTuple, TypeAlias
 
-from unisono.ais.wire.objects import END, Entry
-from unisono.ais.wire.records import Int, Items
+from unisono._base.errors import CsError
+from unisono.ais.limits import AIS_NAME_BYTES_MAX, AIS_PARTS_MAX, AIS_SECTION_BYTES_MAX
+from unisono.ais.wire.objects import END, Incarnation, Name, Policy
+from unisono.ais.wire.records import Bound, Int, Items, T
 
 WHOLE_CHECKPOINT: Final = -1
 """The `part` of a NOT_EXIST response that is not about a section, which may well exist."""
+_Section: TypeAlias = Annotated[bytes, Bound(AIS_NAME_BYTES_MAX, CsError.NOT_EXIST)]
+"""The name of an existing section."""
+_Data: TypeAlias = Annotated[bytes, Bound(AIS_SECTION_BYTES_MAX)]
+_Parts: TypeAlias = Annotated[Items[T], Bound(AIS_PARTS_MAX)]
 
 
 class CheckpointFlag(IntEnum):
@@ -74,14 +80,14 @@ class CheckpointAttributes(NamedTuple):
 class OpenCheckpoint(NamedTuple):
     """A request to open or create a checkpoint. The result is `Opened`."""
 
-    name: bytes
+    name: Name
     flags: Int
     attributes: CheckpointAttributes | None = None
     """The creation attributes. Required with the CREATE flag and forbidden without it."""
-    policy: Items[Entry] = ()
-    expect: Items[Entry] = ()
+    policy: Policy = ()
+    expect: Policy = ()
     timeout: Int = END
-    incarnation: bytes = b""
+    incarnation: Incarnation = b""
 
 
 class SetRetention(NamedTuple):
@@ -107,33 +113,33 @@ class CreateSection(NamedTuple):
     """A request to create a section. The result is `SectionName`."""
 
     handle: Int
-    section: bytes
+    section: Name
     """The section name. If empty, the service generates one."""
     expires: Int = END
-    data: bytes = b""
+    data: _Data = b""
 
 
 class DeleteSection(NamedTuple):
     """A request to delete a named section. The unnamed section cannot be deleted."""
 
     handle: Int
-    section: bytes
+    section: _Section
 
 
 class SetExpiration(NamedTuple):
     """A request to set a section's absolute expiration time. `END` means that it never expires."""
 
     handle: Int
-    section: bytes
+    section: _Section
     expires: Int
 
 
 class Part(NamedTuple):
     """One part of a checkpoint write: `data` to store in `section` at byte `offset`."""
 
-    section: bytes
+    section: _Section
     offset: Int
-    data: bytes
+    data: _Data
 
 
 class Write(NamedTuple):
@@ -143,15 +149,15 @@ class Write(NamedTuple):
     """
 
     handle: Int
-    parts: Items[Part]
+    parts: _Parts[Part]
 
 
 class Overwrite(NamedTuple):
     """A request to replace the entire contents of a section."""
 
     handle: Int
-    section: bytes
-    data: bytes
+    section: _Section
+    data: _Data
 
 
 class Range(NamedTuple):
@@ -160,7 +166,7 @@ class Range(NamedTuple):
     By default the range covers the whole section.
     """
 
-    section: bytes
+    section: _Section
     offset: Int = 0
     size: Int = END
     """The maximum number of bytes to read."""
@@ -170,7 +176,7 @@ class Read(NamedTuple):
     """A request to read ranges from a checkpoint. The result is `ReadData`."""
 
     handle: Int
-    ranges: Items[Range]
+    ranges: _Parts[Range]
 
 
 class Iterate(NamedTuple):
@@ -187,12 +193,12 @@ class Iterate(NamedTuple):
 class NextSection(NamedTuple):
     """A request for the status of the first of `sections` that still exists.
 
-    The result is `SectionStatus`, or the error NO_SECTIONS if none exists. Clients should send only
-    a few of the remaining names at a time.
+    The result is `SectionStatus`, or the error NO_SECTIONS if none exists. Clients send the
+    remaining names in portions.
     """
 
     handle: Int
-    sections: Items[bytes]
+    sections: _Parts[_Section]
 
 
 class Synchronize(NamedTuple):

@@ -5,10 +5,12 @@ values match the AIS specification.
 """
 
 from enum import IntEnum
-from typing import Final, NamedTuple
+from typing import Annotated, Final, NamedTuple, TypeAlias
 
-from unisono.ais.wire.objects import END, Entry, Principal
-from unisono.ais.wire.records import Int, Items
+from unisono._base.errors import CsError
+from unisono.ais.limits import AIS_EVENT_BYTES_MAX, AIS_PATTERN_BYTES_MAX, AIS_PATTERNS_MAX
+from unisono.ais.wire.objects import END, Entry, Incarnation, Name, Policy, Principal
+from unisono.ais.wire.records import Bound, Int, Items, T
 
 LOST: Final = 1
 """The ID of the special event that reports a delivery queue overflow."""
@@ -16,6 +18,8 @@ LOST_PATTERN: Final = b"SA_EVT_LOST_EVENT_PATTERN"
 LOWEST_PRIORITY: Final = 3
 """The lowest event priority. The highest is 0."""
 SAME_SENDER: Final = (Entry(0, is_same=True),)
+Few: TypeAlias = Annotated[Items[T], Bound(AIS_PATTERNS_MAX)]
+_Pattern: TypeAlias = Annotated[bytes, Bound(AIS_PATTERN_BYTES_MAX)]
 
 
 class ChannelFlag(IntEnum):
@@ -47,33 +51,33 @@ class Filter(NamedTuple):
 
     kind: FilterKind
     """How `data` is compared with the pattern."""
-    data: bytes = b""
+    data: _Pattern = b""
     """The prefix, suffix or exact value to match. `FilterKind.PASS_ALL` ignores it."""
 
 
 class OpenChannel(NamedTuple):
     """A request to open or create an event channel. The result is `Opened`."""
 
-    name: bytes
+    name: Name
     flags: Int
-    policy: Items[Entry] = ()
-    expect: Items[Entry] = ()
+    policy: Policy = ()
+    expect: Policy = ()
     timeout: Int = END
-    incarnation: bytes = b""
+    incarnation: Incarnation = b""
 
 
 class Publish(NamedTuple):
     """A request to publish an event. The result is `Published`."""
 
     handle: Int
-    patterns: Items[bytes]
-    data: bytes = b""
+    patterns: Few[_Pattern]
+    data: Annotated[bytes, Bound(AIS_EVENT_BYTES_MAX, CsError.TOO_BIG)] = b""
     priority: Int = LOWEST_PRIORITY
     retention: Int = 0
     """How long the event is retained for later subscribers, in nanoseconds."""
-    claim: bytes = b""
+    claim: _Pattern = b""
     """The name that the publisher claims. It is not verified."""
-    audience: Items[Entry] = ()
+    audience: Few[Entry] = ()
     """The principals that may receive the event. If empty, only the channel's policy applies."""
 
 
@@ -86,8 +90,8 @@ class Subscribe(NamedTuple):
     handle: Int
     subscription: Int
     """The subscription ID, chosen by the caller."""
-    filters: Items[Filter]
-    senders: Items[Entry] = SAME_SENDER
+    filters: Few[Filter]
+    senders: Few[Entry] = SAME_SENDER
     """The accepted publishers. `is_owner` and `is_same` refer to the subscriber."""
 
 

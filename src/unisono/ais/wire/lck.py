@@ -7,8 +7,8 @@ flag and status values match the AIS specification.
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from unisono.ais.wire.objects import END, ConnectionId, Entry, Principal
-from unisono.ais.wire.records import Int, Items
+from unisono.ais.wire.objects import END, ConnectionId, Incarnation, Name, Policy, Principal
+from unisono.ais.wire.records import Int
 
 
 class LockMode(IntEnum):
@@ -47,12 +47,12 @@ class LockStatus(IntEnum):
 class OpenResource(NamedTuple):
     """A request to open or create a lock resource. The result is `Opened`."""
 
-    name: bytes
+    name: Name
     creates: bool = False
-    policy: Items[Entry] = ()
-    expect: Items[Entry] = ()
+    policy: Policy = ()
+    expect: Policy = ()
     timeout: Int = END
-    incarnation: bytes = b""
+    incarnation: Incarnation = b""
 
 
 class Lock(NamedTuple):

@@ -5,14 +5,18 @@ Flag, policy and change values match the AIS specification.
 """
 
 from enum import IntEnum
-from typing import Final, NamedTuple
+from typing import Annotated, Final, NamedTuple, TypeAlias
 
-from unisono.ais.wire.objects import END, Entry, Principal
-from unisono.ais.wire.records import Int, Items
+from unisono._base.errors import CsError
+from unisono.ais.limits import AIS_MESSAGE_BYTES_MAX
+from unisono.ais.wire.objects import END, Incarnation, Name, Policy, Principal
+from unisono.ais.wire.records import Bound, Int, Items
 
 PRIORITIES: Final = 4
 """The number of message priorities. Priority 0 is the highest."""
 NO_REPLY: Final = -1
+_PerPriority: TypeAlias = Annotated[Items[Int], Bound(PRIORITIES)]
+_Data: TypeAlias = Annotated[bytes, Bound(AIS_MESSAGE_BYTES_MAX, CsError.TOO_BIG)]
 
 
 class QueueFlag(IntEnum):
@@ -65,7 +69,7 @@ class QueueAttributes(NamedTuple):
         16384
     """
 
-    sizes: Items[Int]
+    sizes: _PerPriority
     """The capacity of each of the four priority areas, in bytes."""
     is_persistent: bool = False
     """Whether the queue exists until it is unlinked."""
@@ -76,23 +80,23 @@ class QueueAttributes(NamedTuple):
 class OpenQueue(NamedTuple):
     """A request to open a queue for reading, which is exclusive. The result is `Opened`."""
 
-    name: bytes
+    name: Name
     flags: Int = 0
     attributes: QueueAttributes | None = None
     """The creation attributes. Required with the CREATE flag and forbidden without it."""
-    policy: Items[Entry] = ()
-    expect: Items[Entry] = ()
+    policy: Policy = ()
+    expect: Policy = ()
     timeout: Int = END
-    incarnation: bytes = b""
+    incarnation: Incarnation = b""
 
 
 class GetQueueStatus(NamedTuple):
     """A request for the status of a queue. The result is `QueueStatus`."""
 
-    name: bytes
+    name: Name
     as_admin: bool = False
-    expect: Items[Entry] = ()
-    incarnation: bytes = b""
+    expect: Policy = ()
+    incarnation: Incarnation = b""
 
 
 class SetQueueRetention(NamedTuple):
@@ -109,8 +113,8 @@ class SetThresholds(NamedTuple):
     """
 
     handle: Int
-    full: Items[Int]
-    free: Items[Int]
+    full: _PerPriority
+    free: _PerPriority
 
 
 class Get(NamedTuple):
@@ -137,15 +141,15 @@ class Send(NamedTuple):
     The result is `Done` or, if a reply is expected, `Replied`.
     """
 
-    destination: bytes
-    data: bytes = b""
+    destination: Name
+    data: _Data = b""
     priority: Int = PRIORITIES - 1
     type: Int = 0
     version: Int = 0
-    claim: bytes = b""
+    claim: Name = b""
     """The name that the sender claims. It is not verified."""
     reply_bytes_max: Int = NO_REPLY
-    expect: Items[Entry] = ()
+    expect: Policy = ()
     """The accepted owners of the group and its queues. Unless empty, it covers readers too."""
     timeout: Int = END
 
@@ -154,35 +158,35 @@ class Reply(NamedTuple):
     """A request to reply to a message that the same connection has received."""
 
     message: Int
-    data: bytes = b""
+    data: _Data = b""
     type: Int = 0
     version: Int = 0
-    claim: bytes = b""
+    claim: Name = b""
     timeout: Int = END
 
 
 class CreateGroup(NamedTuple):
     """A request to create a queue group. `Unlink` deletes the group."""
 
-    name: bytes
+    name: Name
     selection: GroupPolicy = GroupPolicy.ROUND_ROBIN
-    policy: Items[Entry] = ()
+    policy: Policy = ()
 
 
 class InsertQueue(NamedTuple):
     """A request to add a queue to a group."""
 
-    group: bytes
-    queue: bytes
-    expect: Items[Entry] = ()
+    group: Name
+    queue: Name
+    expect: Policy = ()
 
 
 class RemoveQueue(NamedTuple):
     """A request to remove a queue from a group."""
 
-    group: bytes
-    queue: bytes
-    expect: Items[Entry] = ()
+    group: Name
+    queue: Name
+    expect: Policy = ()
 
 
 class TrackGroup(NamedTuple):
@@ -192,10 +196,10 @@ class TrackGroup(NamedTuple):
     handle is closed.
     """
 
-    name: bytes
+    name: Name
     flags: Int
-    expect: Items[Entry] = ()
-    incarnation: bytes = b""
+    expect: Policy = ()
+    incarnation: Incarnation = b""
 
 
 # -- Results and notifications ---------------------------------------------------------------------

@@ -17,13 +17,16 @@ These fields have the same meaning in the requests of all services:
 """
 
 from enum import IntEnum
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Annotated, Any, Final, NamedTuple, TypeAlias
 
+from unisono._base.errors import CsError
+from unisono._base.limits import AIS_GROUPS_MAX
 from unisono.ais.limits import (
     AIS_BYTES_MAX,
     AIS_BYTES_PER_USER_MAX,
     AIS_CONNECTIONS_MAX,
     AIS_CONNECTIONS_PER_USER_MAX,
+    AIS_ENTRY_NAMES_BYTES_MAX,
     AIS_GRACE_SECONDS,
     AIS_HANDLES_MAX,
     AIS_HANDLES_PER_USER_MAX,
@@ -31,19 +34,25 @@ from unisono.ais.limits import (
     AIS_LOCKS_PER_USER_MAX,
     AIS_MESSAGES_MAX,
     AIS_MESSAGES_PER_USER_MAX,
+    AIS_NAME_BYTES_MAX,
     AIS_OBJECTS_MAX,
     AIS_OBJECTS_PER_USER_MAX,
+    AIS_POLICY_ENTRIES_MAX,
     AIS_RESPONSE_BYTES_MAX,
     AIS_RESPONSE_BYTES_PER_USER_MAX,
     AIS_RETAINED_EVENTS_MAX,
     AIS_RETAINED_EVENTS_PER_USER_MAX,
 )
-from unisono.ais.wire.records import Int, Items
+from unisono.ais.wire.records import Bound, Int, Items
 
 ANY: Final = -1
 """The wildcard value in a policy entry. It is never a valid user ID."""
 END: Final = (1 << 63) - 1
 """A time later than any other (SA_TIME_END)."""
+Name: TypeAlias = Annotated[bytes, Bound(AIS_NAME_BYTES_MAX)]
+Incarnation: TypeAlias = Annotated[bytes, Bound(16, CsError.BAD_HANDLE)]
+_Text: TypeAlias = Annotated[bytes, Bound(AIS_ENTRY_NAMES_BYTES_MAX)]
+_GROUPS: Final = Bound(2 * AIS_GROUPS_MAX)
 
 
 def add_duration(time: int, duration: int) -> int:
@@ -141,11 +150,11 @@ class Principal(NamedTuple):
     """The effective group ID at the time of connection."""
     realm: Int = 0
     """The set of nodes on which the same ID denotes the same user."""
-    user: bytes = b""
+    user: _Text = b""
     """The user name, if the realm compares names rather than IDs."""
-    group: bytes = b""
+    group: _Text = b""
     """The name of the primary group, if the realm compares names rather than IDs."""
-    groups: Items[Int] = ()
+    groups: Annotated[Items[Int], _GROUPS] = ()
     """The supplementary group IDs."""
     pid: Int = 0
     """The process ID, for information only, or 0 if it is not visible."""
@@ -153,9 +162,9 @@ class Principal(NamedTuple):
     """A value that distinguishes the process from a later one with the same PID."""
     flags: Int = 0
     """Flags that mark the credentials as incomplete or untrusted, or 0 if there are none."""
-    label: bytes = b""
+    label: _Text = b""
     """The label assigned by a Linux security module, if any."""
-    group_names: Items[bytes] = ()
+    group_names: Annotated[Items[_Text], _GROUPS] = ()
     """The names of the supplementary groups, if the realm compares names."""
 
     @property
@@ -201,9 +210,9 @@ class Entry(NamedTuple):
     realm: Int = ANY
     """The realm to match. With -1, users and groups are those of the owner's realm."""
     node: Int = ANY
-    user: bytes = b""
-    group: bytes = b""
-    label: bytes = b""
+    user: _Text = b""
+    group: _Text = b""
+    label: _Text = b""
     is_owner: bool = False
     """Whether the client must have the same user as the object's owner."""
     is_same: bool = False
@@ -213,7 +222,7 @@ class Entry(NamedTuple):
     denies: bool = False
 
 
-Policy: TypeAlias = Items[Entry]
+Policy: TypeAlias = Annotated[Items[Entry], Bound(AIS_POLICY_ENTRIES_MAX)]
 EVERYBODY: Final[Policy] = (Entry(0, everybody=True),)
 """A value for `senders` or `expect` that matches any client."""
 SAME_CREDENTIALS: Final[Policy] = (Entry(ALL_RIGHTS, is_same=True),)
@@ -343,28 +352,28 @@ class Unlink(NamedTuple):
     """A request to remove an object's name. The object exists until its last handle is closed."""
 
     kind: Kind
-    name: bytes
+    name: Name
     as_admin: bool = False
     """Whether root overrides the policy to inspect or remove other users' objects. This is audited.
     """
-    expect: Items[Entry] = ()
+    expect: Policy = ()
 
 
 class SetPolicy(NamedTuple):
     """A request to replace an object's policy. Handles that it no longer permits are closed."""
 
     kind: Kind
-    name: bytes
-    policy: Items[Entry]
+    name: Name
+    policy: Policy
     as_admin: bool = False
-    expect: Items[Entry] = ()
+    expect: Policy = ()
 
 
 class CheckAccess(NamedTuple):
     """A request to check a principal's permissions on an object. The caller needs STATUS."""
 
     kind: Kind
-    name: bytes
+    name: Name
     principal: Principal
     """The principal to check. If its realm is `ANY`, the rule of its node is applied first."""
     rights: Int

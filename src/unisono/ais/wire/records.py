@@ -4,17 +4,18 @@ A record is a named tuple or a `Record`, and is encoded as an array of its field
 deterministic: equal values give equal bytes, provided that their dicts are in the same order.
 
 Messages come from untrusted clients, so their fields use the bounded types `Int` and `Items`.
-Nesting is bounded too, because no message type is recursive or contains `Any`.
+Nesting is bounded too, because no message type is recursive or contains `Any`. Each list and string
+in a request also has a `Bound` of its own, which the module `bounds` enforces.
 """
 
 from collections import deque
 from functools import cache
-from typing import Annotated, Any, Final, TypeAlias, TypeVar, get_args
+from typing import Annotated, Any, Final, NamedTuple, TypeAlias, TypeVar, get_args
 
 from msgspec import DecodeError, Meta, Struct, convert
 from msgspec.msgpack import Decoder, Encoder
 
-from unisono._base.errors import WireError
+from unisono._base.errors import CsError, WireError
 from unisono.ais.limits import AIS_ITEMS_MAX
 
 T = TypeVar("T")
@@ -22,6 +23,13 @@ Int: TypeAlias = Annotated[int, Meta(le=(1 << 63) - 1)]
 """A signed 64-bit integer. MessagePack also has unsigned ones, which could overflow in a sum."""
 Items: TypeAlias = Annotated[tuple[T, ...], Meta(max_length=AIS_ITEMS_MAX)]
 """A tuple whose length is checked before anything is allocated for it."""
+
+
+class Bound(NamedTuple):
+    """An annotation with a field's maximum length, and the error for a request that exceeds it."""
+
+    length_max: int
+    code: CsError = CsError.INVALID_PARAM
 
 
 class Record(Struct, array_like=True, forbid_unknown_fields=True):

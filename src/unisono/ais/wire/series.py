@@ -15,13 +15,14 @@ from msgspec import DecodeError
 from msgspec.msgpack import Decoder
 
 from unisono._base.errors import WireError
+from unisono.ais.wire.bounds import with_bounds
 from unisono.ais.wire.ckpt import Overwrite
 from unisono.ais.wire.evt import Publish
 from unisono.ais.wire.messages import NUMBERS, decode_message, encode_message
 from unisono.ais.wire.records import Items, decode, encode
 
 _DECODERS: Final[dict[bytes, Decoder[Any]]] = {
-    NUMBERS[kind]: Decoder(kind) for kind in (Publish, Overwrite)
+    NUMBERS[kind]: Decoder(with_bounds(kind)) for kind in (Publish, Overwrite)
 }
 _VARYING: Final[dict[bytes, Any]] = {
     NUMBERS[Publish]: Items[tuple[Items[bytes], bytes]],
@@ -59,13 +60,16 @@ class Series(NamedTuple):
 
 
 def encode_run(messages: Iterable[bytes]) -> bytes:
-    """Encode consecutive requests as the body of a REQUESTS operation."""
+    """Encode consecutive requests as the body of a REQUESTS operation.
+
+    A request that is malformed or exceeds a bound is always the first of its series.
+    """
     run: list[tuple[bytes, list[Any]]] = []
     previous = None
     for message in messages:
         try:
             request = _DECODERS[message[:2]].decode(message[2:])
-        except (KeyError, DecodeError):  # an error is reported when the request is executed
+        except (KeyError, DecodeError):  # the error is reported later
             run.append((message, []))
             previous = None
             continue

@@ -238,8 +238,10 @@ class FrameReader:
         while size - offset >= HEADER.size:
             length, kind, zeros, number = HEADER.unpack_from(data, offset)
             body = offset + HEADER.size
+            # A shorter frame would take its message number from the frame after it.
             if (
-                data[body : body + 2] not in self.batchable
+                length < HEADER.size + 2
+                or data[body : body + 2] not in self.batchable
                 or offset + length > last
                 or (kind, zeros, number) != (FrameKind.REQUEST, _ZEROS, sequence)
             ):
