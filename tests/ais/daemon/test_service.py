@@ -41,10 +41,10 @@ async def test_client_reads_its_own_write(services: Services) -> None:
     assert services.audit("op=create", "res=allow", "obj=x")
 
 
-async def test_requests_are_answered_across_time_slices(
+async def test_requests_are_answered_across_turns(
     services: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(client_connection, "TIME_SLICE_SECONDS", -1)
+    monkeypatch.setattr(client_connection, "TURN_SECONDS", -1)
     await services.start(1)
     client = await services.connect(1)
     handle = (await client.ask(OpenCheckpoint(b"x", 7, ONE_SECTION))).handle

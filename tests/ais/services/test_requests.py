@@ -30,7 +30,7 @@ from unisono.ais.wire.objects import (
 )
 from unisono.ais.wire.records import encode
 
-ANN, BOB = (0, 1001, b""), (0, 1002, b"")
+ANN, BOB = 1001, 1002
 ME = ConnectionId(1, 1, 1)
 OPEN = encode_message(OpenCheckpoint(b"x", 7, CheckpointAttributes(1, 9, 0, 1, 9, 0)))
 ASK = encode_message(GetLimits())
@@ -48,12 +48,12 @@ def test_users_are_served_round_robin() -> None:
     queue.add(BOB, Operation(OperationType.REQUEST, ME, 0, 77, body=bytes(100)))
     assert queue.size(ANN) == 10 * (100 + AIS_OPERATION_OVERHEAD_BYTES)
     of_three = 3 * (100 + AIS_OPERATION_OVERHEAD_BYTES)
-    assert [item.sequence for item in queue.take(of_three)] == [0, 77, 1]
-    assert [item.sequence for item in queue.take(1)] == [2]
+    assert [item.sequence for _, item in queue.take(of_three)] == [0, 77, 1]
+    assert [item.sequence for _, item in queue.take(1)] == [2]
     assert (queue.size(ANN), queue.size(BOB)) == (7 * (100 + AIS_OPERATION_OVERHEAD_BYTES), 0)
     queue.add(BOB, Operation(OperationType.DISCONNECT, ME, 0))
     assert len(queue.drop_requests()) == 7
-    assert [item.input for item in queue.take(1000)] == [OperationType.DISCONNECT]
+    assert [item.input for _, item in queue.take(1000)] == [OperationType.DISCONNECT]
     assert not queue
 
 
@@ -92,7 +92,7 @@ def test_query_sees_earlier_write() -> None:
     assert [item.sequence for item in written] == [1]
     assert not has_waiting_queries(requests)  # its operation must be sent first
     requests.written(written[0])
-    assert requests.take_waiting() == [ME]
+    assert requests.take_waiting() == {ANN: [ME]}
     state.apply(encode_operation(written[0]))
     state.drain()
     (reply,) = requests.dry_run([ME])
@@ -111,12 +111,12 @@ def test_clients_of_one_user_share_query_budget(
     requests = Requests(state, lambda _: None, lambda connection: True)
     for number, account in enumerate((ANN, ANN, BOB), 1):
         client = ConnectionId(1, 1, number)
-        principal = encode(Principal(1, account[1], 100))
+        principal = encode(Principal(1, account, 100))
         state.apply(encode_operation(Operation(OperationType.CONNECT, client, 1, body=principal)))
         requests.begin(client, account)
         for sequence in range(1, 5):
             requests.add(client, sequence, ASK)
-    replies = requests.dry_run(requests.take_waiting())
+    replies = [each for one in requests.take_waiting().values() for each in requests.dry_run(one)]
     assert [(reply.connection.number, reply.sequence) for reply in replies] == [
         (1, 1), (1, 2), (3, 1), (3, 2),
     ]  # fmt: skip
@@ -131,9 +131,36 @@ def test_slow_queries_yield_to_other_users() -> None:
     for sequence in (1, 2):
         requests.add(ME, sequence, ASK)
     for sequence in (1, 2):
-        (reply,) = requests.dry_run(requests.take_waiting())
+        (reply,) = requests.dry_run(requests.take_waiting()[ANN])
         assert isinstance(reply, Reply)
         assert reply.sequence == sequence
+
+
+def test_dry_runs_of_queued_writes_are_limited_in_time() -> None:
+    """The clock advances by a second whenever it is read, so one dry run fits in each TICK."""
+    state = State(1)
+    written: list[Operation] = []
+    requests = Requests(state, written.append, lambda connection: True, count().__next__)
+    principal = encode(Principal(1, 1001, 100))
+    state.apply(encode_operation(Operation(OperationType.CONNECT, ME, 1, body=principal)))
+    requests.begin(ME, ANN)
+    for sequence in (1, 2, 3):
+        requests.add(ME, sequence, OPEN)
+    for sequence in (1, 2, 3):
+        assert requests.dry_run(requests.take_waiting()[ANN]) == []
+        assert [item.sequence for item in written] == [sequence]
+        requests.written(written.pop())
+
+
+def test_held_user_is_left_out_of_batch() -> None:
+    queue, requests = OperationQueue(), Requests(State(1), lambda _: None, lambda connection: True)
+    for account in (ANN, BOB):
+        queue.add(account, Operation(OperationType.REQUEST, ME, 0))
+        requests.begin(ME._replace(number=account), account)
+        requests.add(ME._replace(number=account), 1, ASK)
+    for held, served in (({ANN}, BOB), (set(), ANN)):
+        assert [account for account, _ in queue.take(1000, held=held)] == [served]
+        assert [*requests.take_waiting(held)] == [served]
 
 
 def test_run_does_not_overtake_queued_requests() -> None:
@@ -145,9 +172,9 @@ def test_run_does_not_overtake_queued_requests() -> None:
     assert written == [Operation(OperationType.REQUESTS, ME, 0, 4, 3, b"run")]
     requests.add(ME, 5, ASK)
     assert not requests.add_run(ME, 6, b"run")
-    assert requests.take_waiting() == []  # the run has not been sent yet
+    assert requests.take_waiting() == {}  # the run has not been sent yet
     requests.written(written[0])
-    assert requests.take_waiting() == [ME]
+    assert requests.take_waiting() == {ANN: [ME]}
 
 
 def test_requests_wait_until_connect_is_applied() -> None:
@@ -155,7 +182,7 @@ def test_requests_wait_until_connect_is_applied() -> None:
     requests = Requests(State(1), written.append, lambda connection: True)
     requests.begin(ME, ANN)
     requests.add(ME, 1, OPEN)
-    assert requests.dry_run(requests.take_waiting()) == []
+    assert requests.dry_run(requests.take_waiting()[ANN]) == []
     assert has_waiting_queries(requests)
     (refused,) = requests.refuse(CsError.TRY_AGAIN, b"")
     assert refused.sequence == 1

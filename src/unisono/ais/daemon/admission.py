@@ -24,7 +24,9 @@ from unisono._os.linux.acceptor import Acceptor
 from unisono._os.linux.endpoint import pass_credentials, peer_credentials
 from unisono._os.linux.listen_socket import Listener
 from unisono._os.linux.syscalls import pidfd_open
+from unisono._os.peer_guard import PeerGuard
 from unisono._os.process_identity import start_ticks
+from unisono.ais.daemon.user_time import UserTime
 from unisono.ais.limits import AIS_ROOT_QUOTA_FACTOR
 from unisono.ais.services.policy import admits
 from unisono.ais.wire.objects import CredentialFlag, Entry, Principal
@@ -70,6 +72,7 @@ class Admission:
         node: int,
         on_admitted: Callable[[socket.socket, Principal], None],
         on_rejected: Callable[[Principal, str], None],
+        user_time: UserTime,
     ) -> None:
         """Bind the socket.
 
@@ -85,6 +88,7 @@ class Admission:
         self._node = node
         self._on_admitted = on_admitted
         self._on_rejected = on_rejected
+        self._time = user_time
         self._connections_by_uid: Counter[int] = Counter()
         """The number of open connections, by user ID."""
         soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -134,12 +138,23 @@ class Admission:
         return ""
 
     def _on_accept(self, stream: socket.socket, _address: object) -> None:
-        try:
-            principal = self._describe(describe_peer(stream))
-        except OSError:
+        with PeerGuard("a new client", stream.close):
+            peer = peer_credentials(stream)
+            # Accepting cannot wait for a turn. Charging it to a user that is already waiting could
+            # build up a debt that keeps the user's other clients from ever being served.
+            self._time.bill(None if self._time.must_wait(peer.uid) else peer.uid)
+            with PeerGuard(peer, stream.close):
+                self.receive(stream, self._describe(describe_peer(stream)))
+        self._time.bill(None)
+
+    def guard(self, stream: socket.socket, principal: Principal) -> PeerGuard:
+        """Return a context manager in which an exception drops a client that has been admitted."""
+
+        def drop() -> None:
             stream.close()
-            return
-        self.receive(stream, principal)
+            self.release(principal)
+
+        return PeerGuard(f"pid {principal.pid} uid {principal.uid}", drop)
 
     def receive(self, stream: socket.socket, principal: Principal) -> None:
         """Admit or reject a newly accepted connection."""
@@ -153,7 +168,8 @@ class Admission:
             self._on_rejected(principal, reason)
             return
         self._connections_by_uid[principal.uid] += 1
-        self._on_admitted(stream, principal)
+        with self.guard(stream, principal):
+            self._on_admitted(stream, principal)
 
     def _limit_reason(self, uid: int) -> str:
         """Return the reason why the user may not open another connection, or an empty string.
@@ -199,7 +215,7 @@ class Admission:
 
 
 def describe_peer(stream: socket.socket) -> Peer:
-    """Return the identity of the connected process. Raise OSError if it is already gone."""
+    """Return the identity of the connected process."""
     credentials = peer_credentials(stream)
     groups, has_more = _groups(stream)
     return Peer(

@@ -3,14 +3,16 @@
 The kernel credentials of every read must match those of the process that connected. A client that
 does not read its output affects only itself: its events wait in a bounded queue, the daemon stops
 reading its requests, and eventually disconnects it. Notifications that other users can trigger are
-merged, so that they cannot cause that. A protocol error closes the connection.
+merged, so that they cannot cause that. A protocol error closes the connection, and so does an
+exception. Reading and writing are charged to the client's user, and wait while it is in debt.
 """
 
 import asyncio
 import socket
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 from typing import Any, Final, Protocol
 
@@ -18,6 +20,8 @@ from unisono._base.errors import CsError, WireError
 from unisono._base.levels import common, describe_mismatch
 from unisono._base.limits import HANDSHAKE_SECONDS_MAX, STREAM_FRAME_BYTES_MAX
 from unisono._os.linux.endpoint import receive_with_credentials
+from unisono._os.peer_guard import PeerGuard
+from unisono.ais.daemon.user_time import UserTime
 from unisono.ais.limits import (
     AIS_INVALID_HANDLES_MAX,
     AIS_REQUESTS_PER_CONNECTION_MAX,
@@ -46,8 +50,8 @@ from unisono.ais.wire.versions import CLIENT_LEVELS
 HELLO_BYTES_MAX: Final = 128
 READ_BYTES: Final = 64 * 1024
 """The maximum number of bytes read from one client before others are served."""
-TIME_SLICE_SECONDS: Final = 0.02
-"""The maximum time spent on one client's frames before others are served."""
+TURN_SECONDS: Final = 0.001
+"""The time after which a client's remaining frames go to the end of its user's queue."""
 EVENT_BYTES: Final = 64 * 1024
 """The amount of unread output above which events stay in the priority queue."""
 IOV_MAX: Final = 512
@@ -77,7 +81,7 @@ class ConnectionHandler(Protocol):
         """Handle a renewal of the client's lease."""
 
     def on_requests_read(self) -> None:
-        """Act on the requests so far, because this client has sent no more."""
+        """Act on the requests so far, because this client's turn has ended."""
 
     def may_read(self, client: "ClientConnection") -> bool:
         """Return True if more requests may be read. If not, call `resume_reading` later."""
@@ -102,18 +106,20 @@ class ClientConnection:
         ident: ConnectionId,
         handler: ConnectionHandler,
         backlog: Backlog,
+        user_time: UserTime,
     ) -> None:
         """Start the handshake. `backlog` is shared by all connections of the same user."""
         self.principal = principal
         self.ident = ident
         self._stream = stream
         self._handler = handler
+        self._time = user_time
         self._loop = asyncio.get_running_loop()
         self._reader = FrameReader(HELLO_BYTES_MAX)
-        self._frames: Iterator[Frame] = iter(())
+        self._frames: Iterator[Frame] | None = None
         """The frames that have been read but not yet processed."""
-        self._continuation: asyncio.Handle | None = None
-        """The callback that continues processing frames after other clients have been served."""
+        self._is_waiting = False
+        """Whether input is waiting for its turn in the user's queue."""
         self._output: deque[bytes | memoryview] = deque()
         self.unread_bytes = 0
         self._backlog = backlog
@@ -132,21 +138,37 @@ class ClientConnection:
         self.is_open = True
         self.has_hung_up = False
         """Whether the client has closed its end, and so knows that it holds no locks."""
-        self._handshake_timer = self._loop.call_later(
-            HANDSHAKE_SECONDS_MAX, self._on_handshake_timeout
-        )
         self.resume_reading()
+        self._start_handshake_timer()
+
+    def __str__(self) -> str:
+        return f"pid {self.principal.pid} uid {self.principal.uid}"
 
     @property
     def is_slow(self) -> bool:
         """Whether the client has fallen behind in reading its output."""
         return self.unread_bytes > AIS_UNREAD_BYTES_SLOW
 
+    def guard(self) -> PeerGuard:
+        """Return a context manager in which an exception closes only this connection."""
+        return PeerGuard(self, self._abort)
+
+    def _abort(self) -> None:
+        self._close("internal daemon error; see the log")
+
+    def _work(self, step: Callable[[], None]) -> None:
+        """Run a step that the event loop has called for, at the user's expense."""
+        if self.is_open:
+            self._time.bill(self.principal.uid)
+            with self.guard():
+                step()
+            self._time.bill(None)
+
     # -- Input -------------------------------------------------------------------------------------
 
     def resume_reading(self) -> None:
         """Resume reading requests, if the service permits it."""
-        is_idle = self.is_open and not self._is_reading and self._continuation is None
+        is_idle = self.is_open and not self._is_reading and not self._is_waiting
         if is_idle and self._handler.may_read(self):
             self._is_reading = True
             self._loop.add_reader(self._stream, self._on_readable)
@@ -157,11 +179,29 @@ class ClientConnection:
             self._loop.remove_reader(self._stream)
 
     def _on_readable(self) -> None:
-        try:
+        if self._time.must_wait(self.principal.uid):
+            self._wait_for_turn()
+        else:
+            self._take_turn()
+
+    def _wait_for_turn(self) -> None:
+        self._pause()
+        self._is_waiting = True
+        self._time.wait(self.principal.uid, self._take_turn)
+
+    def _take_turn(self) -> None:
+        self._is_waiting = False
+        self._work(self._serve_input)
+        self._handler.on_requests_read()  # not guarded: an exception in the log must be fatal
+
+    def _serve_input(self) -> None:
+        if self._frames is not None:
+            self._process_frames(self._frames)
+        elif self._handler.may_read(self):
             self._read()
-        except BaseException:  # our bug: close, or the next byte would trigger it again
-            self._close("internal daemon error; see the log")
-            raise
+        else:
+            self._pause()
+        self.resume_reading()
 
     def _read(self) -> None:
         try:
@@ -190,34 +230,22 @@ class ClientConnection:
         self.end(CsError.ACCESS, reason)
 
     def _on_data(self, data: bytes) -> None:
-        self._frames = self._reader.feed(data)
-        self._process_frames()
+        self._process_frames(self._reader.feed(data))
 
-    def _process_frames(self) -> None:
-        """Process buffered frames until the time slice ends, then yield to other clients."""
-        end = self._loop.time() + TIME_SLICE_SECONDS
+    def _process_frames(self, frames: Iterator[Frame]) -> None:
+        self._frames, end = None, self._loop.time() + TURN_SECONDS
         try:
-            for frame in self._frames:
+            for frame in frames:
                 self._on_frame(frame)
                 if not self.is_open:
                     return
                 if self._loop.time() > end:
-                    self._pause()
-                    self._continuation = self._loop.call_soon(self._continue_processing)
+                    self._frames = frames
+                    self._wait_for_turn()
                     return
         except WireError as reason:
             self._handler.on_violation(self, str(reason))
             self.end(CsError.MESSAGE_ERROR, str(reason))
-            return
-        self._handler.on_requests_read()
-        if not self._handler.may_read(self):
-            self._pause()
-
-    def _continue_processing(self) -> None:
-        self._continuation = None
-        if self.is_open:
-            self._process_frames()
-            self.resume_reading()
 
     def _on_frame(self, frame: Frame) -> None:
         if not self._is_handshake_done:
@@ -276,10 +304,17 @@ class ClientConnection:
         self._send(encode_frame(FrameKind.WELCOME, welcome))
         self._handler.on_handshake(self)
 
-    def _on_handshake_timeout(self) -> None:
-        self.end(
-            CsError.TIMEOUT, f"handshake timed out: no HELLO within {HANDSHAKE_SECONDS_MAX} seconds"
+    def _start_handshake_timer(self) -> None:
+        self._handshake_timer = self._loop.call_later(
+            HANDSHAKE_SECONDS_MAX, self._work, self._on_handshake_timeout
         )
+
+    def _on_handshake_timeout(self) -> None:
+        if self._is_waiting:  # the client has sent something, and the delay is ours
+            self._start_handshake_timer()
+        else:
+            reason = f"handshake timed out: no HELLO within {HANDSHAKE_SECONDS_MAX} seconds"
+            self.end(CsError.TIMEOUT, reason)
 
     # -- Output ------------------------------------------------------------------------------------
 
@@ -341,17 +376,21 @@ class ClientConnection:
     def _flush_soon(self) -> None:
         if not self._is_flush_scheduled and self.is_open:
             self._is_flush_scheduled = True
-            self._loop.call_soon(self._flush)
+            self._loop.call_soon(self._on_writable)
+
+    def _on_writable(self) -> None:
+        if self._time.must_wait(self.principal.uid):
+            self._time.wait(self.principal.uid, partial(self._work, self._flush))
+        else:
+            self._work(self._flush)
 
     def _flush(self) -> None:
         self._is_flush_scheduled = False
-        if not self.is_open:
-            return
         try:
             while self._fill():
                 self._write()
         except BlockingIOError:
-            self._loop.add_writer(self._stream, self._on_writable)
+            self._loop.add_writer(self._stream, self._on_unblocked)
             return
         except OSError as reason:
             self._on_socket_error(reason)
@@ -360,9 +399,9 @@ class ClientConnection:
             self._was_slow = False
             self._handler.on_output_drained(self)
 
-    def _on_writable(self) -> None:
+    def _on_unblocked(self) -> None:
         self._loop.remove_writer(self._stream)
-        self._flush()
+        self._flush_soon()
 
     def _fill(self) -> bool:
         """Move queued notifications to the output buffer, and return True if it is not empty."""

@@ -19,6 +19,7 @@ from unisono._base.ids import default_host_name
 from unisono._base.levels import Levels
 from unisono._daemon.host import group_name, user_name
 from unisono._os.blocking_calls import BlockingCalls
+from unisono._os.peer_guard import PeerGuard
 from unisono.ais.daemon.admission import Admission, is_running
 from unisono.ais.wire.clm import UNKNOWN_TIME, ClusterNode
 from unisono.ais.wire.objects import Principal
@@ -52,9 +53,15 @@ class UserNames:
     from a client until its names are known.
     """
 
-    def __init__(self, names: Names, on_admitted: Callable[[socket, Principal], None]) -> None:
+    def __init__(
+        self,
+        names: Names,
+        on_admitted: Callable[[socket, Principal], None],
+        guard: Callable[[socket, Principal], PeerGuard],
+    ) -> None:
         self._names = names
         self._forward = on_admitted
+        self._guard = guard
         self._calls = BlockingCalls("names", LOOKUPS_MAX)
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -65,14 +72,15 @@ class UserNames:
         task.add_done_callback(self._tasks.discard)
 
     async def _look_up(self, stream: socket, principal: Principal) -> None:
-        try:
-            principal = await self._calls.run(self._names.describe, principal)
-        except UnisonoError:
-            pass  # too many lookups; without names, the client is treated as unmapped
-        except asyncio.CancelledError:
-            stream.close()
-            raise
-        self._forward(stream, principal)
+        with self._guard(stream, principal):
+            try:
+                principal = await self._calls.run(self._names.describe, principal)
+            except UnisonoError:
+                pass  # too many lookups; without names, the client is treated as unmapped
+            except asyncio.CancelledError:
+                stream.close()
+                raise
+            self._forward(stream, principal)
 
     async def close(self) -> None:
         """Cancel the lookups in progress."""

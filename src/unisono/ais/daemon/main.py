@@ -211,9 +211,9 @@ class _Process:
             self._calls.close()
 
     def stop(self, reason: str, *, status: int = 0, clean: bool = True) -> None:
-        """Shut down. Unclean stops are ignored: an internal error ends only its own connection."""
-        if clean and not self._stopped.done():
-            self._log.write(Level.NOTICE, "MAIN", "Stopping")
+        """Shut down, after a signal or an exception that is not confined to a connection."""
+        if not self._stopped.done():
+            self._log.write(Level.NOTICE, "MAIN", "Stopping" if clean else reason)
             self._stopped.set_result(status)
 
     def hang_up(self) -> None:

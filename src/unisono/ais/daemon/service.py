@@ -23,6 +23,7 @@ from unisono._base.limits import LOG_WINDOW_SECONDS
 from unisono._base.log_events import Level
 from unisono._base.version import VERSION
 from unisono._os.blocking_calls import BlockingCalls
+from unisono._os.peer_guard import PeerGuard
 from unisono._os.wall_clock import wall_time
 from unisono.ais.daemon.admission import Admission, maps_all_uids
 from unisono.ais.daemon.client_connection import ClientConnection
@@ -32,6 +33,7 @@ from unisono.ais.daemon.sealed_group import AisGroup
 from unisono.ais.daemon.shared_state import SharedState
 from unisono.ais.daemon.storage import MEMORY_ONLY, check_directory, find_state_dir
 from unisono.ais.daemon.supervision import supervise
+from unisono.ais.daemon.user_time import UserTime
 from unisono.ais.limits import AIS_QUEUED_BYTES_PER_USER_MAX, AIS_REQUESTS_PER_CONNECTION_MAX
 from unisono.ais.services.audit import AuditLog
 from unisono.ais.services.configuration import DaemonSettings
@@ -42,7 +44,6 @@ from unisono.ais.wire.messages import encode_rules
 from unisono.ais.wire.objects import (
     AuditRecord,
     ConnectionId,
-    Notification,
     Output,
     Principal,
     Quota,
@@ -117,12 +118,13 @@ class AisService:
         """The backlog of each user ID, kept while the user has connections."""
         self._paused: dict[ConnectionId, ClientConnection] = {}
         """The clients from which reading is paused."""
+        self._user_time = UserTime(partial(self._log, Level.WARNING))
         self._audit = AuditLog(0)
         self._state: SharedState | None = None
         self._members: Members
         self._admission: Admission | None = None
         self._calls = BlockingCalls("ring", 1)
-        self._names = UserNames(self._facilities.names, self._on_admitted)
+        self._names = UserNames(self._facilities.names, self._on_admitted, self._guard_admission)
         self.ready: asyncio.Future[str] = asyncio.get_running_loop().create_future()
 
     # -- Lifecycle ---------------------------------------------------------------------------------
@@ -206,7 +208,7 @@ class AisService:
         self._state = SharedState(
             ident, self._incarnation, settings.common, self._deliver, self._log, self._may_respond,
             self._members.watch, self._resume_reading, settings.rules, self._facilities.levels,
-            self._facilities.is_running,
+            self._facilities.is_running, self._user_time,
         )  # fmt: skip
         self._state.configure(settings.common, settings.max_format_level, settings.state_id)
         self._state.leases.configured_seconds = settings.lease_seconds
@@ -218,12 +220,12 @@ class AisService:
         has_names = find_rule(ident, settings.rules).has_names
         on_admitted = self._names.on_admitted if has_names else self._on_admitted
         self._admission = self._facilities.admission(
-            self._path, ident, on_admitted, self._on_rejected
+            self._path, ident, on_admitted, self._on_rejected, self._user_time
         )
         self._configure_admission(settings)
         try:
             self._problem = "the daemon is loading its state"
-            with supervise(self._flush_audit()):
+            with supervise(self._end_log_windows()):
                 nodes = settings.nodes or None
                 await self._state.run(group, nodes, self._state_dir, self._on_started)
         finally:
@@ -246,10 +248,11 @@ class AisService:
         rules = encode_rules(self._settings.rules)
         return [hmac_sha256(rules, secret) for secret in self._secrets]
 
-    async def _flush_audit(self) -> None:
+    async def _end_log_windows(self) -> None:
         """Log the summaries of suppressed audit records periodically, even when idle."""
         while True:
             await asyncio.sleep(LOG_WINDOW_SECONDS)
+            self._user_time.prune()
             for line in self._audit.flush():
                 self._write_log(Level.NOTICE, AUDIT, line)
 
@@ -328,9 +331,16 @@ class AisService:
         self._connections += 1
         ident = ConnectionId(principal.node, self._state.incarnation, self._connections)
         backlog = self._backlogs.setdefault(principal.uid, Backlog())
-        client = self._clients[ident] = ClientConnection(stream, principal, ident, self, backlog)
-        if reason := self._admission.rejection_reason(principal):  # reloaded during the name lookup
-            client.end(CsError.ACCESS, reason)
+        reason = self._admission.rejection_reason(principal)  # reloaded during the name lookup
+        client = ClientConnection(stream, principal, ident, self, backlog, self._user_time)
+        self._clients[ident] = client
+        if reason:
+            with client.guard():
+                client.end(CsError.ACCESS, reason)
+
+    def _guard_admission(self, stream: socket, principal: Principal) -> PeerGuard:
+        assert self._admission is not None
+        return self._admission.guard(stream, principal)
 
     def _on_rejected(self, principal: Principal, reason: str) -> None:
         self._write_audit(AuditRecord(principal, None, b"connect", b"", 0, True, reason.encode()))
@@ -356,8 +366,7 @@ class AisService:
         self._admission.release(client.principal)
         self._members.leave(client.ident)
         self._state.disconnect(client.ident, by_client=client.has_hung_up)
-        principal = f"uid {client.principal.uid}, process {client.principal.pid}"
-        self._log(Level.DEBUG, f"Connection {client.ident.number} ({principal}): {reason}")
+        self._log(Level.DEBUG, f"Connection {client.ident.number} ({client}): {reason}")
 
     # -- Requests ----------------------------------------------------------------------------------
 
@@ -399,7 +408,7 @@ class AisService:
             ident not in state.requests
             or (
                 state.requests.count(ident) < AIS_REQUESTS_PER_CONNECTION_MAX
-                and state.waiting_bytes(client.principal) < AIS_QUEUED_BYTES_PER_USER_MAX
+                and state.waiting_bytes(client.principal.uid) < AIS_QUEUED_BYTES_PER_USER_MAX
             )
         )
         if is_allowed:
@@ -410,7 +419,8 @@ class AisService:
 
     def _resume_reading(self) -> None:
         for client in tuple(self._paused.values()):
-            client.resume_reading()
+            with client.guard():
+                client.resume_reading()
 
     def on_output_drained(self, client: ClientConnection) -> None:
         """Resume serving a slow client that has read its output."""
@@ -431,14 +441,14 @@ class AisService:
         client = self._clients.get(output.connection)
         if client is None:
             return
-        if isinstance(output, Reply):
-            client.send_response(output.sequence, output.response)
+        with client.guard():
+            if isinstance(output, Reply):
+                client.send_response(output.sequence, output.response)
+            elif isinstance(output, Replies):
+                client.send_responses(output.sequence, output.responses)
+            else:
+                client.notify(output.value)
             client.resume_reading()
-        elif isinstance(output, Replies):
-            client.send_responses(output.sequence, output.responses)
-            client.resume_reading()
-        elif isinstance(output, Notification):
-            client.notify(output.value)
 
     def _write_audit(self, subject: AuditRecord) -> None:
         for line in self._audit.write(subject, wall_time()):

@@ -39,6 +39,7 @@ from unisono.ais.daemon.reasons import (
 from unisono.ais.daemon.sealed_group import AisGroup
 from unisono.ais.daemon.storage import describe_daemons
 from unisono.ais.daemon.supervision import supervise
+from unisono.ais.daemon.user_time import UserTime
 from unisono.ais.limits import AIS_BATCH_BYTES_MAX, AIS_DEFERRED_OUTPUTS_MAX
 from unisono.ais.services.policy import find_rule
 from unisono.ais.services.requests import (
@@ -105,6 +106,7 @@ class SharedState:
         rules: tuple[NodeRule, ...] = (),
         levels: Levels = LEVELS,
         is_running: Callable[[int, int], bool] = lambda pid, process: False,
+        user_time: UserTime | None = None,
     ) -> None:
         """Create an empty replica.
 
@@ -120,6 +122,7 @@ class SharedState:
             rules: The node rules, which must be identical on all nodes.
             levels: The format levels that this daemon supports.
             is_running: Returns True if a local client's process still exists.
+            user_time: The budgets to which the execution of local operations is charged.
         """
         self._loop = asyncio.get_running_loop()
         self.node = node
@@ -154,6 +157,11 @@ class SharedState:
         """The connections whose CONNECT operation has not been applied yet."""
         self._ticks: dict[bytes, list[ConnectionId]] = {}
         """The TICK operations in flight, with the connections that wait for each."""
+        self._time = user_time or UserTime(partial(log, Level.WARNING))
+        self._payers: dict[bytes, Account] = {}
+        """The user that is charged for each operation in flight."""
+        self._held: set[Account] = set()
+        """The users that are left out of batches until their turn has come."""
         self._own_sequence = 0
         """The sequence number of the daemon's own operations, which makes each of them unique."""
         self.divergence = DivergenceDetector(node, self.state, self._write_own, log)
@@ -208,9 +216,9 @@ class SharedState:
 
     def connect(self, connection: ConnectionId, principal: Principal) -> None:
         """Announce a new client to the cluster."""
-        self._accounts[connection] = principal.account
+        self._accounts[connection] = principal.uid
         self._unannounced.add(connection)
-        self.requests.begin(connection, principal.account)
+        self.requests.begin(connection, principal.uid)
         self._write(Operation(OperationType.CONNECT, connection, 0, body=encode(principal)))
 
     def disconnect(self, connection: ConnectionId, *, by_client: bool = True) -> None:
@@ -260,9 +268,9 @@ class SharedState:
             self.requests.resume(connection)
             self._send_soon()
 
-    def waiting_bytes(self, principal: Principal) -> int:
+    def waiting_bytes(self, account: Account) -> int:
         """Return the size of a user's requests that are waiting to be sent or evaluated."""
-        return self._queue.size(principal.account) + self.requests.size(principal.account)
+        return self._queue.size(account) + self.requests.size(account)
 
     def _write(self, operation: Operation) -> None:
         self._queue.add(self._accounts[operation.connection], operation)
@@ -414,7 +422,15 @@ class SharedState:
             self._on_status()
         while self._ticks:  # they were applied while the replica was out of sync
             self.requests.requeue(self._ticks.popitem()[1])
+        for account in filter(self._time.must_wait, dict.fromkeys(self._payers.values())):
+            self._held.add(account)
+            self._time.wait(account, partial(self._release, account))
+        self._payers.clear()
         self.send()
+
+    def _release(self, account: Account) -> None:
+        self._held.discard(account)
+        self._send_soon()
 
     def _take_batch(self) -> list[bytes]:
         """Return the encoded operations to send next, in order."""
@@ -428,19 +444,22 @@ class SharedState:
             batch += self.leases.take_renewals(self._clocks.now())
         while self._pending_own_ops:
             batch.append(self._encode_own(*self._pending_own_ops.popitem()))
-        waiting: list[ConnectionId] = []
         # Until then, clients could read sections that have expired during an outage.
         if not self.state.daemons.has_majority_announced:
             self._awaits_announcements = True
         else:
-            for operation in self._queue.take(AIS_BATCH_BYTES_MAX, self._weigh):
+            for account, operation in self._queue.take(
+                AIS_BATCH_BYTES_MAX, self._weigh, self._held
+            ):
                 self.requests.written(operation)
                 batch.append(encode_operation(operation._replace(time=self._clocks.now())))
-            waiting = self.requests.take_waiting()
-        if waiting or self._must_tick:
+                self._payers[batch[-1]] = account
+            for account, waiting in self.requests.take_waiting(self._held).items():
+                batch.append(self._encode_own(OperationType.TICK))
+                self._ticks[batch[-1]], self._payers[batch[-1]] = waiting, account
+        if self._must_tick:
             self._must_tick = False
             batch.append(self._encode_own(OperationType.TICK))
-            self._ticks[batch[-1]] = waiting
         return batch
 
     def _encode_announcement(self) -> bytes:
@@ -458,12 +477,13 @@ class SharedState:
     def apply(self, entry: LogEntry) -> None:
         """Apply a committed batch of operations and deliver its outputs."""
         state = self.state
-        outputs: list[Output] = []
         for operation in unpack(entry.data):
+            if self._payers:
+                self._time.bill(self._payers.get(operation))
             state.apply(operation, entry.sender[0])
             if state.level != self._level:
                 self._on_level_change()
-            outputs += state.drain()
+            outputs = state.drain()
             while state.compared:
                 compared = state.compared.popleft()
                 # An old digest may describe a state that has been replaced since.
@@ -471,8 +491,9 @@ class SharedState:
                     self._recover_from_divergence()
             if self._ticks and self._is_in_sync and (waiting := self._ticks.pop(operation, None)):
                 outputs += self.requests.dry_run(waiting)
+            self._deliver_or_defer(outputs)
+        self._time.bill(None)
         self._clocks.follow(state.context)
-        self._deliver_or_defer(outputs)
         if self._awaits_announcements and self._is_in_sync:
             self._check_announcements()
         if self._unannounced:

@@ -12,7 +12,7 @@ their processing cost, which bounds the time that a batch takes to execute.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import suppress
 from struct import Struct
 from typing import Final, TypeAlias, cast
@@ -85,8 +85,8 @@ _NOTIFYING_REQUESTS: Final = {
 }
 """The object kind for each request prefix that can trigger notifications."""
 _LENGTH: Final = Struct("<I")
-Account: TypeAlias = tuple[int, int, bytes]
-"""The type of `Principal.account`."""
+Account: TypeAlias = int
+"""The user ID of a local client."""
 
 
 class Requests:
@@ -193,12 +193,13 @@ class Requests:
     def resume(self, connection: ConnectionId) -> None:
         """Submit queued requests as operations, up to the first one that needs a TICK.
 
-        Call this also when a stalled client starts reading again.
+        Call this also when a stalled client starts reading again. Requests for which the time does
+        not suffice wait for a TICK too.
         """
-        client = self._clients[connection]
+        client, end = self._clients[connection], self._now() + AIS_QUERY_BUDGET_SECONDS
         while client.waiting:
             _, body = client.waiting[0]
-            if body[:2] in QUERIES or not self._is_valid(connection, body):
+            if body[:2] in QUERIES or self._now() > end or not self._is_valid(connection, body):
                 self._waiting[connection] = None
                 return
             self._write_first(connection, client)
@@ -221,11 +222,14 @@ class Requests:
         if operation.input in REQUESTS and (client := self._clients.get(operation.connection)):
             client.unsent -= 1
 
-    def take_waiting(self) -> list[ConnectionId]:
-        """Remove and return the connections that the next TICK will serve."""
-        taken = [connection for connection in self._waiting if not self._clients[connection].unsent]
-        for connection in taken:
-            del self._waiting[connection]
+    def take_waiting(self, held: Container[Account] = ()) -> dict[Account, list[ConnectionId]]:
+        """Remove and return the connections that a TICK can serve, for each user not in `held`."""
+        taken: dict[Account, list[ConnectionId]] = {}
+        for connection in tuple(self._waiting):
+            client = self._clients[connection]
+            if not client.unsent and client.account not in held:
+                taken.setdefault(client.account, []).append(connection)
+                del self._waiting[connection]
         return taken
 
     def requeue(self, connections: Iterable[ConnectionId]) -> None:
@@ -235,46 +239,37 @@ class Requests:
         )
 
     def dry_run(self, connections: Iterable[ConnectionId]) -> list[Output]:
-        """Evaluate queued requests after their TICK and return the audit records and responses."""
+        """Evaluate one user's requests after their TICK. Return the audit records and responses."""
         outputs: list[Output] = []
-        spent: Counter[Account] = Counter()
+        space, end = AIS_BATCH_BYTES_MAX, self._now() + AIS_QUERY_BUDGET_SECONDS
         for connection in connections:
             if client := self._clients.get(connection):
                 client.was_known |= connection in self._state.connections
                 if client.was_known:
-                    self._evaluate(connection, client, outputs, spent)
+                    space = self._evaluate(connection, outputs, space, end)
                 if client.waiting and self._may_respond(connection):
                     self._waiting[connection] = None
         return outputs
 
     def _evaluate(
-        self,
-        connection: ConnectionId,
-        client: _ClientQueue,
-        outputs: list[Output],
-        spent: Counter[Account],
-    ) -> None:
-        """Evaluate one client's requests until its user's budget, tracked in `spent`, runs out."""
-        account = client.account
-        while (
-            client.waiting
-            and spent[account] < AIS_BATCH_BYTES_MAX
-            and self._may_respond(connection)
-        ):
+        self, connection: ConnectionId, outputs: list[Output], space: int, end: float
+    ) -> int:
+        """Evaluate one client's requests until the time `end`, and return the remaining `space`."""
+        client = self._clients[connection]
+        while client.waiting and space > 0 and self._may_respond(connection):
             sequence, body = client.waiting[0]
-            start = self._now()
             response = self._state.dry_run(connection, body)
-            spent[account] += int(
-                (self._now() - start) / AIS_QUERY_BUDGET_SECONDS * AIS_BATCH_BYTES_MAX
-            )
             outputs += self._state.drain()
+            if self._now() > end:
+                space = 0
             if response is None:
                 self._write_first(connection, client)
                 self.resume(connection)
-                return
+                break
             self._take(client)
-            spent[account] += len(response.body) + AIS_QUERY_OVERHEAD_BYTES
+            space -= len(response.body) + AIS_QUERY_OVERHEAD_BYTES
             outputs.append(Reply(connection, sequence, response))
+        return space
 
     def refuse(self, code: CsError, reason: bytes) -> list[Reply]:
         """Fail all queued requests without executing them."""
@@ -362,24 +357,27 @@ class OperationQueue:
         return self._sizes[account]
 
     def take(
-        self, bytes_max: int, weigh: Callable[[Operation], int] = lambda item: len(item.body)
-    ) -> Iterator[Operation]:
-        """Dequeue operations until their total weight reaches `bytes_max`.
+        self,
+        bytes_max: int,
+        weigh: Callable[[Operation], int] = lambda item: len(item.body),
+        held: Container[Account] = (),
+    ) -> Iterator[tuple[Account, Operation]]:
+        """Dequeue operations of users not in `held`, until their weight reaches `bytes_max`.
 
         `weigh` returns an operation's weight in bytes, excluding the fixed overhead.
         """
-        total = 0
-        while self._waiting and total < bytes_max:
-            account, waiting = next(iter(self._waiting.items()))
+        total, turns = 0, deque(account for account in self._waiting if account not in held)
+        while turns and total < bytes_max:
+            waiting = self._waiting.pop(account := turns.popleft())
             operation = waiting.popleft()
             total += weigh(operation) + AIS_OPERATION_OVERHEAD_BYTES
             self._sizes[account] -= len(operation.body) + AIS_OPERATION_OVERHEAD_BYTES
-            del self._waiting[account]
             if waiting:
                 self._waiting[account] = waiting
+                turns.append(account)
             else:
                 del self._sizes[account]
-            yield operation
+            yield account, operation
 
     def drop_requests(self) -> list[Operation]:
         """Remove and return all queued client requests, keeping the other operations."""
