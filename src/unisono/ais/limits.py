@@ -104,6 +104,11 @@ AIS_FANOUT_THRESHOLD: Final = 16
 """The number of subscriptions, group members or locks above which a request is expensive."""
 AIS_COMPARISON_BYTES: Final = 256
 """The batch weight of one comparison, chosen so that a batch takes about 30 ms at most."""
+AIS_LISTENER_COMPARISONS: Final = 64
+"""The least weight of a new subscription or tracker. The rest of its batch is weighed without it,
+so this admits only 16 to a batch."""
+AIS_RUN_REQUEST_BYTES_MIN: Final = 64
+"""The least weight of a request in a run, which may take only six bytes, for each listener."""
 AIS_PADDING_BYTES_PER_COMPARISON: Final = 8 * KIB
 """The amount of zero padding in a section write that costs as much as one comparison."""
 AIS_PADDING_BYTES_MAX: Final = 4 * MIB

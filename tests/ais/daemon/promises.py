@@ -107,11 +107,18 @@ PROMISES: Final = (
         "A client cannot deprive others of their locks, timers or access to the services.",
         "Locks belong to a connection and timers to a process. Quotas are per user, and users "
         "are served round robin. Each user gets only a share of another user's queue or "
-        "checkpoint, and of a cluster-wide limit.",
+        "checkpoint, of a cluster-wide limit and of a daemon's time. A user that exceeds its "
+        "share of time is not read while others are waiting, and the log names it. Every field of "
+        "a request has a maximum length, which is checked before it is decoded. An internal error "
+        "while serving a connection closes only that connection.",
         (26, 27, 28, 29, 43, 44, 45, 50),
         (
             "ais/services: test_flooding_guests...",
             "ais/services: test_users_together_cannot_exhaust_a_cluster_wide_limit",
+            "ais/daemon: test_every_stage_is_charged_to_the_user",
+            "ais/daemon: test_user_in_debt_is_not_read_and_not_timed_out",
+            "ais/wire: test_every_field_of_a_request_has_its_real_bound",
+            "system/listeners: test_exception_closes_only_its_connection",
         ),
     ),
 )

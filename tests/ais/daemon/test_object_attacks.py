@@ -204,7 +204,7 @@ async def test_denial_hidden_in_flood_is_still_audited(
         await bob.begin(OpenCheckpoint(b"dull", 1))
     assert await bob.ask(OpenCheckpoint(b"secret", 1)) == CsError.ACCESS
     monkeypatch.setattr(service, "LOG_WINDOW_SECONDS", 0.01)
-    flush_task = asyncio.create_task(pair.services[2]._flush_audit())
+    flush_task = asyncio.create_task(pair.services[2]._end_log_windows())
     await pair.until(lambda: pair.audit("res=deny", f"uid={BOB}", "obj=secret"))
     flush_task.cancel()
     (line,) = pair.audit("res=deny", f"uid={BOB}", "obj=secret")

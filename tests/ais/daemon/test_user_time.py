@@ -158,6 +158,19 @@ async def test_overlong_request_is_refused_without_reaching_the_state(
     assert seen == {encode_message(valid)}
 
 
+async def test_costly_run_is_replicated_as_single_requests(
+    services: Services, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await services.start(1)
+    client = await services.connect(1)
+    event = encode_message(Publish((await client.ask(OpenChannel(b"x", 7))).handle, (b"p",)))
+    monkeypatch.setattr("unisono.ais.services.requests.is_costly", lambda *_: True)
+    monkeypatch.delattr(State, "_on_series")
+    await client.send(request_frame(event, 2) + request_frame(event, 3))
+    await client.until(lambda: len(client.responses) == 2 or "Internal" in services.lines[-1])
+    assert [each.code for each in client.responses.values()] == [CsError.OK] * 2
+
+
 async def test_request_without_body_is_a_protocol_error(services: Services) -> None:
     await services.start(1)
     client = await services.connect(1)

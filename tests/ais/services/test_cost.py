@@ -1,5 +1,6 @@
 """Tests for the cost estimates that bound the duration of a batch."""
 
+from functools import partial
 from itertools import count
 from typing import Any
 
@@ -9,14 +10,17 @@ from tests.ais.services.cluster import ReplicaPair
 from unisono._base.ids import SECOND
 from unisono._base.limits import MIB
 from unisono.ais.limits import (
+    AIS_BATCH_BYTES_MAX,
     AIS_COMPARISON_BYTES,
     AIS_FANOUT_THRESHOLD,
+    AIS_OPERATION_OVERHEAD_BYTES,
     AIS_PADDING_BYTES_PER_COMPARISON,
+    AIS_RUN_REQUEST_BYTES_MIN,
     AIS_SECTION_BYTES_MAX,
 )
 from unisono.ais.services import collection
 from unisono.ais.services.policy import Decision, decide
-from unisono.ais.services.requests import is_costly, weigh
+from unisono.ais.services.requests import OperationQueue, Requests, is_costly, weigh
 from unisono.ais.wire.ckpt import (
     CheckpointAttributes,
     DeleteSection,
@@ -37,7 +41,7 @@ from unisono.ais.wire.msg import (
     Send,
     TrackGroup,
 )
-from unisono.ais.wire.objects import SAME_CREDENTIALS, ConnectionId, Kind, SetPolicy
+from unisono.ais.wire.objects import SAME_CREDENTIALS, ConnectionId, GetLimits, Kind, SetPolicy
 from unisono.ais.wire.series import encode_run
 
 EVERYTHING = (Filter(FilterKind.PASS_ALL),)
@@ -74,10 +78,45 @@ def test_publish_cost_grows_with_subscribers(cluster: ReplicaPair) -> None:
 def test_subscribe_cost_grows_with_retained_events(cluster: ReplicaPair) -> None:
     ann = cluster.connect()
     channel = ann.open(OpenChannel(b"x", 7))
+    least = weight(cluster, Subscribe(channel, 1, EVERYTHING))
     for _ in range(AIS_FANOUT_THRESHOLD + 1):
-        assert weight(cluster, Subscribe(channel, 1, EVERYTHING)) == 0
         ann.ask(Publish(channel, (b"p",), retention=SECOND))
-    assert weight(cluster, Subscribe(channel, 1, EVERYTHING)) == 17 * AIS_COMPARISON_BYTES
+    assert weight(cluster, Subscribe(channel, 1, EVERYTHING)) == least + 17 * AIS_COMPARISON_BYTES
+
+
+def test_batch_adds_few_listeners(cluster: ReplicaPair) -> None:
+    """The requests that follow them in the batch are weighed as if they did not exist."""
+    for request in (Subscribe(1, 1, EVERYTHING), TrackSections(1, True)):
+        assert AIS_FANOUT_THRESHOLD * weight(cluster, request) >= AIS_BATCH_BYTES_MAX
+
+
+def test_run_of_tiny_requests_is_weighed_by_their_number(cluster: ReplicaPair) -> None:
+    ann = cluster.connect()
+    channel = ann.open(OpenChannel(b"x", 7))
+    run = encode_run([encode_message(Publish(channel, (b"p",)))] * 100)
+    operation = Operation(OperationType.REQUESTS, ConnectionId(1, 1, 1), 0, body=run)
+    assert weigh(cluster.states[0], operation) == 100 * AIS_RUN_REQUEST_BYTES_MIN
+    for number in range(3):
+        ann.ask(Subscribe(channel, number, EVERYTHING))
+    assert weigh(cluster.states[0], operation) == 300 * AIS_RUN_REQUEST_BYTES_MIN
+
+
+def test_run_that_becomes_costly_while_queued_is_split(cluster: ReplicaPair) -> None:
+    ann, queue = cluster.connect(), OperationQueue()
+    requests = Requests(cluster.states[0], partial(queue.add, 1001), lambda connection: True)
+    requests.begin(ann.ident, 1001)
+    event = encode_message(Publish(ann.open(OpenChannel(b"x", 7)), (b"p",)))
+    assert requests.add_run(ann.ident, 5, encode_run([event] * 3))
+    requests.add(ann.ident, 8, encode_message(GetLimits()))
+    for _ in range(AIS_FANOUT_THRESHOLD + 1):
+        ann.ask(Subscribe(ann.open(OpenChannel(b"x", 2)), 1, EVERYTHING))
+    for sequence in (5, 6, 7):
+        assert not requests.take_waiting()  # the query must see all three
+        ((_, operation),) = queue.take(1, split=requests.split_if_costly)
+        assert operation == Operation(OperationType.REQUEST, ann.ident, 0, sequence, 0, event)
+        assert queue.size(1001) == (7 - sequence) * (len(event) + AIS_OPERATION_OVERHEAD_BYTES)
+        requests.written(operation)
+    assert requests.take_waiting() == {1001: [ann.ident]}
 
 
 def test_lock_cost_grows_with_waiters(cluster: ReplicaPair) -> None:

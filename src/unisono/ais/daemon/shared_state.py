@@ -18,7 +18,8 @@ from unisono._base.errors import CommitUnknown, CsError, UnisonoError
 from unisono._base.holds import FAILURE_DETECTION_SECONDS, default_lease
 from unisono._base.inline_calls import run_inline
 from unisono._base.levels import Levels
-from unisono._base.log_events import Level
+from unisono._base.log_events import Level, Log, LogEvent
+from unisono._base.rate_limit import RateLimit
 from unisono.ais.daemon.clocks import Clocks, DeadlineTimer
 from unisono.ais.daemon.divergence import DivergenceDetector
 from unisono.ais.daemon.leases import RECALL_SECONDS, Leases
@@ -46,7 +47,6 @@ from unisono.ais.services.requests import (
     Account,
     OperationQueue,
     Requests,
-    is_costly,
     pack,
     unpack,
     weigh,
@@ -144,6 +144,7 @@ class SharedState:
         """The settings that were last seen in the replicated state."""
         self._deliver = deliver
         self._log = log
+        self._fault_limit = RateLimit(self._loop.time)
         self._on_group_event = on_group_event
         self._on_space_available = on_space_available
         self._deferred: list[Output] | None = None
@@ -256,8 +257,7 @@ class SharedState:
     def request_run(self, connection: ConnectionId, sequence: int, run: bytes) -> None:
         """Submit a run of `BATCHABLE` requests, as one operation if possible."""
         is_valid = not any(self.state.check_bounds(series.first) for series in decode_run(run))
-        is_batchable = self.has_quorum and is_valid and not is_costly(self.state, run)
-        if is_batchable and self.requests.add_run(connection, sequence, run):
+        if self.has_quorum and is_valid and self.requests.add_run(connection, sequence, run):
             return
         for number, body in enumerate(split_run(run), sequence):
             self.request(connection, number, body)
@@ -449,7 +449,7 @@ class SharedState:
             self._awaits_announcements = True
         else:
             for account, operation in self._queue.take(
-                AIS_BATCH_BYTES_MAX, self._weigh, self._held
+                AIS_BATCH_BYTES_MAX, self._weigh, self._held, self.requests.split_if_costly
             ):
                 self.requests.written(operation)
                 batch.append(encode_operation(operation._replace(time=self._clocks.now())))
@@ -499,9 +499,9 @@ class SharedState:
         if self._unannounced:
             self._unannounced.difference_update(state.connections)
         while self.state.faults:
-            self._log(
-                Level.ERROR, f"Internal error in the AIS services: {self.state.faults.popleft()}"
-            )
+            text = f"Internal error in the AIS services: {self.state.faults.popleft()}"
+            if self._fault_limit.admit(Log(LogEvent.CLIENT_MALFORMED)) is not None:
+                self._log(Level.ERROR, text)
         if self.state.context.settings is not self._cluster_settings:
             self._check_settings()
         if self._must_compact or self._settings.should_replace(self.state):

@@ -22,11 +22,13 @@ from unisono.ais.limits import (
     AIS_BATCH_BYTES_MAX,
     AIS_COMPARISON_BYTES,
     AIS_FANOUT_THRESHOLD,
+    AIS_LISTENER_COMPARISONS,
     AIS_OPERATION_OVERHEAD_BYTES,
     AIS_PADDING_BYTES_MAX,
     AIS_PADDING_BYTES_PER_COMPARISON,
     AIS_QUERY_BUDGET_SECONDS,
     AIS_QUERY_OVERHEAD_BYTES,
+    AIS_RUN_REQUEST_BYTES_MIN,
     AIS_SECTION_BYTES_MAX,
 )
 from unisono.ais.services.evt import Channels
@@ -45,7 +47,7 @@ from unisono.ais.wire.messages import (
 )
 from unisono.ais.wire.msg import InsertQueue, RemoveQueue, Send
 from unisono.ais.wire.objects import END, ConnectionId, Kind, Output, Reply, Response, SetPolicy
-from unisono.ais.wire.series import decode_run
+from unisono.ais.wire.series import decode_run, split_run
 
 QUERIES: Final = frozenset(
     NUMBERS[kind]
@@ -217,6 +219,21 @@ class Requests:
             Operation(OperationType.REQUEST, connection, 0, sequence, client.confirmed, body)
         )
 
+    def split_if_costly(self, operation: Operation) -> list[Operation]:
+        """Return the operations that replace a costly run, or an empty list for any other.
+
+        Call this just before sending it, since listeners may have been added while it was queued.
+        """
+        if operation.input != OperationType.REQUESTS or not is_costly(self._state, operation.body):
+            return []
+        singles = [
+            operation._replace(input=OperationType.REQUEST, sequence=sequence, body=body)
+            for sequence, body in enumerate(split_run(operation.body), operation.sequence)
+        ]
+        if client := self._clients.get(operation.connection):
+            client.unsent += len(singles) - 1
+        return singles
+
     def written(self, operation: Operation) -> None:
         """Record that an operation has been added to a batch."""
         if operation.input in REQUESTS and (client := self._clients.get(operation.connection)):
@@ -335,7 +352,7 @@ class OperationQueue:
     def add(self, account: Account, operation: Operation) -> None:
         """Enqueue an operation. Its time is set later, when it is sent."""
         self._waiting.setdefault(account, deque()).append(operation)
-        self._sizes[account] += len(operation.body) + AIS_OPERATION_OVERHEAD_BYTES
+        self._sizes[account] += _size(operation)
 
     def withdraw(self, account: Account, connection: ConnectionId) -> bool:
         """Remove a disconnected client's CONNECT if that is its only queued operation.
@@ -347,7 +364,7 @@ class OperationQueue:
         if [operation.input for operation in own] != [OperationType.CONNECT]:
             return False
         waiting.remove(own[0])
-        self._sizes[account] -= len(own[0].body) + AIS_OPERATION_OVERHEAD_BYTES
+        self._sizes[account] -= _size(own[0])
         if not waiting:
             del self._waiting[account], self._sizes[account]
         return True
@@ -361,17 +378,22 @@ class OperationQueue:
         bytes_max: int,
         weigh: Callable[[Operation], int] = lambda item: len(item.body),
         held: Container[Account] = (),
+        split: Callable[[Operation], list[Operation]] = lambda item: [],
     ) -> Iterator[tuple[Account, Operation]]:
         """Dequeue operations of users not in `held`, until their weight reaches `bytes_max`.
 
-        `weigh` returns an operation's weight in bytes, excluding the fixed overhead.
+        `weigh` returns an operation's weight in bytes, excluding the fixed overhead. `split` may
+        return several operations to take the place of one.
         """
         total, turns = 0, deque(account for account in self._waiting if account not in held)
         while turns and total < bytes_max:
             waiting = self._waiting.pop(account := turns.popleft())
+            if parts := split(waiting[0]):
+                self._sizes[account] += sum(map(_size, parts)) - _size(waiting.popleft())
+                waiting.extendleft(reversed(parts))
             operation = waiting.popleft()
             total += weigh(operation) + AIS_OPERATION_OVERHEAD_BYTES
-            self._sizes[account] -= len(operation.body) + AIS_OPERATION_OVERHEAD_BYTES
+            self._sizes[account] -= _size(operation)
             if waiting:
                 self._waiting[account] = waiting
                 turns.append(account)
@@ -391,6 +413,10 @@ class OperationQueue:
                     kept.add(account, operation)
         self._waiting, self._sizes = kept._waiting, kept._sizes
         return dropped
+
+
+def _size(operation: Operation) -> int:
+    return len(operation.body) + AIS_OPERATION_OVERHEAD_BYTES
 
 
 def pack(operations: Iterable[bytes]) -> Iterator[bytes]:
@@ -421,6 +447,10 @@ def unpack(message: bytes) -> Iterator[bytes]:
 def weigh(state: State, operation: Operation) -> int:
     """Return an operation's cost, as the equivalent size of ordinary operations in bytes."""
     size, comparisons = len(operation.body), 0
+    if operation.input == OperationType.REQUESTS:
+        run = (series for series in decode_run(operation.body) if series.later)
+        steps = sum(each.messages * max(_count_listeners(state, each.first), 1) for each in run)
+        return max(size, steps * AIS_RUN_REQUEST_BYTES_MIN)
     if operation.input == OperationType.REQUEST and (count := _ESTIMATORS.get(operation.body[:2])):
         with suppress(WireError):  # the request will be rejected
             comparisons = count(state, operation.body)
@@ -473,6 +503,11 @@ def _count_padding(request: bytes) -> int:
     return sum(offsets.values())
 
 
+def _count_subscribe(state: State, request: bytes) -> int:
+    channels = cast("Channels", state.collections[Kind.CHANNEL])
+    return AIS_LISTENER_COMPARISONS + channels.count_retained(_read_handle(request))
+
+
 def _count_queues(state: State, request: bytes) -> int:
     if not (groups := state.collections[Kind.GROUP].names):
         return 0
@@ -499,9 +534,8 @@ def _read_handle(request: bytes) -> int:
 _ESTIMATORS: Final[dict[bytes, Callable[[State, bytes], int]]] = {
     **dict.fromkeys(_NOTIFYING_REQUESTS, _count_listeners),
     _WRITE: _count_write,
-    NUMBERS[Subscribe]: lambda state, body: cast(
-        "Channels", state.collections[Kind.CHANNEL]
-    ).count_retained(_read_handle(body)),
+    NUMBERS[Subscribe]: _count_subscribe,
+    NUMBERS[ckpt.TrackSections]: lambda state, body: AIS_LISTENER_COMPARISONS,
     NUMBERS[Send]: _count_queues,
     **dict.fromkeys(
         (NUMBERS[item] for item in (SetPolicy, InsertQueue, RemoveQueue)), _count_handles
