@@ -2,9 +2,11 @@
 
 import builtins
 import sys
+from importlib import import_module
 from importlib.metadata import version as installed
+from inspect import isfunction
 from pathlib import Path
-from typing import Any
+from typing import Any, get_type_hints
 
 from unisono.ais.wire import records
 
@@ -51,6 +53,10 @@ python_maximum_signature_line_length = 88
 
 # Show the fields of AIS records as plain types, without the bounds for their decoder.
 records.Int, records.Items = int, tuple[records.T, ...]
+for _module in ("ckpt", "evt", "msg", "objects"):
+    for _value in vars(import_module(f"unisono.ais.wire.{_module}")).values():
+        if isfunction(_value) or (isinstance(_value, type) and issubclass(_value, tuple)):
+            _value.__annotations__.update(get_type_hints(_value))
 
 # Examples in docstrings need a cluster; tests/system/test_api_examples.py runs them.
 doctest_test_doctest_blocks = ""
