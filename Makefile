@@ -60,9 +60,10 @@ test:
 	@echo 'about three minutes on two idle cores'
 	@UNISONO_EXAMPLES=25 $(PYTEST) -n $(WORKERS) --ignore tests/tidy -m "not (root or interop or long or slow)" $(PYTEST_ARGS)
 
+# Most of these tests wait for daemons. tests/support/scheduling.py explains the number of workers.
 test-all: setup
 	@echo 'about ten minutes on two idle cores; failures are reported immediately'
-	@$(PYTEST) -n $(WORKERS) -m "(root or interop or long) and not slow" $(PYTEST_ARGS)
+	@$(PYTEST) -n $$((4 * $(WORKERS))) -m "(root or interop or long) and not slow" $(PYTEST_ARGS)
 
 release-check: setup
 	@$(call install,guests)

@@ -27,7 +27,7 @@ from hypothesis.internal.conjecture import providers
 from hypothesis.internal.constants_ast import Constants
 from hypothesis.internal.entropy import deterministic_PRNG
 
-from tests.support import process_group, requirements, selection
+from tests.support import process_group, requirements, scheduling, selection
 from tests.support.cases import EXAMPLES
 from tests.support.quarantine import Quarantine
 
@@ -66,33 +66,6 @@ LONG_SECONDS_MAX = 600
 """Timeout for long tests and tests with real daemons, which may take minutes on a slow machine."""
 DAEMON_DIRECTORIES = ("interop", "system/life")
 REASON_CHARACTERS_MAX = 200
-SPREAD_ACROSS_WORKERS = (
-    "tests/ais/services/test_mutants.py",
-    "tests/fencing/core/",
-    "tests/mutants/",
-    "tests/engine/services/test_quorum_enumeration.py",
-    "tests/testing/simulator/test_cuts.py",
-    "tests/testing/simulator/test_run.py",
-    "tests/testing/simulator/test_scenarios.py",
-    "tests/testing/simulator/test_shrink.py",
-)
-"""Tests that may run on any worker. In other files, tests share addresses and stay on one worker.
-"""
-LONGEST = (
-    "tests/interop/fencing/guide/test_guide.py",
-    "tests/servers/test_service.py",
-    "tests/servers/test_packages.py",
-    "tests/upgrade/test_rolling.py",
-    "tests/contrib/test_patroni.py",
-    "tests/interop/engine/test_quorum_device_scenarios.py",
-    "tests/interop/engine/test_pacemaker_rounds.py",
-    "tests/interop/engine/test_move.py",
-    "tests/interop/fencing/test_fencing_cluster.py",
-    "tests/interop/fencing/test_fencing_two_hosts.py",
-    "tests/interop/engine/test_votequorum.py",
-    "tests/interop/fencing/test_pacemaker_guests.py",
-)
-"""Files that take a minute or more. They start first, so that no worker is idle at the end."""
 GC_THRESHOLD = 20_000
 """Number of allocations between garbage collections of the youngest generation."""
 THREAD_SECONDS_MAX = 2.0
@@ -156,7 +129,8 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Give each test an empty default directory for `unisono member`, outside the real home."""
+    scheduling.lower_priority_if_simulated(item)
+    # Give each test an empty default directory for `unisono member`, outside the real home.
     os.environ["XDG_STATE_HOME"] = next(item.config.stash[STATE_HOMES])
 
 
@@ -218,23 +192,7 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
-    from xdist.scheduler import LoadFileScheduling
-
-    class ByFile(LoadFileScheduling):
-        def _split_scope(self, nodeid: str) -> str:
-            return (
-                nodeid
-                if nodeid.startswith(SPREAD_ACROSS_WORKERS)
-                else str(super()._split_scope(nodeid))
-            )
-
-        def _assign_work_unit(self, node: Any) -> None:
-            """Schedule the `LONGEST` files first. xdist orders the rest by size."""
-            if first := next((file for file in LONGEST if file in self.workqueue), ""):
-                self.workqueue.move_to_end(first, last=False)
-            super()._assign_work_unit(node)
-
-    return ByFile(config, log) if config.getoption("dist") == "loadfile" else None
+    return scheduling.Scheduler(config, log) if config.getoption("dist") == "loadfile" else None
 
 
 @pytest.hookimpl(optionalhook=True)

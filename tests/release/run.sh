@@ -24,8 +24,7 @@ run_list() { # run_list NAME WORKERS
   $PYTEST -v --durations=20 --no-skips -m slow -n "$2" "${tests[@]}"
 }
 
-# Tests with real daemons spend about half of their time waiting for timeouts.
-stage 'parallel tests' run_list parallel $((2 * WORKERS))
+stage 'parallel tests' run_list parallel $((3 * WORKERS)) # see tests/support/scheduling.py
 stage 'serial tests' run_list serial 0
 stage versions "$BIN/nox"
 printf '%s\n%-16s%3d min\n' "$summary" total $((SECONDS / 60))
