@@ -42,6 +42,8 @@ def _build_parser() -> argparse.ArgumentParser:
     add("--mutant", metavar="NAME", help="apply a deliberate bug from tests/mutants")
     add("--shrink", type=between(0, 86_400, float), default=shrinker.DEFAULT_SECONDS,
         metavar="SECONDS", help="time limit for shrinking (default: %(default)g)")  # fmt: skip
+    add("--timeout", type=between(0, 86_400, float), default=0, metavar="SECONDS",
+        help="time after which a run counts as hung (default: by campaign)")  # fmt: skip
     add("--directory", type=Path, default=OUTPUT / time.strftime(f"%Y%m%d-%H%M%S-{os.getpid()}"),
         help="where to keep logs and shrunk cases (default: in build/fuzz)")  # fmt: skip
     add("--json", action="store_true", help="print the result as JSON")
@@ -118,7 +120,8 @@ def _run(campaigns: Sequence[Campaign], options: argparse.Namespace) -> list[Tal
     limit = f"{options.runs} of each campaign" if options.runs < inf else limit
     _log(f"seeds from {options.seed}, {limit}, with {options.jobs} jobs")
     limits = options.seed, options.jobs, 60 * options.minutes, options.runs
-    settings = Settings(*limits, options.directory.absolute(), options.passed, options.shrink)
+    directory = options.directory.absolute()
+    settings = Settings(*limits, directory, options.passed, options.shrink, options.timeout)
     search = Search(campaigns, settings, _log)
     tallies = [*search.tallies.values()]
     start = shown = time.monotonic()

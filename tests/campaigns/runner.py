@@ -77,6 +77,8 @@ class Settings(NamedTuple):
     directory: Path
     options: Mapping[str, object] = {}
     shrink_seconds: float = shrinker.DEFAULT_SECONDS
+    timeout_seconds: float = 0
+    """The time after which a run counts as hung, or 0 for a limit that suits its campaign."""
 
 
 class Failure(NamedTuple):
@@ -194,7 +196,8 @@ class Search:
         while self._workers.has_room and (tally := choose(tallies, runs, seconds_left)):
             task = _Task(tally.campaign.name, self._settings.first_seed + tally.started)
             tally.started += 1
-            self._workers.start(task, RUN_SECONDS_MAX + 4 * tally.campaign.run_seconds)
+            usual_limit = RUN_SECONDS_MAX + 4 * tally.campaign.run_seconds
+            self._workers.start(task, self._settings.timeout_seconds or usual_limit)
 
     def _execute(self, task: _Task) -> object:
         """Run a task. This is called in a worker."""

@@ -121,29 +121,29 @@ CAMPAIGNS: Final = (
         daemons.fencing_chaos,
         ("required", "required_during_faults"),
         needs=(*LAB, *LIBVIRT_TOOLS, FENCE_XVM, "corosync-quorumtool"),
-        run_seconds=240,
+        run_seconds=150,
     ),
     _test_with_daemons(
         "corosync-scripts",
-        60,
+        30,
         "tests/interop/engine/test_differential.py"
         "::test_random_script_results_match_across_implementations",
     ),
     _test_with_daemons(
         "daemon-crashes",
-        90,
+        200,
         "tests/interop/engine/test_virtual_synchrony.py"
         "::test_daemon_crashes_preserve_virtual_synchrony",
     ),
     _test_with_daemons(
         "kv-example-daemons",
-        120,
+        80,
         "tests/interop/store/test_store.py"
         "::test_acknowledged_writes_survive_crashes_and_partitions[18-6]",
     ),
     _test_with_daemons(
         "interrupted-starts",
-        90,
+        30,
         "tests/system/life/test_start_up.py::test_interrupted_start_is_reported_and_cleaned_up",
     ),
 )

@@ -91,6 +91,11 @@ def test_hung_run_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     assert main(["--runs=1"], [PASSING._replace(run=lambda _: threading.Event().wait())]) == 1
 
 
+def test_timeout_can_be_chosen() -> None:
+    endless = PASSING._replace(run=lambda _: threading.Event().wait())
+    assert main(["--runs=1", "--timeout=0.01"], [endless]) == 1
+
+
 @pytest.mark.long
 def test_printed_command_repeats_only_the_failing_seed(capsys: Capture) -> None:
     campaigns = [Campaign("tens", "ring", 1, lambda seed: 1 / (seed % 10)), PASSING]

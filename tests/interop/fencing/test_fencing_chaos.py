@@ -77,6 +77,7 @@ def test_answers_agree_with_qemu_processes(
     """Consecutive seeds use each layout once."""
     count = len(LAYOUTS)
     options = [f"--runs={count}", f"--jobs={count}", f"--with=requests={requests // count}"]
+    options.append("--timeout=7200")  # the layouts share the machine, and slow each other down
     status = main(["fencing-chaos", "--seed=1", *options, f"--directory={tmp_path}", "--json"])
     output, progress = capsys.readouterr()
     assert status == 0, progress
