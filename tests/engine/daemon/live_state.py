@@ -35,7 +35,7 @@ HISTORY: Final = {
     "_unused", "_limits",  # of log files and links that have been closed
     "KnetContext.crypto",  # only the first key; KeySlots holds the current one
     "_offered_ms", "_tick_ns", "_token_tick_ns", "_resigned_seq", "_has_lease",  # fixed per ring
-    "Leases._was_quorate",  # at any time, so also before the reload
+    "Leases._was_quorate", "Leases._latest",  # at any time, so also before the reload
     "_doubt_until",  # derived from the latest pause
     "_jitter", "_reserved_fd",  # arbitrary
 }  # fmt: skip

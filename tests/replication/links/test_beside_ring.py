@@ -65,7 +65,7 @@ def test_idle_token_does_not_prolong_the_lease_of_a_failed_primary(seed: int) ->
     async def main() -> None:
         primary = members.cores[1].view.primary[0]
         others = [node for node in members.items if node != primary]
-        await asyncio.sleep(0.03 * seed)
+        await asyncio.sleep(0.03 * (seed % 10))
         start = members.cluster.now
         members.cluster.partition([primary], others)
         await members.items[others[0]].set("key", b"")
