@@ -111,6 +111,13 @@ def test_state_of_another_level_is_refused_and_kept(tmp_path: Path) -> None:
     assert [path.read_text() for path in tmp_path.iterdir()] == [text]
 
 
+@pytest.mark.parametrize("text", ["{", '{"level": "one"}'])
+def test_damaged_format_file_is_reported(tmp_path: Path, text: str) -> None:
+    (tmp_path / "format.json").write_text(text)
+    with pytest.raises(StorageError, match=r"cannot read .*format\.json"):
+        check_state_format(tmp_path)
+
+
 def test_unknown_layout_is_not_taken_for_a_new_directory(tmp_path: Path) -> None:
     (tmp_path / "state.db").write_bytes(b"data")
     with pytest.raises(StorageError, match=r"unknown format.*state\.db"):

@@ -12,7 +12,7 @@ import json
 from collections.abc import Collection, Iterable
 from typing import Final, NamedTuple
 
-from msgspec import convert
+from msgspec import DecodeError, convert
 
 from unisono._base.errors import StorageError, WireError
 from unisono._base.levels import Levels, clean_release, common, describe_mismatch
@@ -22,6 +22,8 @@ GROUP_LEVELS: Final = Levels(5, 5)
 """The levels of the operations and snapshots."""
 STATE_LEVELS: Final = Levels(1, 1)
 """The levels of the files in the state directory."""
+JSON_ERRORS: Final = (DecodeError, ValueError, RecursionError)
+"""What `json.loads` and `convert` raise. DecodeError is a ValueError only since msgspec 0.21."""
 
 
 class HostVersion(NamedTuple):
@@ -39,7 +41,7 @@ class HostVersion(NamedTuple):
         """Decode an announcement; raise WireError if it is malformed."""
         try:
             release, levels = convert(json.loads(data)[:2], tuple[str, Levels])
-        except (ValueError, TypeError, LookupError, RecursionError) as reason:
+        except (*JSON_ERRORS, TypeError, LookupError) as reason:
             raise WireError(f"malformed version announcement: {reason!r}") from reason
         if not 0 < levels.low <= levels.high < 2**32:
             raise WireError(f"invalid range of levels: {levels}")

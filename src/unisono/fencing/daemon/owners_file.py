@@ -20,11 +20,12 @@ from unisono._os.linux.files import sync_directory, write_atomically
 from unisono._os.process_identity import boot_id, start_ticks
 from unisono.fencing.core.cluster import Cluster, Life, Tenure
 from unisono.fencing.core.records import Records, parse_table
+from unisono.fencing.core.versions import JSON_ERRORS
 from unisono.replication.takeover.sources import Ledgers
 
 FILE_NAME: Final = "owners.json"
 COPY_NAME: Final = "owners-copy.json"
-_READ_ERRORS: Final = (OSError, ValueError, RecursionError, WireError, StorageError)
+_READ_ERRORS: Final = (*JSON_ERRORS, OSError, WireError, StorageError)
 
 
 class Disk(Protocol):

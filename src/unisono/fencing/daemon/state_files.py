@@ -16,7 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from msgspec import DecodeError, Struct, convert
+from msgspec import Struct, convert
 from msgspec.json import decode, encode
 
 from unisono._base.errors import StorageError
@@ -26,7 +26,7 @@ from unisono._os.blocking_calls import BlockingCalls
 from unisono._os.linux.files import refuse_unknown_files, write_atomically
 from unisono.fencing.core.admission import FINGERPRINT_BYTES
 from unisono.fencing.core.last_runs import HOST_ID_BYTES, StoredRuns
-from unisono.fencing.core.versions import STATE_LEVELS
+from unisono.fencing.core.versions import JSON_ERRORS, STATE_LEVELS
 from unisono.fencing.limits import FENCING_HOSTS_MAX, FENCING_POWER_REPLAY_CACHE_MAX
 
 FORMAT_FILE: Final = "format.json"
@@ -66,7 +66,7 @@ def check_state_format(state_dir: Path, *, is_shared: bool = False) -> None:
     except FileNotFoundError:
         _write_format(state_dir, is_shared=is_shared)
         return
-    except (OSError, ValueError) as reason:
+    except (*JSON_ERRORS, OSError) as reason:
         raise StorageError(
             f"cannot read {path}: {reason}; remove that file if release {VERSION} wrote the others"
         ) from reason
@@ -192,7 +192,7 @@ class LastRunsFile:
             self.stored = decode(self._path.read_bytes(), type=StoredRuns)
         except FileNotFoundError:
             pass
-        except (OSError, ValueError, DecodeError) as reason:
+        except (*JSON_ERRORS, OSError) as reason:
             log(f"cannot read {self._path}, so earlier runs of the VMs are unknown: {reason}")
         self._written = encode(self.stored)
 
