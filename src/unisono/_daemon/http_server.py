@@ -7,6 +7,7 @@ and `HTTP_REQUEST_BYTES_MAX`, and waits in a `Lobby` until it has sent its reque
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple, TypeAlias
@@ -14,8 +15,9 @@ from typing import Any, Final, NamedTuple, TypeAlias
 import h11
 
 from unisono._base.limits import KIB
-from unisono._os.linux.acceptor import Acceptor
+from unisono._os.linux.acceptor import Acceptor, name_peer
 from unisono._os.lobby import Lobby, limit_descriptors, source_of
+from unisono._os.peer_guard import PeerGuard
 
 HTTP_REQUESTS_MAX: Final = 128
 """The size of the lobby, and the number of requests that can be answered outside it."""
@@ -81,7 +83,7 @@ class Server:
     # -- connections -------------------------------------------------------------------------------
 
     def _on_accept(self, stream: socket.socket, address: Any) -> None:
-        task = self._tasks.create_task(self._serve(stream))
+        task = self._tasks.create_task(self._serve(stream, name_peer(stream, address)))
         task.add_done_callback(partial(self._on_done, stream))
         host = address[0] if isinstance(address, tuple) else ""
         if victim := self._lobby.enter(task, source_of(host)):
@@ -102,13 +104,11 @@ class Server:
             self._lobby.leave(task)
             self._answering.add(task)
 
-    async def _serve(self, stream: socket.socket) -> None:
-        try:
+    async def _serve(self, stream: socket.socket, peer: object) -> None:
+        with PeerGuard(peer), suppress(OSError):  # the client disconnected or was too slow
             async with asyncio.timeout(HTTP_REQUEST_SECONDS_MAX):
                 response = await self._build_response(stream)
                 await self._loop.sock_sendall(stream, response)
-        except (OSError, TimeoutError):
-            return  # the client disconnected or was too slow
 
     # -- requests ----------------------------------------------------------------------------------
 
@@ -136,6 +136,8 @@ class Server:
                 parser.receive_data(chunk)
         except h11.RemoteProtocolError as error:
             raise HttpError(error.error_status_hint, f"invalid request: {error}") from None
+        except ValueError:  # h11 0.14 passes a Content-Length of any size to `int`
+            raise HttpError(400, "invalid request: bad Content-Length") from None
         if request.method != b"GET":
             raise HttpError(405, "method not allowed: only GET is supported")
         headers = {name: value.decode("latin-1") for name, value in request.headers}

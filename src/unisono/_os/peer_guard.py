@@ -37,8 +37,12 @@ class PeerGuard:
         pass
 
     def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> bool:
-        if not isinstance(error, Exception):
-            return False
+        if isinstance(error, Exception):
+            self.on_error(error)
+        return isinstance(error, Exception)
+
+    def on_error(self, error: Exception) -> None:
+        """Log an exception and close the connection."""
         loop, peer = asyncio.get_running_loop(), str(self._peer)
         limit = _limits.setdefault(loop, RateLimit(time.monotonic))
         if (suppressed := limit.admit(Log(LogEvent.CLIENT_GONE))) is not None:
@@ -47,4 +51,3 @@ class PeerGuard:
             loop.call_exception_handler({"message": text, "exception": error, PEER_KEY: peer})
         if self._close is not None:
             self._close()
-        return True

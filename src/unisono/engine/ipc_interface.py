@@ -141,6 +141,10 @@ class Disconnect:
     event: LogEvent = LogEvent.CLIENT_MALFORMED
 
 
+class RequestFailed(Exception):
+    """An unexpected exception in a request that has left the ring and its shared state intact."""
+
+
 @event
 class PauseClients:
     """A request to stop reading from clients until `ResumeClients`. Disconnects still occur."""

@@ -235,8 +235,7 @@ async def observe(driver: ReplicaDriver) -> StoreStatus:
     index = core.state.commit
 
     def has_settled() -> bool:
-        core.survey()
-        driver.poll()
+        driver.call_core("read the status", core.survey)
         return not find_slow_disks(core, index) if driver.is_synced else core.blocked is not None
 
     with suppress(TimeoutError, UsageError):
@@ -356,8 +355,7 @@ async def propose(driver: ReplicaDriver, request: Reconfiguration) -> None:
     primary = driver.names.find_stored(request.primary)
     core.reconfiguration = request._replace(add=add, remove=remove, primary=primary)
     try:
-        core.propose_view()
-        driver.poll()
+        driver.call_core("propose a view", core.propose_view)
         await wait_until(driver, lambda: core.state.view > promised)
         await catch_up(driver)
     finally:

@@ -190,8 +190,15 @@ class ReplicaDriver:
             forks.check()
         return self._is_disowned
 
-    def _admit(self, action: str) -> None:
-        """Check that the replica can take a request, and arrange for it to be sent."""
+    def call_core(self, action: str, method: Callable[..., None], *arguments: object) -> None:
+        """Call a method of the core for a request, and arrange for its output to be sent.
+
+        The caller may confine an exception to one client, but the core may be inconsistent after
+        it. So the replica stops, unless the core has merely refused an invalid operation.
+
+        Raises:
+            UsageError: If the replica has stopped, or belongs to the parent process.
+        """
         if not (self._is_running and forks.IS_CHECKED[0]):
             if self._is_inherited:
                 raise UsageError(f"cannot {action}: the replica belongs to the parent process")
@@ -199,6 +206,12 @@ class ReplicaDriver:
                 raise UsageError(f"cannot {action}: the replica has stopped")
         if not self._is_flush_due:
             self.poll()
+        try:
+            method(*arguments)
+        except Exception as error:
+            if not isinstance(error, ClusterError | TypeError):
+                self.abort(error)
+            raise
 
     @property
     def is_synced(self) -> bool:
@@ -282,16 +295,14 @@ class ReplicaDriver:
             ClusterError: With code TOO_BIG, if an operation exceeds the message size limit.
             UsageError: If the replica has stopped, or belongs to the parent process.
         """
-        self._admit("submit operations")
-        self.core.client.submit(operations, callback)
+        self.call_core("submit operations", self.core.client.submit, operations, callback)
         if self._should_time and self.commit_latency.started_at is None:
             self._should_time, self.commit_latency.started_at = False, self._loop.time()
             self.core.client.after_pending(lambda _: self.commit_latency.stop(self._loop.time()))
 
     def submit_urgent(self, operation: bytes, callback: CommitCallback) -> None:
         """Like `submit`, for a small operation that may overtake those that are still unsent."""
-        self._admit("submit operations")
-        self.core.client.submit_urgent(operation, callback)
+        self.call_core("submit operations", self.core.client.submit_urgent, operation, callback)
 
     def send_note(self, note: bytes) -> None:
         """Multicast a message to the `on_note` of all replicas. It may be lost."""
@@ -313,18 +324,16 @@ class ReplicaDriver:
 
         It gets CommitUnknown if the replica stops first. Raises UsageError if it has stopped.
         """
-        self._admit("read")
-        self.core.reads.submit(callback)
+        self.call_core("read", self.core.reads.submit, callback)
 
     def barrier(self, callback: CommitCallback) -> None:
         """Like `read`, but also wait for the operations that have been submitted here."""
-        self._admit("read")
 
         def read(_unknown: CommitUnknown | None) -> None:
             self.core.reads.submit(callback)
             self.poll()
 
-        self.core.client.after_pending(read)
+        self.call_core("read", self.core.client.after_pending, read)
 
     async def wait_for_space(self) -> None:
         """Wait until `is_full` is False, or the replica has stopped in this process."""

@@ -21,6 +21,7 @@ from weakref import WeakSet
 
 from unisono._base.errors import UsageError
 from unisono._base.ids import MS, SECOND, Nanos
+from unisono._os.peer_guard import PEER_KEY
 from unisono.store.embedded.loop_monitor import LIBRARY_PATHS
 from unisono.testing.ipc_server import WatchableSocket
 from unisono.testing.simulator.scheduler import Scheduler
@@ -138,6 +139,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         self._woken = False
         self._busy_iterations = 0
         self._cancel_attempts = 0
+        self._peer_errors: list[Exception] = []
         self._ordinals = count(1)
         super().__init__(_AutojumpSelector(self._wait))
         self.set_task_factory(self._create_task)
@@ -174,6 +176,12 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         future = _Future(loop=self)
         future.ordinal = next(self._ordinals)
         return future
+
+    def default_exception_handler(self, context: dict[str, Any]) -> None:
+        """Fail the run for an exception that a listener has confined, which retries would hide."""
+        if PEER_KEY in context:
+            self._peer_errors.append(context["exception"])
+        super().default_exception_handler(context)
 
     def run_in_executor(
         self,
@@ -228,6 +236,8 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         """Advance virtual time by up to `timeout` seconds, in place of blocking in select."""
         scheduler = self._scheduler
         self._woken = False
+        if self._peer_errors and not self.is_stopped:
+            raise self._peer_errors[0]
         if timeout is not None and timeout <= 0:
             self._busy_iterations += 1
             self._advance(MS if self._busy_iterations % ITERATIONS_PER_MS == 0 else 0)

@@ -27,10 +27,10 @@ class Harness:
             loop=self.loop,
         )
 
-    def _accept(self) -> tuple[Mock, str]:
+    def _accept(self) -> tuple[Mock, tuple[str, int]]:
         if self.errnos:
             raise OSError(self.errnos.pop(0), "injected")
-        return Mock(socket.socket), "peer"
+        return Mock(socket.socket), ("peer", 1)
 
     @property
     def is_reading(self) -> bool:
@@ -50,7 +50,7 @@ def test_accepts_non_blocking_sockets_in_batches() -> None:
     assert [harness.poll(), harness.poll()] == [4, 4]
     stream, address = harness.on_accept.call_args.args
     stream.setblocking.assert_called_once_with(False)
-    assert address == "peer"
+    assert address == ("peer", 1)
 
 
 def test_stops_at_limit_until_restarted() -> None:

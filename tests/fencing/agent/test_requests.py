@@ -7,6 +7,7 @@ import threading
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -24,6 +25,7 @@ from tests.fencing.agent.host import (
 )
 from tests.support.cases import in_one_test
 from unisono.fencing.agent import multicast, transports
+from unisono.fencing.agent.exchange import Exchange
 from unisono.fencing.agent.main import main
 from unisono.fencing.agent.multicast import TIMED_OUT
 from unisono.fencing.agent.netlink import addresses_of
@@ -72,6 +74,22 @@ def test_silent_or_unauthenticated_peers_do_not_block_host(run: Run, host: Multi
             with host.call_back() as connection:
                 assert authenticate(connection)
                 connection.sendall(bytes((fv.DENIED,)))
+
+    with running(serve):
+        assert run(*xvm(host, "-o", "off", "-n", "vm")) == (3, "", "Permission denied\n")
+
+
+def test_exception_in_one_callback_does_not_block_host(
+    run: Run, host: MulticastHost, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def serve() -> None:
+        host.receive_request()
+        with monkeypatch.context() as patch, host.call_back() as broken:
+            patch.setattr(Exchange, "receive", Mock(side_effect=KeyError))
+            assert not authenticate(broken)
+        with host.call_back() as connection:
+            assert authenticate(connection)
+            connection.sendall(bytes((fv.DENIED,)))
 
     with running(serve):
         assert run(*xvm(host, "-o", "off", "-n", "vm")) == (3, "", "Permission denied\n")

@@ -110,7 +110,6 @@ class Harness:
         self.settings = settings = loaded.settings
         self.machines = hypervisor or FakeHypervisor(*machines)
         self.lines: list[str] = []
-        self.failures: list[BaseException] = []
         self.log = DaemonLog(LoggingSettings(to_stderr=False, to_syslog=False))
         self.log.listener = lambda _level, _subsystem, text: self.lines.append(text)
         self.backend = StandaloneBackend([self.machines], start_on_reboot=settings.start_on_reboot)
@@ -119,7 +118,7 @@ class Harness:
         access = Access(settings.groups)
         self.context = ListenerContext(
             Admission(RateLimiter(settings.source_rate), ReplayCache()),
-            Sessions(settings.requests_max, settings.source_requests_max, self.failures.append),
+            Sessions(settings.requests_max, settings.source_requests_max),
             Challenges(random),
             Responder(self.backend, access, settings.unknown, self.log, statistics, clock),
             statistics,
@@ -197,4 +196,3 @@ class Harness:
         if self.agent is not None:
             self.agent.close()
         self.log.close()
-        assert not self.failures

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -298,9 +299,10 @@ async def test_only_slow_unauthenticated_sessions_are_evicted(
 ) -> None:
     from unisono.fencing.daemon import listener as module
 
-    failures: list[BaseException] = []
+    failures: list[dict[str, Any]] = []
+    monkeypatch.setattr(asyncio.get_running_loop(), "call_exception_handler", failures.append)
     ended: list[tuple[str, bool]] = []
-    sessions = Sessions(2, 1, failures.append)
+    sessions = Sessions(2, 1)
 
     def begin(source: str, *, authenticates: bool = False) -> bool:
         async def work() -> bool:
@@ -325,7 +327,8 @@ async def test_only_slow_unauthenticated_sessions_are_evicted(
 
     assert sessions.start("d", fail, lambda done: ended.append(("d", done)))
     await asyncio.sleep(0.001)
-    assert [type(failure) for failure in failures] == [ValueError] and ended[-1] == ("d", False)
+    assert [type(each["exception"]) for each in failures] == [ValueError]
+    assert ended[-1] == ("d", False)
     await sessions.close()
     assert not sessions
 

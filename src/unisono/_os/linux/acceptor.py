@@ -19,7 +19,9 @@ from functools import partial
 from typing import Any, Final
 
 from unisono._os.exhaustion import EXHAUSTED
+from unisono._os.linux.endpoint import peer_credentials
 from unisono._os.linux.listen_socket import PathSocket
+from unisono._os.peer_guard import PeerGuard
 
 BATCH_MAX: Final = 16
 """Default number of connections accepted per event-loop iteration."""
@@ -39,6 +41,13 @@ on_socket_lost: Final[ContextVar[Callable[[str, bool], None]]] = ContextVar(
 """Receives a message about a socket whose file has gone, and whether the socket is restored."""
 
 
+def name_peer(stream: socket.socket, address: Any) -> object:
+    """Return what a log line calls the peer of a new connection."""
+    if isinstance(address, tuple):
+        return address[0]
+    return peer_credentials(stream) if hasattr(socket, "SO_PEERCRED") else "a local process"
+
+
 class Acceptor:
     """An accept loop on a non-blocking listening socket.
 
@@ -47,7 +56,7 @@ class Acceptor:
     Args:
         listener: The listening socket.
         on_accept: Called with each new non-blocking socket and its peer address. The callback takes
-            ownership of the socket.
+            ownership of the socket, unless it raises an exception.
         batch_max: Maximum number of connections to accept per event-loop iteration.
         on_backoff: Called with the error, typically EMFILE, whenever the acceptor backs off.
         loop: The event loop to use. Defaults to the running loop.
@@ -126,7 +135,8 @@ class Acceptor:
                 self._remaining -= 1
                 if not self._remaining:
                     self.stop()
-            self._on_accept(stream, address)
+            with PeerGuard(name_peer(stream, address), stream.close):
+                self._on_accept(stream, address)
 
     def _back_off(self, error: OSError) -> None:
         self.stop()

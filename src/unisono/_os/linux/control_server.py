@@ -25,6 +25,7 @@ from unisono._os.linux.acceptor import Acceptor
 from unisono._os.linux.endpoint import Endpoint, peer_credentials, shorten_path
 from unisono._os.linux.endpoint_server import listen_at
 from unisono._os.linux.listen_socket import UNIX, Listener, ListenError
+from unisono._os.peer_guard import PeerGuard
 
 CONNECTIONS_MAX: Final = 8
 TRANSFER_SECONDS_MAX: Final = 10.0
@@ -118,7 +119,7 @@ class ControlServer:
             stream.close()
 
     def _on_accept(self, stream: socket.socket, _address: object) -> None:
-        task = asyncio.create_task(self._serve(stream))
+        task = asyncio.create_task(self._serve(stream, peer_credentials(stream)))
         self._connections[task] = stream
         task.add_done_callback(self._on_served)
 
@@ -126,24 +127,22 @@ class ControlServer:
         self._connections.pop(task).close()
         if self._acceptor is not None:
             self._acceptor.start(self._connections_max - len(self._connections))
-        if not task.cancelled():
-            task.result()  # a bug goes to the event loop's exception handler
 
-    async def _serve(self, stream: socket.socket) -> None:
-        try:
-            peer = peer_credentials(stream)
-            if self._access.admits(peer):
-                response = await self._respond(stream, peer)
-            else:
-                self.counters["rejected_peers"] += 1
-                if self._execute is None:  # a status socket sends nothing but the status
-                    return
-                response = {"error": f"permission denied for user {peer.uid}: run this as root"}
-            async with asyncio.timeout(TRANSFER_SECONDS_MAX):
-                data = _encode(response, self._header)
-                await asyncio.get_running_loop().sock_sendall(stream, data)
-        except OSError:
-            self.counters["lost_connections"] += 1
+    async def _serve(self, stream: socket.socket, peer: Credentials) -> None:
+        with PeerGuard(peer):
+            try:
+                if self._access.admits(peer):
+                    response = await self._respond(stream, peer)
+                else:
+                    self.counters["rejected_peers"] += 1
+                    if self._execute is None:  # a status socket sends nothing but the status
+                        return
+                    response = {"error": f"permission denied for user {peer.uid}: run this as root"}
+                async with asyncio.timeout(TRANSFER_SECONDS_MAX):
+                    data = _encode(response, self._header)
+                    await asyncio.get_running_loop().sock_sendall(stream, data)
+            except OSError:
+                self.counters["lost_connections"] += 1
 
     async def _respond(self, stream: socket.socket, peer: Credentials) -> Response:
         if self._execute is None:

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from unisono._base.control import DumpReport, DumpRequested
-from unisono._base.errors import ConfigError, WireError
+from unisono._base.errors import ConfigError
 from unisono._base.ids import ClientId, Credentials, Nanos, NodeId
 from unisono._base.limits import MIB
 from unisono._base.log_events import Log, LogEvent
@@ -56,7 +56,6 @@ from unisono.engine.ipc_interface import (
     StoreExpectedVotes,
 )
 from unisono.engine.limits import LEAVE_SECONDS_MAX
-from unisono.engine.net.links.events import DIRECT_PREFIX
 from unisono.engine.node_setup import describe_setup
 from unisono.engine.ring_interface import Leave, Left, NodeDown, StoreRingSeq
 from unisono.engine.services import Role, is_allowed
@@ -636,22 +635,13 @@ def start_relay(components: NodeComponents, server: StreamServer, clock: Callabl
     """Relay datagrams for the clients that connect to `server` from now on."""
     driver, clients = components.driver, server.clients
 
-    def transmit(node: NodeId, packet: bytes) -> None:
-        driver.transport.send_to(node, DIRECT_PREFIX + packet)
-
     def deliver(client: ClientId, frame: bytes) -> None:
         connection = clients.connections.get(client)
         if connection is not None and connection.output_bytes < UNREAD_BYTES_MAX:
             connection.reply(frame)
 
-    def on_frame(client: ClientId, frame: memoryview) -> None:
-        try:
-            relay.on_frame(client, frame)
-        except WireError as error:
-            clients.disconnect(client, str(error))
-
-    relay = components.services.open_relay(transmit, deliver, clock)
-    server.relay, driver.on_direct = on_frame, relay.on_packet
+    relay = components.services.open_relay(driver.send_direct, deliver, clock)
+    server.relay, driver.on_direct = relay.on_frame, relay.on_packet
 
 
 class StatusLine:

@@ -29,6 +29,7 @@ from unisono.engine.ipc_interface import (
     PauseClients,
     ReleaseClient,
     Reply,
+    RequestFailed,
     ResumeClients,
     ResumeControlClients,
 )
@@ -187,6 +188,8 @@ class NodeDriver:
                     return
             if not core.submit(request, now) and not self._is_running:
                 self._execute_effects(now)
+        except RequestFailed:
+            raise  # to the guard of the client's connection
         except Exception as error:  # noqa: BLE001  the core may be inconsistent
             self._fail(error)
         if type(request) is ClientRequest or type(request) is DirectRequest:
@@ -225,6 +228,13 @@ class NodeDriver:
         except Exception as error:  # noqa: BLE001  the core may be inconsistent
             self._fail(error)
         self._schedule()
+
+    def send_direct(self, node: NodeId, packet: bytes) -> None:
+        """Send a packet to the `on_direct` of another node."""
+        try:
+            self.transport.send_to(node, DIRECT_PREFIX + packet)
+        except Exception as error:  # noqa: BLE001  the ring shares the transport's state
+            self._fail(error)
 
     def run(self) -> None:
         """Execute all pending effects."""

@@ -28,6 +28,7 @@ from unisono._base.errors import CsError, WireError
 from unisono._base.ids import Buffer, ClientId, Credentials
 from unisono._base.limits import CLIENT_DESCRIPTORS_MAX, DESCRIPTORS_RESERVED
 from unisono._base.log_events import Log, LogEvent
+from unisono._os.peer_guard import PeerGuard
 from unisono.engine.ipc.directory import SHARED_MEMORY
 from unisono.engine.ipc.shm_ring import Message
 from unisono.engine.ipc_interface import (
@@ -127,18 +128,17 @@ class Connection(ABC):
 
     def flush_or_drop(self) -> None:
         """Flush queued output, and drop the client if that fails."""
-        if not self.alive:
-            return
-        try:
-            self.flush()
-        except WireError as error:
-            self.fail(LogEvent.CLIENT_MALFORMED, str(error))
-        except OSError as error:
-            self.fail(LogEvent.CLIENT_GONE, str(error))
+        if self.alive:
+            with self.guard():
+                self.flush()
 
     def fail(self, event: LogEvent, reason: str) -> None:
         """Drop this connection and log the reason."""
         self.owner.drop(self, event, reason)
+
+    def guard(self) -> PeerGuard:
+        """Return a context manager that drops this connection after any exception."""
+        return _ConnectionGuard(self)
 
     def copy_if_backlogged(self, pieces: Sequence[Buffer], length: int) -> Sequence[Buffer]:
         """Return `pieces`, or a copy if they are small and likely to stay queued.
@@ -191,6 +191,20 @@ class Connection(ABC):
         """Release any hold for good, so that a departed client's remaining requests are served."""
         self.hold(False)
         self._has_hung_up = True
+
+
+class _ConnectionGuard(PeerGuard):
+    """A guard that expects a client to break the protocol or the connection."""
+
+    def __init__(self, connection: Connection) -> None:
+        super().__init__(connection.credentials)
+        self._connection = connection
+
+    def on_error(self, error: Exception) -> None:
+        if not isinstance(error, WireError | OSError):
+            super().on_error(error)
+        event = LogEvent.CLIENT_MALFORMED if isinstance(error, WireError) else LogEvent.CLIENT_GONE
+        self._connection.fail(event, str(error))
 
 
 class SocketConnection(Connection):

@@ -27,6 +27,7 @@ from unisono._os.linux.endpoint import (
     pass_credentials,
     receive_with_credentials,
 )
+from unisono._os.peer_guard import PeerGuard
 from unisono.engine.ipc.connection import (
     ConnectionOwner,
     Handler,
@@ -127,15 +128,16 @@ class QbServer(Server[QbHandshake]):
             connection = self._transport(self, stream, self.clients.next_client_id(), peer, size)
         except OSError as reason:
             return EACCES if reason.errno == EPERM else reason.errno or EMFILE
-        token = int.from_bytes(os.urandom(8)) >> 1
-        answer = qb.ConnectReply(0, connection.kind, size, token, *connection.paths)
-        if not _send_whole(stream, qb.encode_connect_reply(answer)):
-            connection.close()
-            return 0
-        pass_credentials(stream, False)
-        if self.service is Service.CPG:
-            connection.zero_copy = ZeroCopyBuffers(peer.uid, self.clients.budget)
-        self._register_connection(connection)
+        with PeerGuard(peer, connection.close):
+            token = int.from_bytes(os.urandom(8)) >> 1
+            answer = qb.ConnectReply(0, connection.kind, size, token, *connection.paths)
+            if not _send_whole(stream, qb.encode_connect_reply(answer)):
+                connection.close()
+                return 0
+            pass_credentials(stream, False)
+            if self.service is Service.CPG:
+                connection.zero_copy = ZeroCopyBuffers(peer.uid, self.clients.budget)
+            self._register_connection(connection)
         return 0
 
 
@@ -273,25 +275,23 @@ class DatagramConnection(QbConnection):
             os.pwrite(self._control_fd, level.to_bytes(4, "little"), CONTROL_FLOW_OFFSET)
 
     def _on_stream(self) -> None:
-        try:
-            data = self.stream.recv(64)
-        except BlockingIOError:
-            return
-        except OSError:
-            data = b""
-        if not data:
-            self.fail(LogEvent.CLIENT_GONE, "client closed the connection")
+        with self.guard():
+            try:
+                data = self.stream.recv(64)
+            except BlockingIOError:
+                return
+            if not data:
+                self.fail(LogEvent.CLIENT_GONE, "client closed the connection")
 
     def _on_request(self) -> None:
-        try:
+        with self.guard():
             budget = REQUEST_BYTES_PER_BATCH_MAX
             for _ in range(REQUESTS_PER_BATCH_MAX):
                 size = self._receive_request()
                 budget -= size
                 if not size or budget <= 0:
                     break
-        finally:
-            self.owner.end_batch()
+        self.owner.end_batch()
 
     def _receive_request(self) -> int:
         """Receive and submit one request. Return its size, or 0 if none can be read now."""
@@ -300,9 +300,6 @@ class DatagramConnection(QbConnection):
         try:
             data, sender = receive_with_credentials(self._request, self._buffer)
         except BlockingIOError:
-            return 0
-        except OSError as error:
-            self.fail(LogEvent.CLIENT_GONE, str(error))
             return 0
         if not self._is_from_client(sender):
             self.owner.on_log(LogEvent.CLIENT_FOREIGN_DATAGRAM, self, "")

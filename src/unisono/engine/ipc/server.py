@@ -28,6 +28,7 @@ from unisono._os.linux.acceptor import Acceptor
 from unisono._os.linux.endpoint import Endpoint, peer_credentials
 from unisono._os.linux.endpoint_server import listen_at, unlink_endpoint
 from unisono._os.linux.syscalls import pidfd_open
+from unisono._os.peer_guard import PeerGuard
 from unisono.engine.ipc.connection import (
     REFUSED,
     Connection,
@@ -207,7 +208,8 @@ class Server(ABC, Generic[_HandshakeT]):
 
     def abort_handshake(self, handshake: _HandshakeT) -> None:
         """Close the socket of a peer that has not completed its handshake."""
-        self._unregister_handshake(handshake)
+        if handshake in self._handshakes:
+            self._unregister_handshake(handshake)
         handshake.stream.close()
 
     # -- helpers for subclasses --------------------------------------------------------------------
@@ -236,14 +238,15 @@ class Server(ABC, Generic[_HandshakeT]):
         self.clients.connections[connection.client] = connection
         is_acquired = self._budget.acquire(peer.uid, self._client_descriptors)
         assert is_acquired, "the descriptor budget was checked when the peer was admitted"
-        self.clients.processes.watch(connection)
-        self.on_log(LogEvent.CLIENT_CONNECTED, connection, f"pid {peer.pid} uid {peer.uid}")
-        self.handler.submit(ClientConnected(connection.client, self.service, peer))
-        if connection.alive:
-            if self.paused:
-                connection.stop()
-            else:
-                connection.start()
+        with connection.guard():
+            self.clients.processes.watch(connection)
+            self.on_log(LogEvent.CLIENT_CONNECTED, connection, str(peer))
+            self.handler.submit(ClientConnected(connection.client, self.service, peer))
+            if connection.alive:
+                if self.paused:
+                    connection.stop()
+                else:
+                    connection.start()
 
     # -- internals ---------------------------------------------------------------------------------
 
@@ -278,19 +281,20 @@ class Server(ABC, Generic[_HandshakeT]):
         handshake.timer = self.loop.call_later(
             self._handshake_seconds_max, self.abort_handshake, handshake
         )
-        self.loop.add_reader(handshake.stream, self._on_handshake_readable, handshake)
+        self.loop.add_reader(handshake.stream, self._on_handshake_readable, handshake, peer)
 
-    def _on_handshake_readable(self, handshake: _HandshakeT) -> None:
-        try:
-            if not handshake.read():
+    def _on_handshake_readable(self, handshake: _HandshakeT, peer: Credentials) -> None:
+        with PeerGuard(peer, handshake.abort):
+            try:
+                if not handshake.read():
+                    return
+            except BlockingIOError:
                 return
-        except BlockingIOError:
-            return
-        except (OSError, WireError):
-            self.abort_handshake(handshake)
-            return
-        self._unregister_handshake(handshake)
-        self._finish_handshake(handshake)
+            except (OSError, WireError):
+                self.abort_handshake(handshake)
+                return
+            self._unregister_handshake(handshake)
+            self._finish_handshake(handshake)
 
     def _release(self, connection: Connection) -> None:
         del self._connections[connection], self.clients.connections[connection.client]

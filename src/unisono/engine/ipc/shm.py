@@ -163,25 +163,26 @@ class ShmConnection(QbConnection):
             self.fail(LogEvent.CLIENT_MALFORMED, str(error))
 
     def _on_stream(self) -> None:
-        try:
-            count = len(self.stream.recv(REQUESTS_PER_BATCH_MAX))
-        except BlockingIOError:
-            return
-        except OSError:
-            count = 0
-        if count:
-            self._announced += count
-        elif self._announced:
-            self._credit_bytes = 1  # it will never read again, so serve its last requests now
-        else:
-            self.fail(LogEvent.CLIENT_GONE, "client closed the connection")
-            return
-        self._serve()
+        with self.guard():
+            try:
+                count = len(self.stream.recv(REQUESTS_PER_BATCH_MAX))
+            except BlockingIOError:
+                return
+            except OSError:
+                count = 0
+            if count:
+                self._announced += count
+            elif self._announced:
+                self._credit_bytes = 1  # it will never read again, so serve its last requests now
+            else:
+                self.fail(LogEvent.CLIENT_GONE, "client closed the connection")
+                return
+            self._serve()
 
     def _serve(self) -> None:
         """Submit announced requests until none is left or the client may no longer be served."""
         owner, pending = self.owner, self._pending_requests
-        try:
+        with self.guard():
             while self.may_serve():
                 if not pending:
                     if self._announced:
@@ -202,10 +203,7 @@ class ShmConnection(QbConnection):
                         continue
                 request = pending.popleft()
                 self.submit(request, has_more=bool(pending or self._announced))
-        except WireError as error:
-            self.fail(LogEvent.CLIENT_MALFORMED, str(error))
-        finally:
-            owner.end_batch()
+        owner.end_batch()
 
     def _wait_for_refill(self) -> None:
         if self._refill_deadline is None:
@@ -249,7 +247,5 @@ class ShmConnection(QbConnection):
             self.owner.loop.remove_writer(self.stream)
 
     def _on_writable(self) -> None:
-        try:
+        with self.guard():
             self._send_wakeups()
-        except OSError as error:
-            self.fail(LogEvent.CLIENT_GONE, str(error))

@@ -135,32 +135,33 @@ class StreamConnection(SocketConnection):
     def _on_readable(self) -> None:
         if self._is_busy:
             os.sched_yield()
-        try:
-            data = self.stream.recv(RECEIVE_BYTES)
-        except BlockingIOError:
-            return
-        except OSError:
-            data = b""
-        if not data:
-            self.fail(LogEvent.CLIENT_GONE, "client closed the connection")
-            return
-        self._is_busy = len(data) >= BUSY_READ_BYTES
-        frame = (
-            self._decoder.single_frame(data) if self._first is None and self.may_serve() else None
-        )
-        if frame is None:
-            self._decoder.feed(data)
-            self._serve()
-        elif frame[KIND_OFFSET] == DATAGRAM_KIND and self._relay:
-            self._relay(self.client, frame)
-        else:
-            self.owner.handler.submit(ClientRequest(self.client, frame))
-            self.owner.end_batch()
+        with self.guard():
+            try:
+                data = self.stream.recv(RECEIVE_BYTES)
+            except BlockingIOError:
+                return
+            if not data:
+                self.fail(LogEvent.CLIENT_GONE, "client closed the connection")
+                return
+            self._is_busy = len(data) >= BUSY_READ_BYTES
+            frame = (
+                self._decoder.single_frame(data)
+                if self._first is None and self.may_serve()
+                else None
+            )
+            if frame is None:
+                self._decoder.feed(data)
+                self._serve()
+            elif frame[KIND_OFFSET] == DATAGRAM_KIND and self._relay:
+                self._relay(self.client, frame)
+            else:
+                self.owner.handler.submit(ClientRequest(self.client, frame))
+                self.owner.end_batch()
 
     def _serve(self) -> None:
         """Submit buffered frames until none is complete or the client may no longer be served."""
         submit = self.owner.handler.submit
-        try:
+        with self.guard():
             while self.may_serve():
                 frame = self._first or self._decoder.next()
                 if frame is None:
@@ -170,10 +171,7 @@ class StreamConnection(SocketConnection):
                     self._relay(self.client, frame)
                 else:
                     submit(ClientRequest(self.client, frame))
-        except WireError as reason:
-            self.fail(LogEvent.CLIENT_MALFORMED, str(reason))
-        finally:
-            self.owner.end_batch()
+        self.owner.end_batch()
 
 
 class StreamServer(Server[StreamHandshake]):

@@ -27,6 +27,7 @@ from unisono.engine.ipc_interface import (
     KeysChanged,
     ReadersBehind,
     Reply,
+    RequestFailed,
     ShutDown,
 )
 from unisono.engine.ring_interface import (
@@ -43,7 +44,14 @@ from unisono.engine.services.cpg import Cpg, CpgClient, encode_run
 from unisono.engine.services.groups import LocalMember
 from unisono.engine.services.quorum import Quorum
 from unisono.engine.services.readers import Reader
-from unisono.engine.services.service import Connection, Effect, FastSend, Service, ServiceContext
+from unisono.engine.services.service import (
+    Connection,
+    Effect,
+    FastSend,
+    Role,
+    Service,
+    ServiceContext,
+)
 from unisono.engine.services.stream import Relay, Stream
 from unisono.engine.services.sync import Sync
 from unisono.engine.services.votequorum import Votequorum
@@ -176,6 +184,9 @@ class ServiceManager:
         """Process a client's connection, request or disconnection, or a report from the daemon.
 
         The request is always accepted. The drivers apply back-pressure when queues fill up.
+
+        Raises:
+            RequestFailed: If only the client must be dropped. Any other exception is fatal.
         """
         context = self._context
         context.now = now
@@ -187,7 +198,7 @@ class ServiceManager:
         connection = self._connections.get(request.client)
         if connection is None:
             return SubmitResult.ACCEPTED
-        message = request.message
+        message, handler_id = request.message, -1
         try:
             handler_id = connection.read_header(message)[0]
             handler = connection.handlers.get(handler_id)
@@ -199,6 +210,13 @@ class ServiceManager:
                 context.effects.append(Reply(request.client, reply))
         except _BAD_INPUT as error:
             context.effects.append(Disconnect(request.client, str(error)))
+        except Exception as error:
+            # Groups change only on delivery, but other writes change the votes or the settings
+            # immediately. A node that has done half of that would miscount its quorum.
+            known = connection.service.requests.get(handler_id)
+            if known and known.role is not Role.READ and not isinstance(connection, LocalMember):
+                raise
+            raise RequestFailed(repr(error)).with_traceback(error.__traceback__) from error
         return SubmitResult.ACCEPTED
 
     def relay(

@@ -292,9 +292,9 @@ class Stream(Service):
         if not self.context.all_unisono:
             self._send_cpg(client.client, client.headers, decode_batch(batch), guarantee)
         elif count:
+            payload = extension.encode_batch(client.name, client.pid, batch)
             client.batches.append(guarantee)
             self.in_flight += 1
-            payload = extension.encode_batch(client.name, client.pid, batch)
             self.context.effects.append(
                 Multicast(GROUP_EXTENSION, payload, guarantee, client.client)
             )

@@ -301,7 +301,7 @@ class _CallbackServer:
             reply = exchange.receive(data)
         except OSError as error:
             self._drop(descriptor, error_message(error))
-        except ValueError as error:
+        except Exception as error:  # noqa: BLE001  # no caller may keep another host from answering
             self._failure = str(error)
             self._drop(descriptor, self._failure)
         else:

@@ -24,6 +24,7 @@ from unisono._base.log_events import Log, LogEvent
 from unisono._os.linux.acceptor import Acceptor
 from unisono._os.linux.sockets import family_of
 from unisono._os.lobby import Lobby, limit_descriptors, source_of
+from unisono._os.peer_guard import PeerGuard
 from unisono.fencing.core.admission import (
     Admission,
     Admitted,
@@ -209,7 +210,7 @@ class StreamListener(SignedListener):
     def accepted(self, stream: socket.socket, source: str) -> None:
         """Start a session for a connection; `source` is an IP address or vsock context ID."""
         sessions, work = self._context.sessions, partial(self._serve, stream, source)
-        task = sessions.spawn(work, lambda _is_answered: stream.close())
+        task = sessions.spawn(source, work, lambda _is_answered: stream.close())
         if victim := sessions.lobby.enter(task, source_of(source)):
             victim.cancel()
             text = "too many connections without a request: closed the busiest address's oldest"
@@ -270,13 +271,9 @@ class Sessions:
     key can neither take the place of a request nor evict one.
     """
 
-    def __init__(
-        self, total_max: int, source_max: int, on_failure: Callable[[BaseException], None]
-    ) -> None:
-        """Set the limits. `on_failure` receives any unexpected exception that ends a session."""
+    def __init__(self, total_max: int, source_max: int) -> None:
         self.total_max = total_max
         self.source_max = source_max
-        self.on_failure = on_failure
         self.lobby: Lobby[asyncio.Task[bool]] = Lobby(limit_descriptors(LOBBY_MAX, 1 / 8))
         self._sources: dict[asyncio.Task[bool], str] = {}
         """The source address of each session's task, oldest first."""
@@ -295,13 +292,13 @@ class Sessions:
         task was cancelled before it ran.
         """
         if has_room := self._make_room(source):
-            self._add(self.spawn(work, on_done), source)
+            self._add(self.spawn(source, work, on_done), source)
         return has_room
 
-    def spawn(self, work: Work, on_done: Callable[[bool], None]) -> asyncio.Task[bool]:
+    def spawn(self, source: str, work: Work, on_done: Callable[[bool], None]) -> asyncio.Task[bool]:
         """Create a session's task, which the caller must put in the lobby."""
         task = asyncio.create_task(work())
-        task.add_done_callback(partial(self._on_done, on_done))
+        task.add_done_callback(partial(self._on_done, source, on_done))
         return task
 
     def promote(self, source: str) -> bool:
@@ -348,12 +345,12 @@ class Sessions:
                 return True
         return False
 
-    def _on_done(self, on_done: Callable[[bool], None], task: asyncio.Task[bool]) -> None:
+    def _on_done(
+        self, source: str, notify: Callable[[bool], None], task: asyncio.Task[bool]
+    ) -> None:
         self._remove(task)
-        error = None if task.cancelled() else task.exception()
-        on_done(not task.cancelled() and error is None and task.result())
-        if error is not None:
-            self.on_failure(error)
+        with PeerGuard(source, partial(notify, False)):
+            notify(not task.cancelled() and task.result())
 
     def _remove(self, task: asyncio.Task[bool]) -> None:
         self.lobby.leave(task)

@@ -21,6 +21,7 @@ from typing import Any, Final, TypeAlias
 from unisono._base.limits import READS_PER_WAKE_UP_MAX, SOCKET_BUFFER_BYTES
 from unisono._base.log_events import Log, LogEvent
 from unisono._os.linux.sockets import family_of, grow_buffers, join_group, open_udp, send_to_group
+from unisono._os.peer_guard import PeerGuard
 from unisono.fencing.core.admission import (
     Admitted,
     DropReason,
@@ -200,10 +201,11 @@ class MulticastListener(SignedListener):
                 data, address = source.recvfrom(REPORT_BYTES_MAX + 1)
             except OSError:  # no more data, or a pending socket error
                 return
-            if data.startswith(REPORT_MAGIC):
-                self._context.on_report(data, numeric_host(address))
-            else:
-                self.received(data, address[0])
+            with PeerGuard(address[0]):
+                if data.startswith(REPORT_MAGIC):
+                    self._context.on_report(data, numeric_host(address))
+                else:
+                    self.received(data, address[0])
 
     def received(self, data: bytes, source: str) -> None:
         """Admit a datagram from `source` and start a session for it."""

@@ -23,6 +23,7 @@ from typing import Final, NamedTuple
 from unisono._base.limits import READS_PER_WAKE_UP_MAX, SOCKET_BUFFER_BYTES
 from unisono._os.linux.interfaces import local_addresses
 from unisono._os.linux.sockets import grow_buffers, join_group, open_udp, send_to_group
+from unisono._os.peer_guard import PeerGuard
 from unisono.fencing.core.admission import DropReason, RateLimiter
 from unisono.fencing.core.last_runs import (
     ENTRIES_MAX,
@@ -406,7 +407,8 @@ class ReportChannel:
                 data, address = sock.recvfrom(REPORT_BYTES_MAX + 1)
             except OSError:  # no more data, or a pending socket error
                 return
-            self.received(data, numeric_host(address))
+            with PeerGuard(address[0]):
+                self.received(data, numeric_host(address))
 
 
 def _is_loopback(settings: ListenerSettings) -> bool:

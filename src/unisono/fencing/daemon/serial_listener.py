@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from unisono._os.linux.endpoint import peer_credentials
+from unisono._os.peer_guard import PeerGuard
 from unisono.fencing.core.access import Source
 from unisono.fencing.core.admission import DropReason, KeyRing
 from unisono.fencing.core.schema import SerialSettings
@@ -101,17 +102,13 @@ class SerialListener:
     def _on_task_done(self, port: tuple[str, str], task: "asyncio.Task[None]") -> None:
         if self._ports.get(port) is task:
             del self._ports[port]
-        self._report_failure(task)
-
-    def _report_failure(self, task: "asyncio.Task[None]") -> None:
-        if not task.cancelled() and (error := task.exception()) is not None:
-            self._context.sessions.on_failure(error)
 
     async def _serve(self, source: Source, path: str) -> None:
         """Serve one port until the VM closes it."""
         loop = asyncio.get_running_loop()
         frames, response_tasks = SerialFrames(), set[asyncio.Task[None]]()
-        with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as port:
+        with PeerGuard(source), socket.socket(socket.AF_UNIX) as port:
+            port.setblocking(False)
             try:
                 await loop.sock_connect(port, path)
                 # The socket is the VM's only proof of identity.
@@ -125,9 +122,7 @@ class SerialListener:
                             continue
                         # Responses carry no request ID, so the next agent would accept a stale one.
                         await _cancel_all(response_tasks)
-                        task = asyncio.create_task(self._respond(port, request, source))
-                        task.add_done_callback(self._report_failure)
-                        response_tasks = {task}
+                        response_tasks = {asyncio.create_task(self._respond(port, request, source))}
             except OSError:  # the VM is off
                 return
             finally:
@@ -150,14 +145,15 @@ class SerialListener:
 
     async def _respond(self, port: socket.socket, request: Request, source: Source) -> None:
         context, name = self._context, self.settings.name
-        response = await context.responder.respond(request, source, name, context.clock())
-        if response.result is None:
-            return
-        trailer = encode_serial_response(SUCCESS) if response.machines else b""
-        data = encode_serial_response(response.result) + response.machines + trailer
-        with suppress(OSError):  # the VM is off or is not reading
-            async with asyncio.timeout(FENCING_SEND_SECONDS_MAX):
-                await asyncio.get_running_loop().sock_sendall(port, data)
+        with PeerGuard(source):
+            response = await context.responder.respond(request, source, name, context.clock())
+            if response.result is None:
+                return
+            trailer = encode_serial_response(SUCCESS) if response.machines else b""
+            data = encode_serial_response(response.result) + response.machines + trailer
+            with suppress(OSError):  # the VM is off or is not reading
+                async with asyncio.timeout(FENCING_SEND_SECONDS_MAX):
+                    await asyncio.get_running_loop().sock_sendall(port, data)
 
 
 async def _cancel_all(response_tasks: Collection[asyncio.Task[None]]) -> None:

@@ -110,7 +110,7 @@ class FencingService:
         self._neighbours = Neighbours(state_dir, self._on_neighbour)
         self._context = ListenerContext(
             Admission(RateLimiter(settings.source_rate), served),
-            Sessions(settings.requests_max, settings.source_requests_max, self._on_failure),
+            Sessions(settings.requests_max, settings.source_requests_max),
             Challenges(os.urandom),
             self._make_responder(settings),
             self._statistics,
@@ -410,11 +410,7 @@ class FencingService:
     def _on_task_done(self, task: "asyncio.Task[None]") -> None:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
-            self._on_failure(error)
-
-    def _on_failure(self, error: BaseException) -> None:
-        """Log an unexpected exception from one task; the daemon keeps running."""
-        self._log.log_exception(SUBSYSTEM, error)
+            self._log.log_exception(SUBSYSTEM, error)  # the daemon keeps running
 
     def _warn(self, text: str) -> None:
         self._log.write(Level.WARNING, "MAIN", text)

@@ -29,6 +29,7 @@ from unisono._base.levels import Levels, clean_release, describe_mismatch
 from unisono._base.version import VERSION
 from unisono._daemon.time_shares import Budget
 from unisono._os import forks
+from unisono._os.peer_guard import PeerGuard
 from unisono._os.socket_driver import SEND_FLAGS, Socket
 from unisono.replication.admin import describe_call
 from unisono.store.limits import RESULT_BYTES_MAX
@@ -67,6 +68,7 @@ class Connection:
         self.hello: messages.Hello | None = None
         """The client's first message. It has a scope only if the kernel confirms its `pid`."""
         self.client = client
+        self._name = f"{client} (pid {client.pid})" if client.pid else str(client)
         self.stream = Stream(stream, self._on_readable, self.serve)
         self.writes = Writes(self)
         self.reads = Reads(self, self.writes)
@@ -98,6 +100,10 @@ class Connection:
         """Whether a request other than a long poll is unanswered."""
         requests = self.reads.count + self.writes.count + self.writes.renewals
         return bool(requests or self.buffered_bytes)
+
+    def guard(self) -> PeerGuard:
+        """Return a context manager that closes the connection after an unexpected exception."""
+        return PeerGuard(self._name, self.close)
 
     def create_query(self, kind: str, name: bytes) -> Query:
         """Return the context for a request."""
@@ -155,7 +161,7 @@ class Connection:
             return
         stream, reads, stopwatch = self.stream, self.reads, self.host.stopwatch
         started_at, self._is_serving = stopwatch.start(), True
-        try:
+        with self.guard():
             if is_readable:
                 self._has_input, reads.batch = stream.receive(self.host.read_buffer), None
                 if not self._has_input:
@@ -169,8 +175,7 @@ class Connection:
                     reads.answer_ready(started_at + budget.TURN_SECONDS)
             if stream.unsent or self._is_status_due:
                 self._write()
-        finally:
-            self._is_serving = False
+        self._is_serving = False
         unbilled = self._unbilled + stopwatch.start() - started_at
         if unbilled < budget.UNBILLED_SECONDS_MAX and self._now() < self._bill_at:
             self._unbilled = unbilled
@@ -368,11 +373,12 @@ class Connection:
     def refuse(self, code: CsError, reason: str) -> None:
         """Tell the client why, if the socket has room for that, and close the connection."""
         if self.stream.is_open:
-            self.stream.queue(messages.Refusal(code, reason))
-            self.stream.flush()
+            with self.guard():
+                self.stream.queue(messages.Refusal(code, reason))
+                self.stream.flush()
             self.close(reason)
 
-    def close(self, _reason: str) -> None:
+    def close(self, _reason: str = "") -> None:
         """Close the connection. The client's session outlives it for a while."""
         if self.stream.is_open:
             self.stream.close()
@@ -624,10 +630,11 @@ class Reads:
         task.add_done_callback(partial(self._on_poll_done, poll, size))
 
     async def _poll(self, request: int, poll: Coroutine[Any, Any, Any]) -> None:
-        try:
-            self._queue_answer(request, await poll)
-        except Exception as error:  # noqa: BLE001  # re-raised in the client
-            self._fail(request, error)
+        with self._peer.guard():
+            try:
+                self._queue_answer(request, await poll)
+            except Exception as error:  # noqa: BLE001  # re-raised in the client
+                self._fail(request, error)
         self._host.expedite(self._peer)  # not `wake`, because this step is being measured
         if self._open.get(request) is asyncio.current_task():
             del self._open[request]

@@ -6,6 +6,7 @@ from typing import Any, Protocol, TypeVar
 from unisono._base.errors import CsError
 from unisono._daemon.time_shares import Budget, Demand, Stopwatch
 from unisono._os.lease_host import ProcessIdentity
+from unisono._os.peer_guard import PeerGuard
 from unisono.store.server.clients import Principal
 from unisono.store.server.gateway.budget import Identity
 from unisono.store.server.member import Member
@@ -46,6 +47,9 @@ class Requester(Protocol):
     @property
     def is_open(self) -> bool:
         """Whether the client is still connected."""
+
+    def guard(self) -> PeerGuard:
+        """Return the connection's guard. An exception in a log's callback would stop the member."""
 
     def create_query(self, kind: str, name: bytes) -> Query:
         """Return the context for a request."""

@@ -40,6 +40,7 @@ from unisono._os.linux.files import protect_from_cleaning
 from unisono._os.linux.listen_socket import Listener, ListenError, PathSocket
 from unisono._os.linux.syscalls import memfd_create
 from unisono._os.lobby import Lobby, limit_descriptors, source_of
+from unisono._os.peer_guard import PeerGuard
 from unisono._os.socket_driver import Socket, WatchedSocket
 from unisono._os.trusted_path import Role, check_path
 from unisono._os.wall_clock import wall_time
@@ -397,7 +398,7 @@ class _Handshake:
         if victim := lobby.enter(self, self.source):
             victim.fail("dropped_handshakes")
 
-    def fail(self, counter: str) -> None:
+    def fail(self, counter: str = "failed_handshakes") -> None:
         self._owner.counters[counter] += 1
         self._end()
         self._stream.close()
@@ -426,31 +427,33 @@ class _Handshake:
 
     def _continue(self) -> None:
         started_at, owner, hello = monotonic(), self._owner, b""
-        try:
-            if self._tls is None:
-                _check_established(self._stream)
-                self._stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                hello = self._stream.recv(RECORD_BYTES_MAX, socket.MSG_PEEK)
-                self._tls = TlsStream(self._stream, owner.choose_context(self._stream), None)
-            self._tls.handshake(budget.HANDSHAKE_BYTES_MAX)
-            self._tls.sendmsg([ACCEPTED], (), 0)
-        except BlockingIOError:
-            self.enter(owner.begun)
-            if not (self._tls and is_simple_hello(hello, self._tls.handshake_bytes)):
-                self.enter(owner.irregular)
-            if self._tls is not None and self._tls.is_write_blocked:
-                self._loop.add_writer(self._descriptor, self._on_ready)
+        with PeerGuard(self._host, self.fail):
+            try:
+                if self._tls is None:
+                    _check_established(self._stream)
+                    self._stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                    hello = self._stream.recv(RECORD_BYTES_MAX, socket.MSG_PEEK)
+                    self._tls = TlsStream(self._stream, owner.choose_context(self._stream), None)
+                self._tls.handshake(budget.HANDSHAKE_BYTES_MAX)
+                self._tls.sendmsg([ACCEPTED], (), 0)
+            except BlockingIOError:
+                self.enter(owner.begun)
+                if not (self._tls and is_simple_hello(hello, self._tls.handshake_bytes)):
+                    self.enter(owner.irregular)
+                if self._tls is not None and self._tls.is_write_blocked:
+                    self._loop.add_writer(self._descriptor, self._on_ready)
+                else:
+                    self._loop.add_reader(self._descriptor, self._on_ready)
+            except OSError as error:
+                if isinstance(error, ssl.SSLCertVerificationError):
+                    text = f"Rejected the credentials of a client on {self._host}: "
+                    text += error.verify_message
+                    owner.audit.report("rejections", "unverified clients", text)
+                self.fail()
             else:
-                self._loop.add_reader(self._descriptor, self._on_ready)
-        except OSError as error:
-            if isinstance(error, ssl.SSLCertVerificationError):
-                text = f"Rejected the credentials of a client on {self._host}: "
-                owner.audit.report("rejections", "unverified clients", text + error.verify_message)
-            self.fail("failed_handshakes")
-        else:
-            self._end()
-            tls = self._tls
-            owner.on_authenticated(WatchedSocket(tls), tls, self._host)
+                self._end()
+                tls = self._tls
+                owner.on_authenticated(WatchedSocket(tls), tls, self._host)
         # A share of CPU time could be all that a starved process gets, and leave none for the ring.
         owner.budget.charge(min(monotonic() - started_at, budget.HANDSHAKE_CHARGE_SECONDS_MAX))
 

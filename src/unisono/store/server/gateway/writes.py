@@ -108,26 +108,27 @@ class Writes:
         )
         self._is_connecting = True
         peer.identity.budget.charge(budget.SESSION_SECONDS)
-        self._count_in_flight(1)
         self._member.submit(operation, partial(self._on_connected, request, operation))
+        self._count_in_flight(1)
 
     def _on_connected(self, request: int, sent: Connect, unknown: CommitUnknown | None) -> None:
         self._is_connecting = False
         self._count_in_flight(-1)
         peer, row = self._peer, self._table.sessions.get(sent.client)
-        if unknown is not None:
-            peer.refuse(CsError.TRY_AGAIN, "the session was not confirmed")
-        elif sent.lease and (row is None or row.id != sent.lease):
-            peer.reply(request, encode_value(None))
-        elif row is None:
-            peer.host.counters["refused_sessions"] += 1
-            reason = f"the cluster has no room for another client (maximum {REMOTE_SESSIONS_MAX})"
-            peer.refuse(CsError.TRY_AGAIN, reason)
-        elif (row.attempt, row.gateway) != (sent.attempt, self._member.client):
-            peer.refuse(CsError.TRY_AGAIN, "the session has moved to another connection")
-        else:
-            self._enter_session(row)
-            peer.reply(request, encode_value(row.number if sent.lease else row.id))
+        with peer.guard():
+            if unknown is not None:
+                peer.refuse(CsError.TRY_AGAIN, "the session was not confirmed")
+            elif sent.lease and (row is None or row.id != sent.lease):
+                peer.reply(request, encode_value(None))
+            elif row is None:
+                peer.host.counters["refused_sessions"] += 1
+                text = f"the cluster has no room for another client (maximum {REMOTE_SESSIONS_MAX})"
+                peer.refuse(CsError.TRY_AGAIN, text)
+            elif (row.attempt, row.gateway) != (sent.attempt, self._member.client):
+                peer.refuse(CsError.TRY_AGAIN, "the session has moved to another connection")
+            else:
+                self._enter_session(row)
+                peer.reply(request, encode_value(row.number if sent.lease else row.id))
 
     def _enter_session(self, row: LeaseRecord) -> None:
         self.lease, self._attempt = row.id, row.attempt
@@ -155,10 +156,11 @@ class Writes:
             raise WireError(f"unexpected write {write.number}: expected {self._submitted + 1}")
         request = self._vet(write)
         self._submitted = write.number
-        self._count_in_flight(1, len(write.runs))
-        key = self.lease, self._attempt, write.number
-        execution = self._member.executions[key] = Execution()
+        key, execution = (self.lease, self._attempt, write.number), Execution()
         self._member.submit(request, partial(self._on_executed, write, key, execution, self._now()))
+        # Only the callback undoes these, and there is none if `submit` raises an exception.
+        self._member.executions[key] = execution
+        self._count_in_flight(1, len(write.runs))
 
     def _vet(self, write: messages.Write) -> ClientWrite:
         lease, attempt, number, received = self.lease, self._attempt, write.number, write.received
@@ -207,14 +209,15 @@ class Writes:
         self._count_in_flight(-1, len(write.runs))
         if lease == self.lease:
             self._executed = write.number
-        if execution.outcome is not None:
-            self._send_outcome(write, execution.outcome)
-        elif execution.was_seen and lease not in self._table.live:
-            self._peer.send(messages.Failed(write.id, _NOT_EXECUTED, has_session_ended=True))
-        elif execution.was_seen:
-            self._peer.refuse(CsError.TRY_AGAIN, "the session has moved to another connection")
-        else:
-            self._repeat_reply(write, lease)
+        with self._peer.guard():
+            if execution.outcome is not None:
+                self._send_outcome(write, execution.outcome)
+            elif execution.was_seen and lease not in self._table.live:
+                self._peer.send(messages.Failed(write.id, _NOT_EXECUTED, has_session_ended=True))
+            elif execution.was_seen:
+                self._peer.refuse(CsError.TRY_AGAIN, "the session has moved to another connection")
+            else:
+                self._repeat_reply(write, lease)
 
     def _repeat_reply(self, write: messages.Write, lease: int) -> None:
         row = self._table.find(lease)
@@ -256,18 +259,19 @@ class Writes:
         self.renewals -= 1
         self._peer.identity.add_renewals(-1)
         peer, row = self._peer, self._table.find(request.lease)
-        if unknown is not None:
-            peer.refuse(CsError.TRY_AGAIN, "the renewal was not confirmed")
-        elif row is None or notices is None:
-            peer.reply(request.id, encode_value(None))
-        elif self._may_renew(row, request.secret):
-            peer.reply(request.id, encode(notices))
-        else:
-            what = "is the session of" if row.client else "belongs to"
-            problem = f"may not renew lease {row.id}, which {what} another client"
-            self._member.audit.refuse(peer.client.name, peer.client.host, problem)
-            error = PermissionDenied(f"client {peer.client.name} {problem}")
-            peer.send(messages.Failed(request.id, encode_error(error)))
+        with peer.guard():
+            if unknown is not None:
+                peer.refuse(CsError.TRY_AGAIN, "the renewal was not confirmed")
+            elif row is None or notices is None:
+                peer.reply(request.id, encode_value(None))
+            elif self._may_renew(row, request.secret):
+                peer.reply(request.id, encode(notices))
+            else:
+                what = "is the session of" if row.client else "belongs to"
+                problem = f"may not renew lease {row.id}, which {what} another client"
+                self._member.audit.refuse(peer.client.name, peer.client.host, problem)
+                error = PermissionDenied(f"client {peer.client.name} {problem}")
+                peer.send(messages.Failed(request.id, encode_error(error)))
 
     def _may_renew(self, lease: LeaseRecord, secret: bytes) -> bool:
         if lease.client:
