@@ -9,6 +9,7 @@ from tests.interop.conftest import TOOLS as LAB_TOOLS
 from tests.interop.fencing.chaos.agents import FENCE_XVM
 from tests.interop.fencing.libvirt_host import TOOLS as LIBVIRT_TOOLS
 from tests.simulation.model_cluster import ModelCluster
+from tests.system.listeners import fuzz as sockets
 from unisono.testing import Cluster
 
 RECOVERIES: Final = ("TOKEN_LOST", "CONSENSUS_TIMEOUT", "RECOVERY_STARTED", "MESSAGE_RETRANSMITTED")
@@ -102,6 +103,12 @@ CAMPAIGNS: Final = (
     ),
     Campaign("fencing-hangs", "fencing", 1, fencing.hangs),
     Campaign("fencing-histories", "fencing", 0.5, fencing.histories, ("off",)),
+    Campaign("ring-sockets", "sockets", 1, sockets.unisonod, ("stream", "cpg", "status"), 1),
+    Campaign("member-sockets", "sockets", 1, sockets.member, ("probe", "owner", "tls"), 1),
+    Campaign("ais-sockets", "sockets", 0.5, sockets.aisd, ("requests", "admin"), 1),
+    Campaign("fencing-sockets", "sockets", 0.25, sockets.fenced, ("tcp",), 1),
+    Campaign("metrics-socket", "sockets", 0.1, sockets.metrics, ("http",), 1),
+    Campaign("view-socket", "sockets", 0.1, sockets.view, ("http",), 1),
     Campaign("properties", "units", 3, under_pytest.properties),
     Campaign("fuzzed-tests", "units", 3, under_pytest.fuzzed_tests),
     Campaign(
