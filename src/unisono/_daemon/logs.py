@@ -131,7 +131,9 @@ class DaemonLog:
         if level >= logger.level:
             file, line, function, _ = logger.findCaller(stacklevel=stacklevel + 1)
             truncated = text[: self._text_chars_max]
-            logger.handle(LogRecord(subsystem, level, file, line, truncated, (), None, function))
+            record = LogRecord(subsystem, level, file, line, truncated, (), None, function)
+            # Not `handle`: in Python 3.13.5, it drops what another logger's handler passes on.
+            logger.callHandlers(record)
 
     def log_exception(self, subsystem: str, error: BaseException) -> None:
         """Log an unexpected exception and its traceback, one line per frame."""
@@ -171,7 +173,7 @@ class DaemonLog:
         # Use the event number as the line number, because it is stable across versions.
         location = ("log_events.py", int(entry.event))
         name = entry.event.name.lower()
-        logger.handle(
+        logger.callHandlers(
             logger.makeRecord(
                 line.subsystem, line.level, *location, text, (), None, name, {"entry": entry}
             )
@@ -321,7 +323,7 @@ class DaemonLog:
         """Log a target's error to all targets. This runs in the failing target's thread."""
         logger = self._logger("MAIN")
         if logger.level <= Level.WARNING:
-            logger.handle(LogRecord("MAIN", Level.WARNING, __file__, 0, text, (), None))
+            logger.callHandlers(LogRecord("MAIN", Level.WARNING, __file__, 0, text, (), None))
 
 
 def failure_text(error: BaseException) -> str:
