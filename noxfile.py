@@ -51,7 +51,7 @@ def lowest_pins() -> list[str]:
 def install(session: nox.Session, overrides: list[str], *requirements: str) -> None:
     """Install Unisono and what its tests need, as pinned in `overrides` or else in dev.txt."""
     pins = {canonicalize_name(Requirement(pin).name): pin for pin in read_pins("dev") + overrides}
-    constraints = Path(session.create_tmp(), "constraints.txt")
+    constraints = Path(session.bin).with_name("constraints.txt")
     constraints.write_text("\n".join(pins.values()))
     options = ["--no-compile", f"--constraint={constraints}"]
     # Build isolation would ignore the pins of the build tools.
