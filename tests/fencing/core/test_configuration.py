@@ -8,6 +8,8 @@ from hypothesis import strategies as st
 
 from tests.support.cases import in_one_test
 from unisono._base.config.grammar import ConfigErrors
+from unisono._base.limits import CONFIG_BYTES_MAX
+from unisono.fencing.core import configuration
 from unisono.fencing.core.configuration import load, parse_syntax
 from unisono.fencing.core.schema import (
     BackendSettings,
@@ -80,6 +82,13 @@ def test_syntax_error_reports_line_and_expected_token(text: str, line: int, want
     (error,) = errors_of(text)
     assert error.startswith(f"f:{line}: ")
     assert wanted in error
+
+
+def test_oversized_file_is_rejected() -> None:
+    text = f"{MINIMAL}#".ljust(CONFIG_BYTES_MAX)
+    assert not load(text, "f").warnings
+    (error,) = errors_of(text + " ")
+    assert error.startswith("f: file is too large")
 
 
 def test_parser_matches_fence_virtd_syntax() -> None:
@@ -159,6 +168,10 @@ def test_multiple_listeners_and_backends_are_loaded() -> None:
         (MINIMAL + 'groups { group { ip = "1/2"; } }', "allowed: a network such as"),
         (MINIMAL.replace("tcp", "multicast")
          + 'listeners { multicast { callback_ports = "9-1"; } }', "found 9-1; allowed: ports and"),
+        (MINIMAL.replace("tcp", "multicast")
+         + 'listeners { multicast { callback_networks = "lan"; } }', "found lan; allowed: comma-"),
+        (MINIMAL.replace("tcp", "multicast")
+         + f'listeners {{ multicast {{ callback_ports = "{"9" * 5_000}"; }} }}', "allowed: ports"),
         (MINIMAL.replace("null", "qmp"), "backends.qmp.path: not set"),
         (MINIMAL + 'logging { debug = "maybe"; }', "logging.debug: found maybe; allowed: "),
         (MINIMAL.replace("tcp", "tcp,a") + 'listeners { tcp = "a" { key_file = "x"; } }',
@@ -178,6 +191,24 @@ def test_unknown_names_produce_warnings() -> None:
         "f:3: x: unknown key is ignored",
         "f:2: listeners.tcp.prot: unknown key is ignored; did you mean port?",
     ]
+
+
+def test_unknown_key_or_group_section_grants_nothing() -> None:
+    text = 'keys { secret = "a" { key_file = "x"; } } groups { team { ip = "5"; uuid = "web"; } }'
+    settings, warnings = load(MINIMAL + text, "f")
+    assert (settings.keys, settings.groups) == ((), ())
+    assert warnings == [
+        "f:1: keys.secret: unknown section is ignored",
+        "f:1: groups.team: unknown section is ignored",
+    ]
+
+
+def test_too_many_keys_are_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(configuration, "FENCING_KEYS_MAX", 2)
+    keys = [f'key = "{name}" {{ key_file = "x"; }}' for name in "abc"]
+    assert len(load(f"{MINIMAL} keys {{ {' '.join(keys[:2])} }}", "f").settings.keys) == 2
+    errors = errors_of(f"{MINIMAL} keys {{ {' '.join(keys)} }}")
+    assert errors == ["f:1: keys: found 3 keys; allowed: at most 2"]
 
 
 def test_invalid_group_address_produces_warning() -> None:

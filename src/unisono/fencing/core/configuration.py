@@ -362,7 +362,7 @@ class _Reader:
         if not is_command:
             block.error("confirm_command", f"found {printable(command)}; allowed: a command line")
         ignored = block.text("ignore_nodes").replace(",", " ").split()
-        if not all(word.isdecimal() and len(word) <= len(str(2**32)) for word in ignored):
+        if not all(map(_is_number, ignored)):
             found = printable(block.text("ignore_nodes"))
             block.error("ignore_nodes", f"found {found}; allowed: a list of node IDs")
             ignored = []
@@ -567,6 +567,11 @@ def normalize_address(text: str) -> str:
         return text
 
 
+def _is_number(text: str) -> bool:
+    """Return True for up to ten digits. `int` raises ValueError if there are thousands."""
+    return text.isdecimal() and len(text) <= len(str(2**32))
+
+
 def _key_files(block: Block) -> tuple[str, ...]:
     files = (block.text("key_file"), block.text("second_key_file"))
     return tuple(file for file in files if file)
@@ -621,7 +626,7 @@ def _networks(block: Block) -> Iterator[Network]:
 def _ports(block: Block) -> Iterator[range]:
     for word in block.words("callback_ports"):
         low, dash, high = word.partition("-")
-        numbers = [int(end) for end in (low, high if dash else low) if end.isdecimal()]
+        numbers = [int(end) for end in (low, high if dash else low) if _is_number(end)]
         if len(numbers) != 2 or not _PORTS[0] <= numbers[0] <= numbers[1] <= _PORTS[-1]:
             reason = f"found {printable(word)}; allowed: ports and ranges such as 1229,32768-60999"
             block.error("callback_ports", reason)
