@@ -1,16 +1,34 @@
 """Tests for access groups, rate limits and replay protection."""
 
+from ipaddress import ip_address, ip_network
+from random import Random
+
 import pytest
 
 from tests.support.cases import in_one_test
 from unisono._base.ids import SECOND
 from unisono.fencing.core import admission
 from unisono.fencing.core.access import Access, Source
-from unisono.fencing.core.admission import ActiveRequests, RateLimiter, ReplayCache
+from unisono.fencing.core.admission import (
+    ActiveRequests,
+    Challenges,
+    Key,
+    KeyRing,
+    RateLimiter,
+    ReplayCache,
+    callback_validator,
+)
 from unisono.fencing.core.backend import Inventory, Machine, Outcome, Result, find
 from unisono.fencing.core.configuration import load
 from unisono.fencing.limits import FENCING_DUPLICATE_WINDOW_SECONDS
-from unisono.fencing.wire.protocol import OFF, STATUS
+from unisono.fencing.wire.protocol import (
+    FAMILY_IPV4,
+    FAMILY_IPV6,
+    OFF,
+    STATUS,
+    Request,
+    encode_request,
+)
 
 UUID = "11111111-1111-4111-8111-111111111111"
 WEB = Machine("web", UUID, is_on=True)
@@ -32,6 +50,7 @@ groups {{
     [
         (Source("192.0.2.1"), ["web"]), (Source("2001:db8::1"), ["web"]),
         (Source("198.51.100.77"), ["web"]), (Source("5"), ["web"]), (Source("192.0.2.2"), []),
+        (Source("6"), []),
         (Source("192.0.2.2", key="own"), ["web"]), (Source("192.0.2.1", key="other"), []),
         (Source(machine=UUID), ["web", "db"]), (Source(machine=DB.uuid), []),
         (Source(machine=DB.uuid, machine_name="db"), ["web", "db"]),
@@ -68,6 +87,39 @@ def test_find_resolves_name_or_uuid_and_rejects_ambiguity(
     assert (result.outcome if isinstance(result, Result) else result) == found
 
 
+def callback_error(source: str, agent: str, network: str) -> str:
+    """Return why a request from `source` may not be called back at `agent`, or ""."""
+    address = ip_address(agent)
+    family = FAMILY_IPV4 if address.version == 4 else FAMILY_IPV6
+    validate = callback_validator(lambda: [ip_network(network)], [range(1229, 1230)])
+    return validate(Request(OFF, "web", address=address.packed, port=1229, family=family), source)
+
+
+def test_loopback_callback_needs_a_loopback_network() -> None:
+    assert "is a loopback address" in callback_error("127.0.0.1", "127.0.0.1", "0.0.0.0/0")
+    assert not callback_error("127.0.0.1", "127.0.0.1", "127.0.0.0/8")
+
+
+def test_only_link_local_source_may_name_another_callback_address() -> None:
+    assert not callback_error("fe80::1%eth0", "fd77::1", "fd77::/64")
+    assert "outside the allowed networks" in callback_error("fe80::1%eth0", "fd78::1", "fd77::/64")
+    assert "differs from the source" in callback_error("fd77::2", "fd77::1", "fd77::/64")
+
+
+def test_unsigned_request_is_never_attributed_to_a_per_vm_key() -> None:
+    own, shared = Key("web", b"own"), Key("", b"shared")
+    unsigned = encode_request(Request(OFF, "web"), b"")
+    assert KeyRing([own]).signer(unsigned, hash_type_min=0) is None
+    assert KeyRing([own, shared]).signer(unsigned, hash_type_min=0) is shared
+
+
+def test_only_recent_challenges_are_remembered(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(admission, "FENCING_CHALLENGES_MAX", 2)
+    challenges, key = Challenges(Random(0).randbytes), Key("", b"shared")
+    issued = [challenges.issue() for _ in range(3)]
+    assert [challenges.answer(2, key, each) is None for each in issued] == [False, True, True]
+
+
 def test_rate_limit_applies_per_source() -> None:
     rates = RateLimiter(10, source_max=2)
     assert [rates.admit("a", 0) for _ in range(41)] == [True] * 40 + [False]
@@ -101,6 +153,14 @@ def test_answered_request_is_suppressed_temporarily() -> None:
     current.end(key, 0, is_answered=True)
     assert not current.begin(key, "a", FENCING_DUPLICATE_WINDOW_SECONDS * SECOND - 1)
     assert current.begin(key, "a", FENCING_DUPLICATE_WINDOW_SECONDS * SECOND)
+
+
+def test_oldest_answered_request_is_evicted_at_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(admission, "FENCING_QUERY_REPLAY_CACHE_MAX", 2)
+    current, keys = ActiveRequests(), [(OFF, number, "web") for number in range(3)]
+    for key in keys:
+        current.end(key, 0, is_answered=True)
+    assert [current.begin(key, "a", 0) for key in keys] == [True, False, False]
 
 
 async def test_each_fallback_address_is_tried_once(

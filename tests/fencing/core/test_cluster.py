@@ -87,6 +87,16 @@ def test_replayed_query_and_command_start_no_job() -> None:
     assert not cluster.jobs
 
 
+def test_command_after_a_snapshot_starts_no_job() -> None:
+    """The skipped entries may have ended the request."""
+    cluster = make_state()
+    deliver(cluster, 2, StatusQuery(5, "key", "web"))
+    cluster.jobs.clear()
+    cluster.on_snapshot()
+    deliver(cluster, 2, PowerCommand(5, 1, OFF, "web"))
+    assert not cluster.jobs
+
+
 def test_query_from_second_coordinator_is_ignored() -> None:
     cluster = make_state()
     deliver(cluster, 1, StatusQuery(5, "key", "web"))
@@ -152,6 +162,44 @@ def test_confirmation_of_unknown_age_has_expired() -> None:
         ended = [ConfirmationEnded(2, cluster.records.hosts[2].stamp, is_up=False)]
         assert [*cluster.find_returns(seconds(4))] == (ended if is_replayed else [])
         assert [*cluster.find_returns(seconds(5))] == ended
+
+
+def strict_with_fenced_host() -> Cluster:
+    """Return host 1 under the strict rule, with a confirmation of host 2 that has not expired."""
+    cluster = make_state()
+    cluster.is_strict, cluster.configured = True, frozenset({1, 2})
+    cluster.on_available(seconds(0))
+    deliver(cluster, 1, lose_host_2(cluster))
+    assert not [*cluster.find_returns(seconds(4))]
+    return cluster
+
+
+def test_snapshot_ends_a_strict_confirmation() -> None:
+    cluster = strict_with_fenced_host()
+    cluster.on_snapshot()
+    assert [ended.node for ended in cluster.find_returns(seconds(1))] == [2]
+
+
+def test_lapse_of_quorum_ends_a_strict_confirmation() -> None:
+    cluster = strict_with_fenced_host()
+    cluster.on_quorum_loss()
+    cluster.on_available(seconds(2))
+    assert [ended.node for ended in cluster.find_returns(seconds(2))] == [2]
+    assert not is_ended(cluster, 1, 1)
+
+
+def test_stale_confirmation_does_not_prolong_a_strict_one() -> None:
+    cluster = strict_with_fenced_host()
+    deliver(cluster, 1, cluster.records.hosts[2].confirmation, 4)
+    assert [ended.node for ended in cluster.find_returns(seconds(5))] == [2]
+
+
+def test_incomplete_inventory_does_not_make_a_host_the_sole_holder() -> None:
+    """It may rest on a state from before a reboot."""
+    cluster = make_state()
+    for is_complete in (False, True):
+        deliver(cluster, 1, HostInventory(10, 2, 1, "host1", [WEB], is_complete))
+        assert cluster.is_sole_holder(WEB.uuid) == is_complete
 
 
 @in_one_test(("size", "presence"), [(2, Presence.CONFIRMED), (3, Presence.LOST)])
@@ -237,6 +285,15 @@ def test_reply_to_earlier_query_is_ignored() -> None:
     cluster.forget(inquiry)
     deliver(cluster, 2, StatusReply(1, query_id, PowerState.ABSENT))
     assert inquiry.find_silent((2,))
+
+
+def test_inquiry_accepts_only_the_replies_and_results_that_it_awaits() -> None:
+    cluster, inquiry = make_state(), Inquiry("key", OFF, "web")
+    old, query_id = (cluster.start_query(inquiry).query_id for _ in range(2))
+    inquiry.on_reply(2, 20, StatusReply(1, old, PowerState.ABSENT))
+    deliver(cluster, 2, CommandResult(1, query_id, Outcome.FAILED, "nothing was commanded"))
+    assert inquiry.find_silent((2,))
+    assert not inquiry.failures
 
 
 def test_off_needs_two_rounds_without_a_change_even_after_a_power_command() -> None:

@@ -143,6 +143,13 @@ def test_wait_reason_includes_remedy(presence: Presence, remedy: str) -> None:
     assert remedy in result.reason
 
 
+def test_unknown_vm_cannot_be_started_even_if_it_counts_as_off() -> None:
+    hosts = (HostState(1, "", PowerState.ABSENT, is_unchanged=True),)
+    for action in (ON, REBOOT):
+        situation = Situation(action, hosts, is_known=False, must_restart=True, unknown_is_off=True)
+        assert decide(situation) == Decision(Step.RESPOND, decision.UNKNOWN_TEXT, Outcome.FAILED)
+
+
 def test_reboot_keeps_restarted_vm_that_has_migrated_since() -> None:
     source, destination = HostState(1, "", PowerState.MIGRATING), HostState(2, "", PowerState.ON)
     decision = decide(Situation(REBOOT, (source, destination), must_restart=True, started_on=1))

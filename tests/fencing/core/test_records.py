@@ -221,6 +221,18 @@ def test_higher_run_wins_a_merge_but_no_holder_is_dropped() -> None:
     assert (record.run, record.owner) == (3, 2)
 
 
+def test_merge_learns_which_host_has_run_the_vm_of_an_absent_owner() -> None:
+    """Only that host can tell whether the run has moved on."""
+    ours = lost()
+    theirs = copy(ours)
+    announce(theirs, 3, WEB)
+    ours.merge(theirs.snapshot())
+    record = ours.machines.records[WEB.uuid]
+    assert (record.owner, record.heir) == (2, 3)
+    ours.apply(HostInventory(30, 2, ours.view, "host3", [], migrated=(WEB.uuid,)), 3)
+    assert record.migration
+
+
 def test_table_is_merged_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(records_module, "PART_MACHINES_MAX", 2)
     records, merged = lost(), lost()

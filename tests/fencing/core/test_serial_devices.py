@@ -1,7 +1,7 @@
 """Tests for finding fencing sockets in libvirt domain XML."""
 
 from tests.support.cases import in_one_test
-from unisono.fencing.core.serial import find_devices
+from unisono.fencing.core.serial import find_devices, find_name
 
 DESCRIPTION = """<domain><devices>
   <serial type='unix'><source mode='bind' path='/run/ports/a'/></serial>
@@ -33,3 +33,8 @@ def test_devices_are_filtered_by_mode_and_directory(
 
 def test_invalid_xml_has_no_devices() -> None:
     assert list(find_devices("<domain", "serial", "")) == []
+
+
+def test_invalid_xml_has_no_name() -> None:
+    assert find_name("<domain><name>web</name></domain>") == "web"
+    assert find_name("<domain><name>web</name>") == ""

@@ -151,6 +151,15 @@ def test_forwarded_request_is_silent_if_owner_leaves() -> None:
     assert hosts.results[sequence].outcome is Outcome.SILENT
 
 
+def test_forwarded_request_outlasts_the_departure_of_another_host() -> None:
+    hosts = make_state()
+    sequence = hosts.forward(1, OFF, "db")
+    hosts.on_view((1, 3))
+    assert not hosts.results
+    deliver(hosts, CpgRequest(sequence, "db", OFF, 0, SUCCESS, 3), 1)
+    assert hosts.results[sequence].outcome is Outcome.DONE
+
+
 RESTARTS = pytest.mark.parametrize(
     "views",
     [[((2, 3), ()), ((1, 2, 3), ())], [((1, 2, 3), (1,))]],
