@@ -6,7 +6,7 @@ small message.
 """
 
 from collections.abc import Collection, Sequence
-from typing import TypeAlias
+from typing import TypeAlias, assert_never
 
 from unisono._base.errors import WireError
 from unisono._base.event import event
@@ -464,6 +464,8 @@ class Totem:
                 ring.renegotiate(now)
             case Timer.PROGRESS:
                 ring.progress.expire(now)
+            case _:
+                assert_never(timer)
 
 
 class TotemFastPath:

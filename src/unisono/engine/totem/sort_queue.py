@@ -76,14 +76,14 @@ class SortQueue:
             self.safe_high = upto  # a stale value would appear to be ahead after wrap-around
 
     def discard_above(self, seq: int) -> None:
-        """Discard messages above `seq`, which the token has not assigned and so must be forged."""
-        if seq_less(seq, self.released):
-            return
+        """Discard messages above `seq`, which the token has not assigned and so must be forged.
+
+        `seq` must not precede `delivered`; `Ordering.is_next` drops a token whose seq does.
+        """
         for number in [stored for stored in self.messages if seq_less(seq, stored)]:
             del self.messages[number]
         self.high = seq
         self.aru = seq_min(self.aru, seq)
-        self.delivered = seq_min(self.delivered, seq)
         self.safe_high = seq_min(self.safe_high, seq)
 
     def missing(self, upto: int, limit: int) -> list[int]:

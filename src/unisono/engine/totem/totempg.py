@@ -202,8 +202,6 @@ class _QueuedMessage:
         prefix_length = len(self.prefix)
         payload = self.payload
         if start >= prefix_length:
-            if start == prefix_length and end == self.length:
-                return [payload]
             return [memoryview(payload)[start - prefix_length : end - prefix_length]]
         return [self.prefix[start:end], memoryview(payload)[: max(0, end - prefix_length)]]
 
