@@ -1,6 +1,6 @@
 """A test harness that runs Totem state machines, without services, in virtual time."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any
 
 from tests.support.harness import Harness
@@ -23,7 +23,7 @@ from unisono.engine.ring_interface import (
 )
 from unisono.engine.totem import Start, Totem
 from unisono.engine.totem.ring_sequence import next_incarnation
-from unisono.engine.totem.wire import RingMessage, decode
+from unisono.engine.totem.wire import RingMessage, Token, decode
 
 SETTINGS = RingSettings(
     token_timeout_ns=1000 * MS,
@@ -41,9 +41,16 @@ class Ring(Harness[Totem]):
     """A ring of nodes 1 to n. Set `lose(source, target, message)` to drop datagrams."""
 
     def __init__(
-        self, count: int, *, settings: RingSettings = SETTINGS, all_unisono: bool = False
+        self,
+        count: int,
+        *,
+        settings: RingSettings = SETTINGS,
+        all_unisono: bool = False,
+        known: Collection[int] | None = None,
     ) -> None:
+        """Start `count` nodes, whose nodelist is `known`."""
         super().__init__()
+        self.known = None if known is None else [*map(NodeId, known)]
         self.all_unisono = all_unisono
         self.stored: dict[int, int] = {}
         self.deliveries: dict[int, list[tuple[int, bytes]]] = {}
@@ -59,7 +66,7 @@ class Ring(Harness[Totem]):
         """Start or restart a node from its stored ring sequence number."""
         ring_seq, self.stored[number] = next_incarnation(self.stored.get(number, 0))
         self.machines[number] = Totem(
-            settings, NodeId(number), ring_seq, reserved=self.stored[number]
+            settings, NodeId(number), ring_seq, reserved=self.stored[number], known=self.known
         )
         for records in (self.deliveries, self.views, self.events, self.effects, self.log_events):
             records[number] = []
@@ -110,6 +117,20 @@ class Ring(Harness[Totem]):
         """Deliver a datagram to node `number` immediately."""
         self.machines[number].receive(datagram, None, self.now)
         self.run_effects(number)
+
+    def intercept_token(self, number: int) -> Token:
+        """Run until the token is on its way to node `number`, and take it off the network."""
+
+        def is_next() -> bool:
+            if not self.in_flight:
+                return False
+            *_, target, datagram = self.in_flight[0]
+            return target == number and isinstance(decode(datagram), Token)
+
+        self.run_until(is_next)
+        token = decode(self.in_flight.popleft()[-1])
+        assert isinstance(token, Token)
+        return token
 
     def form(self) -> None:
         """Run until all nodes have installed the same regular configuration."""

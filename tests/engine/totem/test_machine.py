@@ -19,6 +19,8 @@ from unisono.engine.limits import (
     MULTICAST_BYTES_MAX,
     RING_SEQ_STEP_MAX,
     RING_SEQ_TRUSTED_MAX,
+    RTR_ENTRIES_MAX,
+    SELF_DELIVERY_ROUNDS_MAX,
     STORED_MESSAGES_MAX,
 )
 from unisono.engine.quorum import Electorate
@@ -26,24 +28,32 @@ from unisono.engine.ring_interface import (
     ConfigurationChanged,
     ConfigurationKind,
     Delivered,
+    Discard,
+    Exclude,
+    LeaseReceived,
     Leave,
     Left,
     Multicast,
     NodeDown,
     ReformRing,
     SendAll,
+    SendLease,
     SendTo,
     SubmitResult,
     SyncFinished,
 )
-from unisono.engine.totem import TABLE, Input, Reconfigure, Start, State, Totem, wire
+from unisono.engine.totem import TABLE, Input, Reconfigure, State, Totem, wire
 from unisono.engine.totem.leases import DELAYS_PER_TOKEN
+from unisono.engine.totem.ordering import GAPS_SCANNED_MAX
 from unisono.engine.totem.recovery import Recovery
+from unisono.engine.totem.ring import LEAVE_TIMEOUT_NS, NEW_TERMS_DELAY_NS
+from unisono.engine.totem.sort_queue import SortQueue
 from unisono.engine.totem.token_visit import (
     ACK_MEMBERS_MAX,
     ACK_TIMEOUT_NS,
     BATCH_BYTES_MIN,
     REQUEST_AFTER_NS,
+    RETRANSMIT_MIN_NS,
 )
 from unisono.engine.totem.wire import (
     Ack,
@@ -56,6 +66,8 @@ from unisono.engine.totem.wire import (
     Token,
     decode,
 )
+
+OTHER_RING = RingId(NodeId(1), RingSeq(1))
 
 
 def is_token(message: RingMessage) -> bool:
@@ -126,6 +138,36 @@ def test_later_messages_hasten_the_request_for_a_lost_one(later: int, visits: in
         ring.send(1, bytes(1000))
     ring.run_until(lambda: bool(ring.machines[2].counters["requested"]))
     assert seen == visits
+
+
+def test_request_times_use_bounded_memory_while_a_node_never_catches_up() -> None:
+    ring = Ring(1)
+    retransmission = ring.machines[1]._ordering.retransmission
+    store = SortQueue(OTHER_RING)
+    for aru in range(0, 4 * GAPS_SCANNED_MAX, RTR_ENTRIES_MAX):
+        store.aru = aru
+        token = Token(NodeId(2), store.ring, aru + RTR_ENTRIES_MAX, 0, aru, NodeId(1), 0, 0, 0, [])
+        for _ in range(SETTINGS.miss_count_const):
+            retransmission.request(token, store, ring.now)
+        assert len(token.rtr) == RTR_ENTRIES_MAX
+        token.rtr.clear()
+        retransmission.request(token, store, ring.now)
+        assert not token.rtr  # the back-off still applies
+        assert len(retransmission._last_requests) <= 2 * GAPS_SCANNED_MAX
+
+
+def test_only_a_copy_that_arrives_after_the_token_counts_as_congestion() -> None:
+    """An earlier one cannot have been requested, so the network has duplicated it."""
+    ring = Ring(2)
+    ring.form()
+    ring.send(2, bytes(1_300))
+    ring.run_until(lambda: bool(ring.deliveries[1]))
+    frame = bytes(ring.machines[1]._ordering.store.messages[1].datagram)
+    ring.inject(1, frame)
+    assert not ring.logged(1, LogEvent.WINDOW_REDUCED)
+    ring.inject(1, wire.encode_token(ring.intercept_token(1)))
+    ring.inject(1, frame)
+    assert len(ring.logged(1, LogEvent.WINDOW_REDUCED)) == 1
 
 
 def test_lost_token_is_retransmitted_without_membership_change() -> None:
@@ -263,6 +305,11 @@ def test_statistics_report_token_rotation_time() -> None:
     assert 0 <= silence <= SETTINGS.hold_ns + MS
     visits = (ring.now - formed) / stats["token_interval_ns"]
     assert stats["token_visits"] == pytest.approx(visits, rel=0.2)
+
+
+def test_statistics_before_the_first_token_report_no_times() -> None:
+    stats = Totem(SETTINGS, NodeId(1), 1).statistics(Nanos(500 * MS))
+    assert (stats["token_interval_ns"], stats["token_silence_ns"]) == (0, 0)
 
 
 def test_node_down_report_for_self_or_non_member_is_ignored() -> None:
@@ -506,6 +553,7 @@ def test_invalid_acks_are_ignored() -> None:
     seq = two._ordering.last_seq
     for sender, position in ((2, seq), (4, seq), (3, seq - 1), (3, seq + STORED_MESSAGES_MAX)):
         ring.inject(2, wire.encode_ack(Ack(two.ring, NodeId(sender), position)))
+    ring.inject(2, wire.encode_ack(Ack(OTHER_RING, NodeId(3), seq)))
     ring.run(3)
     assert (2, b"ledger") not in ring.deliveries[2]
     ring.inject(2, wire.encode_ack(Ack(two.ring, NodeId(3), seq)))
@@ -591,6 +639,29 @@ def test_leaving_node_keeps_token_on_mixed_ring() -> None:
     assert ring.now - start < 100 * MS
 
 
+def test_leave_ends_in_time_although_its_last_message_reaches_no_one() -> None:
+    ring = Ring(2)
+    ring.form()
+    ring.lose = lambda *_: True
+    ring.send(2, b"last words")
+    ring.submit(2, Leave())
+    ring.run(LEAVE_TIMEOUT_NS // MS - 1)
+    assert ring.machines[2].state is State.OPERATIONAL
+    ring.run(2)
+    assert ring.events[2][-1] == Left()
+
+
+def test_leave_forwards_a_held_token_only_once() -> None:
+    """Beside Corosync, sending the queue already ends the hold."""
+    ring = Ring(2)
+    ring.form()
+    one = ring.machines[1]
+    ring.run_until(lambda: one._hold.token is not None)
+    one.submit(Multicast(b"g", b"last words"), ring.now)
+    one.submit(Leave(), ring.now)
+    assert sum(isinstance(effect, SendTo) for effect in one.drain()) == 1
+
+
 def test_leave_survives_one_lost_datagram() -> None:
     ring = Ring(3)
     ring.form()
@@ -623,6 +694,19 @@ def test_node_that_fails_to_receive_is_excluded() -> None:
     assert len(ring.logged(3, LogEvent.FAILED_TO_RECEIVE)) >= 1
     blocked = False
     ring.form()
+
+
+def test_member_that_is_about_to_be_excluded_takes_the_blame_for_a_missing_message() -> None:
+    impatient = replace(SETTINGS, fail_recv_const=5, token_timeout_ns=20 * MS, hold_ns=5 * MS)
+    ring = Ring(3, settings=impatient)
+    ring.form()
+    ring.lose = lambda source, _t, m: source == 3 and isinstance(m, Mcast)
+    for number in (1, 2):
+        ring.submit(number, Exclude(frozenset(), pending=frozenset({NodeId(3)})))
+    ring.send(3, b"reaches no one")
+    ring.run_until(lambda: ring.machines[1].members != (1, 2, 3), limit_ms=200)
+    assert ring.logged(1, LogEvent.FAILED_TO_RECEIVE)
+    assert ring.machines[1].members == (1, 2)
 
 
 def test_stale_join_is_ignored() -> None:
@@ -767,6 +851,97 @@ def test_shortened_token_timeout_is_not_mistaken_for_a_pause() -> None:
     assert ring.is_formed()
 
 
+def test_reload_does_not_hide_a_pause() -> None:
+    ring = Ring(2)
+    ring.form()
+    one = ring.machines[1]
+    ring.now = Nanos(ring.now + SETTINGS.token_timeout_ns + MS)
+    one.submit(Reconfigure(SETTINGS, None), ring.now)
+    one.expire(ring.now)
+    assert Discard() in one.drain()
+
+
+def test_reload_while_gathering_starts_no_token_timer() -> None:
+    """Its expiry would fail the candidates before the consensus timeout."""
+    ring = Ring(3)
+    ring.form()
+    ring.kill(3)
+    ring.submit(1, ReformRing())
+    ring.submit(1, Reconfigure(SETTINGS, None))
+    ring.run(SETTINGS.consensus_ns // MS - 1)
+    assert ring.machines[1].awaited == [3]
+
+
+def test_token_held_through_a_pause_is_not_used() -> None:
+    """The other members have formed a ring without this node meanwhile."""
+    ring = held_by_node_2(3)
+    ring.now = Nanos(ring.now + SETTINGS.token_timeout_ns + MS)
+    ring.send(2, b"too late")
+    assert ring.machines[2].state is State.GATHER
+    assert (2, b"too late") not in ring.deliveries[2]
+
+
+def test_token_that_has_waited_through_a_pause_is_discarded() -> None:
+    ring = Ring(2)
+    ring.form()
+    token = ring.intercept_token(1)
+    ring.send(1, b"too late")
+    ring.now = Nanos(ring.now + SETTINGS.token_timeout_ns + MS)
+    ring.inject(1, wire.encode_token(token))
+    assert ring.machines[1].state is State.GATHER
+    assert not ring.deliveries[1]
+
+
+def test_timer_that_is_always_due_does_not_keep_expire_from_returning() -> None:
+    ring = Ring(2)
+    ring.form()
+    one = ring.machines[1]
+    ring.submit(1, Reconfigure(replace(SETTINGS, join_ns=0), None))
+    ring.submit(1, ReformRing())
+    one.expire(ring.now)
+    assert one.deadline() == ring.now
+
+
+def test_single_node_sends_a_long_queue_over_several_calls() -> None:
+    """Its token may wait so long that the retransmit timer fires, which must not duplicate it."""
+    one_by_one = replace(SETTINGS, max_messages=1)
+    ring = Ring(1, settings=one_by_one)
+    ring.form()
+    one, count = ring.machines[1], 3 * SELF_DELIVERY_ROUNDS_MAX
+    assert one.try_submit_all(b"g", [bytes(1_300)] * count, ring.now)
+    ring.run_effects(1)
+    first = len(ring.deliveries[1])
+    assert one.try_submit_all(b"g", [b"last"], ring.now)
+    ring.run_effects(1)
+    assert 0 < first < len(ring.deliveries[1]) < count
+    assert one.deadline() == 0
+    ring.now = Nanos(ring.now + SETTINGS.token_retransmit_ns)
+    ring.run_until(ring.all_have(count + 1))
+    assert not ring.token_retransmits(1)
+
+
+def test_message_queued_while_the_token_is_held_is_due_immediately() -> None:
+    ring = held_by_node_2(3)
+    two = ring.machines[2]
+    two.submit(Multicast(b"g", b"second"), ring.now)
+    assert two.deadline() == 0
+    two.expire(ring.now)
+    assert [bytes(e.payload) for e in two.drain() if isinstance(e, Delivered)] == [b"second"]
+
+
+def test_run_of_messages_requests_the_token_or_is_refused_as_a_whole() -> None:
+    ring = held_by_node_2(3)
+    three = ring.machines[3]
+    assert not three.try_submit_all(b"g", [b"lost", bytes(MULTICAST_BYTES_MAX + 1)], ring.now)
+    assert three.try_submit_all(b"g", [b"a", b"b"], ring.now)
+    assert three.try_submit_all(b"g", [b"c"], ring.now)
+    ring.run_effects(3)
+    ring.run_until(ring.all_have(4), limit_ms=2)
+    assert ring.deliveries[1][1:] == [(3, b"a"), (3, b"b"), (3, b"c")]
+    ring.submit(3, Leave())
+    assert not three.try_submit_all(b"g", [b"too late"], ring.now)
+
+
 def test_representative_holds_idle_token_until_cancelled() -> None:
     ring = Ring(3)
     ring.form()
@@ -815,6 +990,23 @@ def test_request_that_overtakes_token_skips_one_hold() -> None:
     ring.run_until(lambda: two.counters["token_visits"] == visits + 1)
     assert two._hold.token is None
     ring.run_until(lambda: two.counters["token_visits"] == visits + 2)
+    assert two._hold.token is not None
+
+
+def test_hold_cancel_from_another_ring_is_ignored() -> None:
+    ring = held_by_node_2(3)
+    ring.inject(2, wire.encode_hold_cancel(HoldCancel(OTHER_RING, NodeId(3))))
+    assert ring.machines[2]._hold.token is not None
+
+
+def test_hold_cancel_from_a_non_member_is_not_remembered() -> None:
+    """Forged node IDs must not accumulate, or keep the next hold from happening."""
+    ring = held_by_node_2(3)
+    two = ring.machines[2]
+    ring.run_until(lambda: two._hold.token is None)
+    ring.inject(2, wire.encode_hold_cancel(HoldCancel(two.ring, NodeId(9))))
+    visits = two.counters["token_visits"]
+    ring.run_until(lambda: two.counters["token_visits"] == visits + 1)
     assert two._hold.token is not None
 
 
@@ -1113,6 +1305,22 @@ def test_hold_cancel_ends_batching() -> None:
     assert one._visit.batching.token is None
 
 
+def test_copies_of_tokens_during_batching_cause_only_one_visit() -> None:
+    ring = Ring(3, all_unisono=True)
+    ring.form()
+    count_visits(ring, {1: 20_000, 2: 20_000}, 5)
+    one = ring.machines[1]
+    ring.run_until(lambda: one._visit.batching.token is not None)
+    token, visits = one._visit.batching.token, one.counters["token_visits"]
+    ring.in_flight.clear()
+    ring.now = Nanos(ring.now + RETRANSMIT_MIN_NS)
+    ring.inject(1, wire.encode_token(replace(token, token_seq=token.token_seq - 3)))
+    assert not ring.in_flight
+    ring.inject(1, wire.encode_token(token))
+    one.expire(ring.now)
+    assert one.counters["token_visits"] == visits + 1
+
+
 def test_batched_token_is_discarded_after_process_pause() -> None:
     ring = Ring(3, all_unisono=True)
     ring.form()
@@ -1142,6 +1350,18 @@ def test_idle_ring_keeps_rotating_and_sends_merge_detects() -> None:
         if isinstance(effect, SendAll) and isinstance(decode(effect.datagrams[0]), wire.MergeDetect)
     ]
     assert merge
+
+
+@in_one_test("count, listed, is_sent", [(5, 5, True), (6, 7, True), (6, 6, False)])
+def test_large_ring_sends_merge_detects_only_while_a_node_is_missing(
+    count: int, listed: int, is_sent: bool
+) -> None:
+    ring = Ring(count, all_unisono=True, known=range(1, listed + 1))
+    ring.form()
+    ring.run(500)
+    before = ring.machines[1].counters["merge_detects_sent"]
+    ring.run(500)
+    assert (ring.machines[1].counters["merge_detects_sent"] > before) == is_sent
 
 
 def test_full_queue_refuses_messages_and_delivers_accepted_ones() -> None:
@@ -1190,9 +1410,7 @@ def test_sync_finished_for_old_ring_is_ignored() -> None:
 
 
 def test_unlisted_node_cannot_join() -> None:
-    ring = Ring(2)
-    ring.machines[1] = Totem(SETTINGS, NodeId(1), 1, known=[NodeId(1), NodeId(2)])
-    ring.machines[1].submit(Start(), 0)
+    ring = Ring(2, known=[1, 2])
     ring.form()
     ring.inject(1, wire.encode_join(Join(NodeId(9), [NodeId(9)], [], RingSeq(50))))
     assert ring.machines[1].state is State.OPERATIONAL
@@ -1385,6 +1603,45 @@ def test_lease_never_ends_without_a_quorum_provider() -> None:
     ring = Ring(2)
     ring.form()
     assert ring.machines[1].has_lease(Nanos(ring.now + 60_000 * MS), had_lease=True)
+
+
+def test_lease_message_is_answered_only_if_it_is_valid_and_the_node_has_started() -> None:
+    ring = with_votes(2)
+    one = ring.machines[1]
+    request = wire.encode_lease(wire.Lease(wire.LeaseKind.REQUEST, one.ring.seq, 1, MS))
+    starting = Totem(SETTINGS, NodeId(1), 1)
+    for machine, payload, effects in (
+        (one, request, [SendLease]),
+        (one, request[:-1], [Log]),
+        (starting, request, []),
+    ):
+        machine.submit(LeaseReceived(NodeId(2), payload), ring.now)
+        assert [*map(type, machine.drain())] == effects
+
+
+def test_node_that_regains_quorum_through_a_change_of_votes_releases_no_one() -> None:
+    """A release lets the others form a quorate ring without waiting for this node."""
+    ring = Ring(1, settings=replace(SETTINGS, has_leases=True))
+    one, votes = ring.machines[1], {NodeId(number): 1 for number in (1, 2, 3)}
+    recall = LeaseReceived(NodeId(2), wire.encode_lease(wire.Lease(wire.LeaseKind.RECALL)))
+    one.submit(Electorate(votes, 3), ring.now)
+    ring.form()
+    for expected, replies in ((3, [SendLease]), (1, [])):
+        one.submit(Electorate(votes, expected), ring.now)
+        one.submit(recall, ring.now)
+        assert [*map(type, one.drain())] == replies
+
+
+@in_one_test("is_reverted", [False, True])
+def test_new_failover_timeout_reforms_the_ring_unless_it_is_reverted(is_reverted: bool) -> None:
+    ring = with_votes(2)
+    ring.run(1)
+    before = ring.machines[1].ring
+    ring.submit(1, Exclude(frozenset(), failover_ns=400 * MS))
+    if is_reverted:
+        ring.submit(1, Exclude(frozenset()))
+    ring.run(NEW_TERMS_DELAY_NS // MS + 10)
+    assert (ring.machines[1].ring == before) == is_reverted
 
 
 def test_slow_sync_does_not_end_the_lease() -> None:

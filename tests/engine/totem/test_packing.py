@@ -63,6 +63,15 @@ def test_packing_round_trip(sizes: list[int], mtu: int, dense: bool) -> None:
     assert queue.bytes_waiting == 0
 
 
+def test_fragment_may_end_anywhere_around_the_group_prefix() -> None:
+    group, message = bytes(2 * FRAGMENT_BYTES_MIN), payload(1, 2 * FRAGMENT_BYTES_MIN)
+    prefix_end = len(wire.encode_prefix(group)) + wire.LENGTH_BYTES
+    for capacity in range(prefix_end - 1, prefix_end + 2):
+        queue = SendQueue(capacity)
+        queue.push(group, message, safe=False)
+        assert texts(Assembler(), packets_of(queue)) == [message]
+
+
 def test_run_of_messages_is_queued_completely_or_not_at_all() -> None:
     singly, together = SendQueue(CAPACITY), SendQueue(CAPACITY)
     messages = [payload(number, size) for number, size in enumerate((0, 64, 3000))]

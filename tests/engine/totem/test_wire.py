@@ -13,6 +13,8 @@ from hypothesis import strategies as st
 from tests.support.cases import in_one_test, one_in
 from unisono._base.errors import WireError
 from unisono._base.ids import NodeId, RingId, RingSeq
+from unisono._base.limits import NODES_MAX
+from unisono.engine.limits import TOKEN_BYTES_MAX
 from unisono.engine.totem import wire
 
 VECTORS = Path(__file__).parents[2] / "vectors" / "totem"
@@ -182,6 +184,38 @@ def decode_whole(datagram: bytes) -> None:
             decode_whole(bytes(body))
         else:
             wire.decode_packet(body)
+
+
+RING = RingId(NodeId(1), RingSeq(8))
+TOKEN = wire.encode_token(wire.Token(NodeId(1), RING, 0, 0, 0, NodeId(0), 0, 0, 0, []))
+MCAST = wire.encode_mcast_header(wire.Mcast(NodeId(1), NodeId(1), 1, 1, RING, 0, False, b""))
+
+
+def commit_token(members: int, index: int) -> bytes:
+    addr = [NodeId(number + 1) for number in range(members)]
+    entries = [wire.CommitEntry(RING, 0, 0, 0)] * members
+    return wire.encode_commit(wire.CommitToken(NodeId(1), 0, RING, 0, index, addr, entries))
+
+
+@in_one_test(
+    "datagram, error",
+    [
+        (TOKEN[:3] + b"\x08" + TOKEN[4:], "unknown message type 8"),
+        (MCAST[:4] + b"\3" + MCAST[5:], "invalid mcast encapsulation 3"),
+        (TOKEN.ljust(TOKEN_BYTES_MAX + 1), "token too large"),
+        (commit_token(0, 0), "invalid commit token"),
+        (commit_token(2, 3), "invalid commit token"),
+        (commit_token(NODES_MAX + 1, 0), "invalid commit token"),
+    ],
+)
+def test_field_out_of_range_is_rejected(datagram: bytes, error: str) -> None:
+    with pytest.raises(WireError, match=error):
+        wire.decode(datagram)
+
+
+def test_truncated_header_has_no_target() -> None:
+    header = wire.HEADER_LAYOUT.pack(wire.MAGIC, wire.VERSION, wire.TYPE_TOKEN, 0, 1, 2)
+    assert (wire.target_of(header), wire.target_of(header[:-1])) == (2, 0)
 
 
 def test_big_endian_datagrams_are_rejected() -> None:
