@@ -6,7 +6,7 @@ from contextlib import suppress
 from random import Random
 from typing import Any, Final
 
-from msgspec import msgpack
+from msgspec import DecodeError, msgpack
 
 INTEGERS: Final = (
     *range(-1, 18), 127, 128, 255, 256, 2**15, 2**16, 2**31 - 1, 2**31, 2**32 - 1, 2**32,
@@ -25,7 +25,7 @@ def mutate(message: bytes, body_offset: int, random: Random) -> bytes:
     """Return `message` with one change. Its MessagePack or JSON, if any, starts at the offset."""
     head, body = message[:body_offset], message[body_offset:]
     if random.random() < 0.6:
-        with suppress(ValueError, TypeError, RecursionError):
+        with suppress(DecodeError, ValueError, TypeError, RecursionError):
             if body.startswith(b"{"):
                 return head + json.dumps(_mutate_value(json.loads(body), random)).encode()
             return head + msgpack.encode(_mutate_value(msgpack.decode(body), random))
