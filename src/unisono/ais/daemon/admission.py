@@ -138,13 +138,12 @@ class Admission:
         return ""
 
     def _on_accept(self, stream: socket.socket, _address: object) -> None:
-        with PeerGuard("a new client", stream.close):
-            peer = peer_credentials(stream)
-            # Accepting cannot wait for a turn. Charging it to a user that is already waiting could
-            # build up a debt that keeps the user's other clients from ever being served.
-            self._time.bill(None if self._time.must_wait(peer.uid) else peer.uid)
-            with PeerGuard(peer, stream.close):
-                self.receive(stream, self._describe(describe_peer(stream)))
+        peer = peer_credentials(stream)
+        # Accepting cannot wait for a turn. Charging it to a user that is already waiting could
+        # build up a debt that keeps the user's other clients from ever being served.
+        self._time.bill(None if self._time.must_wait(peer.uid) else peer.uid)
+        with PeerGuard(peer, stream.close):  # so that billing stops after an exception too
+            self.receive(stream, self._describe(describe_peer(stream)))
         self._time.bill(None)
 
     def guard(self, stream: socket.socket, principal: Principal) -> PeerGuard:

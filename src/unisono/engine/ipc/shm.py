@@ -16,7 +16,6 @@ from collections import deque
 from contextlib import suppress
 from typing import Final
 
-from unisono._base.errors import WireError
 from unisono._base.ids import ClientId, Credentials
 from unisono._base.log_events import LogEvent
 from unisono.engine.ipc.connection import ConnectionOwner, QbConnection
@@ -157,10 +156,8 @@ class ShmConnection(QbConnection):
         self._directory.remove()
 
     def _set_flow(self, level: int) -> None:
-        try:
+        with self.guard():
             self._rings[0].set_flow_control(level)
-        except WireError as error:
-            self.fail(LogEvent.CLIENT_MALFORMED, str(error))
 
     def _on_stream(self) -> None:
         with self.guard():
