@@ -5,7 +5,7 @@ exec/ipc_glue.c plays this role.
 """
 
 from enum import IntEnum
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from unisono._base.event import event
 from unisono._base.ids import Buffer, ClientId, Credentials
@@ -84,6 +84,12 @@ class ClientBehind:
     client: ClientId
     is_slow: bool = False
     """Whether the backlog is so large that senders must wait for this client."""
+
+
+ClientEvent: TypeAlias = (
+    ClientConnected | ClientRequest | DirectRequest | ClientDisconnected | ClientBehind
+)
+"""What a server reports about one client."""
 
 
 @event

@@ -206,9 +206,9 @@ class QbClient(ABC):
     def fileno(self) -> int:
         """Return the descriptor to poll for events. When it is readable, drain `read_event`."""
 
-    @abstractmethod
     def liveness_fileno(self) -> int:
         """Return the descriptor that reports POLLHUP and end of file when the daemon exits."""
+        return self._stream.fileno()
 
     @property
     @abstractmethod
@@ -402,10 +402,6 @@ class ShmClient(QbClient):
 
     def fileno(self) -> int:
         """Return the setup socket's descriptor, on which one byte arrives per event."""
-        return self._stream.fileno()
-
-    def liveness_fileno(self) -> int:
-        """Return the setup socket's descriptor."""
         return self._stream.fileno()
 
     @property
@@ -643,10 +639,6 @@ class SocketClient(QbClient):
     def fileno(self) -> int:
         """Return the event socket's descriptor, which does not report the daemon's exit."""
         return self._event_socket.fileno()
-
-    def liveness_fileno(self) -> int:
-        """Return the setup socket's descriptor."""
-        return self._stream.fileno()
 
     @property
     def flow_control(self) -> int:

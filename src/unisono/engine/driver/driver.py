@@ -17,9 +17,7 @@ from unisono._base.log_events import Log, LogEvent
 from unisono.engine.core import NodeCore
 from unisono.engine.ipc.server import Clients
 from unisono.engine.ipc_interface import (
-    ClientBehind,
-    ClientConnected,
-    ClientDisconnected,
+    ClientEvent,
     ClientRequest,
     DirectRequest,
     Disconnect,
@@ -162,14 +160,7 @@ class NodeDriver:
         except Exception as error:  # noqa: BLE001  the core may be inconsistent
             self._fail(error)
 
-    def submit_client_event(
-        self,
-        request: ClientConnected
-        | ClientRequest
-        | DirectRequest
-        | ClientDisconnected
-        | ClientBehind,
-    ) -> None:
+    def submit_client_event(self, request: ClientEvent) -> None:
         """Process a client event. A batch of requests must be followed by `end_batch`."""
         if self._is_stopped:
             return

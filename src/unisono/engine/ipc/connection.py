@@ -34,10 +34,8 @@ from unisono.engine.ipc.shm_ring import Message
 from unisono.engine.ipc_interface import (
     CONTROL_SERVICES,
     ClientBehind,
-    ClientConnected,
-    ClientDisconnected,
+    ClientEvent,
     ClientRequest,
-    DirectRequest,
     Service,
 )
 from unisono.engine.limits import (
@@ -397,14 +395,7 @@ class Handler(Protocol):
         """Return 0 to admit the client, or an errno (EAGAIN, EACCES, ENOSYS) to reject it."""
         ...
 
-    def submit(
-        self,
-        request: ClientConnected
-        | ClientRequest
-        | DirectRequest
-        | ClientDisconnected
-        | ClientBehind,
-    ) -> None:
+    def submit(self, request: ClientEvent) -> None:
         """Process one request. This may call back into the server for any client."""
         ...
 
