@@ -4,12 +4,12 @@ from collections.abc import Sequence
 
 from tests.engine.totem.ring import SETTINGS, Ring
 from tests.support.cases import in_one_test
-from unisono._base.ids import MS, NodeId
+from unisono._base.ids import MS, NodeId, RingId, RingSeq
 from unisono._base.log_events import LogEvent
 from unisono.engine.ring_interface import Exclude, ReformRing, SendAll, SendTo
 from unisono.engine.totem import Reconfigure, State
 from unisono.engine.totem.joins import FREE_ATTEMPTS
-from unisono.engine.totem.wire import Join, decode, encode_join
+from unisono.engine.totem.wire import Join, MergeDetect, decode, encode_join, encode_merge_detect
 
 
 def formed(count: int, known: Sequence[int]) -> Ring:
@@ -74,6 +74,31 @@ def test_relayed_refusal_counts_only_for_a_listed_node(refuser: int, logged: lis
     ring = formed(2, [1, 2, 3])
     hear(ring, 2, [1, refuser], [refuser])
     assert [log.a for log in ring.logged(1, LogEvent.NODE_MISCONFIGURED)] == logged
+
+
+def test_refusal_excludes_its_sender_and_is_relayed_to_the_nodes_that_it_lacks() -> None:
+    ring = formed(2, [1, 2, 3])
+    hear(ring, 3, [1, 3])
+    relay, proposal = hear(ring, 3, [1, 1, 2], [1])
+    assert (relay.proc, relay.failed) == ([2, 3], [3])
+    assert (proposal.proc, proposal.failed) == ([1, 2, 3], [3])
+    assert hear(ring, 3, [1, 2], [1]) == [relay]
+    assert len(ring.logged(1, LogEvent.NODE_MISCONFIGURED)) == 1
+
+
+@in_one_test(
+    "sender, age, state",
+    [(3, 1, State.GATHER), (2, -1, State.GATHER), (2, 1, State.OPERATIONAL)]
+    + [(stray, -1, State.OPERATIONAL) for stray in (1, 9)],
+)
+def test_message_of_another_ring_starts_a_gather_unless_it_is_stale_or_unlisted(
+    sender: int, age: int, state: State
+) -> None:
+    ring = formed(2, [1, 2, 3])
+    one, node = ring.machines[1], NodeId(sender)
+    other = RingId(node, RingSeq(one.ring.seq - age))
+    ring.inject(1, encode_merge_detect(MergeDetect(node, other, node)))
+    assert one.state is state
 
 
 def test_new_nodelist_ends_the_backoff_and_the_silence_about_mismatches() -> None:

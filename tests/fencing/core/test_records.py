@@ -233,6 +233,25 @@ def test_merge_learns_which_host_has_run_the_vm_of_an_absent_owner() -> None:
     assert record.migration
 
 
+def test_fencing_clears_a_target_only_for_the_migration_that_it_names() -> None:
+    records = lost()
+    announce(records, 2, WEB)
+    records.apply(HostInventory(20, 9, records.view, "host2", [], migrated=(WEB.uuid,)), 2)
+    record = records.machines.records[WEB.uuid]
+    records.apply(TargetFenced(1, [("unknown", 9), (WEB.uuid, 8)]), 2)
+    assert record.suspects == [1]
+    records.apply(TargetFenced(1, [(WEB.uuid, 9)]), 2)
+    assert not record.suspects
+
+
+def test_relayed_inventory_describes_the_host_with_fence_virtd() -> None:
+    records = Records()
+    announce(records, 1)
+    records.apply(VirtdInventory(3, [WEB]), 1)
+    assert [records.machines.list_on(node) for node in (1, 3)] == [[], ["web"]]
+    assert records.present == {1}
+
+
 def test_table_is_merged_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(records_module, "PART_MACHINES_MAX", 2)
     records, merged = lost(), lost()
