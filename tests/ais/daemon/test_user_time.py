@@ -9,14 +9,17 @@ import pytest
 
 from tests.ais.daemon.serving import Services, request_frame
 from unisono._base.errors import CsError
+from unisono._base.ids import SECOND
 from unisono._daemon.time_shares import Budget, Stopwatch
 from unisono.ais.daemon import admission, client_connection
 from unisono.ais.daemon.client_connection import ClientConnection
 from unisono.ais.daemon.user_time import UserTime
+from unisono.ais.services.ckpt import Checkpoints
 from unisono.ais.services.state import State
+from unisono.ais.wire.ckpt import CheckpointAttributes, OpenCheckpoint
 from unisono.ais.wire.evt import OpenChannel, Publish
 from unisono.ais.wire.messages import NUMBERS, encode_message
-from unisono.ais.wire.objects import Entry, GetLimits, Limits
+from unisono.ais.wire.objects import Close, Entry, GetLimits, Limits
 
 ANN, ROOT = 1001, 0
 
@@ -94,6 +97,31 @@ async def test_every_stage_is_charged_to_the_user(
         client.close()
         await services.until(lambda: not services.state(1).connections)
     assert sum(charged) == clock.now > 0
+
+
+@pytest.mark.parametrize("request_", [GetLimits(), OpenChannel(b"x", 7)], ids=["query", "write"])
+async def test_expiry_is_not_charged_to_the_user_whose_request_comes_next(
+    services: Services, monkeypatch: pytest.MonkeyPatch, request_: object
+) -> None:
+    """Otherwise one user could put another into debt, by letting many sections expire together."""
+    await services.start(1)
+    shared, client = services.services[1]._state, await services.connect(1)
+    assert shared
+    attributes = CheckpointAttributes(1, 1, 3_600 * SECOND, 1, 1, 1)
+    await client.ask(Close((await client.ask(OpenCheckpoint(b"x", 7, attributes))).handle))
+    clock, charged, expire = Clock(), list[float](), Checkpoints.expire
+
+    def take_a_second(*arguments: Any) -> None:
+        clock.now += 1
+        expire(*arguments)
+
+    monkeypatch.setattr(Checkpoints, "expire", take_a_second)
+    monkeypatch.setattr(services.services[1]._user_time, "_stopwatch", clock)
+    monkeypatch.setattr(find_budget(services), "spend", lambda seconds, _: charged.append(seconds))
+    later = shared.state.deadline()
+    monkeypatch.setattr(shared._clocks, "now", lambda: later)
+    await client.ask(request_)
+    assert (clock.now, sum(charged)) == (1, 0)
 
 
 async def test_user_in_debt_is_not_read_and_not_timed_out(
@@ -179,3 +207,29 @@ async def test_request_without_body_is_a_protocol_error(services: Services) -> N
     assert client.goodbye
     assert client.goodbye.code == CsError.MESSAGE_ERROR
     assert len(services.audit("op=protocol", f"uid={os.geteuid()}")) == 1
+
+
+async def test_paused_client_is_read_again_once_its_users_queries_are_answered(
+    services: Services, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It awaits no response, and no further batch is sent, so nothing else would resume it."""
+    await services.start(1)
+    service, shared = services.services[1], services.services[1]._state
+    assert shared
+    asking, other = await services.connect(1), await services.connect(1)
+    await asking.ask(GetLimits())
+    await other.ask(GetLimits())
+    _, connection = service._clients.values()
+    dry_run, paused = State.dry_run, list[bool]()
+
+    def receive_meanwhile(*arguments: Any) -> Any:
+        connection._serve_input()
+        paused.append(not connection._is_reading)
+        return dry_run(*arguments)
+
+    monkeypatch.setattr("unisono.ais.daemon.service.AIS_QUEUED_BYTES_PER_USER_MAX", 1)
+    monkeypatch.setattr(State, "dry_run", receive_meanwhile)
+    await asking.ask(GetLimits())
+    await services.until(lambda: not shared._is_committing)
+    assert paused == [True]
+    assert connection._is_reading

@@ -426,6 +426,7 @@ class SharedState:
             self._held.add(account)
             self._time.wait(account, partial(self._release, account))
         self._payers.clear()
+        self._on_space_available()  # the queries that have been answered no longer count
         self.send()
 
     def _release(self, account: Account) -> None:
@@ -444,6 +445,10 @@ class SharedState:
             batch += self.leases.take_renewals(self._clocks.now())
         while self._pending_own_ops:
             batch.append(self._encode_own(*self._pending_own_ops.popitem()))
+        # The first operation after a deadline does its work, which no other user must pay for.
+        if self._must_tick or self.state.deadline() <= self._clocks.now():
+            self._must_tick = False
+            batch.append(self._encode_own(OperationType.TICK))
         # Until then, clients could read sections that have expired during an outage.
         if not self.state.daemons.has_majority_announced:
             self._awaits_announcements = True
@@ -457,9 +462,6 @@ class SharedState:
             for account, waiting in self.requests.take_waiting(self._held).items():
                 batch.append(self._encode_own(OperationType.TICK))
                 self._ticks[batch[-1]], self._payers[batch[-1]] = waiting, account
-        if self._must_tick:
-            self._must_tick = False
-            batch.append(self._encode_own(OperationType.TICK))
         return batch
 
     def _encode_announcement(self) -> bytes:
