@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from itertools import pairwise
 from typing import NamedTuple
+from unittest.mock import Mock
 
 import pytest
 
@@ -12,11 +13,12 @@ from tests.store.support.raw_client import HELLO, RawClient, until
 from tests.store.support.simulated_members import Members
 from unisono import Counter, CsError, Dict, Put, UsageError
 from unisono._base.errors import WireError
+from unisono._os.peer_guard import PEER_KEY
 from unisono.store import limits
 from unisono.store.limits import COMMANDS_PER_BATCH_MAX
 from unisono.store.server import queries
 from unisono.store.server.gateway import budget, writes
-from unisono.store.server.gateway.server import Gateway
+from unisono.store.server.gateway.server import LIVENESS_INTERVAL_SECONDS, Gateway
 from unisono.store.server.queries import Need
 from unisono.store.state import collection_types
 from unisono.store.wire import messages
@@ -134,6 +136,22 @@ async def test_silent_clients_are_disconnected(scene: Scene) -> None:
         await asyncio.sleep(seconds)
         assert [each.link.is_open for each in rogues] == [each > closed for each in range(3)]
     assert scene.gateway.counters["silent_clients"] == 3
+
+
+@beside_a_good_client
+async def test_exception_in_a_timer_or_a_status_ends_only_its_connection(scene: Scene) -> None:
+    reports: list[dict[str, object]] = []
+    scene.patch.setattr(asyncio.get_running_loop(), "call_exception_handler", reports.append)
+    for method in ("check_liveness", "on_status"):
+        rogue = await Rogue.connect()
+        await rogue.ask(messages.Ping)
+        *_, connection = scene.gateway.connections
+        scene.patch.setattr(connection, method, Mock(side_effect=KeyError))
+        scene.gateway.status_frame = b""
+        scene.gateway.on_status()
+        await asyncio.sleep(2 * LIVENESS_INTERVAL_SECONDS)
+        assert not rogue.link.is_open
+    assert [PEER_KEY in each for each in reports] == [True, True]
 
 
 @pytest.mark.parametrize("limit", ["BACKLOG_BYTES_MAX", "BUFFER_BYTES_MAX"])

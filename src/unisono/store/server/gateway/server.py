@@ -233,7 +233,8 @@ class Gateway:
                 # It may have renewed them. If not, its next handshake fails.
                 connection.refuse(CsError.TRY_AGAIN, "the client's credentials have expired")
             else:
-                connection.check_liveness(LIVENESS_INTERVAL_SECONDS)
+                with connection.guard():
+                    connection.check_liveness(LIVENESS_INTERVAL_SECONDS)
         for connection in find_memory_hogs(self._identities.values()):
             self.counters["slow_clients"] += 1
             connection.close("the member has run out of buffer space")
@@ -251,7 +252,8 @@ class Gateway:
         if current != (self.status_frame, self._level):
             self.status_frame, self._level = current
             for connection in [*self.connections]:
-                connection.on_status()
+                with connection.guard():
+                    connection.on_status()
 
     # -- output ------------------------------------------------------------------------------------
 
