@@ -8,6 +8,7 @@ import pytest
 from tests.engine.net.health.test_monitor import FAST, FAST_KNET, TOLERANT, formed, play, seen
 from tests.simulation.gray.cluster import GrayCluster
 from tests.simulation.gray.deployment import Deployment
+from tests.support.known_failures import xfail_at_rate
 from unisono._base.errors import WireError
 from unisono._base.ids import MS, NodeId
 from unisono.engine.ipc_interface import KeysChanged
@@ -31,9 +32,9 @@ def host(cluster: GrayCluster, node: int) -> Any:
     return cluster.nodes[NodeId(node)]
 
 
-def watched(count: int = 3, deployment: Deployment = FAST) -> GrayCluster:
+def watched(count: int = 3, deployment: Deployment = FAST, seed: int = 1) -> GrayCluster:
     """Form an idle cluster that raises `Overlap`."""
-    cluster = formed(count, deployment)
+    cluster = formed(count, deployment, seed)
     cluster.stop_probes()
 
     def check(record: trace.Installed) -> None:
@@ -88,17 +89,22 @@ def test_false_report_of_an_exit_is_no_shortcut(deployment: Deployment) -> None:
     assert_survivors(cluster, 1, 2)
 
 
-@pytest.mark.long
-@pytest.mark.xfail(
-    raises=AssertionError,
-    strict=True,
-    reason="some random loss is taken for brief outages, and the exclusion takes 27 s",
-)
+@pytest.mark.slow
 def test_lossy_node_is_excluded_in_time() -> None:
-    cluster = watched(3, TOLERANT)
-    cluster.degrade("loss 3 0.25")
-    monitor = host(cluster, 2).transport._health
-    assert cluster.scheduler.run_until(cluster.now + EXCLUSION_NS, lambda: bool(monitor.excluded))
+    def run(seed: int) -> None:
+        cluster = watched(3, TOLERANT, seed)
+        cluster.degrade("loss 3 0.25")
+        monitor = host(cluster, 2).transport._health
+        deadline = cluster.now + EXCLUSION_NS
+        assert cluster.scheduler.run_until(deadline, lambda: bool(monitor.excluded)), "too late"
+
+    xfail_at_rate(
+        run,
+        failures=16,
+        seeds=24,
+        raises=pytest.RaisesExc(AssertionError, match="^too late"),
+        reason="some random loss is taken for brief outages, and the exclusion takes over 20 s",
+    )
 
 
 @pytest.mark.long

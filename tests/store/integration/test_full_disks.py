@@ -304,7 +304,11 @@ def test_full_member_serves_if_nobody_can_replace_it(trouble: str) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.xfail(strict=True, reason="a member outside the ring cannot report its new capacity")
+@pytest.mark.xfail(
+    raises=AssertionError,
+    strict=True,
+    reason="a member outside the ring cannot report its new capacity",
+)
 def test_member_returns_after_regaining_room() -> None:
     world = BrokenLink(1)
 

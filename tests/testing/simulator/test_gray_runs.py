@@ -6,7 +6,9 @@ import pytest
 
 from tests.simulation.gray.cluster import gray_cluster
 from tests.simulation.gray.deployment import Deployment
-from unisono._base.ids import NodeId
+from tests.support.known_failures import xfail_at_rate
+from unisono._base.ids import MS, NodeId
+from unisono.testing.simulator import trace
 from unisono.testing.simulator.checkers import Violation
 
 FAULTS = (
@@ -109,18 +111,51 @@ def test_node_that_cannot_send_its_message_costs_no_healthy_one(
     assert cluster.meter.report(NodeId(1)).members == (1, 2)
 
 
-@pytest.mark.long
-@pytest.mark.xfail(
-    raises=Violation,
-    strict=True,
-    reason="with fast failover, a lossy newcomer is blamed for the stalls of its own admission",
-)
+@pytest.mark.slow
 def test_lossy_newcomer_stays_while_the_ring_makes_progress() -> None:
-    cluster = gray_cluster(3, Deployment("knet", 400, token_ms=1_000), seed=1)
-    cluster.form((1, 2))
-    cluster.degrade("loss 3 0.5 peers=1")
-    cluster.start(NodeId(3))
-    cluster.wait(6)
+    """About one run in 120 has an admission that exposes the fault, so all seeds share one.
+
+    The rate therefore also falls to zero if a change only alters the run up to that admission.
+    """
+
+    def run(seed: int) -> None:
+        def reseed(record: trace.Installed) -> None:
+            if record.process.node == 2 and NodeId(3) in record.joined:
+                cluster.fabric.planes[0]._random.seed(seed)
+
+        cluster = gray_cluster(3, Deployment("knet", 400, token_ms=1_000), seed=1)
+        cluster.form((1, 2))
+        cluster.trace.listen(trace.Installed, reseed)
+        cluster.degrade("loss 3 0.5 peers=1")
+        cluster.start(NodeId(3))
+        cluster.wait(6)
+
+    xfail_at_rate(
+        run,
+        failures=13,
+        seeds=24,
+        raises=pytest.RaisesExc(Violation, match="^needless removal: .* removed node 3 "),
+        reason="with fast failover, a lossy newcomer is blamed for the stalls of its own admission",
+    )
+
+
+@pytest.mark.slow
+def test_staggered_start_removes_no_member() -> None:
+    """Node 1 starts just as the other four are admitting node 3. The network has no fault."""
+
+    def run(seed: int) -> None:
+        cluster = gray_cluster(5, Deployment("ust", failover_ms=0, token_ms=3_000), seed=seed)
+        for node, start_ms in {5: 10.5, 2: 17.3, 4: 22.6, 3: 39.0, 1: 43.4}.items():
+            cluster.scheduler.at(int(start_ms * MS), cluster.start, NodeId(node))
+        cluster.wait(0.3)
+
+    xfail_at_rate(
+        run,
+        failures=3,
+        seeds=96,
+        raises=pytest.RaisesExc(Violation, match="^needless removal: "),
+        reason="a member that misses the end of a recovery leaves, and rejoins in the next view",
+    )
 
 
 TOO_FREQUENT = pytest.mark.xfail(

@@ -6,6 +6,7 @@ import re
 import subprocess
 import sys
 from collections import Counter
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -13,8 +14,12 @@ import pytest
 
 from tests.campaigns.__main__ import main
 from tests.simulation import run
+from tests.simulation.fault import Fault
+from tests.simulation.gray.deployment import Deployment
 from tests.simulation.plan import draw_plan
-from tests.simulation.run import Request, run_seed
+from tests.simulation.run import Request, run_plan, run_seed
+from tests.support.known_failures import xfail_at_rate
+from unisono._base.ids import MS
 from unisono.engine.net.ust.machine import SecureTransport
 
 REGRESSIONS = [
@@ -97,14 +102,30 @@ def test_regression_seed_passes(line: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.xfail(
-    raises=AssertionError,
-    strict=True,
-    reason="a member that alone completes a recovery leaves and rejoins in the next view change",
-)
 def test_heavy_loss_on_all_paths_removes_no_member_while_another_rejoins() -> None:
-    outcome = run_seed(Request(884102231, 0, "", "gray"))
-    assert outcome.ok, outcome.text
+    """Whole gray runs rarely expose this fault, so only the network's choices vary here."""
+    plan = replace(
+        draw_plan(Request(884102231, 5, profile="gray")),
+        deployment=Deployment("ust", failover_ms=0, token_ms=3_000),
+        faults=(
+            Fault(1_000 * MS, "degrade", ("stop", "4")),
+            Fault(1_070 * MS, "degrade", ("loss", "all", "0.3")),
+            Fault(1_071 * MS, "restore", ("stop", "4")),
+        ),
+        length_ns=6_500 * MS,
+    )
+
+    def check(seed: int) -> None:
+        outcome = run_plan(replace(plan, seed=seed))
+        assert outcome.ok, outcome.text
+
+    xfail_at_rate(
+        check,
+        failures=5,
+        seeds=16,
+        raises=pytest.RaisesExc(AssertionError, match="^needless removal: "),
+        reason="a member that alone completes a recovery leaves, and rejoins in the next view",
+    )
 
 
 @pytest.mark.parametrize("nodes", [1, 5])

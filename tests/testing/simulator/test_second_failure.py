@@ -1,6 +1,6 @@
 """A member fails while another node is excluded, compared with the same failure in a whole ring."""
 
-from functools import cache
+from functools import cache, partial
 from itertools import product
 from typing import Final, NamedTuple
 
@@ -8,6 +8,7 @@ import pytest
 
 from tests.simulation.gray.cluster import GrayCluster, gray_cluster
 from tests.simulation.gray.deployment import Deployment
+from tests.support.known_failures import xfail_at_rate
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono.testing.simulator import trace
 from unisono.testing.simulator.checkers import Liveness
@@ -51,7 +52,8 @@ def exclude(cluster: GrayCluster, fault: str) -> None:
         assert cluster.now < deadline, f"{fault} has excluded no node"
         cluster.wait(0.1)
     cluster.wait(3)
-    assert cluster.meter.report(WITNESS).members == tuple(cluster.nodes)[:-1]
+    members = cluster.meter.report(WITNESS).members
+    assert members == tuple(cluster.nodes)[:-1], f"members after the exclusion: {members}"
 
 
 @cache
@@ -113,30 +115,57 @@ def test_last_node_does_not_wait_for_a_dead_one(mode: str, second: str) -> None:
     assert outcome.members == (2,) and outcome.quorum_losses
 
 
+TOO_LATE: Final = "the node is not back in time"
+KNOWN_FAILURES: Final = {
+    ("knet-timers", "crashes", "lossy"): partial(
+        xfail_at_rate,
+        failures=4,
+        seeds=24,
+        raises=pytest.RaisesExc(AssertionError, match=f"^{TOO_LATE}"),
+        reason=f"at 50% loss, {TOO_LATE}",
+    ),
+    ("knet-fast", "leaves", "lossy"): partial(
+        xfail_at_rate,
+        failures=6,
+        seeds=72,
+        raises=pytest.RaisesExc(
+            AssertionError, match=rf"^{TOO_LATE}|^members after the exclusion: \(1, 2, 3\)"
+        ),
+        reason=f"at 50% loss, {TOO_LATE}, or is readmitted before it is needed",
+    ),
+}
+
+
 @each_case
 @pytest.mark.parametrize("excluded", ["lossy", "slow"])
-def test_sick_node_is_called_back_for_its_vote(
-    mode: str, second: str, excluded: str, request: pytest.FixtureRequest
-) -> None:
+def test_sick_node_is_called_back_for_its_vote(mode: str, second: str, excluded: str) -> None:
     """Forming the ring takes several round trips, over which a fast lease can lapse."""
-    if excluded == "lossy" and f"{mode} {second}" in ("knet-timers crashes", "knet-fast leaves"):
-        reason = "at 50% loss, this seed is one of those in which the node is not back in time"
-        request.applymarker(pytest.mark.xfail(reason=reason, strict=True))
-    outcome = fail(3, mode, second, excluded)
-    assert outcome.members == (2, 3)
-    assert outcome.elapsed_ns <= fail(3, mode, second).elapsed_ns + FORMATION_NS
-    assert MODES[mode].failover_ms or not outcome.quorum_losses
 
+    def run(seed: int) -> None:
+        outcome = fail(3, mode, second, excluded, seed)
+        assert outcome.members == (2, 3), TOO_LATE
+        assert outcome.elapsed_ns <= fail(3, mode, second).elapsed_ns + FORMATION_NS, TOO_LATE
+        assert MODES[mode].failover_ms or not outcome.quorum_losses, TOO_LATE
 
-BACK_TOO_LATE: Final = pytest.mark.xfail(
-    reason="at 50% loss, some seeds cost quorum before the node is back",
-    raises=AssertionError,
-    strict=True,
-)
+    if expect_failure := KNOWN_FAILURES.get((mode, second, excluded)):
+        expect_failure(run)
+    else:
+        run(1)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("second", ["leaves", pytest.param("goes-silent", marks=BACK_TOO_LATE)])
+@pytest.mark.parametrize("second", ["leaves", "goes-silent"])
 def test_lossy_node_is_called_back_in_time_with_any_seed(second: str) -> None:
+    def run(seed: int) -> None:
+        assert not fail(3, "ust-timers", second, "lossy", seed).quorum_losses, TOO_LATE
+
+    if second == "goes-silent":
+        xfail_at_rate(
+            run,
+            failures=4,
+            seeds=24,
+            raises=pytest.RaisesExc(AssertionError, match=f"^{TOO_LATE}"),
+            reason="at 50% loss, the survivor loses quorum before the node is back",
+        )
     for seed in range(1, 25):
-        assert not fail(3, "ust-timers", second, "lossy", seed).quorum_losses
+        run(seed)

@@ -16,8 +16,8 @@ FAST_KNET = Deployment("knet", failover_ms=400)
 TOLERANT = Deployment("knet", token_ms=1_000)
 
 
-def formed(count: int = 3, deployment: Deployment = FAST) -> GrayCluster:
-    cluster = gray_cluster(count, deployment, checkers=[Liveness()])
+def formed(count: int = 3, deployment: Deployment = FAST, seed: int = 1) -> GrayCluster:
+    cluster = gray_cluster(count, deployment, seed=seed, checkers=[Liveness()])
     cluster.form()
     return cluster
 
