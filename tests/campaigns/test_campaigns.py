@@ -50,7 +50,7 @@ def test_campaign_passes_one_seed(campaign: Campaign) -> None:
 
 def test_names_are_unambiguous_and_each_area_fits_15_minutes_on_two_cores() -> None:
     areas = {each.area for each in CAMPAIGNS}
-    assert areas == {"ring", "store", "ais", "fencing", "units", "daemons"}
+    assert areas == {"ring", "store", "ais", "fencing", "units", "daemons", "sockets"}
     assert len({each.name for each in CAMPAIGNS} - areas) == len(CAMPAIGNS)
     for area in areas:
         assert sum(each.minutes for each in CAMPAIGNS if each.area == area) <= 30
