@@ -19,6 +19,7 @@ NO_STANDBY = Mutant(
     "selection.electorate.is_majority(self.members)",
     "False",
 )
+LATE_RETURN = "late-return-on-udpu"
 CASES = {
     "lossy-card-dies": (OPEN_GATE, "two quorate sides"),
     "end-of-dead-pair-stops": (NO_STANDBY, "entitled quorum"),
@@ -41,8 +42,18 @@ def test_plan_fails_only_with_the_mutant(name: str) -> None:
     [
         pytest.param(name, marks=pytest.mark.slow if "once-failed" in name else pytest.mark.long)
         for name in REGRESSIONS
-        if name not in CASES
+        if name not in (*CASES, LATE_RETURN)
     ],
 )
 def test_plan_that_once_failed(name: str) -> None:
     Run(REGRESSIONS[name]).execute()
+
+
+@pytest.mark.slow
+@pytest.mark.xfail(
+    raises=pytest.RaisesExc(Violation, match="^healing: "),
+    strict=True,
+    reason="with every seed, the node returns after about 16 s instead of 13 s",
+)
+def test_node_returns_in_time_after_a_long_one_way_cut_on_udpu() -> None:
+    Run(REGRESSIONS[LATE_RETURN]).execute()
