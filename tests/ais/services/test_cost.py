@@ -27,6 +27,7 @@ from unisono.ais.wire.ckpt import (
     OpenCheckpoint,
     Overwrite,
     Part,
+    SetActiveReplica,
     TrackSections,
     Write,
 )
@@ -216,3 +217,26 @@ def test_policy_is_evaluated_once_for_equivalent_handles(
     monkeypatch.setattr(collection, "decide", counted)
     clients[0].ask(SetPolicy(Kind.CHANNEL, b"x", SAME_CREDENTIALS))
     assert len(decisions) < len(clients)
+
+
+@pytest.mark.parametrize("is_collocated", [False, True])
+def test_closing_a_checkpoint_does_not_visit_all_of_its_handles(
+    cluster: ReplicaPair, is_collocated: bool
+) -> None:
+    """A disconnection closes up to a thousand of them in one operation."""
+    ann, visited = cluster.connect(), list[int]()
+    request = OpenCheckpoint(
+        b"x", 7, CheckpointAttributes(10 if is_collocated else 1, 9, 0, 9, 9, 9)
+    )
+    handles = [ann.open(request) for _ in range(20)]
+    (checkpoint,) = cluster.states[0].collections[Kind.CHECKPOINT].objects.values()
+    ann.ask(SetActiveReplica(handles[0]))
+    assert checkpoint.active == is_collocated
+
+    class Watched(dict[int, Any]):
+        def items(self) -> Any:
+            return (visited.append(each[0]) or each for each in super().items())
+
+    checkpoint.handles = Watched(checkpoint.handles)
+    ann.exit()
+    assert len(visited) <= 2 * len(handles)

@@ -173,12 +173,8 @@ class Checkpoints(Collection[Checkpoint]):
         """Stop tracking, and deactivate the replica if its node has no other handle."""
         checkpoint.trackers.pop(handle, None)
         self._count_trackers(checkpoint)
-        nodes = [
-            item.connection.node
-            for other_handle, item in checkpoint.handles.items()
-            if other_handle != handle
-        ]
-        if checkpoint.active not in nodes:
+        others = (item for number, item in checkpoint.handles.items() if number != handle)
+        if checkpoint.active and all(item.connection.node != checkpoint.active for item in others):
             checkpoint.active = 0
 
     def settle(self, checkpoint: Checkpoint) -> None:
