@@ -194,7 +194,7 @@ class ReplicaDriver:
         """Call a method of the core for a request, and arrange for its output to be sent.
 
         The caller may confine an exception to one client, but the core may be inconsistent after
-        it. So the replica stops, unless the core has merely refused an invalid operation.
+        it. So the replica stops, unless the core has merely refused an operation for its size.
 
         Raises:
             UsageError: If the replica has stopped, or belongs to the parent process.
@@ -209,7 +209,7 @@ class ReplicaDriver:
         try:
             method(*arguments)
         except Exception as error:
-            if not isinstance(error, ClusterError | TypeError):
+            if not isinstance(error, ClusterError):
                 self.abort(error)
             raise
 
@@ -312,6 +312,9 @@ class ReplicaDriver:
 
     def commit(self, *operations: bytes) -> asyncio.Future[None]:
         """Submit operations, or a barrier if there are none, and return a future for the commit."""
+        for operation in operations:  # in the core, the caller's mistake would stop the replica
+            if not isinstance(operation, (bytes, bytearray, memoryview)):
+                raise TypeError(f"an operation must be bytes, got {type(operation).__name__}")
         future = self._loop.create_future()
         if operations:
             self.submit(operations, partial(_finish, future))

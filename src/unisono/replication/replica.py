@@ -265,6 +265,7 @@ class Replica:
 
         Raises:
             ClusterError: With code TOO_BIG, if an operation exceeds the message size limit.
+            TypeError: If an operation is not bytes.
             UsageError: If the replica has stopped, or belongs to the parent of this process.
         """
         return self._driver.commit(*operations)
