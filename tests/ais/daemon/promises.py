@@ -110,7 +110,8 @@ PROMISES: Final = (
         "checkpoint, of a cluster-wide limit and of a daemon's time. A user that exceeds its "
         "share of time is not read while others are waiting, and the log names it. Every field of "
         "a request has a maximum length, which is checked before it is decoded. An internal error "
-        "while serving a connection closes only that connection.",
+        "while serving a connection closes only that connection. Expiry is not yet shared in this "
+        "way: a whole quota of sections that expire together delays every daemon by about 2 s.",
         (26, 27, 28, 29, 43, 44, 45, 50),
         (
             "ais/services: test_flooding_guests...",

@@ -23,6 +23,7 @@ from unisono.ais.services.policy import Decision, decide
 from unisono.ais.services.requests import OperationQueue, Requests, is_costly, weigh
 from unisono.ais.wire.ckpt import (
     CheckpointAttributes,
+    CreateSection,
     DeleteSection,
     OpenCheckpoint,
     Overwrite,
@@ -240,3 +241,21 @@ def test_closing_a_checkpoint_does_not_visit_all_of_its_handles(
     checkpoint.handles = Watched(checkpoint.handles)
     ann.exit()
     assert len(visited) <= 2 * len(handles)
+
+
+@pytest.mark.long
+@pytest.mark.xfail(
+    raises=AssertionError,
+    strict=True,
+    reason="all deadlines that are due pass in one operation; a limit needs a new format level",
+)
+def test_one_operation_expires_a_bounded_number_of_sections() -> None:
+    """A user's quota allows about 450,000, which keep every daemon busy for over a second."""
+    cluster, sections = ReplicaPair(), 2 * AIS_BATCH_BYTES_MAX // AIS_COMPARISON_BYTES
+    client, due = cluster.connect(), cluster.now + SECOND
+    handle = client.open(OpenCheckpoint(b"c", 7, CheckpointAttributes(1, 1, 0, sections, 1, 3)))
+    for number in range(sections):
+        client.ask(CreateSection(handle, number.to_bytes(3), due))
+    cluster.now = due
+    cluster.order(OperationType.TICK)
+    assert cluster.states[0].deadline() <= due, "the sections have all expired together"
