@@ -6,6 +6,7 @@ Asynchronous tests need no mark. They run on asyncio through anyio's pytest plug
 import asyncio
 import gc
 import inspect
+import json
 import os
 import signal
 import sys
@@ -132,6 +133,13 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     scheduling.lower_priority_if_simulated(item)
     # Give each test an empty default directory for `unisono member`, outside the real home.
     os.environ["XDG_STATE_HOME"] = next(item.config.stash[STATE_HOMES])
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_makereport(item: pytest.Item) -> None:
+    """Reduce a test's figures to plain types, because xdist cannot send even a `Counter`."""
+    if item.user_properties:
+        item.user_properties[:] = map(tuple, json.loads(json.dumps(item.user_properties)))
 
 
 @cache

@@ -153,6 +153,17 @@ def test_skip_fails_on_request(case: str, outcome: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+def test_worker_can_report_a_counter_as_a_figure(tmp_path: Path) -> None:
+    case = """
+        from collections import Counter
+        def test_it(record_property):
+            record_property("calls", Counter("aab"))
+    """
+    result = _run(case, tmp_path, "-n1")
+    assert result.returncode == 0, result.stdout
+
+
+@pytest.mark.long
 def test_guards_accept_a_clean_test(tmp_path: Path) -> None:
     result = _run(CLEAN, tmp_path)
     assert result.returncode == 0, result.stdout
