@@ -72,8 +72,10 @@ release-check: setup
 fuzz: setup
 	@$(BIN)/python -m tests.campaigns --jobs $(WORKERS) $(MINUTES:%=--minutes %) $(ONLY) $(FUZZ_ARGS)
 
+# The one test that is left out would take the imports of coverage.py for those of the daemon.
 coverage: setup
-	@$(BIN)/python -m tools.measure_coverage $(MAKE) --keep-going --no-print-directory test test-all
+	@$(BIN)/python -m tools.measure_coverage $(MAKE) --keep-going --no-print-directory test test-all \
+	    PYTEST_ARGS="--deselect tests/engine/daemon/test_main.py::test_daemon_does_not_import_unneeded_heavy_modules $(PYTEST_ARGS)"
 
 mutants:
 	@$(call install,dev)
