@@ -97,10 +97,16 @@ def check_path(
             walk.check(target, Path(entry.name), Role.FILE)
 
 
-def explain_distrust(path: str | os.PathLike[str], role: Role, entries: Iterable[str] = ()) -> str:
+def explain_distrust(
+    path: str | os.PathLike[str],
+    role: Role,
+    entries: Iterable[str] = (),
+    *,
+    on_behalf: bool = False,
+) -> str:
     """Return why `check_path` distrusts the existing part of a path, or an empty string."""
     try:
-        check_path(path, role, entries=entries)
+        check_path(path, role, entries=entries, on_behalf=on_behalf)
     except OSError as error:
         return str(error) if isinstance(error, UntrustedPath) else ""
     return ""

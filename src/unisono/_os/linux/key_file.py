@@ -33,8 +33,12 @@ class MissingKeyFile(ConfigError):
     """The key file does not exist."""
 
 
-def read_key_file(path: Path, bytes_max: int, *, checks_access: bool = True) -> bytes:
+def read_key_file(
+    path: Path, bytes_max: int, *, checks_access: bool = True, allows_readers: bool = False
+) -> bytes:
     """Return the contents of a key file, up to `bytes_max` + 1 bytes.
+
+    With `allows_readers`, other users may read the file, and root accepts one of them as its owner.
 
     Raises:
         MissingKeyFile: If the file does not exist.
@@ -45,7 +49,7 @@ def read_key_file(path: Path, bytes_max: int, *, checks_access: bool = True) -> 
         if checks_access:
             if not stat.S_ISREG(path.stat().st_mode):
                 raise ConfigError(f"the key file {path} is not a regular file")
-            check_path(path, Role.SECRET)
+            check_path(path, Role.FILE if allows_readers else Role.SECRET, on_behalf=allows_readers)
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
     except FileNotFoundError as error:
         raise MissingKeyFile(f"the key file {path} is missing") from error
@@ -103,19 +107,23 @@ def restrict_key_file(path: Path, *, dry_run: bool = False) -> int | None:
     return None
 
 
-def check_config_file(path: Path) -> None:
-    """Raise ConfigError if other users can read a configuration file that contains a key."""
+def check_config_file(path: Path, *, allows_readers: bool) -> None:
+    """Raise ConfigError if other users can read or change a configuration file that has a key.
+
+    `allows_readers` is as in `read_key_file`.
+    """
     try:
         status = path.stat()
+        if status.st_mode & _OTHERS_READ and not allows_readers:
+            raise ConfigError(
+                f"{path} contains totem.key and is readable by other users (mode "
+                f"{stat.S_IMODE(status.st_mode):04o}): run chmod 0600 {path}"
+            )
+        check_path(path, Role.FILE, on_behalf=allows_readers)
+    except UntrustedPath as error:
+        raise ConfigError(f"cannot trust totem.key in {path}: {error}") from error
     except OSError as error:
         raise ConfigError(f"cannot stat {path}: {error.strerror}") from error
-    if status.st_mode & _OTHERS_READ:
-        raise ConfigError(
-            f"{path} contains totem.key and is readable by other users (mode "
-            f"{stat.S_IMODE(status.st_mode):04o}): run chmod 0600 {path}"
-        )
-    if problem := explain_distrust(path, Role.FILE):
-        raise ConfigError(f"cannot trust totem.key in {path}: {problem}")
 
 
 def next_path(path: Path) -> Path:

@@ -72,10 +72,14 @@ def check_files(evidence: Evidence, findings: Sequence[Finding]) -> Iterator[Fin
 
 
 def check_warnings(evidence: Evidence, warnings: Iterable[str]) -> Iterator[Finding]:
-    """Report the warnings about the configuration file that point to a mistake."""
-    for warning in filter(_MISTAKE.search, warnings):
-        remedy = "Correct this on all nodes, then run `unisono admin reload`"
-        yield Finding(warning, remedy, Cause.CONFIG_WARNING, evidence.local)
+    """Report the warnings about the configuration that point to a mistake or an exposed key."""
+    for warning in warnings:
+        if warning.startswith("the cluster key is exposed"):
+            remedy = "Make the file private to root. Whoever has read the key can join the cluster"
+            yield Finding(warning, remedy, Cause.CONFIG_WARNING, evidence.local)
+        elif _MISTAKE.search(warning):
+            remedy = "Correct this on all nodes, then run `unisono admin reload`"
+            yield Finding(warning, remedy, Cause.CONFIG_WARNING, evidence.local)
 
 
 def check_votes(evidence: Evidence) -> Iterator[Finding]:

@@ -292,6 +292,8 @@ class ReadConfiguration:
 
     This keeps edited files, replaced key files and failing name lookups from affecting the result.
     """
+    is_check: bool = False
+    """Whether the result is only inspected, in which case no file may be changed."""
 
 
 @event

@@ -150,7 +150,7 @@ def _build_settings(
     node_list = read_nodes(keys, kind, resolver, local)
     own_address = node_list.local.addresses[0] if node_list else ""
     if kind in LINKED:
-        transport = linked_settings(keys, choice, node_list, key_file)
+        transport = linked_settings(keys, choice, node_list, key_file, as_corosync=as_corosync)
     else:
         transport = transport_settings(keys, choice, own_address, resolver)
     ring = ring_settings(keys, kind, is_ipv6=":" in own_address)

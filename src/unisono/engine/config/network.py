@@ -86,7 +86,12 @@ def _check_compression(totem: Block) -> None:
 
 
 def linked_settings(
-    keys: KeyMap, choice: TransportChoice, node_list: NodeList | None, key_file: str
+    keys: KeyMap,
+    choice: TransportChoice,
+    node_list: NodeList | None,
+    key_file: str,
+    *,
+    as_corosync: bool,
 ) -> TransportSettings:
     """Return the settings of ust or knet. `key_file` is used unless `totem.key` holds the key."""
     totem, kind = keys.section("totem"), choice.kind
@@ -103,6 +108,7 @@ def linked_settings(
     secure, knet = None, None
     needs_key = kind == UST or knet_crypto(totem).hash != "none"
     common = {"key_file": key_file, "key": inline_key(totem, is_used=needs_key), "links": links}
+    common["allows_readers"] = as_corosync
     if kind == UST:
         private_key_file = node_list.private_key_file if node_list else ""
         secure = keys.settings(

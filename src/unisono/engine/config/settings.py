@@ -168,6 +168,8 @@ class LinkedSettings:
     mtu_bytes: int = _set_by("totem.knet_mtu")
     """The maximum IP packet size, or 0 for path MTU discovery."""
     mtu_interval_ns: int = _set_by("totem.knet_pmtud_interval")
+    allows_readers: bool = False
+    """Whether a cluster key that other users can read is accepted, as it is by Corosync."""
 
 
 @dataclass(frozen=True, slots=True)

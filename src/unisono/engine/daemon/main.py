@@ -40,6 +40,7 @@ from unisono.engine.driver.config_reloader import (
     Files,
     make_config_loader,
     read_configuration,
+    restrict_authkey,
     with_absolute_paths,
     with_knet_key,
 )
@@ -154,6 +155,7 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
     loaded = replace(loaded, warnings=warnings + loaded.warnings)
     file = daemon.start_directory / path
     loaded = with_knet_key(with_absolute_paths(loaded, daemon.start_directory), file)
+    loaded = restrict_authkey(loaded, file, dry_run=False)
     reload = make_config_loader(
         file, options.node_id, daemon.start_directory, daemon.instance, as_corosync=options.corosync
     )
@@ -166,7 +168,7 @@ def _start(options: argparse.Namespace, daemon: Daemon) -> int:
 
 
 def _report_test(loaded: LoadedConfig, file: str, instance: Instance) -> int:
-    for warning in loaded.warnings:
+    for warning in restrict_authkey(loaded, Path(file), dry_run=True).warnings:
         print(f"{warning} (warning)", file=sys.stderr)
     errors = find_startup_errors(loaded.settings, instance, Path(file))
     errors += find_state_errors(loaded.settings, instance)

@@ -107,7 +107,7 @@ class SelfCheck:
         warnings, failure = [], ""
         try:
             problems[Kind.STORAGE] = list(self._check_storage(running))
-            loaded = self._load(ReadConfiguration(0))
+            loaded = self._load(ReadConfiguration(0, is_check=True))
             warnings, stored = loaded.warnings, loaded.settings
             problems[Kind.CANNOT_START] = find_path_errors(stored, self._instance) or list(
                 find_state_errors(stored, self._instance)

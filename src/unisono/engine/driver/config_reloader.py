@@ -27,6 +27,8 @@ from unisono._base.ids import NodeId
 from unisono._daemon.host import LocalHost, SystemResolver, read_uidgid_files, warn_of_untrusted
 from unisono._daemon.instance import Instance
 from unisono._daemon.logs import log_files
+from unisono._os.linux.key_file import restrict_key_file
+from unisono._os.trusted_path import Role, explain_distrust
 from unisono.engine.config.changes import (
     ConfigurationRead,
     ReadConfiguration,
@@ -272,7 +274,8 @@ def make_config_loader(
         # These do not stop a running daemon, so they must not keep a new node out.
         errors = find_path_errors(loaded.settings, instance)
         warnings = [*loaded.warnings, *(f"the next start would fail: {text}" for text in errors)]
-        return with_knet_key(replace(loaded, warnings=warnings), file)
+        loaded = with_knet_key(replace(loaded, warnings=warnings), file)
+        return restrict_authkey(loaded, file, dry_run=request.is_check)
 
     return read
 
@@ -357,6 +360,30 @@ def with_knet_key(loaded: LoadedConfig, config_file: Path) -> LoadedConfig:
 
     knet = replace(transport.knet, secret=knet_authkey(transport.knet, config_file))
     return _with_transport(loaded, replace(transport, knet=knet))
+
+
+def restrict_authkey(loaded: LoadedConfig, config_file: Path, *, dry_run: bool) -> LoadedConfig:
+    """Make an exposed cluster key private if possible, and return `loaded` with a warning.
+
+    This applies only in Corosync's place. Proxmox VE gives each new node a key with mode 0644, and
+    a daemon that refused it would get the node reset.
+    """
+    linked, knet = loaded.settings.transport.linked, loaded.settings.transport.knet
+    if linked is None or not linked.allows_readers or (knet and not knet.needs_key):
+        return loaded
+    path = config_file if linked.key else Path(linked.key_file)
+    # A key that others can write stays as it is, and is rejected: they may have chosen it.
+    if not explain_distrust(path, Role.SECRET) or explain_distrust(path, Role.FILE, on_behalf=True):
+        return loaded
+    mode = restrict_key_file(path, dry_run=dry_run)
+    if problem := explain_distrust(path, Role.SECRET):  # some file systems ignore chmod
+        warning = f"the cluster key is exposed: {problem}"
+    else:
+        warning = (
+            f"made {path} private (found mode {mode or 0:04o}); replace the cluster key if "
+            "untrusted users could read it"
+        )
+    return replace(loaded, warnings=[*loaded.warnings, warning])
 
 
 def _with_transport(loaded: LoadedConfig, transport: TransportSettings) -> LoadedConfig:

@@ -1,8 +1,8 @@
 """Loading and validation of the keys that the configuration refers to.
 
-A key file that other users can read is rejected, with the command that fixes its mode. Error
-messages reveal at most a key's size or its public part. See totem_config_keyread in Corosync's
-exec/totemconfig.c.
+A key file that other users can read is rejected, with the command that fixes its mode, unless the
+daemon runs as `corosync`. Error messages reveal at most a key's size or its public part. See
+totem_config_keyread in Corosync's exec/totemconfig.c.
 """
 
 import os
@@ -104,10 +104,10 @@ def active_authkey(linked: LinkedSettings, config_file: Path) -> bytes:
             `totem.key`, the permissions of `config_file` are checked.
     """
     if linked.key:
-        check_config_file(config_file)
+        check_config_file(config_file, allows_readers=linked.allows_readers)
         text = linked.key.encode("utf-8", "surrogateescape")
         return _check_size(text, f"totem.key in {config_file}")
-    raw = read_authkey(Path(linked.key_file))
+    raw = read_authkey(Path(linked.key_file), allows_readers=linked.allows_readers)
     if raw is None:
         raise _missing_key_error(linked.key_file)
     return raw
@@ -122,7 +122,9 @@ def knet_authkey(knet: KnetSettings, config_file: Path) -> bytes:
     if knet.key:
         return active_authkey(knet, config_file)
     try:
-        raw = read_key_file(Path(knet.key_file), AUTHKEY_BYTES_MAX)
+        raw = read_key_file(
+            Path(knet.key_file), AUTHKEY_BYTES_MAX, allows_readers=knet.allows_readers
+        )
     except MissingKeyFile as error:
         raise _missing_key_error(knet.key_file) from error
     return _check_size(raw[:AUTHKEY_BYTES_MAX], f"the key file {knet.key_file}")
@@ -132,14 +134,14 @@ def _missing_key_error(key_file: str) -> ConfigError:
     return ConfigError(f"the key file {key_file} is missing: {_KEYGEN_ADVICE}")
 
 
-def read_authkey(path: Path) -> bytes | None:
+def read_authkey(path: Path, *, allows_readers: bool = False) -> bytes | None:
     """Return the authkey stored at `path`, or None if the file does not exist.
 
     Raises:
         ConfigError: If the key has an invalid size or is accessible to other users.
     """
     try:
-        raw = read_key_file(path, AUTHKEY_BYTES_MAX)
+        raw = read_key_file(path, AUTHKEY_BYTES_MAX, allows_readers=allows_readers)
     except MissingKeyFile:
         return None
     return _check_size(expand_hex_key(raw), f"the key file {path}")
