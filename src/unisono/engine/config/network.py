@@ -107,8 +107,8 @@ def linked_settings(
         totem.warning("knet_mtu", f"{mtu} is outside {_MTU_MIN}..{_MTU_MAX} bytes; using {clamped}")
     secure, knet = None, None
     needs_key = kind == UST or knet_crypto(totem).hash != "none"
-    common = {"key_file": key_file, "key": inline_key(totem, is_used=needs_key), "links": links}
-    common["allows_readers"] = as_corosync
+    key = inline_key(totem, is_used=needs_key)
+    common = {"key_file": key_file, "key": key, "allows_readers": as_corosync, "links": links}
     if kind == UST:
         private_key_file = node_list.private_key_file if node_list else ""
         secure = keys.settings(
