@@ -59,7 +59,15 @@ FROZEN_TIE_BREAKER: Final = Mutant(
 """Caught by the comparisons with a fresh start, in test_reload_quorum and test_reload_property."""
 NO_JOINT_QUORUM: Final = Mutant(
     "no-joint-quorum",
-    "A node that has voted for an interrupted reload counts votes by the old file alone.",
+    "A node that takes part in a pending reload counts votes by its running settings alone.",
+    Reload,
+    "_rivals",
+    "tuple(self.postponement.rivals(self._rules()))",
+    "()",
+)
+FORGOTTEN_VOTE: Final = Mutant(
+    "forgotten-vote",
+    "A node that has voted for an interrupted reload forgets that file once its copy changes.",
     Reload,
     "on_membership_change",
     "self._doubt(proposal)",

@@ -432,7 +432,7 @@ LOG_MESSAGES: Final[dict[LogEvent, LogMessage]] = {
     ),
     LogEvent.RELOAD_ORDERED: LogMessage(_NOTICE, "CFG", "Config reload requested by node {a}"),
     LogEvent.RELOAD_DROPPED: LogMessage(
-        _WARNING, "CFG", "Config reload requested by node {a} was aborted; nothing was changed"
+        _WARNING, "CFG", "Config reload requested by node {a} was vetoed; {text}"
     ),
     LogEvent.RELOAD_VETOED: LogMessage(
         _ERROR, "CFG", "Config reload vetoed by node {a}: {text}", per_subject=True

@@ -388,6 +388,13 @@ class SelfCheckStatus(TypedDict):
     """The warnings about the configuration file."""
 
 
+class AwaitedNode(TypedDict):
+    """A node that keeps a reload pending."""
+
+    node: int
+    reason: str
+
+
 class PendingChange(TypedDict):
     """A key of the configuration file whose new value takes effect when the daemon restarts."""
 
@@ -436,6 +443,9 @@ class Status(TypedDict, total=False):
     """The state that each other member has announced for its quorum device, by node ID."""
     settings_differ: Sequence[int]
     """Members whose totem or quorum settings differ from the rest of the cluster."""
+    reload_pending: bool
+    """Whether a vetoed or interrupted reload will be applied once the files agree."""
+    reload_waits_for: list[AwaitedNode]
     awaiting_restart: list[PendingChange]
     """The keys that a reload has left for the next restart of this daemon."""
     config_versions_differ: bool

@@ -30,8 +30,10 @@ def parser() -> CommandParser:
         "admin reload",
         "Reload the configuration file on every node. The changes are applied on all nodes or on "
         "none: if any node's file is invalid, or would endanger quorum or communication, the "
-        "reload is rejected. Keys that cannot change at run time are listed as awaiting a restart.",
-        {0: "the changes were applied", 1: "nothing was changed on any node"},
+        "reload is vetoed. A reload that waits for a late or invalid file stays pending, and "
+        "completes once the files agree. Keys that cannot change at run time are listed as "
+        "awaiting a restart.",
+        {0: "the changes were applied", 1: "nothing was changed, or not yet"},
     )
     add_instance(parser)
     parser.add_argument("--json", action="store_true", help="print each node's report as JSON")

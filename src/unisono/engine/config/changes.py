@@ -294,6 +294,8 @@ class ReadConfiguration:
     """
     is_check: bool = False
     """Whether the result is only inspected, in which case no file may be changed."""
+    is_repeated: bool = False
+    """Whether the read repeats a pending reload, so that its warnings are not logged again."""
 
 
 @event
@@ -307,6 +309,8 @@ class ConfigurationRead:
     """Whether the file is valid except that its nodelist does not contain this node."""
     unknown: tuple[str, ...] = ()
     """The keys in the file that this release does not have."""
+    is_refused: bool = False
+    """Whether the file is valid, but `problems` make it dangerous for the running cluster."""
 
 
 @event

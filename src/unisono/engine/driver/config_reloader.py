@@ -186,11 +186,15 @@ class ConfigReloader:
             problems = find_conflicts(running, reloaded, self._members())
             changes = None if problems else compare(running, reloaded)
             unknown = tuple(unknown_directives(reloaded))
-            for warning in result.loaded.warnings:
-                self._warn(warning)
+            if not all(effect.is_repeated for effect in requests):
+                for warning in result.loaded.warnings:
+                    self._warn(warning)
+        is_refused = result.loaded is not None and changes is None
         for effect in requests:
             self._on_result(
-                ConfigurationRead(effect.ticket, changes, problems, result.is_unlisted, unknown)
+                ConfigurationRead(
+                    effect.ticket, changes, problems, result.is_unlisted, unknown, is_refused
+                )
             )
         self._start()
 

@@ -93,8 +93,13 @@ class Cfg(Service):
         }
 
     def status(self) -> Status:
-        """Return the members whose settings differ, and the changes that await a restart."""
+        """Return the members whose settings differ, and the changes that are not in force yet."""
+        postponement = self.reload.postponement
         return {
+            "reload_pending": postponement.is_pending,
+            "reload_waits_for": [
+                {"node": node, "reason": reason} for node, reason in postponement.waits_for.items()
+            ],
             "settings_differ": self.reload.differing,
             "awaiting_restart": [
                 {"key": key, "running": running, "configured": configured}
@@ -111,13 +116,18 @@ class Cfg(Service):
         self.reload.resume()
 
     def deadline(self) -> Nanos | None:
-        """Return the time at which the shutdown vote expires, if one is running."""
-        return self._shutdown.deadline
+        """Return the time at which the shutdown vote expires or a reload is repeated, if any."""
+        vote, repeat = self._shutdown.deadline, self.reload.repeat_at
+        if vote is None or repeat is None:
+            return repeat if vote is None else vote
+        return min(vote, repeat)
 
     def expire(self, now: Nanos) -> None:
-        """Time out the shutdown vote."""
-        del now
-        self._shutdown.expire()
+        """Time out the shutdown vote and repeat a pending reload, if due."""
+        if self._shutdown.deadline is not None and self._shutdown.deadline <= now:
+            self._shutdown.expire()
+        if self.reload.repeat_at is not None and self.reload.repeat_at <= now:
+            self.reload.repeat()
 
     def disconnected(self, connection: Connection) -> None:
         """Remove the client from the shutdown voters, which counts as consent."""

@@ -7,13 +7,16 @@ veto (see `decide`), nothing changes anywhere. The requester receives every memb
 When a ring forms, the members compare fingerprints and either converge on the same settings or log
 which nodes differ.
 
+A reload that is vetoed or interrupted stays pending, and the members repeat it until their files
+agree. Proxmox VE, for one, reloads only once, whether or not every node has the file by then. The
+module `postponed` keeps quorum safe in the meantime.
+
 A setting that cannot change at run time keeps its value, and is listed as awaiting a restart. A
 node refuses a valid file only if it is a danger to quorum or communication. Corosync applies what
 it can and ignores the rest, so this node also refuses on its behalf.
 
 A partition can leave a member in doubt: it has voted for a file, and does not know whether the
-others have applied it. It then needs a quorum under both files, as in Raft's joint consensus
-(Ongaro and Ousterhout, USENIX ATC 2014, section 6).
+others have applied it. It then needs a quorum under that file too, whatever becomes of its copy.
 
 With Corosync members, its reload_config message is used instead (exec/cfg.c): each node reloads
 independently and failures are not reported to the others. The requester therefore checks its own
@@ -32,8 +35,9 @@ from zlib import crc32
 
 from unisono._base.config.grammar import join_truncated
 from unisono._base.errors import CsError
-from unisono._base.ids import MS, NodeId
+from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.levels import clean_release
+from unisono._base.limits import NODES_MAX
 from unisono._base.log_events import LogEvent
 from unisono._base.version import VERSION
 from unisono.engine.agreement import Agreement, select_version
@@ -54,20 +58,33 @@ from unisono.engine.config.changes import (
 from unisono.engine.config.settings import Settings
 from unisono.engine.ipc_interface import ShutDown
 from unisono.engine.limits import RELOAD_ATTEMPTS_MAX
+from unisono.engine.quorum import Electorate
 from unisono.engine.ring_interface import Delivered, Guarantee, Multicast
 from unisono.engine.services.config_version import log_older_versions
+from unisono.engine.services.postponed import Postponement
 from unisono.engine.services.service import ServiceContext
 from unisono.engine.services.votequorum import Votequorum
 from unisono.engine.wire.service import extension
 from unisono.engine.wire.service.cfg import encode_crypto_reconfig, encode_reload_config
 from unisono.engine.wire.service.header import GROUP_EXTENSION
-from unisono.engine.wire.service.reload import Report, decode_reload, encode_proposal, encode_report
+from unisono.engine.wire.service.reload import (
+    AUTOMATIC,
+    NO_LEADER,
+    QuorumRules,
+    Report,
+    decode_reload,
+    encode_proposal,
+    encode_report,
+)
 
 UNCOORDINATED_READS_MAX: Final = 2
-LOST_QUORUM: Final = (
-    "the file changes the quorum rules, and this partition lost quorum during the reload; reload "
-    "again when the other nodes are back, or when you are sure that they are down"
-)
+REPEAT_NS: Final = 2 * SECOND
+"""The time between attempts at a pending reload."""
+_STAGGER_NS: Final = 100 * MS
+"""How much longer each member waits than the one before it, so that only one proposes."""
+PENDING: Final = "the change is pending, and completes by itself once the files agree"
+_INTERNAL: Final = ("rules", "nodes", "may_end")
+"""The keys of a report that its requester does not need."""
 _FIXED_IN_COROSYNC: Final = {
     "quorum.auto_tie_breaker": ("quorum.auto_tie_breaker_node", "quorum.wait_for_all"),
     "quorum.last_man_standing": ("quorum.last_man_standing_window", "quorum.wait_for_all"),
@@ -98,6 +115,8 @@ class Decision(NamedTuple):
 
 
 _NO_DECISION: Final = Decision({}, frozenset())
+_NO_QUORUM: Final = QuorumRules(0, 1, 0, is_pair=False, is_new=True, votes=())
+"""The rules for a node that may have been removed, which no ring can satisfy."""
 
 
 class Reload:
@@ -106,7 +125,7 @@ class Reload:
     __slots__ = (
         "_callbacks", "_context", "_in_doubt", "_number", "_overrides", "_proposals", "_request",
         "_ticket", "_uncoordinated_reads", "_write_ticket", "_writes", "differing", "error",
-        "_voters", "_configured", "pending",
+        "_configured", "pending", "postponement", "repeat_at", "_repeat_ticket",
     )  # fmt: skip
 
     def __init__(self, context: ServiceContext) -> None:
@@ -119,8 +138,11 @@ class Reload:
         """The open proposals, by proposing node."""
         self._in_doubt: Changes | None = None
         """Changes validated before the ring broke, which other members may already have applied."""
-        self._voters: frozenset[NodeId] = frozenset()
-        """The members that must meet again to settle an interrupted change of the quorum rules."""
+        self.postponement = Postponement(context)
+        self.repeat_at: Nanos | None = None
+        """The time at which to call `repeat`, or None."""
+        self._repeat_ticket = 0
+        """The ticket of the read that repeats a pending reload in a mixed ring, or 0."""
         self.error = ""
         """Why the last reload was refused, or "" if it was applied."""
         self.pending: tuple[Change, ...] = ()
@@ -144,7 +166,8 @@ class Reload:
     @property
     def is_in_progress(self) -> bool:
         """Whether a reload has been requested or is reading a file."""
-        return bool(self._request or self._proposals or self._uncoordinated_reads)
+        is_proposed = any(not proposal.is_automatic for proposal in self._proposals.values())
+        return bool(self._request or is_proposed or self._uncoordinated_reads)
 
     @property
     def has_started(self) -> bool:
@@ -165,7 +188,7 @@ class Reload:
         if not self._context.is_synced:
             return
         if self._request is None and self._callbacks:
-            self._request = _ReloadRequest(self._callbacks, was_quorate=self._context.is_quorate)
+            self._request = _ReloadRequest(self._callbacks, self._context.members)
             self._callbacks = []
         request = self._request
         if request is None or request.number:
@@ -195,9 +218,15 @@ class Reload:
         self, request: _ReloadRequest, error: CsError, text: str, decision: Decision = _NO_DECISION
     ) -> None:
         self._request = None
-        nodes = {node: report.body for node, report in sorted(request.reports.items())}
+        nodes = {
+            node: {key: value for key, value in report.body.items() if key not in _INTERNAL}
+            for node, report in sorted(request.reports.items())
+        }
+        if self.postponement.is_pending:
+            text = f"{text}; {PENDING}" if text else PENDING
         outcome = {
             "is_applied": error is CsError.OK,
+            "is_pending": self.postponement.is_pending,
             "text": text,
             "nodes": nodes,
             "vetoes": decision.vetoes,
@@ -206,6 +235,82 @@ class Reload:
         for callback in request.callbacks:
             callback(error, outcome)
         self._propose()
+
+    # -- pending reloads ---------------------------------------------------------------------------
+
+    def repeat(self) -> None:
+        """Attempt the pending reload again, unless an attempt is under way."""
+        self.repeat_at = None
+        if not self._context.all_unisono:
+            self._repeat_ticket = self._request_read(is_repeated=True)
+        elif not (self._proposals or self._request):
+            self._number += 1
+            self._multicast(encode_proposal(self._number | AUTOMATIC))
+
+    def _schedule_repeat(self, delay_ns: int = REPEAT_NS) -> None:
+        context, self.repeat_at = self._context, None
+        if self.postponement.is_pending and context.is_synced:
+            rank = sum(node <= context.node_id for node in context.members)
+            self.repeat_at = Nanos(context.now + delay_ns + rank * _STAGGER_NS)
+
+    def _repeat_uncoordinated(self, read: ConfigurationRead) -> None:
+        """Follow this node's own file, since the members of a mixed ring cannot compare theirs."""
+        changes = self._check(read, is_quiet=True).changes
+        if changes is not None and changes.applied and not self._context.all_unisono:
+            self.postponement.files[self._context.node_id] = self._rules(changes.settings)
+            if self._context.is_quorate:
+                self.postponement.end()
+            self._apply(changes, is_fresh=True)
+        self._schedule_repeat()
+
+    def _rules(self, settings: Settings | None = None) -> QuorumRules:
+        """Return how `settings`, or else the running settings, count votes."""
+        context = self._context
+        settings = settings or context.settings
+        quorum = settings.quorum
+        votes = sorted((node.node_id, node.votes) for node in settings.nodes)
+        return QuorumRules(
+            fingerprint=_votes_fingerprint(settings),
+            expected=quorum.expected_votes or sum(count for _, count in votes),
+            device_votes=quorum.device_votes,
+            is_pair=quorum.two_node,
+            is_new=self._changes_quorum(settings),
+            votes=tuple(votes or ((node, quorum.votes) for node in context.members)),
+        )
+
+    def _rivals(self) -> tuple[Electorate, ...]:
+        return tuple(self.postponement.rivals(self._rules()))
+
+    def _require_joint_quorum(self) -> None:
+        votequorum, rivals = self._context.find(Votequorum), self._rivals()
+        if rivals != votequorum.state.rivals:
+            votequorum.require_joint_quorum(rivals)
+
+    def _share_files(self) -> None:
+        """Tell a new ring about the pending reload, before its members count their votes."""
+        files = self.postponement.files
+        bodies = [
+            {"rules": rules, "nodes": [node for node in files if files[node] == rules]}
+            for rules in sorted(set(files.values()))
+        ]
+        if self.postponement.former is not None:
+            bodies.append({"rules": self.postponement.former, "nodes": []})
+        for body in bodies:
+            self._multicast(encode_report(Report(NO_LEADER, 0, True, body)), Guarantee.AGREED)
+
+    def _adopt_files(self, report: Report) -> None:
+        """Learn of a pending reload, which this node has missed or forgotten in a restart.
+
+        A node that is quorate ignores this, because the sender may be the one that is out of date.
+        """
+        postponement, body = self.postponement, report.body
+        if "rules" not in body or self._context.find(Votequorum).state.verdict.quorate:
+            return
+        others = [node for node in body["nodes"] if node != self._context.node_id]
+        postponement.involve(others[: max(0, NODES_MAX - len(postponement.files))], body["rules"])
+        if not body["nodes"]:
+            postponement.former = postponement.former or body["rules"]
+        self._require_joint_quorum()
 
     # -- key writes --------------------------------------------------------------------------------
 
@@ -243,36 +348,41 @@ class Reload:
     # -- membership changes ------------------------------------------------------------------------
 
     def on_membership_change(self, survivors: frozenset[NodeId]) -> None:
-        """Abandon all proposals of the previous membership, and retry this node's own."""
+        """Postpone all proposals of the previous membership, and retry this node's own."""
+        node_id, postponement = self._context.node_id, self.postponement
         valid = [item for item in self._proposals.values() if item.changes is not None]
         if valid:
             self._in_doubt = max(valid, key=lambda item: len(item.reports)).changes
             self._update_fingerprints()
         for proposal in self._proposals.values():
-            if may_succeed_elsewhere(proposal.reports, survivors | {self._context.node_id}):
+            postponement.involve(proposal.members, self._rules())
+            postponement.record(proposal.reports, self._rules())
+            if proposal.changes is not None:
+                postponement.files[node_id] = self._rules(proposal.changes.settings)
+            if may_succeed_elsewhere(proposal.reports, survivors | {node_id}):
                 self._doubt(proposal)
         self._proposals.clear()
-        if self._request is not None and self._request.number:
-            self._retry(self._request)
+        self.repeat_at = None
+        request = self._request
+        if request is not None and request.number and self._context.all_unisono:
+            postponement.involve(request.members, self._rules())
+        self._require_joint_quorum()
+        self._share_files()
+        if request is not None and request.number:
+            self._retry(request)
 
     def _doubt(self, proposal: _OpenProposal) -> None:
-        context = self._context
-        self._voters |= frozenset(proposal.members)
-        if proposal.changes is None or may_remove(proposal.reports, context.node_id):
-            self._require_joint_quorum(replace(context.settings, nodes=()))
-        else:
-            self._require_joint_quorum(proposal.changes.settings)
-
-    def _require_joint_quorum(self, settings: Settings) -> None:
-        if self._changes_quorum(settings):
-            self._context.find(Votequorum).require_joint_quorum(settings)
+        if proposal.changes is None or may_remove(proposal.reports, self._context.node_id):
+            self.postponement.doubt = _NO_QUORUM
+        elif self._changes_quorum(proposal.changes.settings):
+            self.postponement.doubt = self._rules(proposal.changes.settings)
 
     def _changes_quorum(self, settings: Settings) -> bool:
         return quorum_rules(settings) != quorum_rules(self._context.settings)
 
     def resume(self) -> None:
         """Reconcile settings after synchronisation, then propose any pending reload."""
-        context = self._context
+        context, postponement = self._context, self.postponement
         self.differing = []
         if context.all_unisono:
             active = self._compare(
@@ -281,9 +391,11 @@ class Reload:
             own = context.settings_held
             if self._in_doubt is not None and own.active != active and own.next == active:
                 self._apply(self._in_doubt)
-        if self._voters and self._voters.issubset(context.members):
-            self._voters = frozenset()
-            context.find(Votequorum).require_joint_quorum(None)
+        # A node that has restarted with a late file no longer knows that it owes a reload.
+        if self.differing and postponement.missed.intersection(context.members):
+            postponement.files.setdefault(context.node_id, self._rules())
+        postponement.missed.difference_update(context.members)
+        self._schedule_repeat(0)
         self._propose()
 
     def _compare(self, fingerprints: Mapping[NodeId, extension.SettingsFingerprints]) -> int:
@@ -307,46 +419,92 @@ class Reload:
         """Handle a reload proposal or report, raising WireError if it is malformed."""
         origin, message = event.origin, decode_reload(extension.decode_body(event.payload))
         if isinstance(message, Report):
+            if message.leader == NO_LEADER:
+                self._adopt_files(message)
             proposal = self._proposals.get(message.leader)
             if proposal is not None and proposal.number == message.number:
                 if proposal.report(origin, message) and proposal.is_complete:
                     self._decide(message.leader, proposal)
         else:
-            self._context.on_log(LogEvent.RELOAD_ORDERED, origin)
-            members, ticket = self._context.members, self._request_read()
-            self._proposals[origin] = _OpenProposal(members, message.number, ticket)
+            proposal = _OpenProposal(self._context.members, message.number)
+            if not proposal.is_automatic:
+                self._context.on_log(LogEvent.RELOAD_ORDERED, origin)
+            proposal.ticket = self._request_read(is_repeated=proposal.is_automatic)
+            self._proposals[origin] = proposal
+
+    def _own_request(self, leader: NodeId, proposal: _OpenProposal) -> _ReloadRequest | None:
+        """Return the local request that `proposal` serves, if there is one."""
+        request = self._request if leader == self._context.node_id else None
+        return request if request is not None and request.number == proposal.number else None
 
     def _decide(self, leader: NodeId, proposal: _OpenProposal) -> None:
-        """Apply or drop a proposal after its last report. Every member decides the same way."""
+        """Apply, postpone or drop a proposal after its last report, as every member does."""
         del self._proposals[leader]
-        request, node_id = self._request, self._context.node_id
-        is_own = leader == node_id and request is not None and request.number == proposal.number
-        if is_own and request is not None:
+        request, node_id = self._own_request(leader, proposal), self._context.node_id
+        if request is not None:
             request.reports = proposal.reports
         decision = decide(leader, proposal.reports)
+        obstacles = find_obstacles(leader, proposal.reports, decision)
+        is_news = not proposal.is_automatic or obstacles != self.postponement.obstacles
+        self._update_postponement(proposal.reports, decision, obstacles)
         if decision.vetoes:
-            for node, reason in decision.vetoes.items():
-                self._context.on_log(LogEvent.RELOAD_VETOED, node, leader, reason)
-            self._context.on_log(LogEvent.RELOAD_DROPPED, leader)
-            self._set_error(f"node {node}: {reason}" for node, reason in decision.vetoes.items())
-            if is_own and request is not None:
+            if is_news:
+                self._log_vetoes(leader, decision.vetoes)
+            self._require_joint_quorum()
+            if request is not None:
                 nodes = ", ".join(f"node {node}" for node in decision.vetoes)
                 text = f"vetoed by {nodes}; {request.unchanged}"
                 self._finish(request, CsError.INVALID_PARAM, text, decision)
             return
         # Concurrent proposals may have read older files, so they have to start over.
-        is_superseded = node_id in self._proposals
+        own = self._proposals.get(node_id)
+        superseded = self._own_request(node_id, own) if own is not None else None
         self._proposals.clear()
         if node_id in decision.removed:
             self._leave()
         elif proposal.changes is not None:
-            self._apply(proposal.changes, is_fresh=True)
-            self._compare_reports(proposal.reports, decision.removed)
-        if is_own and request is not None:
+            # Applying undoes `corosync-quorumtool -e`, so a repetition does it only for a change.
+            has_changed = proposal.changes.configured != self._configured or any(
+                report.body["applied"] for report in proposal.reports.values()
+            )
+            if has_changed or not proposal.is_automatic:
+                self._apply(proposal.changes, is_fresh=True)
+            else:
+                self._in_doubt, self.error = None, ""
+                self._update_fingerprints()
+                self._require_joint_quorum()
+            if has_changed or is_news:
+                self._compare_reports(proposal.reports, decision.removed)
+            if proposal.is_automatic and not self.postponement.is_pending:
+                self._context.on_log(LogEvent.RELOAD_ENDED, CsError.OK, text="done; files agree")
+        if request is not None:
             self._finish(request, CsError.OK, "", decision)
-        elif is_superseded and request is not None:
-            request.was_quorate &= self._context.is_quorate  # no partition is to blame
-            self._retry(request)
+        elif superseded is not None:
+            self._retry(superseded)
+
+    def _update_postponement(
+        self, reports: Reports, decision: Decision, obstacles: dict[NodeId, str]
+    ) -> None:
+        """Record the outcome of an attempt, which ends the reload if nobody has to be awaited."""
+        postponement = self.postponement
+        postponement.record(reports, self._rules())
+        postponement.obstacles = obstacles
+        may_end = any(report.body.get("may_end", True) for report in reports.values())
+        if not postponement.absent or (may_end and not decision.vetoes):
+            postponement.forget_absent()
+            if not obstacles:
+                postponement.end()
+        for node in () if decision.vetoes else decision.removed:
+            postponement.files.pop(node, None)
+        self._schedule_repeat()
+
+    def _log_vetoes(self, leader: NodeId, vetoes: dict[NodeId, str]) -> None:
+        for node, reason in vetoes.items():
+            self._context.on_log(LogEvent.RELOAD_VETOED, node, leader, reason)
+        notice = [PENDING] if self.postponement.is_pending else []
+        text = "; ".join(["nothing was changed", *notice])
+        self._context.on_log(LogEvent.RELOAD_DROPPED, leader, text=text)
+        self._set_error([*notice, *(f"node {node}: {reason}" for node, reason in vetoes.items())])
 
     def _compare_reports(self, reports: Reports, removed: frozenset[NodeId]) -> None:
         """Log the members whose files differ in ways that do not justify a veto."""
@@ -373,21 +531,24 @@ class Reload:
         if len(self._uncoordinated_reads) < UNCOORDINATED_READS_MAX:
             self._uncoordinated_reads.add(self._request_read())
 
-    def _multicast(self, body: bytes) -> None:
+    def _multicast(self, body: bytes, guarantee: Guarantee = Guarantee.SAFE) -> None:
         # Use safe delivery, so that no member acts on a report that others may never receive.
-        message = Multicast(GROUP_EXTENSION, extension.encode_reload(body), Guarantee.SAFE)
+        message = Multicast(GROUP_EXTENSION, extension.encode_reload(body), guarantee)
         self._context.effects.append(message)
 
     # -- reading and applying ----------------------------------------------------------------------
 
-    def _request_read(self, overrides: dict[str, str | None] | None = None) -> int:
+    def _request_read(
+        self, overrides: dict[str, str | None] | None = None, *, is_repeated: bool = False
+    ) -> int:
         """Ask the daemon to read the configuration, and return the ticket of the request.
 
         If `overrides` is given, it is applied to the running settings instead.
         """
         self._ticket += 1
         running = None if overrides is None else self._context.settings
-        self._context.effects.append(ReadConfiguration(self._ticket, overrides or {}, running))
+        effect = ReadConfiguration(self._ticket, overrides or {}, running, is_repeated=is_repeated)
+        self._context.effects.append(effect)
         return self._ticket
 
     def on_configuration_read(self, result: ConfigurationRead) -> None:
@@ -396,22 +557,19 @@ class Reload:
         if ticket == self._write_ticket:
             self._finish_write(self._check(result, is_write=True))
         elif request is not None and ticket == request.check_ticket:
-            self._order_uncoordinated(request, self._check(result, request))
+            self._order_uncoordinated(request, self._check(result))
         elif ticket in self._uncoordinated_reads:
             self._uncoordinated_reads.remove(ticket)
             self._reload_uncoordinated(result)
+        elif ticket == self._repeat_ticket:
+            self._repeat_uncoordinated(result)
         # Any other read was superseded by a membership change or a newer proposal.
         for leader, proposal in list(self._proposals.items()):
             if proposal.ticket == ticket:
-                is_own = leader == self._context.node_id
-                self._vote(leader, proposal, self._check(result, request if is_own else None))
+                self._vote(leader, proposal, self._check(result, is_quiet=proposal.is_automatic))
 
     def _check(
-        self,
-        result: ConfigurationRead,
-        request: _ReloadRequest | None = None,
-        *,
-        is_write: bool = False,
+        self, result: ConfigurationRead, *, is_write: bool = False, is_quiet: bool = False
     ) -> ConfigurationRead:
         """Turn `result` into a refusal if it would be dangerous to apply, and log any problems."""
         context, changes = self._context, result.changes
@@ -419,26 +577,28 @@ class Reload:
             problems = list(hazard_problems(changes))
             if not (is_write or context.all_unisono):
                 problems += corosync_problems(context.settings, changes)
-            has_lost_quorum = request is not None and request.was_quorate and not context.is_quorate
-            if has_lost_quorum and self._changes_quorum(changes.settings):
-                problems.append(LOST_QUORUM)
             if problems:
-                result = replace(result, changes=None, problems=tuple(problems))
+                result = replace(result, changes=None, problems=tuple(problems), is_refused=True)
         # Whether a nodelist without this node is an error depends on the files of the others.
-        for problem in () if result.is_unlisted and not is_write else result.problems:
+        is_quiet = is_quiet or (result.is_unlisted and not is_write)
+        for problem in () if is_quiet else result.problems:
             context.on_log(LogEvent.CONFIGURATION_REFUSED, text=problem)
         return result
 
     def _set_error(self, reasons: Iterable[str]) -> None:
-        # A peer's report may contain any character, but a CMAP string cannot.
-        lines = ("".join(filter(str.isprintable, reason)) for reason in reasons)
-        self.error = "\n".join(lines)[:_ERROR_LENGTH_MAX]
+        self.error = "\n".join(map(_printable, reasons))[:_ERROR_LENGTH_MAX]
 
     def _vote(self, leader: NodeId, proposal: _OpenProposal, result: ConfigurationRead) -> None:
         if result.changes and (knet := result.changes.settings.transport.knet):
             self._context.effects.append(CryptoProposed(knet))
         proposal.changes = result.changes
         report = make_report(leader, proposal.number, result, proposal.members)
+        rules = self._rules(result.changes.settings if result.changes else None)
+        # The administrator answers for the nodes that were absent when the command was given.
+        request = self._own_request(leader, proposal)
+        is_ordered = request is not None and set(request.members) <= set(proposal.members)
+        may_end = is_ordered or self.postponement.may_end_with(rules)
+        report.body.update(rules=rules, may_end=may_end, is_refused=result.is_refused)
         self._multicast(encode_report(report))
 
     def _order_uncoordinated(self, request: _ReloadRequest, result: ConfigurationRead) -> None:
@@ -453,13 +613,16 @@ class Reload:
     def _reload_uncoordinated(self, read: ConfigurationRead) -> None:
         result = self._check(read)
         if result.changes is not None:
+            self.postponement.end()
+            self._schedule_repeat()
             self._apply(result.changes, is_fresh=True)
         elif result.is_unlisted:
             self._leave()
         else:
             self._set_error(result.problems)
             if read.changes is not None:  # Corosync applies the votes of such a file
-                self._require_joint_quorum(read.changes.settings)
+                self.postponement.doubt = self._rules(read.changes.settings)
+                self._require_joint_quorum()
         request = self._request
         if request and request.number and not (request.check_ticket or self._context.all_unisono):
             text = (
@@ -491,16 +654,18 @@ class Reload:
         # Recompute the difference: a client may have changed settings since the read.
         changes = compare(self._context.settings, changes.configured)
         previous, knet = self._context.settings.transport.knet, changes.settings.transport.knet
-        self._context.settings = changes.settings
+        former, self._context.settings = self._rules(), changes.settings
         self.pending, self._configured = changes.pending, changes.configured
         self._overrides = overrides or {}
         if overrides is None:  # a reload, not a key write
-            self._in_doubt, self._voters, self.error = None, frozenset(), ""
+            self._in_doubt, self.error = None, ""
+            self.postponement.on_applied(former)
             for service in self._context.services:
                 service.discard_overrides()
             for change in changes.pending:
                 self._context.on_log(LogEvent.RESTART_PENDING, text=change.summary)
         self._update_fingerprints()
+        self._context.find(Votequorum).state.set_rivals(self._rivals())
         for service in self._context.services:
             service.reconfigure()
         self._context.effects.append(SettingsChanged(changes))
@@ -526,22 +691,28 @@ class _OpenProposal(Agreement[Report]):
 
     __slots__ = ("changes", "number", "ticket")
 
-    def __init__(self, members: tuple[NodeId, ...], number: int, ticket: int) -> None:
+    def __init__(self, members: tuple[NodeId, ...], number: int) -> None:
         super().__init__(members)
         self.number = number
-        self.ticket = ticket
+        self.ticket = 0
         """The id of the local configuration read for this proposal."""
         self.changes: Changes | None = None
         """The result of the local read, or None if it is pending or the file is invalid."""
+
+    @property
+    def is_automatic(self) -> bool:
+        """Whether the proposal repeats a pending reload."""
+        return bool(self.number & AUTOMATIC)
 
 
 class _ReloadRequest:
     """A reload that was requested on this node."""
 
-    __slots__ = ("attempts", "callbacks", "check_ticket", "number", "reports", "was_quorate")
+    __slots__ = ("attempts", "callbacks", "check_ticket", "members", "number", "reports")
 
-    def __init__(self, callbacks: list[ReloadCallback], *, was_quorate: bool) -> None:
-        self.was_quorate = was_quorate
+    def __init__(self, callbacks: list[ReloadCallback], members: tuple[NodeId, ...]) -> None:
+        self.members = members
+        """The members at the first attempt."""
         self.check_ticket = 0
         """The id of the pending read that precedes a reload with Corosync members, or 0."""
         self.callbacks = callbacks
@@ -689,6 +860,37 @@ def decide(leader: NodeId, reports: Reports) -> Decision:
         *_invalid_files(staying),
     )
     return Decision(dict(sorted(dict(vetoes).items())), removed)
+
+
+def find_obstacles(leader: NodeId, reports: Reports, decision: Decision) -> dict[NodeId, str]:
+    """Return the members whose files keep a reload pending, each with the reason.
+
+    A refused change is not worth waiting for, unless another file has a change that is not refused.
+    A late file is, even if it differs too little for a veto.
+    """
+    bodies = {node: report.body for node, report in reports.items()}
+    if decision.vetoes:
+        is_refused = any(body.get("is_refused") for body in bodies.values())
+        if is_refused and not any(body["applied"] for body in bodies.values()):
+            return {}
+        return {node: _printable(reason) for node, reason in decision.vetoes.items()}
+    # Release 0.5.0 would apply its file at every repetition, and undo commands each time.
+    if not all("rules" in body for body in bodies.values()):
+        return {}
+    staying = {node: report for node, report in reports.items() if node not in decision.removed}
+    versions = {
+        node: (bodies[node]["config_version"], bodies[node]["settings"]) for node in staying
+    }
+    if not staying:
+        return {}
+    reference = _select_reference(leader, staying)
+    reason = f"its config_version or timers differ from those of node {reference}"
+    return {node: reason for node in sorted(staying) if versions[node] != versions[reference]}
+
+
+def _printable(text: str) -> str:
+    """Clean text from a peer's report, which may contain characters that a CMAP string cannot."""
+    return "".join(filter(str.isprintable, text))[:_ERROR_LENGTH_MAX]
 
 
 def may_remove(reports: Reports, node: NodeId) -> bool:

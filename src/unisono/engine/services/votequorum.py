@@ -18,7 +18,6 @@ from unisono._base.config.value_type import ValueType
 from unisono._base.errors import CsError
 from unisono._base.ids import Buffer, ClientId, Credentials, Nanos, NodeId
 from unisono._base.log_events import LogEvent
-from unisono.engine.config.settings import Settings
 from unisono.engine.ipc_interface import ExpectedVotesStored, StoreExpectedVotes
 from unisono.engine.ipc_interface import Service as ServiceId
 from unisono.engine.quorum import Electorate
@@ -239,9 +238,9 @@ class Votequorum(Service):
         """Make all members stop waiting for absent nodes (quorum.cancel_wait_for_all)."""
         self.commands.change(Parameter.CANCEL_WAIT_FOR_ALL, 0, self.state.node_id)
 
-    def require_joint_quorum(self, settings: Settings | None) -> None:
-        """Require a quorum under `settings` too, which other nodes may have applied, or stop."""
-        self.state.set_rival(settings)
+    def require_joint_quorum(self, rivals: tuple[Electorate, ...]) -> None:
+        """Require a quorum under `rivals` too, which other nodes may be running."""
+        self.state.set_rivals(rivals)
         if self.has_phase and self.context.is_synced:
             self.state.recalculate()
             self._publish_changes()
@@ -270,10 +269,12 @@ class Votequorum(Service):
         """Make all members expect the configured votes, as Corosync does after a reload.
 
         Their own settings may not have changed, because they started with the new file or, in a
-        ring with Corosync members, reloaded an old one.
+        ring with Corosync members, reloaded an old one. The message looks like an administrator's
+        command, which would lift a joint quorum, so it is not sent while one is needed.
         """
         state = self.state
-        self.commands.change(Parameter.EXPECTED_VOTES, state.configured_votes, state.node_id)
+        if not state.rivals:
+            self.commands.change(Parameter.EXPECTED_VOTES, state.configured_votes, state.node_id)
 
     def resumed(self) -> None:
         """Correct the members that have counted overruled votes or those of removed nodes."""

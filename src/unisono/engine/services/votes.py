@@ -35,7 +35,7 @@ _FIRST: Final = int(NodeFlag.FIRST)
 _MASTER_FLAGS: Final = CASTS_VOTE | MASTER_WINS
 _TWO_NODES: Final = 2
 _NO_JOINT_QUORUM: Final = (
-    "other nodes may have reloaded a file under which this partition has no quorum; reload again"
+    "other nodes may use a file under which this partition has no quorum; reload again"
 )
 
 
@@ -89,8 +89,10 @@ class QuorumState:
         self._survivors: frozenset[NodeId] = frozenset()
         """The members of that partition that have stayed with this node ever since."""
         self._has_tie_breaker = False
-        self._rival: Electorate | None = None
-        """The rules of a file that other nodes may have applied, although this node has not."""
+        self.rivals: tuple[Electorate, ...] = ()
+        """The rules of the files that other nodes may be running, although this node is not."""
+        self._rivals_expected = 0
+        """The expected votes that an administrator has set since `rivals` changed, or 0."""
         self._is_expected_stale = False
         """Whether `reconfigure` must reset the expected votes even if the file has the same."""
         self._is_cancelled = False
@@ -294,8 +296,7 @@ class QuorumState:
 
     def set_expected(self, votes: int) -> None:
         """Set the expected votes of the whole cluster."""
-        if self._rival is not None:
-            self._rival = replace(self._rival, expected=votes)
+        self._rivals_expected = votes
         self._update_expected(max(votes, self.highest_expected), for_all=True)
         self.recalculate()
 
@@ -327,23 +328,17 @@ class QuorumState:
             self._update_expected(min(self.expected_votes, max(minimum, len(self.members))))
             self.recalculate()
 
-    def set_rival(self, settings: Settings | None) -> None:
-        """Make later verdicts also require a quorum under `settings`, without a tie breaker."""
-        self._rival = None
-        if settings is not None:
-            options = settings.quorum
-            votes = {node.node_id: node.votes for node in settings.nodes}
-            expected = options.expected_votes or sum(votes.values())
-            self._rival = Electorate(
-                votes, expected, options.device_votes, is_two_node=options.two_node
-            )
+    def set_rivals(self, rivals: tuple[Electorate, ...]) -> None:
+        """Make later verdicts also require a quorum under each of `rivals`."""
+        if rivals != self.rivals:
+            self.rivals, self._rivals_expected = rivals, 0
 
     def discard_overrides(self, *, keeps_expected: bool) -> None:
         """Undo all changes of votes since the last reload, before a call of `reconfigure`.
 
         What last_man_standing or allow_downscale has concluded from the membership stays.
         """
-        self._rival = None
+        self._rivals_expected = 0
         configured = max(self.configured_votes, self.highest_expected)
         self._is_expected_stale = self.all_votes != configured and not keeps_expected
         self.device.votes = self.options.device_votes
@@ -422,10 +417,10 @@ class QuorumState:
 
     def _set_verdict(self, verdict: Verdict) -> None:
         with_device = bool(self.device.flags & CASTS_VOTE)
-        if self._rival and not self._rival.is_quorate(self.members, with_device=with_device):
-            verdict = (
-                Verdict(False, verdict.quorum, _NO_JOINT_QUORUM) if verdict.quorate else verdict
-            )
+        for rival in self.rivals if verdict.quorate else ():
+            rules = replace(rival, expected=self._rivals_expected or rival.expected)
+            if not rules.is_quorate(self.members, with_device=with_device):
+                verdict = Verdict(False, verdict.quorum, _NO_JOINT_QUORUM)
         self.verdict = verdict
         if not verdict.quorate:
             self._forget_quorum()

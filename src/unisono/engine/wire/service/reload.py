@@ -8,8 +8,9 @@ only displayed.
 """
 
 import json
+from itertools import chain
 from struct import Struct
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from unisono._base.errors import WireError
 from unisono._base.event import event
@@ -35,6 +36,26 @@ _SCALARS: Final = {
     "release": "",
 }
 """The other fields of a report, with the values that they have if they are absent."""
+_RULES_HEAD: Final = 5
+"""The numbers that precede the pairs of node ID and votes in encoded `QuorumRules`."""
+AUTOMATIC: Final = 1 << 31
+"""The bit that is set in a proposal's number if it repeats a pending reload."""
+NO_LEADER: Final = NodeId(0)
+"""The leader in a report that tells a new ring about a pending reload, and answers no proposal."""
+
+
+class QuorumRules(NamedTuple):
+    """How a file counts votes."""
+
+    fingerprint: int
+    """The same as `votes` in a report. It also covers options that are left out here."""
+    expected: int
+    device_votes: int
+    is_pair: bool
+    """Whether two_node is set."""
+    is_new: bool
+    """Whether the node that has read the file was running with other rules."""
+    votes: tuple[tuple[NodeId, int], ...]
 
 
 @event
@@ -61,6 +82,11 @@ class Report:
     `votes_summary` describes it. `removes` lists the members that are missing from the node's file,
     and `is_unlisted` is true if the node itself is missing from it. `unknown` lists the keys in the
     file that the node's `release` lacks. Keys that a later release adds to the body are ignored.
+
+    Release 0.5.0 neither sends nor reads the following. `rules` are the `QuorumRules` of the file,
+    or the running ones if the file is not valid. `is_refused` is true if the file is valid but
+    dangerous, and `may_end` if the reload need not wait for absent nodes. With `NO_LEADER`, `nodes`
+    lists the nodes that have last reported `rules`, or is empty if the sender used to run them.
     """
 
 
@@ -72,6 +98,8 @@ def encode_report(report: Report) -> bytes:
     """Encode a report. If it is too large, truncate its lists and set `is_cut`."""
     head = _REPORT.pack(_KIND_REPORT, report.is_valid, report.number, report.leader)
     body = dict(report.body)
+    if rules := body.get("rules"):
+        body["rules"] = [*map(int, rules[:_RULES_HEAD]), *chain.from_iterable(rules.votes)]
     data = _encode_body(body)
     while len(data) > RELOAD_REPORT_BYTES_MAX:
         longest = max(_LISTS, key=lambda name: len(json.dumps(body.get(name, ""))))
@@ -130,10 +158,28 @@ def _decode_body(data: bytes) -> dict[str, Any]:
         validated[name] = entries
     for name, absent in _SCALARS.items():
         validated[name] = body[name] if type(body.get(name)) is type(absent) else absent
-    removes = validated["removes"] = body.get("removes", [])
-    if not isinstance(removes, list) or not all(isinstance(node, int) for node in removes):
-        raise WireError("reload report has a malformed 'removes' list")
+    validated["removes"] = _decode_numbers(body, "removes")
+    if "rules" in body:
+        validated["rules"] = _decode_rules(_decode_numbers(body, "rules"))
+        validated["nodes"] = _decode_numbers(body, "nodes")
+        validated |= {name: bool(body.get(name)) for name in ("is_refused", "may_end")}
     return validated
+
+
+def _decode_numbers(body: dict[str, Any], name: str) -> list[int]:
+    numbers = body.get(name, [])
+    if not isinstance(numbers, list) or not all(isinstance(item, int) for item in numbers):
+        raise WireError(f"reload report has a malformed {name!r} list")
+    return numbers
+
+
+def _decode_rules(numbers: list[int]) -> QuorumRules:
+    head, pairs = numbers[:_RULES_HEAD], numbers[_RULES_HEAD:]
+    if len(head) < _RULES_HEAD or len(pairs) % 2 or min(numbers) < 0:
+        raise WireError("reload report has a malformed 'rules' list")
+    fingerprint, expected, device_votes, is_pair, is_new = head
+    votes = tuple(zip(map(NodeId, pairs[::2]), pairs[1::2], strict=True))
+    return QuorumRules(fingerprint, expected, device_votes, bool(is_pair), bool(is_new), votes)
 
 
 def _is_text(entry: object) -> bool:
