@@ -132,6 +132,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has no quorum."
+      - alert: UnisonoReloadPending
+        expr: unisono_reload_waits_for == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A reload on {{ $labels.instance }} waits for node {{ $labels.node }}."
       - alert: UnisonoPartitioned
         expr: max by (job) (unisono_ring_representative) != min by (job) (unisono_ring_representative)
         for: 1m

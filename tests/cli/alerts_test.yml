@@ -278,6 +278,17 @@ tests:
             exp_annotations: {summary: "a has no quorum."}
   - interval: 1m
     input_series:
+      - series: unisono_reload_waits_for{job="shop", instance="a", node="3"}
+        values: _x19 1x40
+    alert_rule_test:
+      - {alertname: UnisonoReloadPending, eval_time: 19m}
+      - alertname: UnisonoReloadPending
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: shop, instance: a, node: "3", severity: warning}
+            exp_annotations: {summary: "A reload on a waits for node 3."}
+  - interval: 1m
+    input_series:
       - series: unisono_ring_representative{job="shop", instance="a"}
         values: 1x60
       - series: unisono_ring_representative{job="shop", instance="b"}

@@ -88,6 +88,14 @@ def test_default_cluster_name_with_quorum_device_is_reported() -> None:
     assert "totem.cluster_name" in finding.remedy
 
 
+def test_pending_reload_names_the_node_that_it_waits_for() -> None:
+    assert findings_of(reload_pending=False, reload_waits_for=[]) == []
+    awaited = [{"node": 3, "reason": "its file is late"}]
+    (finding,) = findings_of(reload_pending=True, reload_waits_for=awaited)
+    assert finding.text == "A reload is pending. It waits for cedar (node 3): its file is late"
+    assert (finding.cause, finding.nodes) == ("config_mismatch", (3,))
+
+
 def test_causes_are_listed_before_consequences() -> None:
     findings = findings_of(
         members=[1, 2],

@@ -37,6 +37,7 @@ def test_printed_metrics_match_daemon_status(pair: Path) -> None:
     assert set(values) == set(before) == set(after)
     # This pair reports every status key, so only the metrics of other programs may be missing.
     others = {name for name in NAMES if name.startswith(("unisono_fencing_", "unisono_store_"))}
+    others.add("unisono_reload_waits_for")  # the tests of reloads see it
     assert {name[0] for name in values} == set(NAMES) - others
     for name, value in values.items():
         if NAMES[name[0]].kind is Kind.COUNTER:
@@ -81,8 +82,8 @@ TYPES = {
     "object": dict,
 }
 ROW = re.compile(r"^\| `([^`]+)` \| ([^|]+) \| [^|]+ \| ([^|]*) ?\|$", re.MULTILINE)
-TESTED_ELSEWHERE = ("with knet", "with more than about 10,000")
-"""Conditions that are covered by the engine's knet and stream service tests instead."""
+TESTED_ELSEWHERE = ("with knet", "with more than about 10,000", "while it is pending")
+"""Conditions that are covered by the engine's knet, stream service and reload tests instead."""
 
 
 @pytest.mark.long

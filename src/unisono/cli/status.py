@@ -122,6 +122,10 @@ def _describe(status: Status) -> Iterator[str]:
         timeout_ms = status["failover_timeout_ms"] or status["failure_detection_ms"]
         mode = "fast" if status["failover_timeout_ms"] else "Corosync's timers"
         yield line("failover", f"{mode}, after {timeout_ms} ms of silence ({reason})")
+    if status.get("reload_pending"):
+        yield line("reload", "pending until the files agree")
+    for awaited in status.get("reload_waits_for", ()):
+        yield line("reload", f"waits for {names.full(awaited['node'])}: {awaited['reason']}")
     for pending in status.get("awaiting_restart", ()):
         before, after = (pending["running"] or "(unset)", pending["configured"] or "(unset)")
         yield line("pending", f"{pending['key']}: {before} -> {after} awaits a restart")

@@ -119,6 +119,14 @@ _RING: Final = (
     _gauge("members", "members", "Nodes in the ring, including the local node.", converter=length),
     _gauge("quorate", "quorate", "1 if this partition has quorum.", converter=flag),
     _gauge(
+        "reload_pending", "reload_pending",
+        "1 while a vetoed or interrupted reload waits for the files to agree.", converter=flag,
+    ),
+    _gauge(
+        "reload_waits_for", "reload_waits_for[node].reason",
+        "1 for each node that keeps a reload pending.", "node", converter=presence,
+    ),
+    _gauge(
         "votes", "votes.{expected,total,quorum}",
         "Votes expected in the cluster, present in this partition, and required for quorum.",
         "kind",

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 import signal
 import threading
 from collections.abc import Callable
@@ -26,6 +27,7 @@ from unisono.engine.config.settings import AccessSettings, QuorumSettings, RingS
 from unisono.engine.daemon.nodelist_check import retry_unresolved_names
 from unisono.engine.driver.config_reloader import ConfigReloader
 from unisono.engine.limits import PENDING_RELOADS_MAX
+from unisono.engine.services.reload import PENDING
 
 FASTER = replace(
     SHORT,
@@ -73,7 +75,7 @@ async def test_one_invalid_file_aborts_the_reload_on_all_nodes(ring):
     ring.nodes[1].on_sighup()
     await ring.nodes[1].until(lambda: ring.nodes[1].texts(LogEvent.RELOAD_ENDED) != [])
     assert ring.nodes[1].texts(LogEvent.RELOAD_ENDED) == [
-        "failed; vetoed by node 2; nothing was changed on any node"
+        f"failed; vetoed by node 2; nothing was changed on any node; {PENDING}"
     ]
     assert ring.nodes[2].texts(LogEvent.CONFIGURATION_REFUSED) == ["f:3: totem.token: found x"]
     assert ring.nodes[1].texts(LogEvent.SETTING_CHANGED) == []
@@ -149,6 +151,24 @@ async def test_commands_list_the_keys_that_await_a_restart(ring):
     ring.files = dict.fromkeys((1, 2), with_ring(LONG_TIMEOUTS))
     assert "restart" not in (await run_cli("admin", "reload", *instance))[1]
     assert "awaits" not in (await run_cli("status", *instance))[1]
+
+
+@pytest.mark.long
+async def test_commands_name_the_node_that_a_reload_waits_for(ring):
+    ring.start(1, 2, ring=LONG_TIMEOUTS)
+    await ring.until_agreed(1, 2)
+    edited = with_ring(replace(LONG_TIMEOUTS, window_size=70))
+    ring.files = {1: edited, 2: broken}
+    instance = ("--instance", str(ring.path(1)))
+    status, _, errors = await run_cli("admin", "reload", *instance)
+    assert (status, "the change is pending" in errors) == (1, True)
+    assert re.search("waits for .*2.*: invalid conf", (await run_cli("status", *instance))[1])
+    metrics = (await run_cli("metrics", *instance))[1].splitlines()
+    assert {"unisono_reload_pending 1.0", 'unisono_reload_waits_for{node="2"} 1.0'} <= {*metrics}
+    ring.files[2] = edited
+    await reloaded(ring, 1, 2)
+    assert "pending" not in (await run_cli("status", *instance))[1]
+    assert ring.nodes[2].texts(LogEvent.CONFIGURATION_REFUSED) == ["f:3: totem.token: found x"]
 
 
 @pytest.mark.long

@@ -83,7 +83,7 @@ def examine(
     findings[:0] = list(link_rules.check_missed_messages(evidence, findings))
     for rule in _REMAINDER_RULES:
         findings += list(rule(evidence, findings))
-    findings = _with_setup(evidence, findings, pid)
+    findings = [*_check_reload(evidence), *_with_setup(evidence, findings, pid)]
     older = [item for item in findings if item.end is not None and item.end < evidence.since]
     findings = [finding for finding in findings if finding not in older]
     findings.sort(key=lambda finding: _rank(finding, evidence.now))
@@ -217,6 +217,17 @@ def _check_settings(evidence: Evidence, findings: Sequence[Finding]) -> list[Fin
     else:
         return []
     return [Finding(text, remedy, Cause.CONFIG_MISMATCH, tuple(nodes))]
+
+
+def _check_reload(evidence: Evidence) -> Iterator[Finding]:
+    """Report a pending reload, with the nodes that it waits for."""
+    if not evidence.status.get("reload_pending"):
+        return
+    awaited = {item["node"]: item["reason"] for item in evidence.status["reload_waits_for"]}
+    reasons = [f"It waits for {evidence.name(node)}: {why}" for node, why in awaited.items()]
+    text = ". ".join(["A reload is pending", *reasons])
+    remedy = "Give all nodes the same valid corosync.conf. The reload then completes by itself"
+    yield Finding(text, remedy, Cause.CONFIG_MISMATCH, tuple(awaited))
 
 
 def _check_clocks(evidence: Evidence) -> Iterator[Finding]:
