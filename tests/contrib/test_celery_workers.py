@@ -106,6 +106,8 @@ def test_features_and_warm_shutdown(site: Site, pool: str) -> None:
 
     started = site.task("running").delay()
     wait_until(lambda: site.runs("running"))
+    # With any broker, Celery repeats a task if it stops before its child has reported the start.
+    wait_until(lambda: pool == "solo" or ask("a", "active"))
     worker.terminate()
     site.open_gate()
     assert worker.wait() == 0
