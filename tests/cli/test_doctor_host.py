@@ -126,6 +126,26 @@ def test_side_without_a_majority_blames_no_peer(size, lost):
     assert verdicts(cluster(size, lost)) == [("unknown", ())]
 
 
+@in_one_test(("present", "dropped"), [(2, {0}), (2, {0, 1}), (17, {0}), (17, {0, 1})])
+def test_absent_node_is_absent_although_incidents_about_it_were_dropped(present, dropped):
+    """Node 2 has had no room for some of its incidents about node 32."""
+    status, lost = healthy(32, links=2), range(present + 1, 33)
+    status["members"] = members = list(range(1, present + 1))
+    rows = status["diagnosis"]["matrix"] = status["diagnosis"]["matrix"][:present]
+    for cell in (cell for row in rows for cell in row["links"] if cell["node"] in lost):
+        cell["state"] = "down"
+    status["diagnosis"]["incidents"] = [
+        incident("no_contact", node, "", -20, link=link, reporter=reporter)
+        for node in (lost[0], 32)
+        for reporter in members
+        for link in (0, 1)
+        if not (reporter == 2 and node == 32 and link in dropped)
+    ]
+    findings = examine(status, SYSTEMD).findings
+    assert {item.cause for item in findings} <= {"silent", "unknown"}
+    assert [item.text[:10] for item in findings if "(node 32)" in item.text] == ["No packets"]
+
+
 def test_crash_needs_a_second_refusal_and_is_withdrawn_if_the_process_answers():
     first, second = (incident("exited", 3, "", -20, end=START - 20, reporter=n) for n in (1, 2))
     once, twice = cluster(3, (3,), [first]), cluster(3, (3,), [first, second])

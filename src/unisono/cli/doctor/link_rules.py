@@ -191,7 +191,10 @@ def _is_complete(outage: Episode, evidence: Evidence) -> bool:
         for other in evidence.episodes(Kind.LINK_DOWN, Kind.NO_CONTACT, node=outage.node)
         if other.reporter == outage.reporter and other.period.start <= middle <= other.period.end
     }
-    return down >= {cell["link"] for cell in row["links"] if cell["node"] == peer}
+    cells = [cell for cell in row["links"] if cell["node"] == peer]
+    if outage.period.is_ongoing:  # a node keeps and shares few incidents, but its row is complete
+        down.update(cell["link"] for cell in cells if cell["state"] == "down")
+    return down >= {cell["link"] for cell in cells}
 
 
 def _unreachable(group: list[Episode], evidence: Evidence) -> Iterator[Finding]:
@@ -206,6 +209,8 @@ def _unreachable(group: list[Episode], evidence: Evidence) -> Iterator[Finding]:
         if (witnesses := evidence.rows.keys() - {node})
         and all(frozenset((node, witness)) in pairs for witness in witnesses)
     }
+    # With many absent nodes, a witness may have had no room for its incidents about one of them.
+    silent |= _unreached(evidence) & {item.node for item in group if item.period.is_ongoing}
     if len(evidence.nodes) == 2:
         yield _past_outage_of_two(group, evidence)
         return
