@@ -51,6 +51,21 @@ def test_daemon_must_run_under_the_name_that_sbd_depends_on():
     assert "alias" in text
 
 
+def test_unit_that_wants_corosync_is_reported_if_it_would_stop_the_daemon():
+    for relation in ("WantedBy", "RequiredBy", "BoundBy", "UpheldBy"):
+        wanted = {relation: "pvedaemon.service pve-cluster.service"}
+        (text,) = texts(units(wanted, unisono=ENABLED))
+        assert "wanted by pve-cluster.service, pvedaemon.service." in text
+        assert texts(units(wanted)) == []
+    for harmless in (
+        {"LoadState": "masked"},
+        {"LoadState": "not-found"},
+        {"Id": "unisono.service"},
+    ):
+        assert texts(units(wanted | harmless, unisono=ENABLED)) == []
+    assert texts(units(unisono=ENABLED)) == []
+
+
 def test_remedies_name_the_unit_that_runs_the_daemon(tmp_path):
     program = tmp_path / "corosync"
     found = units({"ExecStart": f"{{ path={program} ; argv[]={program} -f }}"})

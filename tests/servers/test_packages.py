@@ -122,6 +122,17 @@ unisono admin backup /var/lib/unisono-member /run/backup; rm /run/backup
 unisono fence status web1 --ipaddr 127.0.0.1
 python3 -c 'from urllib.request import urlopen; urlopen("http://127.0.0.1:9166/metrics").read()'
 """
+# A package and a unit that depend on Corosync as those of pve-cluster 9.1 do.
+PROXMOX = """
+mkdir -p /run/pve/DEBIAN /run/pve/usr/lib/systemd/system; cd /run/pve
+printf '%s: %s\\n' Package pve-cluster Version 1 Architecture all Maintainer none \\
+  Depends 'corosync (>= 2.3.4-1), libcmap4, libcorosync-common4, libcpg4, libqb100, libquorum5' \\
+  Description none >DEBIAN/control
+printf '%s\\n' [Unit] Wants=corosync.service Before=corosync.service [Service] \\
+  'ExecStart=sleep infinity' >usr/lib/systemd/system/pve-cluster.service
+dpkg-deb --build . ../pve.deb; dpkg --install ../pve.deb
+systemctl daemon-reload; systemctl start pve-cluster corosync
+"""
 SHARED_FILES = "/etc/corosync/corosync.conf /etc/corosync/authkey /etc/default/corosync"
 SHARED_FILES += " /etc/logrotate.d/corosync /var/lib/corosync/kept /var/log/corosync/kept"
 DROP_IN = "/usr/lib/systemd/system/corosync.service.d/10-unisono.conf"
@@ -304,6 +315,56 @@ def test_interrupted_installation_can_be_repeated(node: Container) -> None:
 def test_package_that_replaced_corosync_is_not_upgraded(node: Container) -> None:
     install_dummy(node, "unisono-corosync", "0.2.0", "/opt/old")
     check_refusal(node, f"apt-get -y {THERE}", "apt purge unisono-corosync")
+
+
+def test_installation_checks_the_configuration_before_it_stops_anything(node: Container) -> None:
+    node.check(f"{CONFIGURE}systemctl start corosync; cd /etc/corosync; cp corosync.conf good")
+    move, reason = f"apt-get -y {THERE}", "Unisono could not start on this node"
+    for fault, repair in (
+        ("chmod 666 authkey", "chmod 644 authkey"),
+        ("echo '}' >>corosync.conf", "cp good corosync.conf"),
+        ("rm corosync.conf", "cp good corosync.conf"),
+        ("echo 'COROSYNC_OPTIONS=\"-c /none\"' >/etc/default/corosync", "rm /etc/default/corosync"),
+    ):
+        node.check(f"cd /etc/corosync; {fault}")
+        check_refusal(node, move, reason)
+        node.check(f"cd /etc/corosync; {repair}")
+    helper = "/usr/libexec/unisono/check-configuration"
+    node.check(f"mv {helper} /opt")
+    check_refusal(node, move, "upgrade the package unisono first")
+    node.check(f"mv /opt/check-configuration {helper}; systemctl stop corosync")
+    node.check("rm /etc/corosync/corosync.conf")  # a host that has not joined a cluster yet
+    apt(node, THERE)
+
+
+def test_proxmox_node_moves_only_while_its_watchdog_is_disarmed(node: Container) -> None:
+    node.check(f"{CONFIGURE}chmod 644 /etc/corosync/authkey\n{PROXMOX}")
+    for new, move in MOVES.items():
+        mode = node.check("stat -c %a /etc/corosync/authkey; mkdir /run/watchdog-mux.active")
+        check_refusal(node, f"apt-get -y {move}", "the HA watchdog of Proxmox VE is armed")
+        assert (
+            node.check("stat -c %a /etc/corosync/authkey; rmdir /run/watchdog-mux.active") == mode
+        )
+        apt(node, move)
+        assert software(node) == new
+        assert node.check("stat -c %a /etc/corosync/authkey") == "600"
+        node.check("systemctl stop corosync; systemctl restart pve-cluster")
+        node.wait_until("corosync-quorumtool -s")
+        assert software(node) == new
+        assert node.check("dpkg-query -W -f '${db:Status-Status}' pve-cluster") == "installed"
+
+
+def test_doctor_reports_a_unit_that_would_bring_corosync_back(node: Container) -> None:
+    node.check(f"{CONFIGURE}{PROXMOX}")
+    node.wait_until("corosync-quorumtool -s")
+    node.check("systemctl start unisono")
+    assert "corosync.service is wanted by pve-cluster.service." in node.run("unisono doctor")[1]
+    node.check("systemctl restart pve-cluster")
+    node.wait_until("systemctl is-active corosync")
+    assert (software(node), states(node, "unisono")) == ("corosync", {"inactive"})
+    node.check("systemctl mask corosync; systemctl start unisono; systemctl restart pve-cluster")
+    assert "is wanted by" not in node.run("unisono doctor")[1]
+    assert states(node, "unisono") == {"active"}
 
 
 def test_moves_stop_resources_before_the_watchdog(node: Container) -> None:
