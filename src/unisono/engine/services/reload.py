@@ -444,7 +444,7 @@ class Reload:
         if request is not None:
             request.reports = proposal.reports
         decision = decide(leader, proposal.reports)
-        obstacles = find_obstacles(leader, proposal.reports, decision)
+        obstacles = find_obstacles(proposal.reports, decision)
         is_news = not proposal.is_automatic or obstacles != self.postponement.obstacles
         self._update_postponement(proposal.reports, decision, obstacles)
         if decision.vetoes:
@@ -469,12 +469,11 @@ class Reload:
             )
             if has_changed or not proposal.is_automatic:
                 self._apply(proposal.changes, is_fresh=True)
+                self._compare_reports(proposal.reports, decision.removed)
             else:
                 self._in_doubt, self.error = None, ""
                 self._update_fingerprints()
                 self._require_joint_quorum()
-            if has_changed or is_news:
-                self._compare_reports(proposal.reports, decision.removed)
             if proposal.is_automatic and not self.postponement.is_pending:
                 self._context.on_log(LogEvent.RELOAD_ENDED, CsError.OK, text="done; files agree")
         if request is not None:
@@ -862,7 +861,7 @@ def decide(leader: NodeId, reports: Reports) -> Decision:
     return Decision(dict(sorted(dict(vetoes).items())), removed)
 
 
-def find_obstacles(leader: NodeId, reports: Reports, decision: Decision) -> dict[NodeId, str]:
+def find_obstacles(reports: Reports, decision: Decision) -> dict[NodeId, str]:
     """Return the members whose files keep a reload pending, each with the reason.
 
     A refused change is not worth waiting for, unless another file has a change that is not refused.
@@ -877,15 +876,14 @@ def find_obstacles(leader: NodeId, reports: Reports, decision: Decision) -> dict
     # Release 0.5.0 would apply its file at every repetition, and undo commands each time.
     if not all("rules" in body for body in bodies.values()):
         return {}
-    staying = {node: report for node, report in reports.items() if node not in decision.removed}
     versions = {
-        node: (bodies[node]["config_version"], bodies[node]["settings"]) for node in staying
+        node: (bodies[node]["config_version"], bodies[node]["settings"])
+        for node in sorted(bodies.keys() - decision.removed)
     }
-    if not staying:
-        return {}
-    reference = _select_reference(leader, staying)
-    reason = f"its config_version or timers differ from those of node {reference}"
-    return {node: reason for node in sorted(staying) if versions[node] != versions[reference]}
+    counts = Counter(versions.values())
+    newest = max(counts, key=lambda version: (version[0], counts[version]), default=None)
+    reason = "its config_version or timers differ from the others'"
+    return {node: reason for node, version in versions.items() if version != newest}
 
 
 def _printable(text: str) -> str:
