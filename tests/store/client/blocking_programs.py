@@ -77,8 +77,10 @@ def survives_forks() -> None:
 def survives_interruptions() -> None:
     """Raise KeyboardInterrupt on entering and leaving each function of a write in turn."""
 
-    def interrupt(_frame: Any, event: str, _argument: Any) -> None:
-        if event != "c_call" and next(steps) == step:
+    def interrupt(_frame: Any, event: str, function: Any) -> None:
+        # Python 3.15 also reports the return of a mutex's `__enter__`, where no signal can arrive.
+        is_entering = event == "c_return" and function.__name__ == "__enter__"
+        if event != "c_call" and not is_entering and next(steps) == step:
             raise KeyboardInterrupt
 
     total = visits.add()
