@@ -12,6 +12,8 @@ from tests.campaigns.runner import Trace
 from tests.engine.net.links import test_random_reconfiguration as reconfiguration
 from tests.engine.net.ust.test_rotation import check_convergence
 from tests.engine.services.test_quorum_enumeration import options, walk
+from tests.simulation.administration import run as administrator
+from tests.simulation.administration.history import draw_history
 from tests.simulation.bottleneck import run_congested
 from tests.simulation.checkers.splits import QuorumNotified
 from tests.simulation.conversation import run_conversation
@@ -151,6 +153,14 @@ def splits(seed: int, *, regression: str = "", trace: Trace = None) -> Counter[s
         for kind in (Faulted, Booted, Crashed, Installed, QuorumNotified):
             run.cluster.trace.subscribers(kind).insert(0, lambda each: trace(format_record(each)))
     return run.execute()
+
+
+def administration(seed: int, *, trace: Trace = None) -> Counter[str]:
+    return administrator.Run(draw_history(seed), trace).execute()
+
+
+def shrink_administration(seed: int, seconds: float) -> str:
+    return str(administrator.shrink(draw_history(seed), seconds))
 
 
 def cuts(seed: int) -> None:

@@ -48,6 +48,15 @@ CAMPAIGNS: Final = (
     Campaign("cuts", "ring", 1.5, ring.cuts),
     Campaign("splits", "ring", 3, ring.splits, SPLITS, 300),
     Campaign(
+        "administration",
+        "ring",
+        1,
+        ring.administration,
+        ("vetoed", "converged", "refused"),
+        200,
+        shrink=ring.shrink_administration,
+    ),
+    Campaign(
         "replication",
         "store",
         4,

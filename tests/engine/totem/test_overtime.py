@@ -10,7 +10,7 @@ from tests.simulation.gray.deployment import Deployment
 from tests.simulation.gray.fault import parse_fault
 from tests.simulation.gray.injector import Injector
 from tests.simulation.splits.clients import Arbiter
-from tests.simulation.splits.plan import DEVICE, TWO_NODE, File, draw_plan
+from tests.simulation.splits.plan import DEVICE, TWO_NODE, File
 from tests.simulation.splits.testbed import create_testbed
 from unisono._base.ids import MS, SECOND, NodeId
 from unisono.engine.ipc_interface import KeysChanged
@@ -33,7 +33,7 @@ class WatchedCluster:
 
     def __init__(self, size: int, transport: str, *quorum: str, token_ms: int = 1_000) -> None:
         file = File(size, Deployment(transport, failover_ms=0, token_ms=token_ms, quorum=quorum))
-        self.cluster = create_testbed(draw_plan(0)._replace(files=(file,)), [Liveness()])
+        self.cluster = create_testbed(0, [file], [Liveness()])
         self._arbiter = Arbiter(self.cluster) if DEVICE in quorum else None
         self._injector = Injector(self.cluster, lambda *_: None)
         self._told: list[QuorumNotified] = []

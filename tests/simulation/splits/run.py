@@ -56,7 +56,7 @@ class Run:
         restarted = [n for fault in faults if fault.kind in ("stop", "crash") for n in fault.nodes]
         agreement = QuorumAgreement(may_lack_device={*restarted, *plan.without_arbiter})
         checkers = [Liveness(), self._sides, EntitledQuorum(), BriefFaults(), agreement]
-        cluster = self.cluster = create_testbed(plan, checkers)
+        cluster = self.cluster = create_testbed(plan.seed, plan.files, checkers)
         self._removals = NeedlessRemoval()
         self._removals.is_armed = False  # a reload may remove a node from a healthy ring
         self._removals.attach(cluster.trace)

@@ -1,6 +1,6 @@
-"""A cluster on any transport whose daemons start from, and reload, a shared configuration file."""
+"""A cluster on any transport whose daemons start from, and reload, their configuration files."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Any, cast
 
@@ -8,7 +8,7 @@ from tests.simulation.checkers.splits import PauseChanged
 from tests.simulation.knet_cluster import KnetCluster
 from tests.simulation.knet_node import KnetNode, KnetOptions
 from tests.simulation.splits.clients import QuorumIpc
-from tests.simulation.splits.plan import DEVICE, File, Plan
+from tests.simulation.splits.plan import DEVICE, File
 from unisono._base.ids import SECOND, NodeId
 from unisono.engine.config.changes import (
     ConfigurationRead,
@@ -30,13 +30,20 @@ from unisono.testing.simulator.node import ConfigurationFile, SimulatedNode
 from unisono.testing.simulator.secure_cluster import SecureCluster, SecureNode, SecureOptions
 
 
-class _SharedFile(ConfigurationFile):
-    """The file that all nodes read."""
+class _HostFile(ConfigurationFile):
+    """The file of one host."""
 
     settings: Settings
+    reads = 0
+
+    def lists(self, node: NodeId) -> bool:
+        return any(entry.node_id == node for entry in self.settings.nodes)
 
     def read(self, effect: ReadConfiguration, running: Settings) -> ConfigurationRead:
-        if all(node.node_id != running.node_id for node in self.settings.nodes):
+        self.reads += 1
+        if self.is_broken:
+            return super().read(effect, running)
+        if not self.lists(running.node_id):
             return ConfigurationRead(effect.ticket, None, ("not in the nodelist",), True)
         own = replace(self.settings, node_id=running.node_id)
         return ConfigurationRead(effect.ticket, compare(running, own))
@@ -66,7 +73,8 @@ class _Node(SimulatedNode):
 
     def _settings_changed(self, effect: SettingsChanged) -> None:
         settings = effect.changes.settings
-        departing = self._applied.nodes[len(settings.nodes) :]
+        listed = {node.node_id for node in settings.nodes}
+        departing = tuple(node for node in self._applied.nodes if node.node_id not in listed)
         self._use(replace(settings, nodes=settings.nodes + departing))
         super()._settings_changed(effect)
         self._reconfigure_transport()
@@ -97,12 +105,15 @@ class _KnetNode(_Node, KnetNode):
 class Testbed(Cluster):
     """The hosts of all nodes that a plan ever lists. Create it with `create_testbed`."""
 
-    def __init__(self, plan: Plan, checkers: Iterable[Checker], **arguments: Any) -> None:
-        self._shared = _SharedFile()
-        self.write(plan.files[0])
+    def __init__(
+        self, seed: int, files: Sequence[File], checkers: Iterable[Checker], **arguments: Any
+    ) -> None:
+        nodes = max((file.nodes for file in files), key=len)
+        self.files = {node: _HostFile() for node in nodes}
+        self.write(files[0])
         super().__init__(
-            max((file.nodes for file in plan.files), key=len),
-            seed=str(plan.seed),
+            nodes,
+            seed=str(seed),
             settings=self.settings,
             options=NetworkOptions(),
             checkers=checkers,
@@ -110,24 +121,29 @@ class Testbed(Cluster):
             **arguments,
         )
         self.ipc = {node: QuorumIpc(host) for node, host in self.nodes.items()}
-        for host in self.nodes.values():
-            self._shared.transport, host.file = host.file.transport, self._shared
+        for node, host in self.nodes.items():
+            self.files[node].transport, host.file = host.file.transport, self.files[node]
 
     def _services(self, node: NodeId, _ring: RingSettings) -> ServiceManager:
         # The constructor also asks for the services of the nodes that are not listed yet.
-        is_listed = node in self.file.nodes
-        return ServiceManager(replace(self.loaded, node_id=node) if is_listed else self.loaded)
+        file = self.files[node]
+        return ServiceManager(
+            replace(file.settings, node_id=node) if file.lists(node) else file.settings
+        )
 
     def write(self, file: File) -> None:
         """Replace the file on every host."""
         self.file = file
-        self.loaded = self._shared.settings = file.deployment.settings(file.nodes)
+        self.loaded = file.deployment.settings(file.nodes)
         self.settings = self.loaded.ring
+        for each in self.files.values():
+            each.settings = self.loaded
 
     def start(self, node: NodeId, **_options: Any) -> None:
-        """Start a node's daemon and its clients, if the file lists it."""
-        if node in self.file.nodes and not self.nodes[node].running:
-            cast("_Node", self.nodes[node]).boot(replace(self.loaded, node_id=node))
+        """Start a node's daemon and its clients, if its file is valid and lists it."""
+        file = self.files[node]
+        if file.lists(node) and not (file.is_broken or self.nodes[node].running):
+            cast("_Node", self.nodes[node]).boot(replace(file.settings, node_id=node))
             cast("QuorumIpc", self.ipc[node]).connect(
                 has_device=DEVICE in self.file.deployment.quorum
             )
@@ -148,11 +164,11 @@ class _Udpu(Testbed):
         return _Node(node, self.world, settings, self._create_services)
 
 
-def create_testbed(plan: Plan, checkers: Iterable[Checker]) -> Testbed:
-    """Create the cluster of a plan, without starting its daemons."""
-    deployment = plan.files[0].deployment
+def create_testbed(seed: int, files: Sequence[File], checkers: Iterable[Checker]) -> Testbed:
+    """Create a cluster that has the first of `files`, without starting its daemons."""
+    deployment = files[0].deployment
     if deployment.transport == "knet":
-        return _Knet(plan, checkers, knet_options=KnetOptions(deployment.links))
+        return _Knet(seed, files, checkers, knet_options=KnetOptions(deployment.links))
     if deployment.transport == "ust":
-        return _Secure(plan, checkers, secure_options=SecureOptions(deployment.links))
-    return _Udpu(plan, checkers)
+        return _Secure(seed, files, checkers, secure_options=SecureOptions(deployment.links))
+    return _Udpu(seed, files, checkers)

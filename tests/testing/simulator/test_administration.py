@@ -1,0 +1,36 @@
+"""Administrative histories: fixed seeds, and the model of Corosync."""
+
+import pytest
+
+from tests.simulation.administration.corosync import Corosync
+from tests.simulation.administration.history import File, History, Step, draw_history
+from tests.simulation.administration.run import Run
+from unisono._base.ids import NodeId
+
+THREE, FIVE = File("111"), File("11111")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [5, 6, 8])
+def test_generated_history_keeps_all_promises(seed: int) -> None:
+    Run(draw_history(seed)).execute()
+
+
+def test_printed_history_can_be_pasted_into_a_test() -> None:
+    history = draw_history(1)
+    assert eval(str(history), {"History": History, "Step": Step, "File": File}) == history  # noqa: S307  # The text is our own.
+
+
+@pytest.mark.parametrize("is_reloaded", [False, True])
+def test_one_new_file_raises_the_expected_votes_of_corosync(is_reloaded: bool) -> None:
+    """Only node 2 has the file that adds two nodes, and then it restarts among them."""
+    files = {NodeId(n): THREE if n in (1, 3) else FIVE for n in range(1, 6)}
+    corosync = Corosync(lambda _a, _b: True)
+    for node in THREE.votes:
+        corosync.start(node, THREE)
+    corosync.form_rings()
+    if is_reloaded:
+        corosync.reload(NodeId(1), files, ())
+    for node in map(NodeId, (2, 4, 5)):
+        corosync.start(node, FIVE)
+    assert corosync.may_split != is_reloaded
