@@ -182,6 +182,20 @@ def test_late_node_catches_up_after_the_others_have_finished(restarts: bool) -> 
     assert node_of(site.bus, 5).engine.settings == load(file("11112"), 5)
 
 
+@in_one_test("is_vetoed", [True, False])
+def test_node_that_was_cut_off_throughout_follows_only_a_postponed_reload(is_vetoed: bool) -> None:
+    site = Site(FOUR)
+    split(site.bus, [1, 2, 3], [4])
+    site.write(FIVE, 1, 2, *(() if is_vetoed else (3,)))
+    site.reload()
+    site.write(FIVE)
+    site.wait()
+    assert (site.sizes(), site.awaited(1)) == ([5, 5, 5, 4], None)
+    split(site.bus, [1, 2, 3, 4])
+    site.wait()
+    assert (site.sizes(), site.awaited(1)) == ([5, 5, 5, 5 if is_vetoed else 4], None)
+
+
 def test_file_that_arrives_in_a_minority_gives_it_no_quorum() -> None:
     site = vetoed(THREE, INVALID, 3)
     split(site.bus, [1, 2], [3])

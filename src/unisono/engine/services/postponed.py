@@ -40,7 +40,7 @@ class Postponement:
         self.obstacles: dict[NodeId, str] = {}
         """What was wrong with each member's file in the last attempt."""
         self.missed: set[NodeId] = set()
-        """The participants that were absent when the reload ended, and have not returned since."""
+        """The nodes that were absent when a pending reload ended, and have not returned since."""
 
     @property
     def is_pending(self) -> bool:
@@ -98,6 +98,14 @@ class Postponement:
         for node in self.absent:
             del self.files[node]
             self.missed.add(node)
+
+    def remember_outsiders(self) -> None:
+        """Note the listed nodes that have never taken part, before a postponed reload ends.
+
+        Otherwise a node whose ring merges a moment too late would keep its old settings for good.
+        """
+        listed = {node for node, _ in self.files[self._context.node_id].votes}
+        self.missed |= listed - self.files.keys()
 
     def end(self) -> None:
         """End the pending reload."""

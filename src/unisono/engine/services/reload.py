@@ -486,12 +486,15 @@ class Reload:
     ) -> None:
         """Record the outcome of an attempt, which ends the reload if nobody has to be awaited."""
         postponement = self.postponement
+        was_pending = postponement.is_pending
         postponement.record(reports, self._rules())
         postponement.obstacles = obstacles
         may_end = any(report.body.get("may_end", True) for report in reports.values())
         if not postponement.absent or (may_end and not decision.vetoes):
             postponement.forget_absent()
             if not obstacles:
+                if was_pending:
+                    postponement.remember_outsiders()
                 postponement.end()
         for node in () if decision.vetoes else decision.removed:
             postponement.files.pop(node, None)
