@@ -225,6 +225,9 @@ STRICTER = {
     "one address for two nodes": build_config(
         nodes=LOCAL_NODE + node("127.0.0.1", 2), transport="knet"
     ),
+    "loopback beside another address": build_config(nodes=LOCAL_NODE + node("192.0.2.2", 2)),
+    "netmtu above a datagram": build_config("netmtu: 70000"),
+    "relative watchdog": build_config(more="resources {\nwatchdog_device: none\n}"),
     "node id 0 (reserved)": build_config(nodes=node("127.0.0.1", 0)),
     "netmtu of one byte": build_config("netmtu: 1"),
     "NUL at the start of a line": build_config("\0token: x"),

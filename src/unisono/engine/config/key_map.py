@@ -50,10 +50,11 @@ _SYNONYMS: Final = {"on": "yes", "off": "no"}
 class KeyMap:
     """A configuration whose keys have been validated individually."""
 
-    __slots__ = ("blocks", "grants", "report", "unknown")
+    __slots__ = ("as_corosync", "blocks", "grants", "report", "unknown")
 
-    def __init__(self, report: Diagnostics) -> None:
+    def __init__(self, report: Diagnostics, *, as_corosync: bool = False) -> None:
         self.report = report
+        self.as_corosync = as_corosync
         self.blocks: dict[str, Block] = {}
         """The sections by CMAP prefix, such as `totem` or `nodelist.node.0`."""
         self.grants: list[Entry] = []
@@ -85,6 +86,18 @@ class KeyMap:
     def links(self) -> dict[int, Block]:
         """The `totem.interface` sections, keyed by link number."""
         return {int(number): block for number, block in self.blocks_of("totem.interface").items()}
+
+    def tolerate(self, block: Block, name: str, reason: str) -> None:
+        """Report a harmless mistake with which Corosync runs.
+
+        Under Corosync's name, the key is ignored with a warning, so that a node that ran before
+        the move still starts. Otherwise it is an error.
+        """
+        if self.as_corosync:
+            block.warning(name, f"{reason}; the value is ignored")
+            block.explicit.pop(name, None)
+        else:
+            block.error(name, reason)
 
     def settings(
         self, settings_class: type[_Settings], instance: Block | None = None, /, **overrides: Any
@@ -224,10 +237,10 @@ class Block:
 # -- Validation ------------------------------------------------------------------------------------
 
 
-def read_key_map(parsed: ParsedFile, report: Diagnostics) -> KeyMap:
+def read_key_map(parsed: ParsedFile, report: Diagnostics, *, as_corosync: bool = False) -> KeyMap:
     """Build a key map, reporting invalid values as errors and unknown names as warnings."""
     report.errors.extend(parsed.errors)
-    keys = KeyMap(report)
+    keys = KeyMap(report, as_corosync=as_corosync)
     position = members = 0
     link = "totem.interface"
     reported: set[str] = set()
@@ -370,6 +383,9 @@ def _read_block(section: Section, keys: KeyMap) -> Block:
             if SECTIONS[section.path].stores_strings:
                 block.explicit[entry.key], block.locations[entry.key] = entry.value, entry.location
                 block.warning(entry.key, reason)
+            elif entry.key == "ip_dscp":  # Corosync before 3.1.10 does not read it
+                block.locations[entry.key] = entry.location
+                keys.tolerate(block, entry.key, reason)
             else:
                 keys.report.error(entry.location, f"{entry.path}.{entry.key}", reason)
             continue
@@ -405,10 +421,13 @@ def _add_logging_block(keys: KeyMap, block: Block) -> None:
         name = block.text(key)
         raw = name.encode("utf-8", "surrogateescape")
         if not 1 <= len(raw) <= _LOG_NAME_BYTES_MAX or not NAME_BYTES.issuperset(raw):
-            block.error(
-                key,
-                f"found {printable(name)}; allowed: 1..63 characters from A-Z a-z 0-9 . _ / : -",
+            reason = (
+                f"found {printable(name)}; allowed: 1..63 characters from A-Z a-z 0-9 . _ / : -"
             )
+            if not name and key in block.explicit:  # the section applies to nothing
+                keys.tolerate(block, key, reason)
+                return
+            block.error(key, reason)
     daemon, subsystem = block.explicit.get("name", _OWN_DAEMON_NAME), block.explicit.get("subsys")
     if daemon == _OWN_DAEMON_NAME:
         block.explicit.pop("name", None)

@@ -8,6 +8,7 @@ corosync.conf(5) and the totem_volatile_config_set_*_value calls in exec/totemco
 """
 
 from collections.abc import Iterator, Sequence
+from itertools import combinations
 from typing import Final, NamedTuple
 
 from unisono._base.ids import MS
@@ -88,7 +89,11 @@ def check_interfaces(keys: KeyMap, kind: str, used: set[int]) -> None:
         if kind not in LINKED and number and has_settings:
             block.error("linknumber", f"found {number}; allowed with transport {kind}: 0")
         elif kind in LINKED and number >= LINKS_MAX:
-            block.error("linknumber", f"found {number}; allowed: 0..{LINKS_MAX - 1}")
+            reason = f"found {number}; allowed: 0..{LINKS_MAX - 1}"
+            if has_settings:
+                block.error("linknumber", reason)
+            else:
+                keys.tolerate(block, "linknumber", reason)
         elif kind in LINKED and number not in used and has_settings:
             reason = f"link {number} is unused because no node has a ring{number}_addr"
             keys.report.warning(block.location_of("linknumber"), block.path, reason)
@@ -108,6 +113,20 @@ def check_interfaces(keys: KeyMap, kind: str, used: set[int]) -> None:
                 block.warning(name, f"ignored by transport {kind}")
         if kind not in LINKED and has_address and block.has("bindnetaddr"):
             block.warning("bindnetaddr", "ignored because the nodelist specifies the address")
+
+
+def check_priorities(keys: KeyMap, used: set[int]) -> None:
+    """Warn if a link with priority 0 is preferred to one with 1, since both count as 1."""
+    if keys.section("totem").text("link_mode") != "passive":
+        return
+    priorities = {link: keys.link(link).number("knet_link_priority") for link in sorted(used)}
+    for link, other in combinations(priorities, 2):
+        if (priorities[link], priorities[other]) == (0, 1):
+            reason = (
+                f"0 counts as 1, as in Corosync, so link {link} is preferred to link {other}; "
+                f"give link {other} a priority of 2 or more"
+            )
+            keys.link(link).warning("knet_link_priority", reason)
 
 
 def link_port(keys: KeyMap, link: int) -> int:

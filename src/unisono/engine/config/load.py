@@ -100,7 +100,7 @@ def load(
     """
     report = Diagnostics(file)
     parsed = parse(text, file)
-    keys = read_key_map(parsed, report)
+    keys = read_key_map(parsed, report, as_corosync=as_corosync)
     for name, content in extra:
         read_uidgid_entries(parse(content, name), keys)
     for name, value in (written or {}).items():
@@ -114,9 +114,7 @@ def load(
             (PathSetting.KEY_FILE, "totem", "keyfile"),
         )
     )
-    settings = _build_settings(
-        keys, state_dir.path, key_file.path, resolver, local, as_corosync=as_corosync
-    )
+    settings = _build_settings(keys, state_dir.path, key_file.path, resolver, local)
     warn_about_ignored_keys(keys)
     if settings is None or report.errors:
         report.raise_errors()
@@ -133,15 +131,9 @@ def _reads_key_file(transport: TransportSettings) -> bool:
 
 
 def _build_settings(
-    keys: KeyMap,
-    state_dir: str,
-    key_file: str,
-    resolver: Resolver,
-    local: LocalHost,
-    *,
-    as_corosync: bool,
+    keys: KeyMap, state_dir: str, key_file: str, resolver: Resolver, local: LocalHost
 ) -> Settings | None:
-    totem = keys.section("totem")
+    totem, as_corosync = keys.section("totem"), keys.as_corosync
     if "version" not in totem.explicit and "version" not in totem.invalid:
         keys.report.error(None, "totem.version", "required key is missing; add `version: 2`")
     choice = choose_transport(keys, as_corosync=as_corosync)

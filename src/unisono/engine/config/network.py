@@ -11,7 +11,12 @@ from typing import Final
 from unisono._base.config.grammar import printable
 from unisono.engine.config.hosts import Resolver, parse_address, resolve_address
 from unisono.engine.config.key_map import Block, KeyMap
-from unisono.engine.config.links import TransportChoice, check_interfaces, link_settings
+from unisono.engine.config.links import (
+    TransportChoice,
+    check_interfaces,
+    check_priorities,
+    link_settings,
+)
 from unisono.engine.config.nodes import NodeList, effective_ip_version
 from unisono.engine.config.security import (
     check_cluster_name,
@@ -55,10 +60,13 @@ def check_transport(keys: KeyMap, kind: str) -> None:
             reason = f"ignored by transport {UST}, which discovers the MTU of each link"
             totem.warning("netmtu", reason)
         return
+    if totem.explicit_text("knet_compression_model") == "none":
+        reason = "Corosync does not start with the value none; remove the line, to the same effect"
+        totem.warning("knet_compression_model", reason)
     port = keys.link(0).number("mcastport")
     if kind == KNET:
         check_knet_crypto(totem)
-        _check_compression(totem)
+        _check_compression(keys)
         warn_about_knet(totem, knet_crypto(totem), port)
         return
     totem.warning(
@@ -68,8 +76,9 @@ def check_transport(keys: KeyMap, kind: str) -> None:
     reject_crypto(totem, kind)
 
 
-def _check_compression(totem: Block) -> None:
+def _check_compression(keys: KeyMap) -> None:
     """Check that the compression model is available, since it is also needed for receiving."""
+    totem = keys.section("totem")
     model, level = totem.text("knet_compression_model"), totem.number("knet_compression_level")
     if model == "none":
         return
@@ -82,7 +91,7 @@ def _check_compression(totem: Block) -> None:
         totem.error("knet_compression_model", f"for {model}, {remedy}")
     elif level not in levels:
         allowed = f"allowed with {model}: {levels[0]}..{levels[-1]}"
-        totem.error("knet_compression_level", f"found {level}; {allowed}")
+        keys.tolerate(totem, "knet_compression_level", f"found {level}; {allowed}")
 
 
 def linked_settings(
@@ -100,6 +109,7 @@ def linked_settings(
     if node_list:
         used = {link for node in node_list.nodes for link in node.links}
         check_interfaces(keys, kind, used)
+        check_priorities(keys, used)
     links = link_settings(keys, numbers, token_ms(keys), kind)
     mtu = totem.number("knet_mtu")
     if mtu and not _MTU_MIN <= mtu <= _MTU_MAX:

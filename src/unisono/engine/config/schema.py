@@ -223,7 +223,8 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
             zero_is_default=True, reload=True),
         keyword("knet_compression_model", "none", "none zlib lz4 lz4hc lzo2 lzma bzip2 zstd",
             "Compression algorithm (knet). lzo2 is not supported; lz4 and zstd require additional "
-            "Python packages.", knet_reload=True),
+            "Python packages. Corosync rejects an explicit none, so omit the line instead.",
+            knet_reload=True),
         number("knet_compression_threshold", 0,
             "Messages up to this size are not compressed (knet). 0 means 100.", unit="bytes",
             knet_reload=True),
@@ -264,7 +265,8 @@ SECTIONS: Final[dict[str, SectionSchema]] = {schema.path: schema for schema in (
         number("ttl", 1, "Time to live of multicast packets (udp).", kind=U8),
         number("knet_link_priority", 1,
             "Link priority (ust, knet). In passive mode, the working link with the highest "
-            "priority is used.", kind=U8, reload=True),
+            "priority is used, and of equal ones that with the lowest number. 0 counts as 1, as in "
+            "Corosync, so demote a link by raising the others.", kind=U8, reload=True),
         number("knet_ping_interval", 0,
             "Heartbeat interval (ust, knet). With ust, it applies while the link is in use and is "
             "capped at a third of token. 0 means token / (2 * knet_pong_count), which ust caps at "
