@@ -7,12 +7,13 @@ from collections import Counter
 from pathlib import Path
 
 from tests.campaigns.runner import Trace
+from tests.interop.engine.configurations import histories, player
 from tests.interop.engine.everyday_faults import runner as everyday
 from tests.interop.engine.everyday_faults import scoring
 from tests.interop.engine.everyday_faults.schedule import generate
 from tests.interop.fencing.chaos import runner as chaos
 from tests.interop.fencing.chaos.layouts import LAYOUTS
-from tests.rigs.namespaces.ring import BIN
+from tests.rigs.namespaces.ring import BIN, DAEMONS
 
 
 def everyday_faults(
@@ -44,6 +45,18 @@ def judge_everyday_totals(events: Counter[str]) -> str:
     )
     missed = ", ".join(scoring.missed_targets(ours, theirs))
     return missed and f"the totals miss the targets for {missed}: ours {ours}, Corosync {theirs}"
+
+
+def configurations(
+    seed: int,
+    *,
+    corosync: str = "corosync",
+    daemon: str = str(BIN / "unisonod"),
+    trace: Trace = None,
+) -> Counter[str]:
+    """Play a history of files and reloads to `corosync` and to `daemon`."""
+    ours = str(Path(daemon).absolute()), *DAEMONS["r"][1:]
+    return player.play(histories.generate(seed), (corosync, "-f"), ours, trace)
 
 
 def fencing_chaos(

@@ -131,6 +131,15 @@ CAMPAIGNS: Final = (
         run_seconds=100,
     ),
     Campaign(
+        "configurations",
+        "daemons",
+        2,
+        daemons.configurations,
+        ("reload accepted", "reload refused", "start refused", "bounce accepted"),
+        needs=(*LAB, "corosync-quorumtool"),
+        run_seconds=30,
+    ),
+    Campaign(
         "fencing-chaos",
         "daemons",
         4,
