@@ -120,6 +120,19 @@ def test_off_discards_managed_save_image(guest: Guest) -> None:
     assert guest.fence("status", "off") == [OFF, 0], "libvirt still gives the reason as saved"
 
 
+def test_off_discards_managed_save_image_of_running_vm(guest: Guest) -> None:
+    """`virsh create` boots a VM beside its image, from which the next start would resume."""
+    guest.start("--paused")
+    guest.file.write_text(guest.virsh("dumpxml", "--inactive", guest.name))  # with its UUID
+    guest.virsh("managedsave", guest.name)
+    guest.virsh("create", str(guest.file))
+    assert guest.virsh("domstate", guest.name) == "running"
+    assert guest.name in guest.virsh("list", "--all", "--with-managed-save")
+    assert guest.fence("off") == [0]
+    assert not processes_of(guest.name)
+    assert guest.name not in guest.virsh("list", "--all", "--with-managed-save")
+
+
 @pytest.mark.parametrize(("action", "state"), [("on", "paused"), ("reboot", "running")])
 def test_only_on_resumes_managed_save_image(guest: Guest, action: str, state: str) -> None:
     guest.start("--paused")
