@@ -3,7 +3,7 @@
 import pytest
 
 from tests.engine.config.test_links import MULTIHOMED_HOST, link, pair
-from tests.engine.config.texts import HOST, RESOLVER, conf, errors_of, read
+from tests.engine.config.texts import HOST, RESOLVER, conf, errors_of, node, read
 from tests.support.cases import in_one_test
 from unisono.engine.config import ConfigErrors, LoadedConfig, load
 
@@ -79,3 +79,11 @@ def test_harmless_mistake_is_ignored_only_as_corosync(kept: str, totem: str, mor
 def test_unsafe_file_is_rejected_as_corosync_too(totem: str, more: str) -> None:
     with pytest.raises(ConfigErrors):
         as_corosync(totem, more)
+
+
+@in_one_test(("expected", "count"), [(3, 1), (4, 0)])
+def test_expected_votes_that_leave_out_the_device_warn(expected: int, count: int) -> None:
+    quorum = f"quorum {{\nexpected_votes: {expected}\ndevice {{\nmodel: net\nvotes: 1\n}}\n}}"
+    nodes = "".join(node(f"192.0.2.{n}", n) for n in (1, 2, 3))
+    warnings = read(conf("", nodes, quorum)).warnings
+    assert sum("less than the 4 votes" in line for line in warnings) == count

@@ -308,6 +308,12 @@ def _device_votes(keys: KeyMap, nodes: tuple[NodeSettings, ...], node_votes: int
                 "quorum.expected_votes - 2" if expected else f"the total must not exceed {U32_MAX}"
             )
             device.error("votes", f"found {votes}; allowed: 0..{max(votes_max, 0)} ({bound})")
+        elif expected and int(expected) < node_votes + votes:
+            reason = (
+                f"{expected} is less than the {node_votes + votes} votes of the nodes and the "
+                "device, so two partitions could be quorate; raise it"
+            )
+            quorum.warning("expected_votes", reason)
         return votes
     if expected:
         device.error("votes", "required if quorum.expected_votes is set")

@@ -93,6 +93,7 @@ def _cannot_start(it: Difference) -> bool:
         is_miscounted = expected and expected - device < 2
     is_bad_device = _has_device(file) and (is_miscounted or any(map(file.get, DEVICE_RIVALS)))
     is_invalid = "system.priority" in file or file["quorum.provider"] != "corosync_votequorum"
+    is_invalid |= "totem.transport" in file and "totem.interface.5.mcastport" in file
     return it.is_refusal and it.is_reload and bool(is_bad_device or is_invalid or _is_odd(file))
 
 
@@ -159,6 +160,29 @@ def _device_votes(it: Difference) -> bool:
     return is_explicit and not has_total and it.expects(_configured_votes(it.file))
 
 
+def _device_above_total(it: Difference) -> bool:
+    total = it.file.get("quorum.expected_votes")
+    if not (_has_device(it.file) and total and it.expects(total)):
+        return False
+    return bool(it.theirs["expected"] >= it.theirs["total"] + it.file["quorum.device.votes"])
+
+
+def _weighted_last_man(it: Difference) -> bool:
+    is_weighted = max(nodes_of(it.file).values()) > 1
+    return it.name == "LastManStanding" and is_weighted and not it.ours[it.name]
+
+
+def _unproven_tie(it: Difference) -> bool:
+    ours = it.ours
+    return (
+        it.name == "Quorate"
+        and ours["AutoTieBreaker"]
+        and ours["total"] == ours["expected"] // 2
+        and (ours["expected"] % 2 == 1 or it.steps[-1].action != "bounce")
+        and not ours["Quorate"]
+    )
+
+
 def _downscale(it: Difference) -> bool:
     has_left = any(step.action == "bounce" for step in it.steps)
     is_enabled = bool(it.steps[0].file.get("quorum.allow_downscale"))
@@ -208,6 +232,9 @@ KNOWN: Final[dict[str, Callable[[Difference], bool]]] = {
     "`two_node` with more nodes": _two_node_with_more_nodes,
     "`two_node` with `auto_tie_breaker`": _two_node_with_tie_breaker,
     "A device with explicit `votes`": _device_votes,
+    "A device and too few `expected_votes`": _device_above_total,
+    "`last_man_standing` and a node with several votes": _weighted_last_man,
+    "A tie with odd votes, or after a start or a reload": _unproven_tie,
     "A clean stop with `allow_downscale`": _downscale,
     "`expected_votes_tracking` or `allow_downscale`, and another total": _tracking,
     "No link 0": _no_first_link,
