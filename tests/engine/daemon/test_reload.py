@@ -462,6 +462,23 @@ async def test_blocked_reload_times_out_without_a_second_thread(ring):
     reader.reloader.close()
 
 
+async def test_repeated_reads_log_the_warnings_of_a_late_file_once(ring):
+    reader, logged = GatedReloader(ring.settings(1), SECONDS_MAX), []
+    files = iter([["old"], ["old"], ["old", "late"], ["old", "late"]])
+    reader.reloader = ConfigReloader(
+        lambda _request: LoadedConfig(reader.settings, next(files)),
+        lambda: reader.settings,
+        reader.on_result,
+        warn=logged.append,
+        loop=asyncio.get_running_loop(),
+    )
+    for ticket in (1, 2, 3, 4):
+        reader.reloader.read(ReadConfiguration(ticket, is_repeated=ticket > 1))
+        await reader.until(ticket)
+    assert logged == ["old", "late"]
+    reader.reloader.close()
+
+
 async def test_unexpected_load_exception_is_reported(ring):
     reader = GatedReloader(ring.settings(1), SECONDS_MAX)
     reader.reloader = ConfigReloader(

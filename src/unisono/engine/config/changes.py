@@ -295,7 +295,7 @@ class ReadConfiguration:
     is_check: bool = False
     """Whether the result is only inspected, in which case no file may be changed."""
     is_repeated: bool = False
-    """Whether the read repeats a pending reload, so that its warnings are not logged again."""
+    """Whether the read repeats a pending reload, so that only new warnings are logged."""
 
 
 @event

@@ -65,7 +65,7 @@ class ConfigReloader:
 
     __slots__ = (
         "_in_progress", "_load", "_loop", "_members", "_on_result", "_running", "_thread",
-        "_timeout_seconds", "_timer", "_waiting", "_warn",
+        "_timeout_seconds", "_timer", "_waiting", "_warn", "_warned",
     )  # fmt: skip
 
     def __init__(
@@ -95,6 +95,8 @@ class ConfigReloader:
         self._on_result = on_result
         self._members = members
         self._warn = warn
+        self._warned: Sequence[str] = ()
+        """The warnings about the file that was read last."""
         self._loop = loop
         self._timeout_seconds = timeout_seconds
         self._waiting: list[ReadConfiguration] = []
@@ -186,8 +188,10 @@ class ConfigReloader:
             problems = find_conflicts(running, reloaded, self._members())
             changes = None if problems else compare(running, reloaded)
             unknown = tuple(unknown_directives(reloaded))
-            if not all(effect.is_repeated for effect in requests):
-                for warning in result.loaded.warnings:
+            known = self._warned if all(effect.is_repeated for effect in requests) else ()
+            self._warned = result.loaded.warnings
+            for warning in self._warned:
+                if warning not in known:
                     self._warn(warning)
         is_refused = result.loaded is not None and changes is None
         for effect in requests:
