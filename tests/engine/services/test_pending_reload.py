@@ -158,6 +158,44 @@ def test_restart_with_the_new_file_leaves_one_quorum(early: tuple[int, ...]) -> 
     assert [site.awaited(n) for n in range(1, 6)] == [None] * 5
 
 
+@in_one_test("restarted", [(1, 2, 3), (1, 2, 3, 4)])
+def test_node_that_restarts_with_the_new_file_keeps_its_votes(restarted: tuple[int, ...]) -> None:
+    """The others expect fewer votes, and a newcomer normally adopts that number."""
+    site = vetoed(FIVE, seven := file("1" * 7), 1, 2, 3, 4)
+    for number in restarted:
+        site.boot(number)
+        assert site.quorate([1, 2, 3, 4, 5]) == [1, 2, 3, 4, 5]
+    site.write(seven)
+    site.boot(4, 5, 6, 7)
+    assert site.quorate([1, 2, 3], [4, 5, 6, 7]) == [4, 5, 6, 7]
+
+
+def test_node_that_restarts_with_more_votes_does_not_lift_the_joint_quorum() -> None:
+    site = vetoed(FIVE, file("121111"), 2, 6)
+    site.boot(2)
+    assert site.quorate([1, 2, 3, 4, 5]) == [1, 2, 3, 4, 5]
+    site.write(file("121111"), 5)
+    site.boot(2, 5, 6)
+    assert site.quorate([1, 3, 4], [2, 5, 6]) == [2, 5, 6]
+
+
+def test_abandoned_change_leaves_no_expected_votes_behind() -> None:
+    site = vetoed(THREE, FIVE, 1)
+    for number, text in ((1, FIVE), (2, THREE), (1, THREE)):
+        site.write(text, number)
+        site.boot(number)
+        assert site.quorate([1, 2, 3]) == [1, 2, 3]
+    assert (site.awaited(2), site.quorate([2, 3])) == (None, [2, 3])
+
+
+def test_restart_beside_an_invalid_file_adopts_lowered_expected_votes() -> None:
+    site = vetoed(FIVE, INVALID, 1)
+    split(site.bus, [1])
+    assert VotequorumClient(site.bus, 1).execute(ipc.encode_setexpected(1)) == CsError.OK
+    site.boot(2)
+    assert site.quorate([1, 2]) == [1, 2]
+
+
 def test_members_wait_for_the_absent_node_that_had_the_file_first() -> None:
     site = vetoed(FIVE, file("111111"), 5)
     assert site.quorate([1, 2, 3, 4]) == [1, 2, 3, 4]

@@ -304,8 +304,13 @@ class Reload:
         A node that is quorate ignores this, because the sender may be the one that is out of date.
         """
         postponement, body = self.postponement, report.body
-        if "rules" not in body or self._context.find(Votequorum).state.verdict.quorate:
+        state = self._context.find(Votequorum).state
+        if "rules" not in body or state.verdict.quorate:
             return
+        # If this node has started with the new file, the others' expected votes are the old ones.
+        # With those, a minority of the new nodelist would be quorate.
+        if body["rules"].is_new or body["rules"].fingerprint != self._rules().fingerprint:
+            state.keeps_expected = True
         others = [node for node in body["nodes"] if node != self._context.node_id]
         postponement.involve(others[: max(0, NODES_MAX - len(postponement.files))], body["rules"])
         if not body["nodes"]:
@@ -467,6 +472,10 @@ class Reload:
             has_changed = proposal.changes.configured != self._configured or any(
                 report.body["applied"] for report in proposal.reports.values()
             )
+            # A node that ran an abandoned file for a while may have raised the expected votes.
+            state = self._context.find(Votequorum).state
+            is_raised = state.expected_votes > state.configured_votes
+            has_changed |= is_raised and not self.postponement.is_pending
             if has_changed or not proposal.is_automatic:
                 self._apply(proposal.changes, is_fresh=True)
                 self._compare_reports(proposal.reports, decision.removed)

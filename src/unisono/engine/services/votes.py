@@ -93,6 +93,8 @@ class QuorumState:
         """The rules of the files that other nodes may be running, although this node is not."""
         self._rivals_expected = 0
         """The expected votes that an administrator has set since `rivals` changed, or 0."""
+        self.keeps_expected = False
+        """Whether `evaluate` must not lower the expected votes to those of the quorate members."""
         self._is_expected_stale = False
         """Whether `reconfigure` must reset the expected votes even if the file has the same."""
         self._is_cancelled = False
@@ -245,9 +247,11 @@ class QuorumState:
         """Return the newcomers that claim too many votes, each with the votes that it may have.
 
         Such a claim would raise the expected votes for good, and the other nodes would lose quorum
-        when the newcomer leaves. Only a quorate majority of the nodes may overrule a file.
+        when the newcomer leaves. Only a quorate majority of the nodes may overrule a file, and not
+        while it needs a joint quorum, which the correction of the expected votes would lift.
         """
-        if not self.verdict.quorate or 2 * len(self._survivors) <= len(self.settings.nodes):
+        is_majority = 2 * len(self._survivors) > len(self.settings.nodes)
+        if self.rivals or not (self.verdict.quorate and is_majority):
             return {}
         newcomers = {node for node in self.members - self._survivors if self._has_votes_from(node)}
         limits = {
@@ -267,6 +271,8 @@ class QuorumState:
         announced = [self.voters[node] for node in self.members if self._has_votes_from(node)]
         quorate = [voter for voter in announced if voter.was_quorate]
         expected = [voter.expected_votes for voter in quorate or announced]
+        if self.keeps_expected:
+            expected.append(self.expected_votes)
         self._update_expected(max(expected, default=self.all_votes))
         # Survivors resolve a tie as this node does; for newcomers, rely on their quorate flag.
         stays_quorate = any(
@@ -276,7 +282,7 @@ class QuorumState:
         )
         is_tie_broken = self._uses_tie_breaker and (stays_quorate or self._wins_tie())
         self._has_tie_breaker = is_tie_broken and bool(quorate)
-        self.is_collecting = self._is_first = False
+        self.is_collecting = self._is_first = self.keeps_expected = False
         must_wait = self.options.wait_for_all and not quorate and not self._is_cancelled
         self._set_verdict(self._tally(must_wait=must_wait).evaluate())
         has_absent_nodes = len(self.members) < self.expected_votes
