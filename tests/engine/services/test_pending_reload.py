@@ -196,8 +196,15 @@ def test_restart_beside_an_invalid_file_adopts_lowered_expected_votes() -> None:
     assert site.quorate([1, 2]) == [1, 2]
 
 
-def test_members_wait_for_the_absent_node_that_had_the_file_first() -> None:
-    site = vetoed(FIVE, file("111111"), 5)
+@in_one_test("restarts_after", [None, file("111111"), INVALID])
+def test_members_wait_for_the_absent_node_that_had_the_file_first(
+    restarts_after: str | None,
+) -> None:
+    site = vetoed(FIVE, restarts_after or file("111111"), 5)
+    if restarts_after:
+        site.write(file("111111"), 5)
+        site.boot(5)
+        site.quorate([1, 2, 3, 4, 5])
     assert site.quorate([1, 2, 3, 4]) == [1, 2, 3, 4]
     assert site.awaited(1) == [5]
     site.write(file("111111"))

@@ -72,7 +72,12 @@ class Postponement:
     def record(self, reports: Mapping[NodeId, Report], running: QuorumRules) -> None:
         """Remember the files in `reports`. Release 0.5.0 does not describe its own."""
         for node, report in reports.items():
-            self.files[node] = report.body.get("rules", running)
+            rules = report.body.get("rules", running)
+            # A node that has restarted with a new file no longer reports it as new.
+            known = self.files.get(node, rules)
+            if rules.fingerprint != running.fingerprint and known != rules:
+                rules = rules._replace(is_new=True)
+            self.files[node] = rules
 
     def may_end_with(self, own: QuorumRules) -> bool:
         """Return True if this ring may end the reload without the absent participants.
