@@ -365,16 +365,19 @@ static void serve(void)
 		err(1, "%s", address.sun_path);
 	for (int index = 0; index < SOURCES; index++)
 		sources[index].events = POLLIN;
-	for (;; usleep(PAUSE_US)) {
+	for (;;) {
 		if (connect_to_daemon()) {
-			do {
+			while (poll(sources, SOURCES, -1) > 0 && dispatch()) {
 				publish();
 				serve_writer();
 				sources[REQUESTS].events = writer < 0 ? POLLIN : 0;
-			} while (poll(sources, SOURCES, -1) > 0 && dispatch());
-			sources[REQUESTS].revents = 0;
+			}
 		}
 		disconnect();
+		/* Refuse writes until the next attempt. */
+		sources[REQUESTS].events = POLLIN;
+		poll(&sources[REQUESTS], 1, PAUSE_US / 1000);
+		serve_writer();
 	}
 }
 
