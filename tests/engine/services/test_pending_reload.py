@@ -16,9 +16,12 @@ from tests.support.cases import in_one_test
 from unisono._base.errors import CsError, WireError
 from unisono._base.ids import SECOND, NodeId
 from unisono._base.log_events import LogEvent
+from unisono.engine.ring_interface import Multicast
 from unisono.engine.services import ServiceManager
 from unisono.engine.services import reload as reload_module
 from unisono.engine.wire.ipc import votequorum as ipc
+from unisono.engine.wire.service.cfg import KillNode, encode_killnode
+from unisono.engine.wire.service.header import GROUP_SERVICES
 from unisono.engine.wire.service.reload import QuorumRules, Report, decode_reload, encode_report
 
 THREE, FOUR, FIVE = file("111"), file("1111"), file("11111")
@@ -302,6 +305,21 @@ def test_repetitions_do_not_undo_lowered_expected_votes() -> None:
     assert VotequorumClient(site.bus, 1).execute(ipc.encode_setexpected(1)) == CsError.OK
     site.wait()
     assert site.is_quorate(1)
+
+
+@in_one_test("is_killed", [True, False])
+def test_reload_that_removes_one_of_two_awaits_only_a_node_that_may_run(is_killed: bool) -> None:
+    site = Site(file("11"))
+    site.write(file("1"), 1)
+    one, two = node_of(site.bus, 1), node_of(site.bus, 2)
+    if is_killed:
+        one.queue.append(Multicast(GROUP_SERVICES, encode_killnode(KillNode(two.id, b"deleted"))))
+    site.bus.stream_client(1).ask(REQUEST)
+    site.bus.settle()
+    split(site.bus, [1])
+    site.wait()
+    assert (site.sizes()[0], site.is_quorate(1)) == (1, is_killed)
+    assert site.awaited(1) == (None if is_killed else [2])
 
 
 def test_reload_survives_the_node_that_ordered_it() -> None:

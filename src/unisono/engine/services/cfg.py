@@ -140,6 +140,7 @@ class Cfg(Service):
         command, origin = wire.decode_killnode(event.payload), event.origin
         reason = command.reason.decode(errors="replace")
         self.context.on_log(LogEvent.NODE_KILLED, command.node_id, origin, reason)
+        self.reload.on_node_stopping(command.node_id)
         if command.node_id == self.context.node_id:
             message = STOPPED_BY_PEER.format(a=origin, text=reason)
             effect = ShutDown(reason=message, clean=False, status=EXIT_KILLED)
@@ -152,6 +153,7 @@ class Cfg(Service):
             self._exit()
         else:
             self.context.on_log(LogEvent.NODE_SHUT_DOWN, event.origin)
+            self.reload.on_node_stopping(event.origin)
 
     def on_reload_config(self, event: Delivered) -> None:
         """Reload the local configuration without coordinating with other nodes."""

@@ -125,7 +125,7 @@ class Reload:
     __slots__ = (
         "_callbacks", "_context", "_in_doubt", "_number", "_overrides", "_proposals", "_request",
         "_ticket", "_uncoordinated_reads", "_write_ticket", "_writes", "differing", "error",
-        "_configured", "pending", "postponement", "repeat_at", "_repeat_ticket",
+        "_configured", "pending", "postponement", "repeat_at", "_repeat_ticket", "_stopping",
     )  # fmt: skip
 
     def __init__(self, context: ServiceContext) -> None:
@@ -141,6 +141,8 @@ class Reload:
         self.postponement = Postponement(context)
         self.repeat_at: Nanos | None = None
         """The time at which to call `repeat`, or None."""
+        self._stopping: set[NodeId] = set()
+        """The members that have been killed, or have announced their shutdown."""
         self._repeat_ticket = 0
         """The ticket of the read that repeats a pending reload in a mixed ring, or 0."""
         self.error = ""
@@ -352,6 +354,14 @@ class Reload:
 
     # -- membership changes ------------------------------------------------------------------------
 
+    def on_node_stopping(self, node: NodeId) -> None:
+        """Note a member that is not merely cut off, so that an ordered reload need not await it.
+
+        `pvecm delnode` kills a node and reloads before the ring has noticed its absence.
+        """
+        if node in self._context.members:
+            self._stopping.add(node)
+
     def on_membership_change(self, survivors: frozenset[NodeId]) -> None:
         """Postpone all proposals of the previous membership, and retry this node's own."""
         node_id, postponement = self._context.node_id, self.postponement
@@ -370,7 +380,9 @@ class Reload:
         self.repeat_at = None
         request = self._request
         if request is not None and request.number and self._context.all_unisono:
+            request.members -= self._stopping
             postponement.involve(request.members, self._rules())
+        self._stopping.clear()
         self._require_joint_quorum()
         self._share_files()
         if request is not None and request.number:
@@ -607,7 +619,7 @@ class Reload:
         rules = self._rules(result.changes.settings if result.changes else None)
         # The administrator answers for the nodes that were absent when the command was given.
         request = self._own_request(leader, proposal)
-        is_ordered = request is not None and set(request.members) <= set(proposal.members)
+        is_ordered = request is not None and request.members.issubset(proposal.members)
         may_end = is_ordered or self.postponement.may_end_with(rules)
         report.body.update(rules=rules, may_end=may_end, is_refused=result.is_refused)
         self._multicast(encode_report(report))
@@ -722,8 +734,8 @@ class _ReloadRequest:
     __slots__ = ("attempts", "callbacks", "check_ticket", "members", "number", "reports")
 
     def __init__(self, callbacks: list[ReloadCallback], members: tuple[NodeId, ...]) -> None:
-        self.members = members
-        """The members at the first attempt."""
+        self.members = set(members)
+        """The members at the first attempt, except those that are known to have stopped."""
         self.check_ticket = 0
         """The id of the pending read that precedes a reload with Corosync members, or 0."""
         self.callbacks = callbacks
