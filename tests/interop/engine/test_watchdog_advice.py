@@ -79,3 +79,11 @@ def test_advised_setting_ends_the_outage_before_the_watchdog_expires(make_lab: M
 def test_corosync_has_the_same_outage(make_lab: MakeLab) -> None:
     seconds = measure_outage(start(make_lab, "c"), NODES)
     assert PROXMOX_OUTAGE_SECONDS_MAX < seconds < 49.5 + FORMING_SECONDS_MAX
+
+
+def test_setting_is_not_advised_in_a_mixed_ring(make_lab: MakeLab) -> None:
+    lab = make_lab("rc", "knet", totem={"token": 22_500, "failover_timeout": 3_000})
+    lab.form()
+    lab.network.host(1).path("/run/watchdog-mux.sock").touch()
+    (text,) = advice(lab)
+    assert "for 49.5 s" in text and "has no effect while a member runs Corosync" in text
