@@ -51,7 +51,7 @@ FIELDS_WITHOUT_DIRECTIVE = {
     "start_delay_ns", "forming_retransmit_ns", "has_leases",
     "links", "nodes", "transport", "secure", "knet",
     "reason", "keys", "texts", "subsystem", "port", "accepts_unlisted", "bind", "secret",
-    "new_key",
+    "new_key", "allows_readers",
 }  # fmt: skip
 """Fields without a directive: nested settings, derived values and options of embedded members."""
 

@@ -55,6 +55,7 @@ def test_explicit_lack_of_compression_warns_unless_corosync_cannot_join() -> Non
         ("", "ip_dscp: fast", ""),
         (ZLIB, "knet_compression_level: 12", ""),
         ("", link("linknumber: 200"), ""),
+        ("", "", "quorum {\nauto_tie_breaker: 1\ndevice {\nmodel: net\n}\n}"),
         ("", "", "logging {\nlogger_subsys {\nsubsys:\ndebug: on\n}\n}"),
         ("", "", "logging {\nlogging_daemon {\nname:\ndebug: on\n}\n}"),
     ],
@@ -64,6 +65,7 @@ def test_harmless_mistake_is_ignored_only_as_corosync(kept: str, totem: str, mor
     loaded, plain = as_corosync(f"{kept}\n{totem}", more), as_corosync(kept).settings
     assert f"{error}; the value is ignored" in loaded.warnings
     assert (loaded.settings.transport, loaded.settings.logging) == (plain.transport, plain.logging)
+    assert not loaded.settings.quorum.auto_tie_breaker
 
 
 @in_one_test(
@@ -72,6 +74,7 @@ def test_harmless_mistake_is_ignored_only_as_corosync(kept: str, totem: str, mor
         ("knet_compression_model: lzo2", ""),
         (link("knet_transport: sctp"), ""),
         (link("linknumber: 200", "mcastport: 6000"), ""),
+        ("", "quorum {\nauto_tie_breaker: 1\nwait_for_all: 1\ndevice {\nmodel: net\n}\n}"),
         ("", "quorum {\nprovider: votequorum\n}"),
         ("", "quorum {\ntwo_node: 1\ndevice {\nmodel: net\n}\n}"),
     ],

@@ -298,7 +298,12 @@ def _device_votes(keys: KeyMap, nodes: tuple[NodeSettings, ...], node_votes: int
                 f"found {value}, but this option cannot be used with a quorum device; set it "
                 "to 0 or remove quorum.device.model"
             )
-            quorum.error(name, reason)
+            # With these votes, Corosync disables the tie breaker before it looks at the device.
+            is_idle = node_votes % 2 and not quorum.is_enabled("wait_for_all")
+            if name == "auto_tie_breaker" and is_idle:
+                keys.tolerate(quorum, name, reason)
+            else:
+                quorum.error(name, reason)
     expected = quorum.explicit.get("expected_votes")
     if device.has("votes"):
         votes = int(device.explicit["votes"])

@@ -53,8 +53,19 @@ class Difference(NamedTuple):
         return self.steps[-1].action == "reload"
 
     def has_changed(self, *keys: str) -> bool:
-        """Return True if one of the keys has another value than at the start."""
-        return any((self.steps[0].file.get(key) or 0) != (self.file.get(key) or 0) for key in keys)
+        """Return True if one of the keys has another value than a node has started with."""
+        return any(
+            (start.get(key) or 0) != (self.file.get(key) or 0)
+            for start in self._starts
+            for key in keys
+        )
+
+    def has_started_with(self, *keys: str) -> bool:
+        return any(start.get(key) for start in self._starts for key in keys)
+
+    @property
+    def _starts(self) -> list[File]:
+        return [step.file for step in self.steps if step.action != "reload"]
 
     def expects(self, votes: int) -> bool:
         """Return True if this follows from our expecting `votes`, which Corosync does not."""
@@ -106,11 +117,11 @@ def _is_odd(file: File) -> bool:
 
 
 def _would_split(it: Difference) -> bool:
-    start, file = it.steps[0].file, it.file
+    file = it.file
     keys = ["totem.transport", "totem.interface.0.mcastport"]
     if _has_device(file) or file.get("totem.transport") == "udp":
         keys.append("totem.cluster_name")
-    replaces_downscale = _has_device(file) and start.get("quorum.allow_downscale")
+    replaces_downscale = _has_device(file) and it.has_started_with("quorum.allow_downscale")
     return it.is_refusal and it.is_reload and bool(it.has_changed(*keys) or replaces_downscale)
 
 
@@ -185,14 +196,13 @@ def _unproven_tie(it: Difference) -> bool:
 
 def _downscale(it: Difference) -> bool:
     has_left = any(step.action == "bounce" for step in it.steps)
-    is_enabled = bool(it.steps[0].file.get("quorum.allow_downscale"))
+    is_enabled = it.has_started_with("quorum.allow_downscale")
     return is_enabled and has_left and it.expects(_configured_votes(it.file))
 
 
 def _tracking(it: Difference) -> bool:
-    start = it.steps[0].file
-    tracks = start.get("quorum.expected_votes_tracking") or start.get("quorum.allow_downscale")
-    return bool(tracks) and it.expects(max(_configured_votes(step.file) for step in it.steps))
+    tracks = it.has_started_with("quorum.expected_votes_tracking", "quorum.allow_downscale")
+    return tracks and it.expects(max(_configured_votes(step.file) for step in it.steps))
 
 
 def _no_first_link(it: Difference) -> bool:
