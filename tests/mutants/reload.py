@@ -3,6 +3,8 @@
 from typing import Final
 
 from tests.mutants.mutant import Mutant
+from unisono.engine.services import reload
+from unisono.engine.services.postponed import Postponement
 from unisono.engine.services.reload import Reload
 from unisono.engine.services.votes import QuorumState
 
@@ -73,3 +75,88 @@ FORGOTTEN_VOTE: Final = Mutant(
     "self._doubt(proposal)",
     "pass",
 )
+
+RIVALS: Final = "(self.doubt, self.former, own, *others)"
+POSTPONED: Final = (
+    Mutant(
+        "veto-is-final",
+        "A vetoed reload is never repeated.",
+        Reload,
+        "_schedule_repeat",
+        "self.postponement.is_pending and context.is_synced",
+        "False",
+    ),
+    Mutant(
+        "reload-never-ends",
+        "A reload stays pending after the files have agreed, and applies later edits.",
+        Postponement,
+        "end",
+        "self.files.clear()",
+        "pass",
+    ),
+    Mutant(
+        "refusal-is-postponed",
+        "A refused change stays pending.",
+        reload,
+        "find_obstacles",
+        "if is_refused and not",
+        "if False and not",
+    ),
+    Mutant(
+        "invalid-file-costs-quorum",
+        "A node whose file is invalid needs a quorum under a file that lists no node.",
+        Reload,
+        "_vote",
+        "self._rules(result.changes.settings if result.changes else None)",
+        "self._rules(result.changes.settings) if result.changes else _NO_QUORUM",
+    ),
+    Mutant(
+        "added-votes-bind-nobody",
+        "A node whose file is late ignores the votes that the others' files add.",
+        Postponement,
+        "rivals",
+        RIVALS,
+        "(self.doubt, self.former, own)",
+    ),
+    Mutant(
+        "own-file-binds-nobody",
+        "A node ignores its own file, unless that adds votes.",
+        Postponement,
+        "rivals",
+        RIVALS,
+        "(self.doubt, self.former, *others)",
+    ),
+    Mutant(
+        "former-rules-are-forgotten",
+        "A minority that has applied a pending reload counts votes by the new file alone.",
+        Postponement,
+        "rivals",
+        RIVALS,
+        "(self.doubt, own, *others)",
+    ),
+    Mutant(
+        "restart-forgets-the-reload",
+        "A node that restarts does not learn of the pending reload before it counts votes.",
+        Reload,
+        "on_extension",
+        "self._adopt_files(message)",
+        "pass",
+    ),
+    Mutant(
+        "late-files-end-the-reload",
+        "Members whose copies are all late end the reload without the node that had the file.",
+        Postponement,
+        "may_end_with",
+        " and not is_behind",
+        "",
+    ),
+    Mutant(
+        "outsider-keeps-its-settings",
+        "A node that was cut off throughout a postponed reload never follows it.",
+        Reload,
+        "_update_postponement",
+        "postponement.remember_outsiders()",
+        "pass",
+    ),
+)
+"""The rules of a pending reload. test_reload_mutants catches them."""

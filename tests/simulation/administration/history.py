@@ -1,6 +1,7 @@
 """The generator of administrative histories, and their reductions for the shrinker."""
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
+from itertools import combinations
 from random import Random
 from typing import Final, NamedTuple
 
@@ -33,6 +34,10 @@ class File(NamedTuple):
     def rules(self) -> "File":
         """The file without its version, which plays no part in quorum."""
         return self._replace(digits=self.digits.rstrip("-"), version=0)
+
+    def has_majority(self, nodes: Collection[NodeId]) -> bool:
+        votes = self.votes
+        return 2 * sum(votes.get(node, 0) for node in nodes) > sum(votes.values())
 
     def __repr__(self) -> str:
         options = [f"{key}={value!r}" for key, value in self._asdict().items() if value][1:]
@@ -86,6 +91,7 @@ class _Administrator:
     def __init__(self, random: Random) -> None:
         self._random = random
         self._uses_two_node = random.random() < 0.5
+        self._earlier: list[File] = []
         self._version = random.choice((0, 1))
         self._faults_max = random.choice((0, 2, 2, 4))
         self.file = self._make_file("1" * random.choice((2, 3, 3, 3, 4, 5)))
@@ -94,6 +100,7 @@ class _Administrator:
         """Distribute a new file, of which some copies go astray, and reload once."""
         random, old = self._random, self.file
         new = self._edit(old)
+        self._earlier.append(old)
         members = tuple(old.votes)
         astray = self._some(members, random.choice((0, 1, 1, 1, 2)))
         if (choice := random.random()) < 0.15:  # a mistake on all nodes, which is corrected later
@@ -116,15 +123,30 @@ class _Administrator:
             tasks.append([Step("start", added)])
         hosts = tuple(old.votes | new.votes)
         tasks += [[*self._faults(1, hosts)] for _ in range(random.randint(0, self._faults_max))]
+        if self._faults_max and random.random() < 0.8:
+            tasks.append([*self._split(random.choice(self._earlier[-2:]), new)])
         random.shuffle(tasks)
         yield from (step for task in tasks for step in task)
-        if self._faults_max and random.random() < 0.6:  # a node comes back among the newest ones
-            node = random.choice(hosts)
-            yield Step("cut", tuple(sorted({node, *hosts[random.choice((-2, -1)) :]})))
-            yield Step("restart", (node,))
-            yield from [Step("heal")] * (random.random() < 0.7)
         if random.random() < 0.3:
             yield Step("agree", file=self.file)
+
+    def _split(self, old: File, new: File) -> Iterator[Step]:
+        """Cut the hosts, if possible, into a majority of the old file and one of the new."""
+        random, hosts = self._random, sorted(old.votes | new.votes)
+        sides = [
+            side
+            for size in range(1, len(hosts))
+            for side in combinations(hosts, size)
+            if new.has_majority(side) and old.has_majority({*hosts} - {*side})
+        ]
+        if sides:
+            side = random.choice(sides)
+            yield Step("cut", side)
+            yield Step(random.choice(("restart", "restart", "start")), side)
+            if random.random() < 0.3:
+                yield Step("restart", (random.choice([n for n in hosts if n not in side]),))
+            if random.random() < 0.3:
+                yield Step("heal")
 
     def _faults(self, count: int, hosts: tuple[NodeId, ...]) -> Iterator[Step]:
         random = self._random
@@ -145,7 +167,7 @@ class _Administrator:
         random, votes = self._random, file.votes
         spare = [node for node in HOSTS if node not in votes]
         kind = random.choice(["add"] * 3 * bool(spare) + ["remove"] * (len(votes) > 2) + ["votes"])
-        count = random.choice((1, 2))
+        count = random.choice((1, 2, 2))
         if kind == "add":
             votes |= dict.fromkeys(spare[:count], 1)
         elif kind == "remove":

@@ -86,6 +86,10 @@ class Run:
         """The valid files that have existed since all nodes last agreed."""
         self._may_change = False
         """Whether a reload is in progress, or may be pending somewhere."""
+        self._is_announced = False
+        """Whether a reload was ordered since `agree`, and was not refused or lost in restarts."""
+        self._followed: set[NodeId] = set()
+        """The daemons that have applied a file since the last veto."""
         self._waiting: set[NodeId] = set()
         """The daemons that know of a vetoed reload, and so must follow the files."""
         self._concerned: set[NodeId] = set()
@@ -114,6 +118,7 @@ class Run:
                 self._pause(step.pause_ms)
             case Step("reload"):
                 self._reload([n for n in nodes if n in self._running])
+                self._may_change |= step.pause_ms == RACE  # a refusal may be interrupted
                 self._pause(step.pause_ms or 100)
             case Step("cut"):
                 self._cuts.append(frozenset(nodes))
@@ -144,7 +149,7 @@ class Run:
     def _excuse_if_complete(self, host: NodeId, file: File) -> None:
         """Stop waiting if `file` is a further edit, made after the reload may have completed."""
         is_late_copy = any(self._files[n].rules == file.rules for n in self._concerned)
-        if self._agreed_file(self._ring_of(host)) and not is_late_copy:
+        if self._agreed_file(self._ring_of(host)) and (host in self._followed or not is_late_copy):
             self._waiting, self._concerned = set(), set()
 
     def _reload(self, origins: Collection[NodeId]) -> None:
@@ -156,6 +161,8 @@ class Run:
             cluster.reload(origin)
         flaws = {self._files[n].flaw for n in members}
         self._may_change |= bool(flaws - {REFUSED})
+        if members:
+            self._is_announced = flaws != {REFUSED}
         self.events["refused"] += flaws == {REFUSED} and not could_change
         for ring in rings.values():
             if any(self._files[n].flaw == REFUSED for n in ring):
@@ -164,6 +171,7 @@ class Run:
                 self.events["vetoed"] += 1
                 self._waiting |= ring
                 self._concerned |= ring
+                self._followed -= ring
             else:
                 self._waiting -= ring
         # As in the model, the order has reached its ring before the next step.
@@ -197,8 +205,10 @@ class Run:
         self._heal()
         self._start(listed)
         self._let_rings_form()
-        stale = [n for n, rules in self._running.items() if rules != file.rules]
-        for each in stale:
+        stale = {n for n, rules in self._running.items() if rules != file.rules}
+        # Without a reload, only a restart of all nodes lowers the expected votes.
+        is_unannounced = len(self._recent) > 1 and not self._is_announced
+        for each in sorted(self._running if is_unannounced else stale):
             cluster.kill(each)
         self._poll()
         self._start(listed)
@@ -218,7 +228,7 @@ class Run:
         for each in self._running:
             self._corosync.start(each, file)
         self._corosync.form_rings()
-        self._may_change, self._recent = False, {file.rules}
+        self._may_change, self._is_announced, self._recent = False, False, {file.rules}
 
     def _awaits_removed_nodes(self, file: File) -> bool:
         """Return True if the status asks for a reload, to give up on nodes that cannot return.
@@ -276,6 +286,7 @@ class Run:
             if not host.running:
                 del self._running[each], self._corosync.daemons[each]
                 self._views.pop(each, None)
+                self._is_announced &= self._waiting != {each}
                 self._waiting.discard(each)
                 continue
             assert isinstance(host.services, ServiceManager)
@@ -285,6 +296,9 @@ class Run:
             rules = self._running[each] = File(digits, two_node=settings.quorum.two_node).rules
             if rules != before:
                 self._note(f"node {each} applies {rules}")
+                self._followed.add(each)
+                if each in self._waiting and not self._cuts:  # as if the reload had come on time
+                    self._corosync.reload(each, self._files, self._ring_of(each))
                 if not self._may_change:
                     self._fail(UNORDERED_CHANGE, f"node {each} applied {rules} without a reload")
 
@@ -335,7 +349,7 @@ class Run:
         self._overlap_ns = self._overlap_ns + POLL_NS if is_split else 0
         if self._overlap_ns > OVERLAP_NS and self.cluster.now >= self._formed_at:
             # Files that differ without any reload are a listed limit.
-            if not self._may_change or self._corosync.may_split:
+            if not self._is_announced or self._corosync.may_split:
                 self._overlap_ns = 0
             else:
                 self._fail(TWO_QUORUMS, "Corosync would have at most one")
