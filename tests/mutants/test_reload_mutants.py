@@ -100,7 +100,7 @@ def test_reboot_after_two_late_additions_leaves_one_ring() -> None:
 @pytest.mark.mutant
 @pytest.mark.parametrize("name", sorted(MUTANTS.keys() - CASES.keys()))
 def test_directed_test_catches_the_mutant(name: str) -> None:
-    with MUTANTS[name].applied(), pytest.raises(AssertionError):
+    with MUTANTS[name].applied(), pytest.raises((AssertionError, ExceptionGroup)):
         DIRECTED[name]()
 
 

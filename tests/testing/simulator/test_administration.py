@@ -6,6 +6,7 @@ from tests.simulation.administration.corosync import Corosync
 from tests.simulation.administration.history import File, History, Step, draw_history
 from tests.simulation.administration.run import Run
 from unisono._base.ids import NodeId
+from unisono.testing.simulator.checkers import Violation
 
 THREE, FIVE = File("111"), File("11111")
 
@@ -34,3 +35,21 @@ def test_one_new_file_raises_the_expected_votes_of_corosync(is_reloaded: bool) -
     for node in map(NodeId, (2, 4, 5)):
         corosync.start(node, FIVE)
     assert corosync.may_split != is_reloaded
+
+
+@pytest.mark.long
+@pytest.mark.xfail(
+    raises=pytest.RaisesExc(Violation, match="^two quorate rings: "),
+    strict=True,
+    reason="node 1 keeps the lower expected votes of the ring that it joined after its restart",
+)
+def test_restarted_node_needs_a_quorum_under_its_own_new_file() -> None:
+    steps = (
+        Step("write", (2, 4, 5), FIVE),
+        Step("reload", (2,), pause_ms=2_000),
+        Step("write", (1,), FIVE),
+        Step("restart", (1,)),
+        Step("cut", (1, 3)),
+        Step("restart", (2, 4, 5)),
+    )
+    Run(History(1, "udpu", THREE, steps)).execute()
