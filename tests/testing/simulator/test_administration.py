@@ -6,7 +6,6 @@ from tests.simulation.administration.corosync import Corosync
 from tests.simulation.administration.history import File, History, Step, draw_history
 from tests.simulation.administration.run import Run
 from unisono._base.ids import NodeId
-from unisono.testing.simulator.checkers import Violation
 
 THREE, FIVE = File("111"), File("11111")
 
@@ -38,11 +37,6 @@ def test_one_new_file_raises_the_expected_votes_of_corosync(is_reloaded: bool) -
 
 
 @pytest.mark.long
-@pytest.mark.xfail(
-    raises=pytest.RaisesExc(Violation, match="^two quorate rings: "),
-    strict=True,
-    reason="node 1 keeps the lower expected votes of the ring that it joined after its restart",
-)
 def test_restarted_node_needs_a_quorum_under_its_own_new_file() -> None:
     steps = (
         Step("write", (2, 4, 5), FIVE),
