@@ -5,7 +5,8 @@ import pytest
 from tests.simulation.administration.corosync import Corosync
 from tests.simulation.administration.history import File, History, Step, draw_history
 from tests.simulation.administration.run import Run
-from unisono._base.ids import NodeId
+from unisono._base.ids import MS, SECOND, Nanos, NodeId
+from unisono.engine.net.links.path_mtu import PathMtu
 
 THREE, FIVE = File("111"), File("11111")
 
@@ -14,6 +15,14 @@ THREE, FIVE = File("111"), File("11111")
 @pytest.mark.parametrize("seed", [5, 6, 8])
 def test_generated_history_keeps_all_promises(seed: int) -> None:
     Run(draw_history(seed)).execute()
+
+
+def test_added_node_leaves_no_timer_due_for_ever() -> None:
+    """More nodes stretch the interval of the path MTU check, whose timer may be set already."""
+    path = PathMtu(mtu_bytes=0, interval_ns=30 * SECOND)
+    path._confirmed, path._check_at = 1_000, Nanos(MS)
+    path.due_probes(0, Nanos(MS), with_heartbeat=False)
+    assert path.deadline is None or path.deadline > MS
 
 
 def test_printed_history_can_be_pasted_into_a_test() -> None:

@@ -220,15 +220,16 @@ class PathMtu:
         `frames` is the total number of frames sent to the peer, and `with_heartbeat` says whether
         a heartbeat is about to be sent anyway.
         """
-        if with_heartbeat or (self._check_at is not None and self._check_at <= now):
+        # A due timer is never held back, or it would stay due after a reload has added nodes.
+        is_due = self._check_at is not None and self._check_at <= now
+        is_allowed = now - self._polled_at >= stretch(CHECK_NS, self.node_count)
+        if is_due or (with_heartbeat and is_allowed):
             self._start_check(frames, now)
         return self._due_check(now) + self._due_trial(now)
 
     def _start_check(self, frames: int, now: Nanos) -> None:
         """Check the size in use, unless it is verified and the link has been idle."""
         elapsed = now - self._polled_at
-        if elapsed < stretch(CHECK_NS, self.node_count):
-            return
         sent, self._frames, self._polled_at = frames - self._frames, frames, now
         is_busy = sent * CHECK_NS > 2 * IDLE_FRAMES_MAX * elapsed
         interval_ns = stretch(BUSY_CHECK_NS if is_busy else IDLE_POLL_NS, self.node_count)
