@@ -122,15 +122,11 @@ class Postponement:
         """Yield the rules under which this node needs a quorum too, without a tie breaker."""
         own = self.files.get(self._context.node_id)
         others = sorted({rules for rules in self.files.values() if _adds_votes(rules, running)})
-        candidates = (self.doubt, self.former, own, *others)
-        rivals = [each for each in candidates if each and each.fingerprint != running.fingerprint]
-        # A node that has restarted with the new file adopts the old expected votes from its ring.
-        if running._replace(is_new=True) in self.files.values():
-            rivals.append(running)
-        for rules in rivals:
-            yield Electorate(
-                dict(rules.votes), rules.expected, rules.device_votes, is_two_node=rules.is_pair
-            )
+        for rules in (self.doubt, self.former, own, *others):
+            if rules is not None and rules.fingerprint != running.fingerprint:
+                yield Electorate(
+                    dict(rules.votes), rules.expected, rules.device_votes, is_two_node=rules.is_pair
+                )
 
 
 def _adds_votes(rules: QuorumRules, running: QuorumRules) -> bool:
