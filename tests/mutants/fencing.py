@@ -6,7 +6,7 @@ from tests.mutants.mutant import Mutant
 from unisono.fencing.core import decision, inquiry
 from unisono.fencing.core.cluster import Cluster, Tenure
 from unisono.fencing.core.decision import HostState
-from unisono.fencing.core.records import MachineRecords, Records
+from unisono.fencing.core.records import MachineRecord, MachineRecords, Records
 from unisono.fencing.daemon.local_host import LocalHost
 from unisono.fencing.daemon.owners_file import OwnersFile
 from unisono.replication.takeover.evidence import Evidence
@@ -183,36 +183,29 @@ OWNERSHIP: Final = (
 """Mutants that `tests/fencing/core/test_ownership.py` kills."""
 MIGRATIONS: Final = (
     Mutant(
-        "confirmation-ends-migrations",
-        "A confirmation accounts for migrations that its sender had not seen.",
+        "fencing-ends-migrations",
+        "A host that is fenced is taken to have received every migrated VM.",
         MachineRecords,
         "on_power_off",
-        "if not record.migration:",
-        "if True:",
+        "record.clear(node)",
+        "record.supersede_migration()",
     ),
     Mutant(
-        "any-fencing-ends-migrations",
-        "A fencing accounts for a migration that may have followed it.",
-        Cluster,
-        "find_ended_migrations",
-        "evidence.ends(at, at)",
-        "evidence.latest > at",
+        "arrival-ends-migrations",
+        "A migration ends when a host begins to receive the VM, although that may fail.",
+        MachineRecord,
+        "set_state",
+        "previous = self.holders.get(node)",
+        "previous = self.holders.get(node)\n"
+        "    if state is PowerState.MIGRATING:\n        self.supersede_migration()",
     ),
     Mutant(
-        "off-host-received-it",
-        "A VM that has left the cluster is attributed to a host that has been off all along.",
-        MachineRecords,
-        "on_target_off",
-        "if fencing.may_have_run:",
-        "if True:",
-    ),
-    Mutant(
-        "fenced-host-expects-all",
-        "A fencing accounts for a later migration out of the cluster.",
-        Records,
-        "_on_fencing",
-        "self._settle(self.present)",
-        "pass",
+        "heir-is-ignored",
+        "Only the owner's report of a migration counts, although another host has run the VM.",
+        MachineRecord,
+        "migrate_run",
+        "(self.heir or self.owner)",
+        "self.owner",
     ),
 )
 """Mutants that `tests/fencing/core/test_migrations.py` kills."""

@@ -32,7 +32,8 @@ LEVELS = {
     "admin": (ADMIN_LEVELS, Levels(2, 2)),
     "AIS": (ais.LEVELS, Levels(5, 5)),
     "AIS client": (ais.CLIENT_LEVELS, Levels(5, 5)),
-    "fencing group": (fencing.GROUP_LEVELS, Levels(5, 5)),
+    # unisono-fenced stops on all hosts to leave level 5, whose daemons can report a false "off".
+    "fencing group": (fencing.GROUP_LEVELS, Levels(6, 6)),
     "fencing state": (fencing.STATE_LEVELS, Levels(1, 1)),
 }
 """The levels of each format in this tree, and in the previous release."""

@@ -32,7 +32,6 @@ def hosts() -> Iterator[HostState]:
     inside = [presence for presence in Presence if presence is not Presence.OUTSIDE]
     for presence, is_unchanged in product(inside, flags):
         silent = HostState(0, "", presence=presence, is_unchanged=is_unchanged)
-        yield silent._replace(is_target=True)
         for is_holder, is_excluded in product(flags, flags):
             yield silent._replace(is_holder=is_holder, is_excluded=is_excluded)
     yield HostState(0, "", presence=Presence.OUTSIDE)
@@ -43,7 +42,7 @@ def can_continue(host: HostState) -> bool:
     if host.power_state is not PowerState.NONE:
         return host.power_state not in (PowerState.OFF, PowerState.ABSENT)
     cannot_start_vms = host.is_excluded or host.presence is Presence.CONFIRMED
-    return host.is_holder or host.is_target or not cannot_start_vms
+    return host.is_holder or not cannot_start_vms
 
 
 def check(situation: Situation) -> None:

@@ -14,10 +14,11 @@ from tests.fencing.core.test_evidence import ALL, Script
 from tests.fencing.core.test_ownership import BOTH, move, play, restart, unfenceable
 from tests.mutants.fencing import MIGRATIONS
 from tests.simulation.model_cluster import ModelCluster
+from unisono._base.errors import UsageError
 from unisono.fencing.core.backend import Outcome
 from unisono.fencing.core.operations import HostFenced, Operation
 from unisono.fencing.daemon.host_group import HostGroup
-from unisono.fencing.wire.protocol import OFF
+from unisono.fencing.wire.protocol import OFF, ON
 from unisono.replication.takeover.evidence import Reading
 from unisono.replication.takeover.sources import WatchedHost
 
@@ -72,12 +73,20 @@ async def migrate_to_reinstalled_host(s: Script, number: int) -> None:
     assert s.places == [number]
 
 
-async def check_that_only_a_new_fencing_helps(s: Script, number: int) -> None:
+async def check_that_the_vm_must_be_confirmed(s: Script) -> None:
+    """Check that a VM that is off counts as off only on an administrator's word."""
+    assert await s.status() is Outcome.FAILED
+    assert "`unisono fence confirm --vm vm1`" in s.lines[-1]
+    await s.confirmer.confirm_machine("vm1")
+    assert await s.status() is Outcome.IS_OFF
+
+
+async def check_that_no_fencing_helps(s: Script, number: int) -> None:
     await asyncio.sleep(5)
     assert await s.status() is Outcome.FAILED
     s.fence(number)
     await asyncio.sleep(5)
-    assert await s.status() is Outcome.IS_OFF
+    await check_that_the_vm_must_be_confirmed(s)
 
 
 async def check_that_the_vm_is_outside(s: Script) -> None:
@@ -115,7 +124,7 @@ def test_confirmation_in_flight_does_not_cover_a_migration(hosts: int) -> None:
             s.fence(2)
             await asyncio.sleep(5)
             await migrate_to_reinstalled_host(s, 2)
-        await check_that_only_a_new_fencing_helps(s, 2)
+        await check_that_no_fencing_helps(s, 2)
 
     play(script, (), hosts)
 
@@ -131,7 +140,7 @@ def test_fencing_that_is_read_late_does_not_cover_a_migration(hosts: int) -> Non
         await asyncio.sleep(5)
         await migrate_to_reinstalled_host(s, 2)
         s.world.reveal_history()
-        await check_that_only_a_new_fencing_helps(s, 2)
+        await check_that_no_fencing_helps(s, 2)
 
     play(script, (), hosts)
 
@@ -153,8 +162,8 @@ def test_migration_does_not_hold_up_the_other_vms_of_a_fenced_host(hosts: int) -
 
 
 @two_and_three_hosts
-def test_fencing_of_a_silent_target_accounts_for_the_run(hosts: int) -> None:
-    """The history is read right after the migration, to show that the fencing came later."""
+def test_fencing_of_a_silent_target_does_not_end_the_run(hosts: int) -> None:
+    """The hosts cannot tell this from a migration out of the cluster."""
 
     async def script(s: Script) -> None:
         await move(s, 1)
@@ -163,7 +172,7 @@ def test_fencing_of_a_silent_target_accounts_for_the_run(hosts: int) -> None:
         await asyncio.sleep(1)
         s.fence(2)
         await asyncio.sleep(5)
-        assert await s.status() is Outcome.IS_OFF
+        await check_that_the_vm_must_be_confirmed(s)
 
     play(script, (), hosts)
 
@@ -186,7 +195,7 @@ def test_host_that_stays_off_does_not_account_for_a_vm_outside(hosts: int, is_st
 
 
 @pytest.mark.parametrize("is_clean", [False, True])
-def test_fence_agent_accounts_for_a_run_on_a_silent_target(is_clean: bool) -> None:
+def test_fence_agent_does_not_end_a_run_on_a_silent_target(is_clean: bool) -> None:
     async def script(s: Script) -> None:
         await move(s, 1)
         if is_clean:
@@ -195,26 +204,45 @@ def test_fence_agent_accounts_for_a_run_on_a_silent_target(is_clean: bool) -> No
         await move(s, 2)
         await s.lose(2)
         await asyncio.sleep(5)
-        assert await s.status() is Outcome.IS_OFF
+        await check_that_the_vm_must_be_confirmed(s)
 
     with patch.object(History, "read", read_power_state):
         play(script, ())
 
 
-def test_administrator_is_told_which_migrations_a_confirmation_ends() -> None:
+@pytest.mark.parametrize("command", ["confirm", "retire"])
+def test_word_about_a_host_does_not_end_a_migration(command: str) -> None:
     """The hosts cannot tell a VM outside the cluster from one that died on a reinstalled host."""
 
     async def script(s: Script) -> None:
         await move(s, 1)
         s.fence(2)
         await asyncio.sleep(10)
-        assert "migrated" not in s.confirmer.explain("host2")
         await move_outside(s)
-        assert await s.status() is Outcome.FAILED
-        assert "and the VM has not left the cluster" in s.lines[-1]
-        assert "none of them runs outside the cluster: vm1" in s.confirmer.explain("host2")
+        assert "vm1" not in s.confirmer.explain("host2")
+        await getattr(s.confirmer, command)("host2")
+        await check_that_the_vm_is_outside(s)
+        assert "vm1 has migrated" in s.confirmer.explain_machine("vm1")
 
     play(script)
+
+
+@with_and_without_hook
+def test_confirmation_of_a_vm_lasts_until_it_leaves_again(hooks: Collection[int]) -> None:
+    async def script(s: Script) -> None:
+        with pytest.raises(UsageError, match="no request for vm1 waits for a migration"):
+            await s.confirmer.confirm_machine("vm1")
+        await move_outside(s)
+        s.world.stop(s.vm, *s.vm.instances)
+        await s.confirmer.confirm_machine(s.vm.uuid.upper())
+        await restart(s, 1, 2)
+        assert await s.status() is Outcome.IS_OFF
+        assert not unfenceable(s)
+        assert await s.ask(ON) is Outcome.DONE
+        await move_outside(s)
+        await check_that_the_vm_is_outside(s)
+
+    play(script, hooks)
 
 
 def test_earlier_fencing_does_not_account_for_a_vm_outside() -> None:
@@ -245,7 +273,7 @@ def test_renewed_confirmation_does_not_cover_a_later_migration() -> None:
         assert await s.status() is Outcome.FAILED
         s.fence(3)
         await asyncio.sleep(5)
-        assert await s.status() is Outcome.IS_OFF
+        await check_that_the_vm_must_be_confirmed(s)
 
     test_evidence.play(script, is_strict=True)
 
@@ -254,24 +282,26 @@ def test_renewed_confirmation_does_not_cover_a_later_migration() -> None:
     ("way", "hooks"),
     [("stopped", BOTH), ("confirmed", BOTH), ("confirmed", ()), ("retired", BOTH)],
 )
-def test_reinstalled_target_must_be_confirmed_again(way: str, hooks: Collection[int]) -> None:
+def test_confirming_a_reinstalled_target_does_not_end_the_run(
+    way: str, hooks: Collection[int]
+) -> None:
     async def script(s: Script) -> None:
         await empty_and_reinstall(s, 2, way)
         await move(s, 2)
         s.vm.defined.discard(1)
         for _ in range(2):
             assert await s.status() is Outcome.FAILED
-            assert "`unisono fence confirm host2`" in s.lines[-1]
+            assert "`unisono fence confirm --vm vm1`" in s.lines[-1]
             await restart(s, 1)
         s.world.power_off(2)
         await s.confirmer.confirm("host2")
-        assert await s.status() is Outcome.IS_OFF
+        await check_that_the_vm_must_be_confirmed(s)
 
     play(script, hooks)
 
 
 @pytest.mark.parametrize("has_ended", [False, True])
-def test_reinstalled_target_accounts_for_the_run_when_it_joins(has_ended: bool) -> None:
+def test_reinstalled_target_ends_the_run_only_by_reporting_it(has_ended: bool) -> None:
     async def script(s: Script) -> None:
         await empty_and_reinstall(s, 2)
         s.hosts[1].kill()
@@ -281,13 +311,16 @@ def test_reinstalled_target_accounts_for_the_run_when_it_joins(has_ended: bool) 
         if has_ended:
             s.world.stop(s.vm, *s.vm.instances)
         s.boot(2)
+        if has_ended:
+            await asyncio.sleep(5)
+            await check_that_the_vm_must_be_confirmed(s)
         assert await s.ask(OFF) is Outcome.DONE
 
     play(script)
 
 
 @pytest.mark.parametrize("order", [(1, 2), (2, 1)])
-def test_reinstalled_target_accounts_for_the_run_after_a_power_failure(
+def test_migration_stays_open_after_a_power_failure(
     order: tuple[int, int],
 ) -> None:
     """The target may announce itself before the source has contributed its stored table."""
@@ -301,7 +334,7 @@ def test_reinstalled_target_accounts_for_the_run_after_a_power_failure(
         for number in order:
             s.boot(number)
             await asyncio.sleep(3)
-        assert await s.status() is Outcome.IS_OFF
+        await check_that_the_vm_must_be_confirmed(s)
 
     play(script)
 
@@ -380,9 +413,20 @@ def test_run_is_followed_onwards_while_its_owner_is_silent(is_source_lost_first:
         await s.lose(2)
         await s.confirmer.confirm("host2")
         assert await s.status() is Outcome.FAILED
-        assert "host3" in s.lines[-1]
+        assert "confirm --vm vm1" in s.lines[-1]
 
     play(script, ALL, 3)
+
+
+def test_run_that_leaves_the_cluster_while_its_owner_is_silent_stays_open() -> None:
+    async def script(s: Script) -> None:
+        await move_while_source_falls_silent(s)
+        await move_outside(s)
+        await s.lose(2)
+        await s.confirmer.confirm("host2")
+        await check_that_the_vm_is_outside(s)
+
+    play(script)
 
 
 def test_later_confirmation_survives_a_merge_with_an_older_table() -> None:
@@ -393,6 +437,7 @@ def test_later_confirmation_survives_a_merge_with_an_older_table() -> None:
         s.world.power_off(2)
         await asyncio.sleep(1)
         await s.confirmer.confirm("host2")
+        await s.confirmer.confirm_machine("vm1")
         s.hosts[1].kill()
         await restart(s, 3)
         await restart(s, 1)
@@ -421,14 +466,18 @@ def test_vm_outside_the_cluster_is_not_off_until_it_has_returned(hooks: Collecti
     play(script, hooks)
 
 
-def test_vm_that_has_moved_for_good_is_neither_listed_nor_off() -> None:
+def test_vm_that_has_moved_for_good_is_listed_as_on_until_it_is_confirmed() -> None:
     async def script(s: Script) -> None:
         s.hosts[2].kill()
         await move_outside(s)
         s.vm.defined.clear()
         await restart(s, 2)
         assert await s.explain("vm1", 1) is Outcome.FAILED
-        assert await s.list_machines(1) == {"vm2": True}
+        assert await s.list_machines(1) == {"vm1": True, "vm2": True}
+        assert unfenceable(s) == ["vm1"]
+        s.world.stop(s.vm, *s.vm.instances)
+        await s.confirmer.confirm_machine("vm1")
+        assert await s.explain("vm1", 1) is Outcome.IS_OFF
         assert not unfenceable(s)
 
     play(script)
@@ -450,16 +499,11 @@ def test_ordinary_migration_leaves_no_doubt(is_clean: bool) -> None:
 
 
 KILLERS: dict[str, Callable[[], None]] = {
-    "confirmation-ends-migrations": partial(
-        test_confirmation_in_flight_does_not_cover_a_migration, 2
+    "fencing-ends-migrations": partial(test_word_about_a_host_does_not_end_a_migration, "confirm"),
+    "arrival-ends-migrations": partial(
+        test_vm_outside_the_cluster_is_not_off_until_it_has_returned, ()
     ),
-    "any-fencing-ends-migrations": partial(
-        test_fencing_that_is_read_late_does_not_cover_a_migration, 2
-    ),
-    "off-host-received-it": partial(
-        test_host_that_stays_off_does_not_account_for_a_vm_outside, 2, is_strict=False
-    ),
-    "fenced-host-expects-all": test_earlier_fencing_does_not_account_for_a_vm_outside,
+    "heir-is-ignored": test_run_that_leaves_the_cluster_while_its_owner_is_silent_stays_open,
 }
 
 

@@ -1,5 +1,6 @@
 """Tests for the replicated records: operation encoding, snapshots and stale operations."""
 
+import json
 from random import Random
 
 import pytest
@@ -17,6 +18,7 @@ from unisono.fencing.core.operations import (
     HostInventory,
     HostResigned,
     Listing,
+    MachineConfirmed,
     Operation,
     PowerCommand,
     ReleaseRequest,
@@ -26,12 +28,11 @@ from unisono.fencing.core.operations import (
     StoredTable,
     StoreReply,
     StoreRequest,
-    TargetFenced,
     VirtdInventory,
     decode_operation,
     encode_operation,
 )
-from unisono.fencing.core.records import Records, parse_table
+from unisono.fencing.core.records import MachineRecord, Records, parse_table
 from unisono.fencing.core.versions import GROUP_LEVELS, UnsupportedLevel
 
 WEB = Listing("web", "6695eb01-f6a4-8304-79aa-97f2502e193f", PowerState.ON)
@@ -45,7 +46,9 @@ OPERATIONS: tuple[Operation, ...] = (
     CommandResult(1, 9, Outcome.DONE, "", was_stopped=True), ReleaseRequest("key"),
     ConfirmationEnded(2, (0, 1)), StoreRequest(5), StoreReply(5),
     StoredTable(['["host",{"node":4,"name":"host4"}]'], is_last=True),
-    VirtdInventory(3, [WEB]), TargetFenced(2, [(WEB.uuid, 4), ("d\udcffb", 5)]),
+    VirtdInventory(3, [WEB]),
+    HostInventory(7, 5, 0, "host1", [WEB_OFF], migrated=(WEB.uuid,), departures=("mark",)),
+    MachineConfirmed(WEB.uuid, 1),
 )  # fmt: skip
 
 
@@ -57,14 +60,14 @@ def test_operations_round_trip(operation: Operation) -> None:
 @in_one_test(
     "data",
     [
-        b"", b"7", b"[]", b"{}", b'{"Heartbeat": 1}', b"\xff", b'[5, "HostInventory"]',
-        b'[5, "Other"]', b"[[]]", b"[Infinity]", b'["Heartbeat"]',
-        b'[5, "Heartbeat", 1]', b'[5, "StoreReply", "3"]', b'[5, "StoreReply", true]',
+        b"", b"7", b"[]", b"{}", b'{"Heartbeat": 1}', b"\xff", b'[6, "HostInventory"]',
+        b'[6, "Other"]', b"[[]]", b"[Infinity]", b'["Heartbeat"]',
+        b'[6, "Heartbeat", 1]', b'[6, "StoreReply", "3"]', b'[6, "StoreReply", true]',
         b"[" * 100_000,
-        b'[5, "StatusReply", 1, 2, "MAYBE", 0, 0]',
-        b'[5, "StatusReply", 1, 2, [], 0, 0]',
-        b'[5, "HostInventory", 1, 2, 3, "a", [["web", "", 1]], true]',
-        b'[5, "HostInventory", 1, 2, 3, "a", {}, true]',
+        b'[6, "StatusReply", 1, 2, "MAYBE", 0, 0]',
+        b'[6, "StatusReply", 1, 2, [], 0, 0]',
+        b'[6, "HostInventory", 1, 2, 3, "a", [["web", "", 1]], true]',
+        b'[6, "HostInventory", 1, 2, 3, "a", {}, true]',
     ],
 )  # fmt: skip
 def test_malformed_operation_raises_wire_error(data: bytes) -> None:
@@ -230,18 +233,81 @@ def test_merge_learns_which_host_has_run_the_vm_of_an_absent_owner() -> None:
     record = ours.machines.records[WEB.uuid]
     assert (record.owner, record.heir) == (2, 3)
     ours.apply(HostInventory(30, 2, ours.view, "host3", [], migrated=(WEB.uuid,)), 3)
-    assert record.migration
+    assert record.has_left
 
 
-def test_fencing_clears_a_target_only_for_the_migration_that_it_names() -> None:
+def report_migration(records: Records, node: int, mark: str = "first") -> MachineRecord:
+    version = records.hosts[node].version + 1 if node in records.hosts else 1
+    inventory = HostInventory(10 * node, version, records.view, f"host{node}", [WEB_OFF])
+    records.apply(inventory._replace(migrated=(WEB.uuid,), departures=(mark,)), node)
+    return records.machines.records[WEB.uuid]
+
+
+def migrated() -> Records:
+    """Return records in which the VM has left host 2."""
     records = lost()
     announce(records, 2, WEB)
-    records.apply(HostInventory(20, 9, records.view, "host2", [], migrated=(WEB.uuid,)), 2)
-    record = records.machines.records[WEB.uuid]
-    records.apply(TargetFenced(1, [("unknown", 9), (WEB.uuid, 8)]), 2)
-    assert record.suspects == [1]
-    records.apply(TargetFenced(1, [(WEB.uuid, 9)]), 2)
-    assert not record.suspects
+    assert report_migration(records, 2).has_left
+    return records
+
+
+def test_confirmation_ends_only_the_migration_that_it_names() -> None:
+    records = migrated()
+    first = MachineConfirmed(WEB.uuid, records.machines.records[WEB.uuid].run)
+    record = report_migration(records, 2, "second")
+    for confirmation in (first, MachineConfirmed("unknown", record.run)):
+        records.apply(confirmation, 1)
+        assert record.has_left
+    records.apply(MachineConfirmed(WEB.uuid, record.run), 1)
+    assert not record.has_left
+
+
+@in_one_test(("mark", "has_left"), [("first", False), ("second", True)])
+def test_only_another_migration_undoes_a_stored_confirmation(mark: str, has_left: bool) -> None:
+    records, stale = migrated(), migrated()
+    records.apply(MachineConfirmed(WEB.uuid, records.machines.records[WEB.uuid].run), 1)
+    records = parse_table(records.dump_table())
+    records.merge(stale.snapshot())
+    assert report_migration(records, 2, mark).has_left is has_left
+
+
+def test_any_host_can_report_the_migration_of_a_vm_that_was_never_seen_running() -> None:
+    """The first host to list the VM may only have an old definition of it."""
+    records = Records()
+    announce(records, 1, WEB_OFF)
+    assert report_migration(records, 2).has_left
+
+
+def test_earlier_report_of_a_running_vm_does_not_end_a_migration() -> None:
+    """Host 1 may have passed the VM back since, so it has to look again."""
+    records = lost()
+    for node in (2, 1, 2):
+        announce(records, node, WEB)
+    record = report_migration(records, 2)
+    assert record.has_left
+    assert records.machines.find_suspected(1) == (WEB.uuid,)
+    announce(records, 1, WEB)
+    assert (record.has_left, record.owner) == (False, 1)
+
+
+def test_migrated_vm_is_not_evicted_before_idle_ones(monkeypatch: pytest.MonkeyPatch) -> None:
+    records = migrated()
+    monkeypatch.setattr(records_module, "FENCING_MACHINES_MAX", 2)
+    announce(records, 1, *(Listing(name, "", PowerState.OFF) for name in "abc"))
+    assert [*records.machines.find_migrated()] == [WEB.uuid]
+
+
+@in_one_test("suspects", ["[]", "[1,3]"])
+def test_migration_that_the_previous_release_has_stored_stays_open(suspects: str) -> None:
+    fields = f'"owners":[2],"run":1,"suspects":{suspects},"migration":77,"is_expected":true'
+    records = parse_table([f'["machine","{WEB.uuid}",{{"uuid":"{WEB.uuid}",{fields}}}]'])
+    assert [*records.machines.find_migrated()] == [WEB.uuid]
+
+
+def test_open_migration_is_stored_as_one_that_no_host_can_account_for() -> None:
+    """Release 0.5.0 waits for such a VM, whichever hosts it sees return or be fenced."""
+    stored = json.loads(migrated().dump_table()[-1])[2]
+    assert (stored["migration"], stored["is_expected"], stored["suspects"]) == (1, False, [])
 
 
 def test_relayed_inventory_describes_the_host_with_fence_virtd() -> None:

@@ -1,6 +1,7 @@
 """Rules that explain why unisono-aisd or unisono-fenced cannot serve, based on its status."""
 
 from collections.abc import Iterator
+from shlex import quote
 from typing import Any, Final
 
 from unisono.cli.doctor.report import Commands, Finding, Report, report_running
@@ -85,7 +86,9 @@ def examine_fencing(status: dict[str, Any], commands: Commands) -> Report:
     blockers = list(_check_host(fencing, commands))
     problems = list(_check_missing_interfaces(fencing))
     cluster = fencing.get("cluster")
-    if count := fencing.get("unfenceable"):
+    migrated = (cluster or {}).get("migrated", ())
+    problems += map(_describe_migration, migrated)
+    if (count := fencing.get("unfenceable", 0)) > len(migrated):
         remedy = _RECOVER_HOSTS if cluster else _DECLARE_SINGLE_HOST
         problems.append(
             Finding(f"{count} VM(s) cannot be fenced", f"{_LIST_UNFENCEABLE}. {remedy}")
@@ -117,6 +120,13 @@ def examine_fencing(status: dict[str, Any], commands: Commands) -> Report:
         text = f"The libvirt hook is installed but not active: {hook['problem']}"
         problems.append(Finding(text, f"Run `{install}` again"))
     return report_running(blockers, problems, notes)
+
+
+def _describe_migration(name: str) -> Finding:
+    return Finding(
+        f"{name} cannot be fenced: it has migrated, and no host has reported it running since",
+        f"Migrate it back, or run `unisono fence confirm --vm {quote(name)}` if it is off",
+    )
 
 
 def _check_cluster(cluster: dict[str, Any]) -> Iterator[Finding]:

@@ -52,7 +52,7 @@ ACTIONS: Final = {
     "reboot": "power-cycle a VM",
     "check": "diagnose the path to the hosts without affecting any VM",
     "confirm": "confirm that a lost host is powered off, for the fencing daemons and the replicas "
-    "on this host (as root)",
+    "on this host, or with --vm, that a VM that has migrated is off (as root)",
     "retire": "declare that a lost host will stay powered off (as root, on a host in cluster mode)",
     "hook": "install, remove or show the status of the libvirt hook (likewise)",
     "versions": "show the release of each host's daemon (on a host in cluster mode)",
@@ -66,6 +66,10 @@ def run(arguments: Sequence[str]) -> int:
     namespace = arguments_parser.parse_intermixed_args(arguments)  # allow options before MACHINE
     if namespace.action == "hook" and namespace.machine not in hook.OPERATIONS:
         arguments_parser.error(f"hook requires one of: {', '.join(hook.OPERATIONS)}")
+    if namespace.vm is not None:
+        if namespace.action != "confirm" or namespace.machine:
+            arguments_parser.error("--vm goes with confirm, instead of the name of a host")
+        namespace.action, namespace.machine = "confirm vm", namespace.vm
     if (namespace.action in ("list", "versions") and namespace.machine) or (
         namespace.action not in ("list", "versions", "check") and not namespace.machine
     ):
@@ -107,6 +111,7 @@ def parser() -> CommandParser:
         help="name or UUID of the VM; for confirm and retire, the name of the host; "
         "for hook, one of install, remove and status",
     )  # fmt: skip
+    parser.add_argument("--vm", metavar="NAME", help="with confirm: name or UUID of a migrated VM")
     parser.add_argument(
         "--yes",
         action="store_true",

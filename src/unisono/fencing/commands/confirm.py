@@ -1,8 +1,8 @@
-"""`unisono fence confirm` and `retire`: let an administrator vouch for a lost host.
+"""`unisono fence confirm` and `retire`: let an administrator vouch for a lost host or a VM.
 
 A confirmation goes to everything on this machine that may be waiting for it: each unisono-fenced,
-and the replicas on one of two nodes. Unless `--yes` is given, the commands explain the consequences
-and prompt first.
+and, for a host, the replicas on one of two nodes. Unless `--yes` is given, the commands explain the
+consequences and prompt first.
 """
 
 import asyncio
@@ -22,6 +22,7 @@ from unisono.fencing.paths import fenced_control_path, find_fenced_instances
 
 QUESTIONS: Final = {
     "confirm": "Have you verified that {} is powered off?",
+    "confirm vm": "Have you verified that {} is not running anywhere?",
     "retire": "Have you made sure that {} is powered off and will stay off?",
 }
 
@@ -36,6 +37,8 @@ class Answers(NamedTuple):
 
 def vouch(command: str, host: str, directory: Path | None, *, is_sure: bool) -> Answers:
     """Confirm or retire `host` for every part that accepts it, prompting unless `is_sure`.
+
+    With the command "confirm vm", `host` is the name or UUID of a VM instead.
 
     Raises:
         ControlError: If the user declines, or no part accepts it.
@@ -57,7 +60,8 @@ def vouch(command: str, host: str, directory: Path | None, *, is_sure: bool) -> 
         )
         for each in ([directory] if directory else [None, *find_fenced_instances()])
     }
-    parts["replicas"] = partial(_ask_pair, find_instance(directory))
+    if command != "confirm vm":
+        parts["replicas"] = partial(_ask_pair, find_instance(directory))
     ready = {
         name: found for name, ask in parts.items() if (found := attempt(name, partial(ask, host)))
     }
@@ -84,7 +88,9 @@ def _prompt(consequences: list[str], question: str) -> None:
 
 def _ask_daemon(command: str, directory: Path | None, host: str) -> tuple[str, Callable[[], str]]:
     """Return the consequences for a fencing daemon, and a function that brings them about."""
-    send = partial(send_command, directory, command, host=host)
+    send = partial(
+        send_command, directory, command, **{"vm" if command == "confirm vm" else "host": host}
+    )
     return send()["text"], lambda: send(is_sure=True)["text"]
 
 

@@ -4,8 +4,9 @@ A backend reports a VM as off only after observing that state. An incomplete inv
 such, and the absence of a VM from it proves nothing.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from enum import Enum
+from types import MappingProxyType
 from typing import Final, NamedTuple, Protocol
 
 DISCARD: Final = 256
@@ -49,6 +50,10 @@ class Inventory(NamedTuple):
     """Identities of the VMs, listed or not, whose last run here ended without a migration."""
     migrated: frozenset[str] = frozenset()
     """Identities of the VMs, listed or not, whose last run here is known to have migrated."""
+    departures: Mapping[str, str] = MappingProxyType({})
+    """For those VMs, a mark that differs for each migration. A confirmation covers only one mark,
+    so it should survive a restart, but must change if a later migration could have gone unseen.
+    """
 
 
 class Outcome(Enum):

@@ -38,6 +38,8 @@ from unisono.replication.keys import GroupKeys
 from unisono.replication.takeover.sources import make_sources
 
 CLOSE_SECONDS_MAX: Final = 5.0
+MIGRATED_NAMES_MAX: Final = 32
+"""The number of migrated VMs that the status names."""
 VOTE_RETRY_SECONDS: Final = 0.5
 VOTE_SECONDS_MAX: Final = 6.0
 """Time after which a shutdown must have been vetoed or abandoned. A vote lasts up to 5 s."""
@@ -147,6 +149,7 @@ class ClusterMode:
         hosts = self._group.cluster.records.hosts.values()
         known = self.backend.known_hosts().values()
         blocking = {host.node for _, each in self.backend.find_blocked().values() for host in each}
+        migrated = self._group.cluster.records.machines.find_migrated()
         absent = [host for host in known if host.presence in (Presence.NO_DAEMON, Presence.LOST)]
         return {
             "answers": self._group.is_available,
@@ -155,6 +158,7 @@ class ClusterMode:
             "hosts_lost": sum(host.record.node in blocking for host in absent),
             "storage_error": self._group.file.error,
             "unfenceable": len(self.backend.find_unfenceable()),
+            "migrated": sorted(vm.name for vm in migrated.values())[:MIGRATED_NAMES_MAX],
             "hosts_guarded": sum(host.is_guarded for host in hosts),
             "hosts_without_daemon": sum(host.presence is Presence.NO_DAEMON for host in known),
             "hosts_unaccounted": sum(
@@ -214,6 +218,10 @@ async def _execute(request: object, confirmer: Confirmer, hook: HookService) -> 
             return {"text": await confirmer.retire(host)}
         case {"command": "confirm" | "retire" as command, "host": str(host)}:
             return {"text": confirmer.explain(host, is_retiring=command == "retire")}
+        case {"command": "confirm vm", "vm": str(vm), "is_sure": True}:
+            return {"text": await confirmer.confirm_machine(vm)}
+        case {"command": "confirm vm", "vm": str(vm)}:
+            return {"text": confirmer.explain_machine(vm)}
         case {"command": "admit", "name": str(name), "uuid": str(uuid)}:
             await hook.admit(name, uuid)
             return {}

@@ -608,8 +608,8 @@ class HostGroup:
             vm.identity for vm in report.machines if vm.power_state is PowerState.ON
         )
         inventory = HostInventory(
-            cluster.incarnation, 0, cluster.records.view, cluster.name_of(cluster.node), *report,
-            standing=tenure.standing, held=tuple(sorted(held)),
+            cluster.incarnation, 0, cluster.records.view, cluster.name_of(cluster.node),
+            **report._asdict(), standing=tenure.standing, held=tuple(sorted(held)),
             nodes=tuple(sorted(cluster.expected_nodes)),
         )  # fmt: skip
         if self._has_resigned or (inventory == self._announced and not checked):

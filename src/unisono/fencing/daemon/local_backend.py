@@ -8,7 +8,8 @@ Corresponds to libvirt.c and virt.c in fence-agents' agents/virt/server.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from types import MappingProxyType
 from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
@@ -56,6 +57,7 @@ class _Scan(NamedTuple):
     migrating: frozenset[str] = frozenset()
     ended: frozenset[str] = frozenset()
     migrated: frozenset[str] = frozenset()
+    departures: Mapping[str, str] = MappingProxyType({})
 
 
 class LocatedVm(NamedTuple):
@@ -411,7 +413,8 @@ def _merge(scans: Sequence[_Scan]) -> Inventory:
         running,
         *(scan.ended for scan in scans),  # it may have moved between these hypervisors
     )
-    return Inventory(tuple(machines), errors, saved, migrating, ended, migrated)
+    departures = {key: "".join(scan.departures.get(key, "") for scan in scans) for key in migrated}
+    return Inventory(tuple(machines), errors, saved, migrating, ended, migrated, departures)
 
 
 async def _scan_hypervisor(hypervisor: Hypervisor) -> _Scan:

@@ -5,8 +5,9 @@ since that inventory was begun. While the hook is active, the host can run no ot
 """
 
 import asyncio
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from itertools import count
+from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from unisono.fencing.core.backend import Inventory
@@ -29,6 +30,7 @@ class Report(NamedTuple):
     is_guarded: bool
     ended: tuple[str, ...]
     migrated: tuple[str, ...]
+    departures: tuple[str, ...]
 
 
 class Scan(NamedTuple):
@@ -39,7 +41,8 @@ class Scan(NamedTuple):
     changes_before: int
     changes_after: int
     ended: frozenset[str] = frozenset()
-    migrated: frozenset[str] = frozenset()
+    migrated: Mapping[str, str] = MappingProxyType({})
+    """The mark of each migration, by identity."""
 
     def state_of(self, identity: str) -> PowerState:
         """Return a VM's state. An incomplete scan can show only that it is on."""
@@ -90,9 +93,10 @@ class LocalHost:
         is_guarded = self._guarding_hook is not None and self._guarding_hook == self._hook()
         ended, migrated = (
             tuple(sorted(each - self._admitted.keys())[:FENCING_HOST_MACHINES_MAX])
-            for each in (self._latest.ended, self._latest.migrated)
+            for each in (self._latest.ended, self._latest.migrated.keys())
         )
-        return Report(machines, self._latest.is_complete, is_guarded, ended, migrated)
+        marks = tuple(self._latest.migrated[identity] for identity in migrated)
+        return Report(machines, self._latest.is_complete, is_guarded, ended, migrated, marks)
 
     async def scan(self) -> Scan:
         """Read the hypervisors, and update the report unless a later scan has already done so."""
@@ -111,7 +115,7 @@ class LocalHost:
             changes,
             self._changes,
             inventory.ended,
-            inventory.migrated,
+            {key: inventory.departures.get(key, "") for key in inventory.migrated},
         )
         if tick > self._latest_tick:
             self._latest, self._latest_tick = scan, tick

@@ -65,6 +65,9 @@ LOG_TAIL_BYTES: Final = 32_768
 _LOG_EVENT: Final = re.compile(
     rb"^\d{4}-\S+ \S+: (starting up|initiating migration|shutting down, reason=\w+)", re.MULTILINE
 )
+_LOG_DEPARTURE: Final = re.compile(
+    rb"^(\d{4}-\S+ \S+): shutting down, reason=migrated", re.MULTILINE
+)
 _DOMAIN_0_UUID: Final = "00000000-0000-0000-0000-000000000000"
 """UUID of Xen's Domain-0, which is listed as a VM but must never be fenced."""
 _ENDINGS: Final = {
@@ -171,6 +174,8 @@ class LibvirtHypervisor:
         libvirt reports such a domain as paused for migration.
         """
         self._rescan: asyncio.Task[list[Domain]] | None = None
+        self._departures: dict[str, str] = {}
+        """The marks of the migrations, by UUID. Each event that outdates one replaces the dict."""
         self._endings: dict[str, Ending] = {}
         """How each domain stopped while connected. A transient one leaves no state behind."""
         self._with_image: dict[str, str] = {}
@@ -329,9 +334,13 @@ class LibvirtHypervisor:
         ]
 
     async def _read_inventory(self) -> Inventory:
-        found = await self._list()
+        marks, found = self._departures, await self._list()
         saved = Condition.MANAGED_SAVE, Condition.SAVED
         endings = self._endings | {domain.uuid: domain.ending for domain in found}
+        migrated = frozenset(uuid for uuid, end in endings.items() if end is Ending.MIGRATED)
+        if unmarked := migrated - marks.keys():
+            is_local = self._pid_files is not None
+            marks |= await self._call(self._queries, mark_migrations, unmarked, is_local)
         return Inventory(
             tuple(
                 Machine(d.name or d.uuid, d.uuid, d.condition is not Condition.OFF) for d in found
@@ -340,7 +349,8 @@ class LibvirtHypervisor:
             saved=frozenset(d.uuid for d in found if d.condition in saved),
             migrating=frozenset(d.uuid for d in found if d.is_migrating) - self._restored,
             ended=frozenset(uuid for uuid, ending in endings.items() if ending is Ending.HERE),
-            migrated=frozenset(uuid for uuid, end in endings.items() if end is Ending.MIGRATED),
+            migrated=migrated,
+            departures={uuid: marks[uuid] for uuid in migrated},
         )
 
     async def _examine(self, machine: Machine) -> tuple[str | None, Migration | None]:
@@ -400,6 +410,7 @@ class LibvirtHypervisor:
             self._epoch, self._error_message = epoch + 1, f"connection lost: {reason}"
             self._log_message(f"{self.location}: {self._error_message}")
             self._endings.clear()
+            self._departures = {}
             self._with_image.clear()
             self._restored.clear()
             self._attempted_at = self._loop.time()
@@ -509,6 +520,9 @@ class LibvirtHypervisor:
 
     def _note_ending(self, uuid: str, event: int, detail: int) -> None:
         libvirt = self._libvirt
+        if event in (libvirt.VIR_DOMAIN_EVENT_STARTED, libvirt.VIR_DOMAIN_EVENT_STOPPED):
+            kept = self._departures.keys() - {uuid}
+            self._departures = {each: self._departures[each] for each in kept}
         if event == libvirt.VIR_DOMAIN_EVENT_STARTED:
             self._endings.pop(uuid, None)
             self._with_image.pop(uuid, None)
@@ -927,15 +941,29 @@ def find_logged_migrations(count_max: int) -> list[str]:
 
     Nothing else is left of a transient or undefined domain that migrated while nobody listened.
     """
-    paths: list[Path] = []
-    with suppress_unless_exhausted():
-        paths = sorted(LOG_DIRECTORY.glob("*.log"), key=os.path.getmtime)[-count_max:]
     return [
         uuid
-        for path in paths
+        for path in _list_logs(count_max)
         for uuid in map(os.fsdecode, re.findall(rb"-uuid ([-0-9a-f]{36})", _read_last_run(path)))
         if read_logged_reason(path, uuid) == "migrated"
     ]
+
+
+def mark_migrations(
+    _connection: Any, _libvirt: ModuleType, uuids: Collection[str], is_local: bool
+) -> dict[str, str]:
+    """Return the time at which each domain migrated according to its log, or else a random mark."""
+    marks = {uuid: os.urandom(8).hex() for uuid in uuids}
+    for run in map(_read_last_run, _list_logs(ENDINGS_MAX) if is_local else ()):
+        if times := _LOG_DEPARTURE.findall(run):
+            marks |= {uuid: os.fsdecode(times[-1]) for uuid in uuids if uuid.encode() in run}
+    return marks
+
+
+def _list_logs(count_max: int) -> list[Path]:
+    with suppress_unless_exhausted():
+        return sorted(LOG_DIRECTORY.glob("*.log"), key=os.path.getmtime)[-count_max:]
+    return []
 
 
 def _read_last_run(path: Path) -> bytes:

@@ -121,6 +121,8 @@ class QmpHypervisor:
         """The pidfds of the processes that were last seen at the idle end of a migration, each with
         whether it is known to have sent the VM away.
         """
+        self._token = os.urandom(8).hex()
+        """Makes a pidfd unique across restarts, so that it can serve as the mark of a migration."""
         self._stopped: set[int] = set()
         """The pidfds of the processes whose VM this driver has stopped while it ran here."""
         self._users = {0, os.geteuid()}
@@ -170,9 +172,9 @@ class QmpHypervisor:
             if each.is_running or each.descriptor not in self._stopped
         }
         sources = (self._known[each] for each, has_sent in self._handed_over.items() if has_sent)
-        migrated = frozenset(process.machine.identity for process in sources)
+        marks = {each.machine.identity: f"{self._token}/{each.descriptor}" for each in sources}
         errors = tuple(self._unresponsive.values())
-        return Inventory(machines, errors, migrating=migrating, ended=ended, migrated=migrated)
+        return Inventory(machines, errors, frozenset(), migrating, ended, frozenset(marks), marks)
 
     async def stop(self, machine: Machine) -> Stopped:
         """End all of the VM's processes; there are two during a migration within the host."""
