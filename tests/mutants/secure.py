@@ -4,12 +4,12 @@ from typing import Final
 
 from tests.mutants.mutant import Mutant
 from unisono._base.crypto import ReplayWindow
-from unisono.engine.net.ust.context import Session
 from unisono.engine.net.ust.frames import FrameSealer
 from unisono.engine.net.ust.machine import SecureTransport
 from unisono.engine.net.ust.noise import Handshake
 from unisono.engine.net.ust.peer import Handshakes, KeyDistribution, Peer
 from unisono.engine.net.ust.sender_keys import OwnKey, PeerKeys
+from unisono.engine.net.ust.session import Session
 
 SECURE: Final = (
     Mutant(

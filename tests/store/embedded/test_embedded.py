@@ -24,7 +24,7 @@ from unisono._base.errors import ConfigError, UsageError
 from unisono._base.ids import NodeId
 from unisono.engine.core import NodeCore
 from unisono.engine.diagnosis import Observer
-from unisono.engine.net.ust.context import PeersReceived
+from unisono.engine.net.ust.events import PeersReceived
 from unisono.engine.net.ust.wire import Peers
 from unisono.engine.values import Reason
 from unisono.store.embedded import peer_table, running_member

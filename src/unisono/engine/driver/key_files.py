@@ -33,8 +33,7 @@ from unisono.engine.config.settings import (
     SecureSettings,
     Settings,
 )
-from unisono.engine.net.ust.authkeys import Authkey, Authkeys
-from unisono.engine.net.ust.context import Keyring
+from unisono.engine.net.ust.authkeys import Authkey, Authkeys, Keyring
 from unisono.engine.net.ust.noise import KEY_BYTES, StaticKeys
 
 _RETIRED_BYTES_MAX: Final = KEYS_RETIRED_MAX * (2 * KID_BYTES + 1)

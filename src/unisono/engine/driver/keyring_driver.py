@@ -26,7 +26,7 @@ from unisono._os.linux.key_file import (
 from unisono.engine.config.settings import SecureSettings
 from unisono.engine.core import run_effects
 from unisono.engine.net.ust.authkeys import Authkey, Authkeys
-from unisono.engine.net.ust.context import KeyReceived, KeysChanged, SendRecord, SessionEstablished
+from unisono.engine.net.ust.events import KeyReceived, KeysChanged, SendRecord, SessionEstablished
 from unisono.engine.net.ust.member_keys import CommandResult, Effect, Progress, Stored, StoreKeys
 from unisono.engine.net.ust.rotation import Rotation
 from unisono.engine.ring_interface import KeyringDelivered, KeyringRequested, KeyringView, Multicast

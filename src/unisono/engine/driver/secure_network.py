@@ -24,7 +24,8 @@ from unisono.engine.driver.key_files import derive_static_keys, load_authkeys, r
 from unisono.engine.driver.keyring_driver import KeyFiles, KeyringDriver, KeyStore
 from unisono.engine.net.sockets.linked import LinkedTransport
 from unisono.engine.net.sockets.secure_factory import SecureOwner, open_secure_transport
-from unisono.engine.net.ust.context import Context, Keyring
+from unisono.engine.net.ust.authkeys import Keyring
+from unisono.engine.net.ust.context import Context
 from unisono.engine.net.ust.rotation import Rotation
 from unisono.engine.net.ust.sender_keys import CIPHERS
 from unisono.engine.net.ust.wire import BOOT_BYTES

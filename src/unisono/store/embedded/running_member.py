@@ -45,7 +45,7 @@ from unisono.engine.limits import extra_nodes
 from unisono.engine.net.links.events import PeerGone
 from unisono.engine.net.sockets.datagrams import bind_ring_socket, own_address
 from unisono.engine.net.ust.authkeys import Authkey, Authkeys
-from unisono.engine.net.ust.context import (
+from unisono.engine.net.ust.events import (
     PeersReceived,
     SendRecord,
     SessionEstablished,

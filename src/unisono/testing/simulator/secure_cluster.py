@@ -25,13 +25,9 @@ from unisono.engine.config.settings import RingSettings
 from unisono.engine.core import Services
 from unisono.engine.net.links.events import Paused
 from unisono.engine.net.links.link_config import LinkConfig
-from unisono.engine.net.ust.context import (
-    Context,
-    KeyReceived,
-    Keyring,
-    KeysChanged,
-    SessionEstablished,
-)
+from unisono.engine.net.ust.authkeys import Keyring
+from unisono.engine.net.ust.context import Context
+from unisono.engine.net.ust.events import KeyReceived, KeysChanged, SessionEstablished
 from unisono.engine.net.ust.machine import SecureTransport
 from unisono.engine.net.ust.noise import StaticKeys
 from unisono.engine.net.ust.sender_keys import CIPHERS, Aead, Cipher

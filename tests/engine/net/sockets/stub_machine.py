@@ -2,7 +2,7 @@
 
 from unisono.engine.config.settings import UST, LinkSettings, SecureSettings, TransportSettings
 from unisono.engine.net.links.events import Begin, FramesReceived, PathLimit, Transmit
-from unisono.engine.net.ust.context import SessionEstablished
+from unisono.engine.net.ust.events import SessionEstablished
 from unisono.engine.ring_interface import SendAll, SendTo
 
 ENVELOPE = b"\x55"

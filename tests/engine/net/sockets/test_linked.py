@@ -29,7 +29,7 @@ from unisono.engine.net.sockets import link as link_socket
 from unisono.engine.net.sockets import linked
 from unisono.engine.net.sockets.linked import LinkedTransport
 from unisono.engine.net.sockets.secure_factory import connect
-from unisono.engine.net.ust.context import KeysChanged, SessionEstablished
+from unisono.engine.net.ust.events import KeysChanged, SessionEstablished
 from unisono.engine.ring_interface import SendTo
 
 PORT = 25505

@@ -16,7 +16,8 @@ from unisono._base.limits import SECURE_FRAME_BYTES_MAX
 from unisono.engine.config.settings import NodeSettings, Settings
 from unisono.engine.net.sockets.secure_factory import SecureOwner, open_secure_transport
 from unisono.engine.net.sockets.udp import open_transport
-from unisono.engine.net.ust.context import Context, Keyring
+from unisono.engine.net.ust.authkeys import Keyring
+from unisono.engine.net.ust.context import Context
 from unisono.engine.net.ust.sender_keys import CIPHERS
 
 PORT = 25605

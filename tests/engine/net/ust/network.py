@@ -6,7 +6,9 @@ from tests.engine.net.links.network import LinkedNetwork
 from unisono._base.crypto import ClusterKeys, derive
 from unisono._base.ids import MS, NodeId
 from unisono.engine.config.settings import LinkSettings
-from unisono.engine.net.ust.context import Context, KeyReceived, Keyring, SessionEstablished
+from unisono.engine.net.ust.authkeys import Keyring
+from unisono.engine.net.ust.context import Context
+from unisono.engine.net.ust.events import KeyReceived, SessionEstablished
 from unisono.engine.net.ust.machine import SecureTransport
 from unisono.engine.net.ust.noise import StaticKeys
 from unisono.engine.net.ust.sender_keys import CIPHERS

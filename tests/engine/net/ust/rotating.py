@@ -12,15 +12,9 @@ from unisono._base.errors import CsError
 from unisono._base.ids import SECOND, ClientId, Nanos, NodeId
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.core import run_effects
-from unisono.engine.net.ust.authkeys import Authkey, Authkeys
-from unisono.engine.net.ust.context import (
-    Context,
-    KeyReceived,
-    Keyring,
-    KeysChanged,
-    SendRecord,
-    SessionEstablished,
-)
+from unisono.engine.net.ust.authkeys import Authkey, Authkeys, Keyring
+from unisono.engine.net.ust.context import Context
+from unisono.engine.net.ust.events import KeyReceived, KeysChanged, SendRecord, SessionEstablished
 from unisono.engine.net.ust.member_keys import CommandResult, Effect, Progress, Stored, StoreKeys
 from unisono.engine.net.ust.rotation import Rotation
 from unisono.engine.net.ust.sender_keys import CIPHERS

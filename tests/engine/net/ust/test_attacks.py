@@ -6,7 +6,7 @@ from tests.engine.net.ust.network import Network
 from unisono._base.ids import Nanos, NodeId
 from unisono._base.log_events import LogEvent
 from unisono.engine.net.links.events import PeerGone, Shutdown
-from unisono.engine.net.ust.context import SendRecord
+from unisono.engine.net.ust.events import SendRecord
 from unisono.engine.net.ust.wire import Header, PacketType, Peers
 
 MS_PER_SECOND = 1_000

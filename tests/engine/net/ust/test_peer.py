@@ -10,12 +10,14 @@ from unisono._base.crypto import ClusterKeys, derive
 from unisono._base.errors import WireError
 from unisono._base.ids import MS, SECOND, Nanos, NodeId
 from unisono._base.log_events import Log, LogEvent
-from unisono.engine.net.ust.context import SESSION_RENEW_NS, Context, Keyring
+from unisono.engine.net.ust.authkeys import Keyring
+from unisono.engine.net.ust.context import Context
 from unisono.engine.net.ust.cookies import CookieJar, first_mac
 from unisono.engine.net.ust.peer import (
     ALIVE_NS,
     HELLO_GONE_NS,
     HELLO_RETRY_NS_MAX,
+    SESSION_RENEW_NS,
     SILENCE_NS,
     Peer,
 )

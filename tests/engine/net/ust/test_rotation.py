@@ -7,8 +7,9 @@ from tests.support.cases import examples, fuzzed, in_one_test, one_in
 from unisono._base.errors import CsError
 from unisono._base.ids import SECOND, ClientId, Nanos, NodeId
 from unisono._base.log_events import LogEvent
-from unisono.engine.net.ust.authkeys import Authkey, Authkeys
-from unisono.engine.net.ust.context import Context, KeyReceived, Keyring, SendRecord
+from unisono.engine.net.ust.authkeys import Authkey, Authkeys, Keyring
+from unisono.engine.net.ust.context import Context
+from unisono.engine.net.ust.events import KeyReceived, SendRecord
 from unisono.engine.net.ust.member_keys import Effect, MemberKeys, StoreKeys
 from unisono.engine.net.ust.rotation import KeyAssembly, Rotation
 from unisono.engine.net.ust.sender_keys import CIPHERS

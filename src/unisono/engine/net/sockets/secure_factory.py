@@ -12,7 +12,8 @@ from unisono.engine.config.settings import Settings
 from unisono.engine.net.links.link_config import make_link_config
 from unisono.engine.net.sockets.interface import OnLog, Receive
 from unisono.engine.net.sockets.linked import LinkedTransport
-from unisono.engine.net.ust.context import Context, KeyReceived, SessionEstablished
+from unisono.engine.net.ust.context import Context
+from unisono.engine.net.ust.events import KeyReceived, SessionEstablished
 from unisono.engine.net.ust.machine import SecureTransport
 
 OnKeyEvent: TypeAlias = Callable[[SessionEstablished | KeyReceived], None]

@@ -1,7 +1,7 @@
 """A node's authkeys and their roles during key rotation, modelled on Serf's keyring.
 
-Each key has exactly one role, and a removed key never gets one again. The values are immutable, so
-the stored state can be compared with the desired one.
+Each key has exactly one role, and a removed key never gets one again. `Authkeys` is immutable, so
+the stored state can be compared with the desired one. `Keyring` is what handshakes use.
 """
 
 from collections.abc import Iterable
@@ -10,7 +10,6 @@ from typing import Self
 
 from unisono._base.crypto import ClusterKeys, derive
 from unisono._base.limits import KEYS_RETIRED_MAX
-from unisono.engine.net.ust.context import Keyring
 from unisono.engine.wire.service.keyring import KeyState
 
 
@@ -31,6 +30,31 @@ class Authkey:
     def kid(self) -> bytes:
         """The key's fingerprint."""
         return self.keys.kid
+
+
+@dataclass(slots=True)
+class Keyring:
+    """The keys for handshakes, which are initiated with `active` and accepted with any of them."""
+
+    active: ClusterKeys
+    next: ClusterKeys | None = None
+    """The key being installed; all nodes accept it before any node initiates with it."""
+    previous: ClusterKeys | None = None
+    """The former active key, accepted until it is removed because absent nodes still use it."""
+    retired: tuple[bytes, ...] = ()
+    """The fingerprints of removed keys."""
+
+    def find(self, kid: bytes) -> ClusterKeys | None:
+        """Return the key with fingerprint `kid`, or None."""
+        for keys in (self.active, *self.others):
+            if keys.kid == kid:
+                return keys
+        return None
+
+    @property
+    def others(self) -> list[ClusterKeys]:
+        """The keys that are accepted in addition to the active one."""
+        return [keys for keys in (self.next, self.previous) if keys is not None]
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,16 +11,11 @@ from unisono._base.log_events import Log, LogEvent
 from unisono.engine.config.settings import LinkSettings
 from unisono.engine.net.links.events import TOPICS, DatagramBatch, PeerGone, Topic, Transmit
 from unisono.engine.net.links.links import Links, Probe
-from unisono.engine.net.ust.context import (
-    Context,
-    Effect,
-    KeyReceived,
-    PeersReceived,
-    Session,
-    SessionEstablished,
-)
+from unisono.engine.net.ust.context import Context
+from unisono.engine.net.ust.events import Effect, KeyReceived, PeersReceived, SessionEstablished
 from unisono.engine.net.ust.frames import FrameOpener
 from unisono.engine.net.ust.peer import LinkScope, Peer
+from unisono.engine.net.ust.session import Session
 from unisono.engine.net.ust.wire import (
     HEADER_BYTES,
     TAG_BYTES,

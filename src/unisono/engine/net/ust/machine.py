@@ -36,8 +36,8 @@ from unisono.engine.net.links.link_config import LinkConfig
 from unisono.engine.net.links.links import FRAME_UNIT_BYTES, Links
 from unisono.engine.net.links.rejected_packets import Reason
 from unisono.engine.net.ust.channel import Channel
-from unisono.engine.net.ust.context import (
-    Context,
+from unisono.engine.net.ust.context import Context
+from unisono.engine.net.ust.events import (
     Effect,
     KeysChanged,
     Request,

@@ -17,7 +17,7 @@ from unisono._base.ids import ClientId, NodeId
 from unisono._base.log_events import Log
 from unisono.engine.agreement import Agreement, select_version
 from unisono.engine.net.ust.authkeys import Authkey, Authkeys
-from unisono.engine.net.ust.context import KeyReceived, KeysChanged, SendRecord, SessionEstablished
+from unisono.engine.net.ust.events import KeyReceived, KeysChanged, SendRecord, SessionEstablished
 from unisono.engine.ring_interface import KeyringDelivered, KeyringRequested, KeyringView, Multicast
 from unisono.engine.wire.service.keyring import KID_BYTES, KeyAction, KeyCommand, KeyState
 

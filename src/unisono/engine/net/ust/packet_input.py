@@ -19,9 +19,11 @@ from unisono.engine.limits import BAD_PACKET_SOURCES_MAX
 from unisono.engine.net.links.events import Transmit
 from unisono.engine.net.links.rejected_packets import Reason, RejectedPackets, classify, host_of
 from unisono.engine.net.ust.channel import Channel
-from unisono.engine.net.ust.context import Context, Forged, Replayed, UnlistedHello
+from unisono.engine.net.ust.context import Context
 from unisono.engine.net.ust.cookies import NONCE_BYTES, SECRET_BYTES, CookieJar, is_first_mac
+from unisono.engine.net.ust.events import UnlistedHello
 from unisono.engine.net.ust.sender_keys import KeyEpochs
+from unisono.engine.net.ust.session import Forged, Replayed
 from unisono.engine.net.ust.wire import (
     HEADER_BYTES,
     HELLO_BYTES,

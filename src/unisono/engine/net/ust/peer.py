@@ -18,18 +18,12 @@ from unisono._base.errors import WireError
 from unisono._base.ids import MS, SECOND, Nanos, NodeId, earliest
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.limits import stretch
-from unisono.engine.net.ust.context import (
-    SALT_BYTES,
-    SESSION_LINGER_NS,
-    SESSION_OLD_NS,
-    SESSION_RENEW_NS,
-    Context,
-    Session,
-    SessionEstablished,
-)
+from unisono.engine.net.ust.context import Context
 from unisono.engine.net.ust.cookies import COOKIE_LIFETIME_NS, first_mac, open_cookie, second_mac
+from unisono.engine.net.ust.events import SessionEstablished
 from unisono.engine.net.ust.noise import Handshake
 from unisono.engine.net.ust.sender_keys import KEY_SWITCH_NS, OwnKey, PeerKeys
+from unisono.engine.net.ust.session import SALT_BYTES, Session
 from unisono.engine.net.ust.wire import (
     Answer,
     Cookie,
@@ -47,6 +41,12 @@ from unisono.engine.net.ust.wire import (
     encode_payload,
 )
 
+SESSION_RENEW_NS: Final = 120 * SECOND
+"""The session age at which the node with the lower ID starts a new handshake."""
+SESSION_OLD_NS: Final = 180 * SECOND
+"""The session age at which a warning is logged because renewal keeps failing."""
+SESSION_LINGER_NS: Final = 10 * SECOND
+"""How long a session still accepts packets after its successor is confirmed."""
 OWN_HELLO_NS: Final = SECOND
 """When both sides initiate, how long the lower node ID gives precedence to its own HELLO."""
 PENDING_MAX: Final = 4

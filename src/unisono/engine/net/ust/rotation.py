@@ -27,13 +27,8 @@ from unisono.engine.limits import (
     NON_MEMBER_KEY_TRANSFERS_MAX,
 )
 from unisono.engine.net.ust.authkeys import Authkey, Authkeys
-from unisono.engine.net.ust.context import (
-    Context,
-    KeyReceived,
-    KeysChanged,
-    SendRecord,
-    SessionEstablished,
-)
+from unisono.engine.net.ust.context import Context
+from unisono.engine.net.ust.events import KeyReceived, KeysChanged, SendRecord, SessionEstablished
 from unisono.engine.net.ust.member_keys import (
     CommandRejected,
     CommandResult,
