@@ -1,8 +1,13 @@
 """Tests for the daemon's check of the ring's security."""
 
+from contextlib import nullcontext
+from types import SimpleNamespace
 from typing import Any
 
+import pytest
+
 from tests.support.cases import in_one_test
+from unisono.ais.daemon import facilities
 from unisono.ais.daemon.facilities import find_insecurity
 
 
@@ -19,3 +24,20 @@ from unisono.ais.daemon.facilities import find_insecurity
 )
 def test_unauthenticated_transport_is_reported(transport: dict[str, Any], danger: str) -> None:
     assert find_insecurity(None, {"daemon": {"transport": transport}}) == danger
+
+
+@pytest.mark.parametrize(
+    ("kind", "danger"),
+    [
+        (None, ""),
+        ("knet", ""),
+        ("udpu", "transport udpu is unauthenticated"),
+        ("iba", "transport iba is unauthenticated"),
+    ],
+)
+def test_crypto_hash_in_cmap_counts_only_for_knet(
+    kind: str | None, danger: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    keys = SimpleNamespace(text={"totem.transport": kind, "totem.crypto_hash": "sha256"}.get)
+    monkeypatch.setattr(facilities, "CmapClient", lambda _: nullcontext(keys))
+    assert find_insecurity(None, None) == danger

@@ -12,6 +12,7 @@ from unisono._base.limits import CONFIG_BYTES_MAX
 from unisono.fencing.core import configuration
 from unisono.fencing.core.configuration import load, parse_syntax
 from unisono.fencing.core.schema import (
+    SECTIONS,
     BackendSettings,
     KeySettings,
     MulticastSettings,
@@ -252,3 +253,22 @@ def test_cpg_backend_defaults_to_uri_of_libvirt_section() -> None:
     text = """fence_virtd { listener = "multicast"; backend = "cpg"; wait_for_init = "yes"; }
     backends { libvirt { uri = "qemu:///system"; } }"""
     assert load(text, "f").settings.backends[0].locations == ("qemu:///system",)
+
+
+@pytest.mark.parametrize(
+    ("table", "kind", "error"),
+    [("BACKENDS", "backend", KeyError), ("LISTENERS", "listener", AssertionError)],
+)
+def test_kind_without_code_is_not_taken_for_another(
+    table: str, kind: str, error: type[Exception], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A kind that only the schema knows must become neither the null backend nor multicast."""
+    chosen = {"listener": "multicast", "backend": "null"}
+    monkeypatch.setitem(SECTIONS, f"{kind}s.xen", SECTIONS[f"{kind}s.{chosen[kind]}"])
+    keys = " ".join(f'{key} = "{value}";' for key, value in (chosen | {kind: "xen"}).items())
+    text = f"fence_virtd {{ {keys} }}"
+    with pytest.raises(ConfigErrors, match="found xen; allowed: "):
+        load(text, "f")
+    monkeypatch.setattr(configuration, table, ("xen",))
+    with pytest.raises(error, match="xen"):
+        load(text, "f")

@@ -5,6 +5,7 @@ import os
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import ExitStack
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -21,6 +22,7 @@ from unisono._daemon.metrics import Sample
 from unisono._os.linux.control_server import EVERYONE, ControlServer
 from unisono.cli.metrics import measure_fenced
 from unisono.fencing.core.admission import FINGERPRINT_BYTES
+from unisono.fencing.core.schema import BackendSettings
 from unisono.fencing.daemon import local_backend, responder, state_files
 from unisono.fencing.daemon.config_file import read_configuration
 from unisono.fencing.daemon.hypervisors.hypervisor import NullHypervisor
@@ -127,6 +129,19 @@ async def test_service_serves_requests_until_stopped(files: Files, start: Start)
     assert not service.stopped.done()
     service.stop("signal")
     assert service.stopped.result() == 0
+
+
+async def test_unknown_kind_of_hypervisor_is_not_simulated(files: Files) -> None:
+    """The null driver would report a VM as fenced while it keeps running."""
+    read = partial(read_configuration, files.directory / "conf", files.directory)
+    valid = read()
+    settings = replace(valid.settings, backends=(BackendSettings("xen", "xen", ("web",)),))
+    service = FencingService(valid._replace(settings=settings), files.directory, files.log, read)
+    try:
+        with pytest.raises(AssertionError, match="unknown kind of hypervisor 'xen'"):
+            service.start()
+    finally:
+        await service.close()
 
 
 async def test_reload_changes_key_and_keeps_vm_state(files: Files, start: Start) -> None:

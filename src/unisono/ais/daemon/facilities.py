@@ -120,7 +120,7 @@ def find_insecurity(instance: str | None, status: dict[str, Any] | None) -> str:
     with CmapClient(instance) as keys:
         if (kind := keys.text("totem.transport")) == "ust":
             return ""
-        if kind in ("udp", "udpu"):
+        if kind not in ("knet", None):  # knet is the default
             return f"transport {kind} is unauthenticated"
         if crypto_hash := keys.text("totem.crypto_hash"):  # it overrides secauth
             return "totem.crypto_hash is none" if crypto_hash == "none" else ""

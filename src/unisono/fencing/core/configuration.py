@@ -333,9 +333,9 @@ class _Reader:
                 )
 
     def _backend(self, name: str, kind: str, block: Block) -> BackendSettings | None:
-        key = {"libvirt": "uri", "cpg": "uri", "qmp": "path"}.get(kind)
-        if key is None:
+        if kind == "null":
             return BackendSettings(name, kind, (block.text("machines"),))
+        key = {"libvirt": "uri", "cpg": "uri", "qmp": "path"}[kind]
         locations = block.numbered(key)
         if not locations and kind == "cpg":  # as in the example of fence_virt.conf(5)
             parent = self._root.last("backends")
@@ -423,6 +423,7 @@ class _Reader:
                 block.given["address"] = self._resolve(block.text("address"), 6 if is_ipv6 else 4)
             address = _address(block, "::1" if is_ipv6 else "127.0.0.1", is_multicast=False)
             return TcpSettings(address=address, **signed)  # type: ignore[arg-type]  # mixed dict
+        assert kind == "multicast", f"unknown kind of listener {kind!r}"
         return MulticastSettings(
             address=_address(block, GROUP_IPV6 if is_ipv6 else GROUP_IPV4, is_multicast=True),
             interface=block.text("interface"),

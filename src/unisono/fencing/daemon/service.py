@@ -343,7 +343,9 @@ class FencingService:
         if kind == "qmp":
             is_clustered = self._cluster is not None
             return QmpHypervisor(location, self._qmp_locations, is_clustered=is_clustered)
-        return NullHypervisor(location)
+        if kind == "null":  # never the default: it reports VMs as off without touching them
+            return NullHypervisor(location)
+        raise AssertionError(f"unknown kind of hypervisor {kind!r}: expected libvirt, qmp or null")
 
     def _qmp_locations(self) -> list[str]:
         return [location for kind, location in self._hypervisors if kind == "qmp"]
