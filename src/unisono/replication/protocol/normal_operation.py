@@ -237,29 +237,44 @@ class Primary:
         return True
 
     def on_prepare_ok(self, message: PrepareOk, sender: ProcessId) -> None:
-        """Count a backup's acknowledgement."""
+        """Count a backup's acknowledgement, and commit what a majority has now stored.
+
+        For example, the primary has stored up to index 9 and its two backups up to 5 and 4. If the
+        second reports that it has received 9 and stored 7, the disks hold 9, 7 and 5. Two of the
+        three have 7, which becomes the commit index in `ActiveView._count`.
+        """
         if progress := self._progress.get(sender):
-            if message.received_bytes > progress.received_bytes:
-                progress.window.on_completed(message.received_bytes - progress.received_bytes)
-                progress.received_bytes = message.received_bytes
-            progress.has_answered, view, head = True, self._view, self._state.log.head.index
-            progress.defers_commits = is_late = False
-            # One that is held back by its window learns of commits only with its next entries.
-            if message.is_idle and (sender in view.deferred or progress.cursor == head):
-                progress.defers_commits = True
-                self.batch_end = self.batch_end or self._ordered_bytes + _DEFERRED_BYTES_MAX
-                # Those that have brought about the last commit are not late, and are a majority.
-                is_late = view.stored.get(sender, 0) < message.stored <= view.commit_index
-            # A deferred backup that was quicker by chance must not displace another. It takes its
-            # place only by staying ahead until the next batch ends.
-            if is_late and (sender in self._were_deferred or self._were_deferred <= view.deferred):
-                view.deferred.add(sender)
-            else:
-                view.deferred.discard(sender)
-            # Counting what is only received would lose a committed entry in a power failure.
-            received = min(message.received, head)
+            self._pace(progress, message, sender)
+            view = self._view
+            # A claim beyond our own log would commit entries that do not exist yet.
+            received = min(message.received, self._state.log.head.index)
             view.on_received(sender, received)
+            # Counting what is only received would lose a committed entry in a power failure.
             view.on_stored(sender, min(message.stored, received))
+
+    def _pace(self, progress: _Progress, message: PrepareOk, sender: ProcessId) -> None:
+        """Open a backup's window, and decide which of its messages may wait for the batch to end.
+
+        This changes only when messages are sent, never what commits. It must run before the
+        acknowledgement is counted, to tell whether the commit came about without it.
+        """
+        if message.received_bytes > progress.received_bytes:
+            progress.window.on_completed(message.received_bytes - progress.received_bytes)
+            progress.received_bytes = message.received_bytes
+        progress.has_answered, view, head = True, self._view, self._state.log.head.index
+        progress.defers_commits = is_late = False
+        # One that is held back by its window learns of commits only with its next entries.
+        if message.is_idle and (sender in view.deferred or progress.cursor == head):
+            progress.defers_commits = True
+            self.batch_end = self.batch_end or self._ordered_bytes + _DEFERRED_BYTES_MAX
+            # Those that have brought about the last commit are not late, and are a majority.
+            is_late = view.stored.get(sender, 0) < message.stored <= view.commit_index
+        # A deferred backup that was quicker by chance must not displace another. It takes its
+        # place only by staying ahead until the next batch ends.
+        if is_late and (sender in self._were_deferred or self._were_deferred <= view.deferred):
+            view.deferred.add(sender)
+        else:
+            view.deferred.discard(sender)
 
     def end_batch(self, outbox: list[Addressed]) -> None:
         """Bring all backups up to date. If the fastest has stalled, another takes its place."""
@@ -435,21 +450,101 @@ class Primary:
 
 
 class _Progress(Struct):
-    """What the primary knows about one backup."""
+    """What the primary has sent to one backup in this view, and what it has heard back.
+
+    These fields decide when the backup gets a message. What it has stored, and thus what commits,
+    is in `ActiveView.stored`. The methods named below are those of `Primary`.
+
+    The entries after the view record fall into three ranges, here with 100 bytes each:
+
+        10 (record) | 11  12  13 | 14  15    | 16  17 (head)
+                    | received   | in flight | unsent
+                                 |           cursor = 15, sent_bytes = 500
+                                 received_bytes = 300
+    """
 
     commits_by_itself: bool
+    """Whether the backup and the primary are a majority, so that it commits whatever both have
+    stored without being told. It is fixed for the view.
+
+    It selects the news for which `send` spends a message without entries: the primary's stored
+    index if True, and the commit index if False.
+    """
+
     told_stored: int
+    """The primary's stored index in the last `Prepare` that was meant to inform this backup.
+
+    It starts at the view record, and only `_prepare` changes it. A backup that shares a message
+    with another may know more, which merely costs a redundant message.
+
+    Invariant: beyond the view record, it never exceeds `Primary._told_stored`. The backup may
+    commit up to here and answer its clients, so a lower read index would allow a stale read.
+    """
+
     told_commit: int
+    """The commit index in that `Prepare`. It starts at the view record too.
+
+    Invariant: beyond the view record, it never exceeds the view's commit index. Otherwise `send`
+    would take a commit for known, and the backup's clients would wait for the next write.
+    """
+
     cursor: int
-    """The last index that it has been sent."""
+    """The index of the last entry that the backup has been sent. `_send_entries` advances it.
+
+    Invariant: view record <= cursor <= head of the log, and it never moves back. Each entry is thus
+    sent once and in order. A backup that sees a gap proposes a new view, as nothing is resent in
+    this one. If the log is trimmed beyond the cursor, the backup needs a state transfer.
+    """
+
     window: Window
+    """The bytes that may be in flight. `_pace` grows it by what has arrived, and `tick` shrinks it.
+
+    Invariant: a batch is sent only while `sent_bytes - received_bytes < window.size`, so the window
+    is exceeded by one batch at most. Otherwise entries would pile up on a slow backup's line, and
+    delay the ring's messages behind them.
+    """
+
     sent_bytes: int = 0
+    """The size of the entries after the view record up to `cursor`, with which it advances.
+
+    Invariant: an entry counts as its data plus `ENTRY_OVERHEAD_BYTES`, here and at the backup. Any
+    difference would look like bytes in flight for ever, and in the end close the window.
+    """
+
     needed: int = 0
-    """The highest index whose commit the backup is known to be waiting for."""
+    """The highest index whose commit the backup is taken to be waiting for. It only grows.
+
+    `_await_commit` raises it for a write or a read of the backup's clients, and `tick` raises it to
+    the commit index. It matters only with `commits_by_itself`: such a backup is normally left to
+    commit once it has stored, so without this, its slow disk would delay its clients even though
+    the other disks have committed their entries.
+    """
+
     received_bytes: int = 0
+    """How many of the `sent_bytes` the backup has reported as received. `_pace` raises it.
+
+    Invariant: 0 <= received_bytes <= sent_bytes, and it never decreases. Reports are totals, so a
+    repeated or late one cannot open the window twice. To receive is not to store: this figure
+    limits how far `_order` runs ahead of a quorum, but commits nothing.
+    """
+
     has_answered: bool = False
-    """Whether it has acknowledged anything since the last tick, if only part of a message."""
+    """Whether the backup has shown progress since the last `tick`, which clears it.
+
+    An acknowledgement sets it, and so does part of a large message, in `on_transfer`. A backup that
+    is behind counts as silent only if it is False, so that a slow line is not taken for a hang.
+    """
+
     defers_commits: bool = False
+    """Whether news of commits may wait for the end of the batch, because the backup is idle.
+
+    `_pace` sets it, and `end_batch` renews it for a backup that has missed something. It is cleared
+    when the batch ends, or as soon as one of the backup's clients waits. For a backup in
+    `ActiveView.deferred`, whose entries wait too, it is always True.
+
+    Invariant: while it is True, `Primary.batch_end` is not 0, so the owner calls `end_batch` within
+    `BATCH_SECONDS`. Otherwise an idle backup would never hear of the last commit.
+    """
 
 
 class Backup:
