@@ -47,10 +47,18 @@ MARGIN_DIVISOR: Final = 16
 class Leases:
     """This node's lease, and its promises to the other nodes.
 
-    Attributes:
-        gate: The promises.
-        offer_ms: The failover timeout that this node proposes for new rings, or 0.
-        expires_at: The time from which this node must not report quorum.
+    The class plays both parts. As a holder, it computes `expires_at` from the others' promises. As
+    a grantor, it records its own promises in `gate`. With fast failover, the invariant between the
+    two is that a lease ends before the promises on which it rests, or two rings could report quorum
+    at once.
+
+    For example, a failover timeout of 400 ms gives a tick of 50 ms and a term of 650 ms. This node
+    forwards the token at time 0, and gets it back at 2 ms. Every member has passed it in between,
+    and so will wait until 650 ms at least. The lease lasts until 609 ms, which is 15/16 of the
+    term. If the token does not come again, this node starts to request grants at 250 ms.
+
+    Fields that end in `_at`, `_until` or `_due` are times on this node's monotonic clock, in
+    nanoseconds. 0 is in the past, and `NEVER` is never reached.
     """
 
     __slots__ = (
@@ -65,42 +73,187 @@ class Leases:
     def __init__(self, context: Context, ring_seq: int, *, is_dynamic: bool) -> None:
         """Create the state. With `is_dynamic`, there is no nodelist and each node has one vote."""
         self._context = context
+
+        # -- votes and terms --
         self._is_dynamic = is_dynamic
+        """Whether there is no nodelist, so that `_votes` gives one vote to any node."""
         self._electorate: Electorate | None = None
-        self.gate = Gate()
-        self.offer_ms = self._offered_ms = 0
-        self.expires_at = NEVER
+        """The votes, from `set_electorate`. While it is None, there is no quorum to protect: the
+        lease never ends, and the gate delays no ring."""
+        self.offer_ms = 0
+        """The failover timeout that this node proposes for new rings, or 0 for Corosync's timers.
+
+        `Ring.exclude` sets it. It never changes the term of an existing ring, in which the holder
+        and the grantors would then disagree on when a promise ends.
+        """
+        self._offered_ms = 0
+        """The `offer_ms` that `on_commit` last put into a commit token. Once the two differ by more
+        than a quarter, `is_outdated` asks for a new ring."""
         self._is_refused = False
-        self._started_at = 0
-        # the ring whose token is circulating, which may still be in recovery
+        """Whether the installed ring uses Corosync's timers although we offered fast failover.
+        `on_installed` keeps it, in order to report only changes."""
+
+        # -- the ring whose token is circulating, which may be in recovery; set by `on_recovery` --
         self._members: Collection[NodeId] = ()
+        """Its members, to each of which passing the token is a promise."""
         self._token_tick_ns = 0
-        self._renews = False
-        self._visited_at = 0
-        self._latest: tuple[int, Collection[NodeId]] = ring_seq, ()
-        """The last ring that this node has committed to and that may have become quorate."""
-        # the installed ring
-        self._installed: tuple[int, Collection[NodeId]] = ring_seq, ()
-        self._tick_ns = 0
-        self._was_quorate = False
-        """Whether clients may have seen quorum at any time since the last synchronisation."""
-        self._is_needed = False
-        """Whether this node's quorum depends on other nodes."""
-        self._resigned_seq = 0
-        """The installed ring if clients know that it has no quorum, or 0."""
-        self._grants: dict[NodeId, int] = {}
-        self._valid_until = self._renew_at = self._round_trip_ns = self._voided_at = 0
-        self._ring_due = self._ask_at = NEVER
-        """When overtime begins, with Corosync's timers, and when the requests for it do."""
-        self._grace_ns = NEVER
-        """What was left of the lease when a ring was installed that may turn out inquorate."""
+        """An eighth of its failover timeout, or 0 if it uses Corosync's timers.
+
+        Invariant: it comes from the commit token, and so is the same on all members. A holder with
+        a longer term than its grantors would outlast their promises.
+        """
         self._is_mixed = False
+        """Whether a member knows no leases, as Corosync does not. Joins then stand in for grants,
+        and `_token_tick_ns` is 0."""
+        self._renews = False
+        """Whether it may be quorate. `set_electorate` updates this too.
+
+        Invariant: it equals `may_be_quorate(_members)`, and the token renews the lease only if it
+        is True. Otherwise a minority would keep its quorum by passing a token among itself.
+        """
+        self._visited_at = 0
+        """When its token last arrived, in `on_token`, or else when its recovery began.
+
+        A visit writes nothing to `gate`, to keep it cheap. `on_token_stopped` makes up for that
+        before another ring can form, with promises that last at least one term from here. A ring
+        that has resigned needs none.
+        """
+
+        # -- the installed ring, which is the one that clients see; set by `on_installed` --
+        self._installed: tuple[int, Collection[NodeId]] = ring_seq, ()
+        """Its sequence number and members. Our requests carry the number, so that a delayed release
+        from an earlier ring cannot end the promises that they obtain."""
+        self._tick_ns = 0
+        """Its `_token_tick_ns`, which selects the rule for `expires_at`. The two differ only from
+        the recovery of a ring with other terms until a ring is installed."""
+        self._is_needed = False
+        """Whether our own votes are too few for a lease. `_update_need` follows the ring and the
+        votes. It is False with `two_node`, for example, where each node may continue alone."""
+        self._was_quorate = False
+        """Whether clients may have seen quorum at any time since the last synchronisation.
+
+        `on_synced` sets it for the new ring, and `set_electorate` if new votes may make that ring
+        quorate. While it is False, there is no quorum to keep, and so no overtime.
+        """
+        self._resigned_seq = 0
+        """Its sequence number once `on_synced` has found it without quorum, or else 0.
+
+        Invariant: it is set only while clients know that the installed ring has no quorum, so a new
+        ring clears it, as do votes that may make this one quorate. Only then do we send a release.
+        An earlier one would let the others move on while our clients still act on their quorum.
+        """
+
+        # -- this node as a grantor --
+        self.gate = Gate()
+        """Our promises. `opens_at` keeps us out of any quorate ring that would break one."""
+        self._started_at = 0
+        """When this incarnation began, from `start`.
+
+        Its predecessor's promises are lost, but may still back a lease. `_forgotten_until` waits
+        one term from here if a ring that lacks nodes needs our vote.
+        """
+        self._latest: tuple[int, Collection[NodeId]] = ring_seq, ()
+        """The sequence number and members of the last ring that we have committed to and that may
+        have become quorate. `on_commit` sets it, and `set_electorate` when it ends a resignation.
+
+        Invariant: a node outside it gets no grant, unless it names a newer ring. Otherwise a node
+        that we have dropped could keep its quorum with our vote, while our ring counts it too.
+        """
+
+        # -- this node as a holder --
+        self.expires_at = NEVER
+        """The time from which this node must not report quorum. Only `_schedule` sets it.
+
+        It is `_valid_until` with fast failover, and the later of that and `_ring_due` with
+        Corosync's timers. It is `NEVER` while nothing depends on a lease.
+        """
+        self._valid_until = 0
+        """The end of the lease that the token or a quorum of grants has given us.
+
+        `on_token` and `_on_grant` only raise it. `on_synced` resets it unless the new ring's token
+        renews it, because the promises behind it may then be released or cut short.
+
+        Invariant: it is counted from when the token or the request left, never from when it
+        returned. A delay on the way thus shortens the lease, and cannot extend it past a promise.
+        """
+        self._grants: dict[NodeId, int] = {}
+        """Until when we may rely on each node's grant, on our clock and less the margin.
+
+        `_on_grant` adds to it, `on_installed` drops the nodes outside the new ring, and `on_synced`
+        clears it along with `_valid_until`. A grant extends the lease only as far as enough others
+        for a quorum last too, or a minority could renew its own leases.
+        """
+        self._voided_at = 0
+        """When `on_synced` last discarded the grants, or else when this incarnation began.
+
+        Invariant: only a grant that was requested after this time counts. One that was still in
+        flight would bring back a lease whose promise has ended.
+        """
+        self._renew_at = 0
+        """The earliest time for the next request.
+
+        A renewal moves it to `RENEW_TICKS` into the new lease, so that a healthy ring sends none.
+        `expire` moves it to the next retry, but not past the end of the lease: the same timer must
+        wake the node to tell its clients of the loss.
+        """
+        self._round_trip_ns = 0
+        """How long grants take to arrive, up to `ROUND_TRIP_TICKS_MAX` ticks.
+
+        `_on_grant` measures it, and a working token resets it. `expire` adds it to the term that it
+        requests. Otherwise a grant over a slow path would be nearly used up on arrival.
+        """
+
+        # -- this node as a holder, with Corosync's timers --
+        self._ring_due = NEVER
+        """When overtime begins: until then, we may report quorum without any grant.
+
+        Each token puts it the token plus consensus timeout ahead. When the ring breaks,
+        `await_ring` sets it for the gather, `postpone` and joins delay it, and `_heed_proposal`
+        brings it forward.
+
+        Invariant: once the lease has ended, only a token, a new ring or joins can delay it. If our
+        own timers could, a daemon would confirm its old quorum when it resumes after a pause.
+        """
+        self._ask_at = NEVER
+        """When requests may begin, as set by `_restart_timers` and `await_ring`.
+
+        It is `TICKS_PER_TIMEOUT` request ticks before `_ring_due`, or earlier to measure the round
+        trip. The first grants are thus in before overtime, and a majority has no gap in its quorum.
+        """
+        self._grace_ns = NEVER
+        """What was left of the lease when a ring was installed that may turn out inquorate, such
+        as a half that awaits the quorum device. It is 0 or less if the lease had already ended.
+
+        Invariant: `on_installed` only lowers it, until a ring is certain of its quorum or has
+        synchronised, which makes it `NEVER` again. It limits what `await_ring` allows. Otherwise
+        each new ring would restart the timers, and outlast the half that the device has chosen.
+        """
         self._joins: dict[NodeId, int] = {}
-        """Until when each node's last join or token stands in for a grant."""
+        """Until when each node's last join, or a token in recovery, stands in for its grant.
+
+        `on_join` and `_trust_members` add to it, `_heed_proposal` cuts it short, and `on_installed`
+        clears it. It counts only if `_trusts_joins`. Without it, a majority that has no lease
+        messages would lose its quorum whenever its next ring is late.
+        """
         self._joins_due = 0
-        """Until when they last made a lease. It equals `_ring_due` while that rests on them."""
+        """Until when `_joins` made a lease, as `expire` last computed it.
+
+        It equals `_ring_due` while that rests on them. Only then does `_heed_proposal` bring
+        overtime forward: a deadline that owes nothing to joins is not cut short along with them.
+        """
         self._opponents: set[NodeId] = set()
+        """The nodes that have declared us failed or have left, since the last ring was installed.
+
+        Invariant: their joins no longer extend `_joins`. They may have had a ring without us, and
+        would otherwise vouch for us each time that we disturb it.
+        """
         self._doubt_until = 0
+        """Until when a lease that ended during a pause counts as unknown instead of lost, which
+        gives the others time to vouch for us. `doubt_until` sets it.
+
+        Invariant: it moves only if the lease has since lasted as long. Otherwise each further pause
+        would postpone it, and a node that stutters would never step down.
+        """
 
     # -- votes -------------------------------------------------------------------------------------
 
