@@ -68,6 +68,91 @@ the same code as the daemon. [Sans-I/O](explanation/machines.md) describes their
 {walks}"""
 
 WALKS = """
+## One libcpg message
+
+A C program on node 1 calls `cpg_mcast_joined` with `CPG_TYPE_AGREED`, and one on node 2 receives
+the message. Both use Corosync's own libcpg over shared memory, and the daemons use `ust`.
+
+```text
+   node 1                                         node 2
+
+   cpg_mcast_joined                               cpg_dispatch -> deliver callback
+        | request ring                                 ^ event ring
+   1 ShmConnection                                9 ShmConnection
+        |                                              |
+   2 NodeDriver ----------+                       8 Cpg
+        |                 | fast path:                 ^
+   3 Cpg                  | the token is held          |<--------------+
+        |                 | here, and nothing          |               | fast path:
+   4 Totem's send queue   | is queued             7 Totem's store      | the message
+        | the token       |                            ^               | is the next
+   5 Ordering             |                            |               | in order
+        |<----------------+                         NodeCore ----------+
+        |                                              |
+   6 LinkedTransport ---------- UDP ------------> LinkedTransport
+```
+
+1. **The request arrives.** libcpg copies it into its request ring, and writes one byte to a Unix
+   socket. The call returns without a reply. The byte wakes {engine/ipc/shm.py
+   ShmConnection._on_stream}, and {engine/ipc/shm.py ShmConnection._serve} takes the request from
+   the ring. {engine/ipc/connection.py QbConnection.submit} checks its header.
+2. **The driver chooses a path**, in {engine/driver/driver.py NodeDriver.submit_client_event}. A
+   single request on an idle node tries the [fast path](#the-fast-paths). The general path goes
+   through {engine/core.py NodeCore.submit} to {engine/services/manager.py ServiceManager.submit}.
+3. **CPG adds its header**, with the group's name and the sender's PID, in {engine/services/cpg.py
+   Cpg._on_send}. The result is a `Multicast` effect.
+4. **The message waits for the token.** {engine/driver/driver.py NodeDriver._execute_effects} calls
+   {engine/core.py NodeCore.drain}, which carries effects between the services and the ring.
+   {engine/core.py NodeCore._submit_multicast} passes the message to {engine/totem/machine.py
+   Totem.submit}, or keeps it in a fair queue while the ring is backlogged.
+   {engine/totem/totempg.py SendQueue.push} queues it, and {engine/totem/token_visit.py
+   TokenVisit.request_token} asks for the token if another member may be holding it.
+5. **The token orders it.** {engine/totem/token_visit.py TokenVisit.on_token} calls
+   {engine/totem/ordering.py Ordering.visit}. There, {engine/totem/ordering.py Ordering.originate}
+   packs the queued messages and gives each packet the token's next sequence number, which is its
+   place in the total order. Node 1 delivers it to its own clients as in steps 8 and 9.
+   {engine/totem/ordering.py Ordering._send} then emits a `SendAll` effect or, while several members
+   take turns, lets the token carry a small packet. If the token is already held here,
+   {engine/totem/token_visit.py TokenHold.send_queued} sends without waiting for a visit.
+6. **It crosses the network.** {engine/driver/driver.py NodeDriver._send_all} calls
+   {engine/net/sockets/linked.py LinkedTransport.send_all}. {engine/net/ust/frames.py
+   FrameSealer.seal} encrypts the datagram once for all peers, and {engine/net/sockets/datagrams.py
+   Sender.send_each} sends it to each. On node 2, {engine/net/sockets/link.py Link._read} passes it
+   to {engine/net/sockets/linked.py LinkedTransport._on_reads}, which has it authenticated and
+   decrypted. It reaches {engine/core.py NodeCore.receive} through {engine/driver/driver.py
+   NodeDriver.received}.
+7. **Node 2 puts it in order**, unless the fast path has taken it. {engine/totem/machine.py
+   Totem.receive} decodes it, and {engine/totem/token_visit.py TokenVisit.on_mcast} stores it. Once
+   no earlier packet is missing, {engine/totem/delivery.py Delivery.deliver} unpacks it and emits a
+   `Delivered` effect. With `CPG_TYPE_SAFE`, it would also wait until every member has the packet.
+8. **CPG finds the receivers.** {engine/core.py NodeCore._deliver} passes the effect to
+   {engine/services/manager.py ServiceManager.receive}. {engine/services/cpg.py Cpg.on_mcast} looks
+   up the group, and {engine/services/cpg.py Cpg.deliver_libcpg} emits a `Notify` effect for each of
+   its local clients.
+9. **The callback runs.** The driver hands each `Notify` to {engine/ipc/server.py Clients.notify},
+   and {engine/ipc/connection.py QbConnection.notify} queues it. {engine/ipc/shm.py
+   ShmConnection.flush} writes it to the client's event ring, and one byte to its socket. That wakes
+   `cpg_dispatch`, which calls the program's `cpg_deliver_fn`.
+
+### The fast paths
+
+Each of these either does all the work of the steps that it replaces, or changes nothing and leaves
+the message to the general path. The other node cannot tell which path was taken.
+
+* **Sending** branches off in step 2, and replaces steps 3 to 5. {engine/core.py NodeCore.relay}
+  calls {engine/services/manager.py ServiceManager.relay}, {engine/services/cpg.py Cpg.relay} and
+  {engine/totem/machine.py TotemFastPath.try_fast_send}. It needs an agreed message that fits in
+  one packet, a token that is held on this node, empty queues and a ring without Corosync members.
+* **Receiving** branches off at the end of step 6, and replaces step 7.
+  {engine/totem/machine.py TotemFastPath.try_fast_receive} takes a packet that is the next in order
+  and holds one whole agreed message.
+* **The transport** has its own pair within step 6, for a datagram that needs no fragmentation:
+  {engine/net/ust/machine.py SecureTransport.try_fast_send} and {engine/net/ust/machine.py
+  SecureTransport.try_fast_receive}.
+* **A burst** branches off in step 1. {engine/core.py NodeCore.submit_run} queues a client's
+  consecutive messages in one pass, as it does a single one just after the token has left. On the
+  receiving side, {engine/services/cpg.py Cpg.deliver_run} does step 8 for many messages together.
+
 ## One write
 
 This is `await items.set("key", "value")`, from a client of a backup.
