@@ -27,7 +27,6 @@ from unisono._base.ids import NodeId
 from unisono._daemon.host import LocalHost, SystemResolver, read_uidgid_files, warn_of_untrusted
 from unisono._daemon.instance import Instance
 from unisono._daemon.logs import log_files
-from unisono._os.linux.key_file import restrict_key_file
 from unisono._os.trusted_path import Role, explain_distrust
 from unisono.engine.config.changes import (
     ConfigurationRead,
@@ -383,6 +382,8 @@ def restrict_authkey(loaded: LoadedConfig, config_file: Path, *, dry_run: bool) 
     # A key that others can write stays as it is, and is rejected: they may have chosen it.
     if not explain_distrust(path, Role.SECRET) or explain_distrust(path, Role.FILE, on_behalf=True):
         return loaded
+    from unisono._os.linux.key_file import restrict_key_file  # imports `cryptography`
+
     mode = restrict_key_file(path, dry_run=dry_run)
     if problem := explain_distrust(path, Role.SECRET):  # some file systems ignore chmod
         warning = f"the cluster key is exposed: {problem}"
