@@ -207,5 +207,13 @@ MIGRATIONS: Final = (
         "(self.heir or self.owner)",
         "self.owner",
     ),
+    Mutant(
+        "second-copy-is-an-heir",
+        "A second copy that has stopped is taken for the target of the owner's next migration.",
+        MachineRecord,
+        "needs_look_from",
+        "self.heir != 0",
+        "False",
+    ),
 )
 """Mutants that `tests/fencing/core/test_migrations.py` kills."""

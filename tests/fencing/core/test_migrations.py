@@ -429,6 +429,19 @@ def test_run_that_leaves_the_cluster_while_its_owner_is_silent_stays_open() -> N
     play(script)
 
 
+@with_and_without_hook
+def test_second_copy_that_has_stopped_does_not_explain_a_migration(hooks: Collection[int]) -> None:
+    async def script(s: Script) -> None:
+        await s.world.start(s.vm, 1)
+        await asyncio.sleep(1)
+        s.world.stop(s.vm, *(each for each in s.vm.instances if each.host == 1))
+        await asyncio.sleep(1)
+        await move_outside(s)
+        await check_that_the_vm_is_outside(s)
+
+    play(script, hooks)
+
+
 def test_later_confirmation_survives_a_merge_with_an_older_table() -> None:
     async def script(s: Script) -> None:
         await empty_and_reinstall(s, 2)
@@ -502,6 +515,9 @@ KILLERS: dict[str, Callable[[], None]] = {
     "fencing-ends-migrations": partial(test_word_about_a_host_does_not_end_a_migration, "confirm"),
     "arrival-ends-migrations": partial(
         test_vm_outside_the_cluster_is_not_off_until_it_has_returned, ()
+    ),
+    "second-copy-is-an-heir": partial(
+        test_second_copy_that_has_stopped_does_not_explain_a_migration, ()
     ),
     "heir-is-ignored": test_run_that_leaves_the_cluster_while_its_owner_is_silent_stays_open,
 }
