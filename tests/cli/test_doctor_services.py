@@ -317,6 +317,7 @@ def test_host_whose_fencing_daemon_has_stopped_is_reported_by_the_others(
     ("changes", "state", "text"),
     [
         ({}, State.HEALTHY, ""),
+        ({"migrated": ["web"]}, State.DEGRADED, "web cannot be fenced: it has migrated"),
         ({"hosts_lost": 1}, State.DEGRADED, "VMs on 1 absent host"),
         ({"hosts_lost": 1, "hosts_unaccounted": 1}, State.NOT_SERVING, "No VM can be confirmed"),
         ({"hook": {"is_installed": True, "problem": "reload it"}}, State.DEGRADED, "reload it"),

@@ -68,6 +68,13 @@ class Confirmations:
         self.created.append(name)
         return f"{name} is confirmed as off"
 
+    def explain_machine(self, target: str) -> str:
+        return f"{target} has migrated"
+
+    async def confirm_machine(self, target: str) -> str:
+        self.created.append(f"VM {target}")
+        return f"{target} is confirmed as off"
+
     async def retire(self, name: str) -> str:
         return f"{name} is retired"
 
@@ -323,6 +330,21 @@ def test_invalid_confirm_command_is_rejected_with_line_number() -> None:
     section = 'cluster {\n confirm_command = "a \'b"; }'
     with pytest.raises(ConfigErrors, match=r"x:2: cluster\.confirm_command: found .*command line"):
         load(FILE.format("null", section), "x")
+
+
+async def test_confirm_cli_tells_only_the_fencing_daemon_about_a_vm(
+    server: tuple[Path, Confirmations], capsys: pytest.CaptureFixture[str]
+) -> None:
+    path, confirmations = server
+    arguments = ["confirm", "--vm", "web", "--instance", str(path.parent)]
+    assert (await asyncio.to_thread(run, arguments), confirmations.created) == (1, [])
+    assert "web has migrated" in capsys.readouterr().err
+    assert await asyncio.to_thread(run, [*arguments, "--yes"]) == 0
+    assert capsys.readouterr().out.endswith(": web is confirmed as off\n")
+    assert confirmations.created == ["VM web"]
+    for mistake in (["retire", "--vm", "web"], ["confirm", "host2", "--vm", "web"]):
+        with pytest.raises(SystemExit, match="2"):
+            await asyncio.to_thread(run, mistake)
 
 
 async def test_confirm_cli_explains_and_requires_yes(

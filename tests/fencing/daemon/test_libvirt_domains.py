@@ -40,6 +40,21 @@ def test_migration_of_a_forgotten_domain_is_found_in_its_log(
     assert libvirt_hypervisor.find_logged_migrations(10) == found
 
 
+def test_mark_of_a_migration_is_its_time_or_else_never_repeats(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def mark(*, is_local: bool = True) -> str:
+        return libvirt_hypervisor.mark_migrations(None, os, [UUID], is_local)[UUID]
+
+    monkeypatch.setattr(libvirt_hypervisor, "LOG_DIRECTORY", tmp_path)
+    assert mark() != mark()
+    for at in ("2026-01-01 10:00:00.000+0000", "2026-01-02 10:00:00.000+0000"):
+        with (tmp_path / "web.log").open("a") as log:
+            log.write(f"{at}: starting up\n-uuid {UUID}\n{at}: shutting down, reason=migrated\n")
+        assert mark() == at
+    assert mark(is_local=False) != mark(is_local=False)
+
+
 def test_failed_start_is_found_in_the_log_after_a_restart_of_libvirtd(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

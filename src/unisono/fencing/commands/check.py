@@ -310,6 +310,8 @@ def _diagnose_unknown_state(target: str, reason: str, *, is_independent: bool) -
     ]
     if is_independent:
         remedies[1] = "Without cluster mode, only the host that last ran a VM answers for it"
+    elif "`unisono fence confirm" in reason:  # it names the host or the VM to confirm
+        del remedies[1]
     text = f"{target} is listed, but the hosts cannot vouch for its state"
     return Stage("machine", False, f"{text}: {reason}" if reason else text, tuple(remedies))
 
