@@ -5,10 +5,12 @@ Whether a VM is running is determined from its process, never from a daemon.
 
 import itertools
 import os
+import re
 from functools import partial
 from typing import Final
 from uuid import NAMESPACE_DNS, uuid5
 
+from tests.interop.fencing.diskless_vms import execute
 from tests.rigs.namespaces.network import Network
 from tests.upgrade.deployment import OnRing
 from tests.upgrade.hosts import CLIENT_HOST, NODES, SECONDS_MAX, Hosts
@@ -69,6 +71,40 @@ class Fencing(OnRing):
         """The other hosts still answer for their VMs, but cannot vouch for the absent host's."""
         assert self._ask("status", f"web{n % len(NODES) + 1}") == 0
         assert self._ask("status", f"web{n}", seconds=2) not in (0, 2), "false off"
+
+    def migrate_outside(self, name: str, n: int) -> None:
+        """Start a VM on host `n` and migrate it away, so that only the hosts' tables tell of it."""
+        self._start_machine(name, n)
+        assert self._ask("status", name) == 0
+        monitor = self.hosts.path(n, f"/run/machines/{name}.sock")
+        execute(monitor, "migrate", {"uri": "exec:cat >/dev/null"})
+        self.hosts.wait(
+            "the migration", lambda: execute(monitor, "query-migrate")["status"] == "completed"
+        )
+        assert self._ask("status", name) == 0  # the daemon sees that the process has sent the VM
+        with self.hosts.expendable(name):
+            execute(monitor, "quit")
+            self.hosts.wait(f"the exit of {name}", partial(self.hosts.has_exited, name))
+        tables = [self.hosts.path(each, "/run/fenced/owners.json") for each in NODES]
+        self.hosts.wait(
+            "all hosts to store the migration",
+            lambda: all(re.search(r'migration\\":[1-9]', each.read_text()) for each in tables),
+        )
+
+    def check_waiting(self, name: str, reason: str) -> None:
+        """Check that a request for a VM is not answered, and that a host logs why."""
+
+        def is_logged() -> bool:
+            assert self._ask("status", name, seconds=3) not in (0, 2), "false off"
+            return any(reason in self.hosts.log(self.process(n)) for n in NODES)
+
+        self.hosts.wait(f"a host to log {reason!r}", is_logged)
+
+    def confirm(self, name: str) -> None:
+        """Confirm a migrated VM, which must then be reported as off."""
+        argv = ("fence", "confirm", "--vm", name, "--yes", "--instance", "/run/fenced")
+        assert self.hosts.query(1, self.installed[1], *argv)["done"]
+        assert self._ask("status", name) == 2
 
     def _has_agreed(self) -> bool:
         argv = ("fence", "versions", "--instance", "/run/fenced")

@@ -27,7 +27,8 @@ SERVICES = (*RINGS, Ais, Fencing, EmbeddedMembers, StandaloneMembers)
 @pytest.mark.parametrize(
     ("kind", "old", "new"),
     [
-        *((kind, "pinned", "head") for kind in SERVICES),
+        # unisono-fenced needs a stop on all hosts for this upgrade; see test_fencing_level.py.
+        *((kind, "pinned", "head") for kind in SERVICES if kind is not Fencing),
         *((kind, "head", "next") for kind in SERVICES),
         *((kind, "0.4.0", "head") for kind in RINGS),
     ],

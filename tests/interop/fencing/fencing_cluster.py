@@ -142,6 +142,7 @@ class FencingCluster:
         """Start a live migration."""
         address = f"tcp:{self.network.addresses(target)[0]}:4444"
         self.start_machine(name, target, "-incoming", address)
+        self.execute(name, target, "query-status")  # it answers once it is listening
         self.execute(name, source, "migrate", uri=address)
 
     def execute(self, name: str, n: int, command: str, **arguments: Any) -> Any:

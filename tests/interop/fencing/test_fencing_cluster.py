@@ -8,7 +8,8 @@ import pytest
 
 from tests.interop.fencing.fencing_cluster import OFF, ON, TRIES_MAX, FencingCluster
 from tests.interop.requirements import skip_without
-from tests.rigs.namespaces.ring import MakeLab
+from tests.rigs.namespaces.ring import UNISONO, MakeLab
+from tests.rigs.processes.programs import wait_until
 from unisono.fencing.daemon.virtd_peer import POLL_INTERVAL_SECONDS
 
 TOOLS = ("fence_xvm", "qemu-system-x86_64")
@@ -104,6 +105,28 @@ def test_neither_partition_responds_for_isolated_vm(make_lab: MakeLab, kinds: st
         cluster.network.heal()
         assert cluster.ask("off", "web1") == 0
         assert not cluster.runs("web1")
+
+
+@pytest.mark.slow
+def test_vm_that_has_left_waits_until_it_is_confirmed(make_lab: MakeLab) -> None:
+    remedy = "`unisono fence confirm --vm web`"
+    with FencingCluster(make_lab, "uuu") as cluster:
+        cluster.start_machine("web", 1)
+        assert cluster.ask("status", "web") == ON
+        cluster.network.host(cluster.agent).path("/run/machines").mkdir()
+        cluster.move_machine("web", 1, cluster.agent)
+        wait_until(lambda: cluster.execute("web", 1, "query-migrate")["status"] == "completed")
+        assert cluster.ask("off", "web", 5) not in (ON, OFF)
+        cluster.wait_for_any(remedy)
+        cluster.kill(3)
+        wait_until(lambda: cluster.confirm(2, "host3", "--yes").returncode == 0)
+        assert cluster.ask("off", "web", 5) not in (ON, OFF)
+        assert cluster.machines["web", cluster.agent].poll() is None
+        assert remedy in cluster.fence("check", "web").stdout
+        assert remedy in cluster.lab.run(2, UNISONO, "doctor", "--instance", "/run/fenced").stdout
+        cluster.machines["web", cluster.agent].kill()
+        assert cluster.confirm(2, "--vm=web", "--yes").returncode == 0
+        assert cluster.ask("status", "web") == OFF
 
 
 def test_off_stops_migrating_vm_on_both_hosts(make_lab: MakeLab) -> None:
