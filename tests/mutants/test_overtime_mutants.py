@@ -7,7 +7,7 @@ import pytest
 from tests.engine.totem import test_overtime as scenarios
 from tests.mutants.mutant import Mutant
 from unisono.engine.totem.leases import Leases
-from unisono.engine.totem.pause import PauseDetector
+from unisono.engine.totem.machine import Totem
 from unisono.engine.totem.ring import Ring
 
 Scenario = Callable[[pytest.MonkeyPatch], None]
@@ -94,10 +94,10 @@ CASES: list[tuple[Mutant, Scenario]] = [
         Mutant(
             "stale-joins-count",
             "Joins from during a pause are processed if they are read in one batch.",
-            PauseDetector,
-            "flush_stale_input",
-            "self.is_flushing = True",
-            "pass",
+            Totem,
+            "_admit_input",
+            "return not ring.pause.is_flushing",
+            "return True",
         ),
         lambda _: scenarios.test_joins_from_during_the_pause_vouch_for_nothing(),
     ),

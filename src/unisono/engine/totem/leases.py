@@ -387,8 +387,7 @@ class Leases:
 
     def _trust_members(self, now: Nanos) -> None:
         """Let a token of the ring that is forming stand in for the joins of all its members."""
-        if now < self.expires_at:  # or one that has waited through a pause would restore quorum
-            self._joins |= dict.fromkeys(self._members, now + self._timers_ns)
+        self._joins |= dict.fromkeys(self._members, now + self._timers_ns)
 
     def _restart_timers(self, now: Nanos) -> None:
         if self._grace_ns > 0:

@@ -34,10 +34,10 @@ from unisono.engine.ring_interface import (
 )
 from unisono.engine.totem.context import Context, Input, State, Timer
 from unisono.engine.totem.delivery import Delivery
-from unisono.engine.totem.ordering import Ordering
+from unisono.engine.totem.pause import PauseDetector
 from unisono.engine.totem.ring import Ring
 from unisono.engine.totem.sort_queue import SortQueue
-from unisono.engine.totem.token_visit import HOLD_INITIAL_NS, TokenHold, TokenSender, TokenVisit
+from unisono.engine.totem.token_visit import HOLD_INITIAL_NS, TokenVisit
 from unisono.engine.totem.totempg import SendQueue
 from unisono.engine.totem.wire import (
     LENGTH_BYTES,
@@ -140,9 +140,7 @@ class Totem:
             reserved=reserved,
         )
         # Bind the fast paths directly to save a call per message.
-        fast_path = TotemFastPath(
-            context, self._ordering, self._delivery, self._hold, self._visit.sender
-        )
+        fast_path = TotemFastPath(context, self._visit, self._delivery, self._ring.pause)
         self.try_fast_send = fast_path.try_fast_send
         self.try_fast_receive = fast_path.try_fast_receive
 
@@ -154,7 +152,7 @@ class Totem:
         Malformed input is logged and dropped.
         """
         ring = self._ring
-        if ring.state is State.STARTING or ring.state is State.LEFT or ring.pause.is_flushing:
+        if not self._admit_input(now):
             return
         try:
             message = decode(datagram, ring.id)
@@ -228,13 +226,7 @@ class Totem:
 
     def expire(self, now: Nanos) -> None:
         """Handle all timers that are due at `now`."""
-        pause = self._ring.pause
-        if self._ring.state is State.GATHER and pause.was_paused(now):
-            self._ring.resume_after_pause(now)
-        elif pause.has_missed_token(now):
-            pause.flush_stale_input(now)
-            # Handle the token loss first, so that a token held during the pause is not used.
-            self._context.timers.deadlines[Timer.TOKEN] = 0
+        self._ring.pause.check(now, is_gathering=self._ring.state is State.GATHER)
         for _ in range(2 * len(Timer)):
             timer = self._context.timers.take_expired(now)
             if timer is None:
@@ -246,8 +238,8 @@ class Totem:
 
     def deadline(self) -> Nanos | None:
         """Return when `expire` must be called next: 0 for immediately, None for never."""
-        ordering = self._ordering
-        if self._context.to_self or (self._hold.token is not None and ordering.queue_in_use()):
+        may_send = self._hold.token is not None and self._ordering.queue_in_use()
+        if may_send or self._context.to_self or self._ring.pause.is_flushing:
             return Nanos(0)
         deadline = self._context.timers.deadline()
         return None if deadline is None else Nanos(deadline)
@@ -267,7 +259,6 @@ class Totem:
                 self._run_to_self(now)
         if not self._context.effects and not self._delivery.waiting:
             return []
-        self._ring.pause.is_flushing = False
         return self._delivery.take_effects()
 
     # -- status ------------------------------------------------------------------------------------
@@ -366,7 +357,7 @@ class Totem:
             log = Log(LogEvent.DATAGRAM_MALFORMED, received.node, len(received.payload), str(error))
             self._context.effects.append(log)
             return
-        if self._ring.state not in (State.STARTING, State.LEFT):
+        if self._admit_input(now):
             self._ring.on_lease(received.node, message, now)
 
     def _finish_sync(self, request: SyncFinished, now: Nanos) -> None:
@@ -378,12 +369,19 @@ class Totem:
 
     # -- dispatch ---------------------------------------------------------------------------------
 
+    def _admit_input(self, now: Nanos) -> bool:
+        """Return whether a datagram that is read now may count. Every kind has to pass here."""
+        ring = self._ring
+        if ring.state is State.STARTING or ring.state is State.LEFT:
+            return False
+        if ring.pause.was_paused(now):
+            self.expire(now)
+        return not ring.pause.is_flushing
+
     def _dispatch(self, message: RingMessage, now: Nanos) -> None:
         ring = self._ring
         match message:
             case Token():
-                if ring.pause.has_missed_token(now):
-                    self.expire(now)
                 ring.on_token(message, now)
                 if (
                     self._ordering.is_leaving
@@ -479,23 +477,22 @@ class TotemFastPath:
     The simulator checks that both paths produce the same effects and the same state.
     """
 
-    __slots__ = ("_context", "_deadlines", "_delivery", "_effects", "_hold", "_ordering", "_sender")
+    __slots__ = (
+        "_context", "_deadlines", "_delivery", "_effects", "_hold", "_ordering", "_pause",
+        "_sender",
+    )  # fmt: skip
 
     def __init__(
-        self,
-        context: Context,
-        ordering: Ordering,
-        delivery: Delivery,
-        hold: TokenHold,
-        sender: TokenSender,
+        self, context: Context, visit: TokenVisit, delivery: Delivery, pause: PauseDetector
     ) -> None:
         self._context = context
         self._effects = context.effects
         self._deadlines = context.timers.deadlines
-        self._ordering = ordering
+        self._ordering = visit.ordering
         self._delivery = delivery
-        self._hold = hold
-        self._sender = sender
+        self._hold = visit.hold
+        self._sender = visit.sender
+        self._pause = pause
 
     def try_fast_send(self, group: bytes, payload: Buffer, now: Nanos) -> list[object] | None:
         """Send one agreed message immediately if the token is held here and nothing is queued.
@@ -560,7 +557,7 @@ class TotemFastPath:
         return [delivered, SendAll([datagram]), Log(LogEvent.TOKEN_USED, seq, 1)]
 
     def try_fast_receive(
-        self, datagram: Buffer, _source: NodeId | None, _now: Nanos
+        self, datagram: Buffer, _source: NodeId | None, now: Nanos
     ) -> Delivered | None:
         """Deliver a datagram immediately if it holds the next message, unfragmented and agreed.
 
@@ -581,6 +578,8 @@ class TotemFastPath:
             or delivery.waiting
             or self._effects
             or self._context.to_self
+            or self._pause.is_flushing
+            or self._pause.was_paused(now)
         ):
             return None
         (

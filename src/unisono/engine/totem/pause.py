@@ -1,8 +1,9 @@
 """Detection of process pauses, after which unread input may be stale.
 
-A process that was suspended for longer than the token timeout has been excluded by the other
-members. It must handle the token loss before it reads any buffered datagram. See pause_flush in
-Corosync's exec/totemsrp.c.
+A datagram does not say how long it has waited in the socket. One that is read after a pause would
+vouch for members that may have moved on meanwhile, and so extend this node's quorum. All such input
+is therefore discarded, whatever its kind, and its senders repeat what still matters. Corosync does
+so only for joins; see pause_flush in its exec/totemsrp.c.
 """
 
 from typing import Final
@@ -26,7 +27,11 @@ class PauseDetector:
         self.resumed_at = -NEVER
         """When a pause was last noticed."""
         self.is_flushing = False
-        """Whether the driver has yet to see `Discard`, so that input may be as old as the pause."""
+        """Whether the latest `check` found a pause.
+
+        `Discard` empties only the sockets, and the driver may be working through datagrams that it
+        has read already. It has finished with those by the time that it runs the timers again.
+        """
 
     def tick(self, now: Nanos) -> None:
         """Record that the process is running and schedule the next tick."""
@@ -47,16 +52,18 @@ class PauseDetector:
         """Return True if the token timeout expired while the process was paused."""
         return self._context.timers.deadlines[Timer.TOKEN] <= now and self.was_paused(now)
 
-    def extend(self, timer: Timer, now: Nanos) -> None:
-        """Postpone a running timer by the length of the pause."""
-        deadlines = self._context.timers.deadlines
-        if deadlines[timer] != NEVER:
-            deadlines[timer] += now - self._ticked_at
-
-    def flush_stale_input(self, now: Nanos) -> None:
-        """Log the pause and ask the driver to discard all unread datagrams."""
-        effects = self._context.effects
-        effects.append(Log(LogEvent.PAUSE_DETECTED, (now - self._ticked_at) // MS))
+    def check(self, now: Nanos, *, is_gathering: bool) -> None:
+        """If the process was paused, ask the driver to discard its input, and adjust the timers."""
+        self.is_flushing = self.was_paused(now)
+        if not self.is_flushing:
+            return
+        deadlines, length_ns = self._context.timers.deadlines, now - self._ticked_at
+        if is_gathering:
+            # Otherwise we would fail the healthy candidates whose joins we have not read. The
+            # others adopt our failed list, which can split a majority.
+            for timer in (Timer.CONSENSUS, Timer.TOKEN):
+                deadlines[timer] = min(deadlines[timer] + length_ns, NEVER)
+        elif deadlines[Timer.TOKEN] <= now:
+            deadlines[Timer.TOKEN] = 0  # first, so that a token held during the pause is not used
         self._ticked_at = self.resumed_at = now
-        self.is_flushing = True
-        effects.append(Discard())
+        self._context.effects += Log(LogEvent.PAUSE_DETECTED, length_ns // MS), Discard()

@@ -251,22 +251,8 @@ class Ring:
 
     # -- joins ------------------------------------------------------------------------------------
 
-    def resume_after_pause(self, now: Nanos) -> None:
-        """Discard stale input, and do not count the pause against the other candidates.
-
-        Otherwise, a node that was paused while gathering would fail the healthy nodes whose joins
-        it has not read. The others adopt its failed list, which can split a majority.
-        """
-        if self.state is State.GATHER:
-            self.pause.extend(Timer.CONSENSUS, now)
-            self.pause.extend(Timer.TOKEN, now)
-        self.pause.flush_stale_input(now)
-
     def on_join(self, join: Join, now: Nanos) -> None:
         """Handle another node's membership proposal."""
-        if self.pause.was_paused(now):
-            self.resume_after_pause(now)
-            return
         if not self._is_known_sender(join):
             return
         if join.leave:

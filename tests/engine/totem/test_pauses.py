@@ -1,0 +1,152 @@
+"""Tests of the rule that no datagram from before a pause counts."""
+
+import asyncio
+from collections.abc import Callable
+from unittest.mock import Mock
+
+import pytest
+
+from tests.engine.totem.ring import SETTINGS, Ring
+from tests.engine.totem.test_overtime import WatchedCluster, each_transport
+from unisono._base.ids import SECOND, Nanos, NodeId
+from unisono.engine.core import NodeCore
+from unisono.engine.driver.driver import NodeDriver
+from unisono.engine.ring_interface import Discard, LeaseReceived, ReformRing, SendAll, SendLease
+from unisono.engine.totem import Totem, wire
+from unisono.engine.totem.context import State
+from unisono.engine.totem.joins import Refusal, make_refusal
+
+ONE, TWO, THREE = map(NodeId, (1, 2, 3))
+SHORT_PAUSE_NS = SETTINGS.token_timeout_ns * 6 // 10
+"""Long enough to be noticed, and too short to break the ring."""
+
+
+def formed() -> Ring:
+    ring = Ring(3, all_unisono=True)
+    ring.form()
+    ring.run(10)
+    return ring
+
+
+def multicast(ring: Ring) -> bytes:
+    """Return the next message, which node 1 sends with the token that it holds."""
+    ring.send(1, b"stale")
+    (sent,) = [effect for effect in ring.effects[1][-3:] if isinstance(effect, SendAll)]
+    return bytes(sent.datagrams[0])
+
+
+def one_slice(ring: Ring) -> bytes:
+    message = wire.decode_mcast(multicast(ring), ring.machines[1].ring)
+    return wire.encode_slices(message, ONE, wire.SLICE_BYTES)[0]
+
+
+def commit_token(ring: Ring) -> bytes:
+    ring.submit(1, ReformRing())
+    ring.run_until(lambda: ring.machines[1].state is State.COMMIT)
+    return bytes(ring.in_flight[-1][-1])
+
+
+DATAGRAMS: dict[str, Callable[[Ring], bytes]] = {
+    "token": lambda ring: wire.encode_token(ring.intercept_token(2)),
+    "commit token": commit_token,
+    "multicast": multicast,
+    "slice": one_slice,
+    "join": lambda ring: wire.encode_join(
+        wire.Join(ONE, [ONE, TWO], [], ring.machines[1].ring.seq)
+    ),
+    "refusal": lambda ring: wire.encode_join(
+        make_refusal(Refusal(ONE, [THREE]), TWO, ring.machines[1].ring.seq)
+    ),
+    "merge detect": lambda ring: wire.encode_merge_detect(
+        wire.MergeDetect(ONE, ring.machines[1].ring, ONE)
+    ),
+    "hold cancel": lambda ring: wire.encode_hold_cancel(
+        wire.HoldCancel(ring.machines[1].ring, ONE)
+    ),
+    "ack": lambda ring: wire.encode_ack(wire.Ack(ring.machines[1].ring, ONE, 1)),
+}
+
+
+@pytest.mark.parametrize("timers_first", [False, True])
+@pytest.mark.parametrize("kind", DATAGRAMS)
+def test_datagram_from_before_a_pause_is_discarded(
+    kind: str, timers_first: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ring = formed()
+    two, datagram = ring.machines[2], DATAGRAMS[kind](ring)
+    monkeypatch.setattr(Totem, "_dispatch", dispatch := Mock())
+    now = Nanos(ring.now + SHORT_PAUSE_NS)
+    if timers_first:
+        two.expire(now)
+    else:
+        assert two.try_fast_receive(datagram, ONE, now) is None
+        two.receive(datagram, ONE, now)
+    assert Discard() in two.drain(now)
+    assert two.try_fast_receive(datagram, ONE, now) is None
+    two.receive(datagram, ONE, now)
+    assert not dispatch.called
+    two.expire(now)
+    two.receive(datagram, ONE, now)
+    assert dispatch.called
+
+
+def test_lease_request_from_before_a_pause_is_discarded() -> None:
+    ring = formed()
+    two, now = ring.machines[2], Nanos(ring.now + SHORT_PAUSE_NS)
+    request = wire.Lease(wire.LeaseKind.REQUEST, two.ring.seq, ring.now, SECOND)
+    for is_fresh in (False, True):
+        two.submit(LeaseReceived(ONE, wire.encode_lease(request)), now)
+        assert (SendLease in map(type, two.drain(now))) is is_fresh
+        two.expire(now)
+
+
+async def test_driver_drops_the_datagrams_that_it_has_read_already() -> None:
+    """A transport reads several at a time, and udp holds a token back while it reads multicasts."""
+    ring = formed()
+    two, join = ring.machines[2], DATAGRAMS["join"](ring)
+    joins, failures = two.counters["joins_received"], Mock()
+    driver = NodeDriver(
+        NodeCore(two, Mock(drain=list, deadline=lambda: None)),
+        Mock(),
+        on_log=Mock(),
+        on_failure=failures,
+        clock=lambda: ring.now + SHORT_PAUSE_NS,
+        loop=asyncio.get_running_loop(),
+    )
+    driver.transport = transport = Mock()
+    for _ in range(2):
+        driver.received([join], ONE)
+        transport.discard_unread.assert_called_once()
+    assert two.counters["joins_received"] == joins
+    await asyncio.sleep(0)
+    driver.received([join], ONE)
+    driver.stop()
+    assert two.counters["joins_received"] == joins + 1
+    failures.assert_not_called()
+
+
+@pytest.mark.long
+@each_transport
+def test_commit_token_does_not_prolong_quorum_after_a_pause(transport: str) -> None:
+    """The pause ends just before the lease of node 3, which has the commit token in its socket."""
+    lab = WatchedCluster(3, transport)
+    lab[1].submit(ReformRing())
+    assert lab.cluster.scheduler.run_until(
+        lab.cluster.now + 5 * SECOND, lambda: lab[2].totem.state is State.RECOVERY
+    )
+    lab[3].pause()
+    lab.play(0.1, "cut 3", 1.9)
+    lab[3].resume()
+    lab.play(0.5)
+    assert lab.members(1) == (1, 2)
+    assert not lab.ask(3)
+
+
+@pytest.mark.long
+@each_transport
+def test_ring_survives_the_token_that_a_short_pause_discards(transport: str) -> None:
+    lab = WatchedCluster(3, transport)
+    ring = lab[1].totem.ring
+    for node in (1, 2, 3):
+        lab.freeze(node, seconds=0.75, apart=0.55)
+    assert (lab[1].totem.ring, lab.losers) == (ring, set())

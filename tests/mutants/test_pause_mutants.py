@@ -1,0 +1,57 @@
+"""Mutants that let input from before a pause count, each with the scenario that exposes it."""
+
+from collections.abc import Callable
+
+import pytest
+
+from tests.engine.totem import test_pauses as scenarios
+from tests.mutants.mutant import Mutant
+from unisono.engine.totem.machine import Totem, TotemFastPath
+
+Scenario = Callable[[pytest.MonkeyPatch], None]
+is_discarded = scenarios.test_datagram_from_before_a_pause_is_discarded
+CASES: list[tuple[Mutant, Scenario]] = [
+    (
+        Mutant(
+            "only-timers-notice-a-pause",
+            "A commit token that is read before the timers fire restarts the lease.",
+            Totem,
+            "_admit_input",
+            "if ring.pause.was_paused(now):",
+            "if False:",
+        ),
+        lambda _: scenarios.test_commit_token_does_not_prolong_quorum_after_a_pause("udpu"),
+    ),
+    (
+        Mutant(
+            "fast-path-ignores-a-pause",
+            "The fast path delivers a message that has waited through a pause.",
+            TotemFastPath,
+            "try_fast_receive",
+            "or self._pause.was_paused(now)",
+            "",
+        ),
+        lambda patch: is_discarded("multicast", False, patch),
+    ),
+    (
+        Mutant(
+            "fast-path-ignores-the-flush",
+            "The fast path delivers a stale message that the driver has read already.",
+            TotemFastPath,
+            "try_fast_receive",
+            "or self._pause.is_flushing",
+            "",
+        ),
+        lambda patch: is_discarded("multicast", True, patch),
+    ),
+]
+
+
+@pytest.mark.mutant
+@pytest.mark.long
+@pytest.mark.parametrize(("mutant", "scenario"), CASES, ids=[mutant.name for mutant, _ in CASES])
+def test_mutant_is_caught(
+    mutant: Mutant, scenario: Scenario, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with mutant.applied(), pytest.raises(AssertionError):
+        scenario(monkeypatch)
