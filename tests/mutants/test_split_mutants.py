@@ -5,9 +5,11 @@ import pytest
 from tests.mutants.mutant import Mutant
 from tests.mutants.reload import FROZEN_TIE_BREAKER
 from tests.mutants.test_lease_mutants import CASES as LEASE_CASES
+from tests.mutants.test_overtime_mutants import CASES as OVERTIME_CASES
 from tests.simulation.splits.regressions import REGRESSIONS
 from tests.simulation.splits.run import Run
 from unisono.engine.net.health.exclusions import Exclusions
+from unisono.engine.totem.leases import Leases
 from unisono.testing.simulator.checkers import Violation
 
 OPEN_GATE = next(mutant for mutant, _ in LEASE_CASES if mutant.name == "gate-is-open")
@@ -19,11 +21,21 @@ NO_STANDBY = Mutant(
     "selection.electorate.is_majority(self.members)",
     "False",
 )
-LATE_RETURN = "late-return-on-udpu"
+NO_OVERTIME = next(m for m, _ in OVERTIME_CASES if m.name == "joins-vouch-for-nothing")
+ENDLESS_OVERTIME = Mutant(
+    "overtime-never-ends",
+    "A node whose next ring never forms keeps its quorum.",
+    Leases,
+    "_schedule",
+    "elif self._was_quorate and (self._is_needed or self._grace_ns <= 0):",
+    "elif False:",
+)
 CASES = {
     "lossy-card-dies": (OPEN_GATE, "two quorate sides"),
     "end-of-dead-pair-stops": (NO_STANDBY, "entitled quorum"),
     "third-node-is-removed": (FROZEN_TIE_BREAKER, "entitled quorum"),
+    "deaf-node-delays-the-ring": (NO_OVERTIME, "entitled quorum"),
+    "mute-node-forms-no-ring": (ENDLESS_OVERTIME, "two quorate sides"),
 }
 
 
@@ -42,18 +54,8 @@ def test_plan_fails_only_with_the_mutant(name: str) -> None:
     [
         pytest.param(name, marks=pytest.mark.slow if "once-failed" in name else pytest.mark.long)
         for name in REGRESSIONS
-        if name not in (*CASES, LATE_RETURN)
+        if name not in CASES
     ],
 )
 def test_plan_that_once_failed(name: str) -> None:
     Run(REGRESSIONS[name]).execute()
-
-
-@pytest.mark.slow
-@pytest.mark.xfail(
-    raises=pytest.RaisesExc(Violation, match="^healing: "),
-    strict=True,
-    reason="with every seed, the node returns after about 16 s instead of 13 s",
-)
-def test_node_returns_in_time_after_a_long_one_way_cut_on_udpu() -> None:
-    Run(REGRESSIONS[LATE_RETURN]).execute()

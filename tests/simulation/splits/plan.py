@@ -85,9 +85,14 @@ class Plan(NamedTuple):
 
 
 def draw_plan(seed: int) -> Plan:
-    """Return the plan of a seed. Consecutive seeds take the themes in turn."""
+    """Return the plan of a seed. Consecutive seeds take the themes in turn.
+
+    On udpu, where joins stand in for leases, some of them take the theme `overtime` instead.
+    """
     random, theme = Random(f"{seed}/splits"), THEMES[seed % len(THEMES)]
     files = [_draw_file(random, theme)]
+    if theme in ("changes", "outages") and files[0].deployment.transport == "udpu":
+        theme = Random(f"{seed}/overtime").choice((theme, "overtime"))
     for _ in range(random.choice((1, 1, 2)) if theme == "reloads" else 0):
         files.append(_edit(random, files[-1]))
     draw = _Steps(random, files[-1], is_severe=Random(f"{seed}/loss").random() > 0.75)
@@ -246,6 +251,14 @@ class _Steps:
             yield Step("", random.uniform(1.5, 4) * self._token_ms, fault)
             yield Step("", random.uniform(1.25, 2) * self._detection_ms, end=fault)
             yield Step("returned", 0)
+
+    def overtime(self) -> Iterator[Step]:
+        """Make a node deaf, or the representative mute, so that a ring is late on one side."""
+        node = self._random.choice((self._file.nodes[-1], self._node()))
+        deaf = GrayFault("cut", (node,), direction="in")
+        mute = GrayFault("cut", self._file.nodes[:1], direction="out")
+        yield self._step("", self._random.choice((deaf, mute)))
+        yield Step("settled", self._detection_ms)
 
     def sick(self) -> Iterator[Step]:
         """Make a node so sick that the others must go on without it."""

@@ -58,7 +58,7 @@ The token can rotate a thousand times while a single retransmission is in flight
 """
 REQUEST_BACKOFF_NS_MAX: Final = 80 * MS
 WHOLE_ATTEMPTS_MAX: Final = 4
-"""Retransmissions of one frame after which the path is taken to be too narrow for it."""
+"""Requests for one frame after which the path is taken to be too narrow for it."""
 FLOW_SETTLED_VISITS: Final = 3
 """Number of idle visits after which other members' flow control shares must have drained."""
 
@@ -137,7 +137,7 @@ class Ordering:
         self.last_origin = NO_NODE
         self.may_carry = self.was_loaded = False
         self.congestion.begin(now)
-        self.retransmission.begin(now, may_slice=recovery.may_slice)
+        self.retransmission.begin(len(members), now, may_slice=recovery.may_slice)
         self.flow.my_trc = self.flow.my_pbl = 0
         self._set_all_unisono(all_unisono=False)
 
@@ -501,11 +501,16 @@ class Retransmission:
     A member that is missing a message holds the aru down until it receives the message or concludes
     that it cannot receive at all. See orf_token_rtr, messages_free and miss_count in Corosync's
     exec/totemsrp.c.
+
+    In Corosync, the first member that has the message serves every request for it, and the ring
+    stalls if that member cannot reach the requester. Our members take turns instead: one that has
+    served a request leaves its repetitions in the token, once for each other member that could
+    serve them. The turn thus comes to the requester's predecessor, whose path carries the token.
     """
 
     __slots__ = (
         "_congestion", "_context", "_fail_count", "_fail_since", "_last_requests", "_miss_counts",
-        "_may_slice", "_passed", "slices",
+        "_may_slice", "_other_servers", "_passes", "slices",
     )  # fmt: skip
 
     def __init__(self, context: Context, congestion: Congestion) -> None:
@@ -518,16 +523,19 @@ class Retransmission:
         self._fail_since = 0
         self.slices = Slices(context)
         self._may_slice = False
-        self._passed = 0
-        """The latest message whose retransmission this node has left to its sender."""
+        self._other_servers = 0
+        """The number of members besides this node and a requester."""
+        self._passes: dict[int, int] = {}
+        """How many more requests for each stored message this node leaves to the others."""
 
-    def begin(self, now: Nanos, *, may_slice: bool) -> None:
-        """Reset the state for a new ring. `may_slice` means that all members accept slices."""
+    def begin(self, size: int, now: Nanos, *, may_slice: bool) -> None:
+        """Reset the state for a ring of `size` members. With `may_slice`, all accept slices."""
+        self._other_servers, self._passes = size - 2, {}
         self.slices = Slices(self._context)
         self._may_slice = may_slice
         self._miss_counts = {}
         self._last_requests = {}
-        self._fail_count = self._passed = 0
+        self._fail_count = 0
         self._fail_since = now
 
     def answer(
@@ -541,6 +549,7 @@ class Retransmission:
         congestion, size = self._congestion, 0
         datagrams: list[bytes] = []
         unanswered: list[Rtr] = []
+        self._passes = {seq: left for seq, left in self._passes.items() if seq in store.messages}
         for request in token.rtr:
             if request.ring != store.ring or seq_less(token.seq, request.seq):
                 continue  # no member will ever have it
@@ -549,21 +558,27 @@ class Retransmission:
             message = store.messages.get(request.seq)
             if message is None:
                 unanswered.append(request)
-            elif self._needs_slices(message):
-                if message.system_from != self._context.me and seq_less(self._passed, message.seq):
-                    # Our window is small if we send little, and the sender's probably is not. We
-                    # serve a repeated request, in case the sender cannot reach that member.
-                    self._passed = message.seq
+            elif message.seq in self.slices.unsent:
+                continue  # we are still serving the previous request
+            elif self._may_slice and len(message.datagram) > congestion.window_bytes:
+                # Our window is small if we send little, and the sender's probably is not.
+                self._passes.setdefault(message.seq, int(message.system_from != self._context.me))
+                if not self._take_turn(message.seq):
                     unanswered.append(request)
                 elif self._try_slice(message):
                     congestion.on_retransmission(message, store)
             elif len(datagrams) >= allowed or size >= congestion.window_bytes:
                 unanswered.append(request)
             else:
-                datagrams.append(bytes(message.datagram))
-                size += len(message.datagram)
-                congestion.on_retransmission(message, store)
-                if self._may_slice and self.slices.may_be_too_wide(message, token, now):
+                if is_served := self._take_turn(message.seq):
+                    datagrams.append(bytes(message.datagram))
+                    size += len(message.datagram)
+                    congestion.on_retransmission(message, store)
+                else:
+                    unanswered.append(request)
+                if self._may_slice and self.slices.may_be_too_wide(
+                    message, token, now, is_served=is_served
+                ):
                     self._try_slice(message)
         token.rtr = unanswered
         slices = self.slices.take(store, congestion.window_bytes - size)
@@ -585,9 +600,11 @@ class Retransmission:
             self._context.effects.append(Log(LogEvent.MESSAGE_SLICED, message.seq))
         return is_queued
 
-    def _needs_slices(self, message: Mcast) -> bool:
-        is_too_large = len(message.datagram) > self._congestion.window_bytes
-        return self._may_slice and (is_too_large or message.seq in self.slices.unsent)
+    def _take_turn(self, seq: int) -> bool:
+        """Count a request for message `seq`, and return True if this node is to serve it."""
+        passes = self._passes.get(seq, 0)
+        self._passes[seq] = passes - 1 if passes > 0 else self._other_servers
+        return passes <= 0
 
     def request(self, token: Token, store: SortQueue, now: Nanos) -> None:
         """Request the messages that have been missed miss_count_const times.
@@ -666,18 +683,28 @@ class Slices:
     make a healthy one declare that it has failed to receive.
     """
 
-    __slots__ = ("_attempts", "_context", "_narrow_until", "_oldest", "received", "unsent")
+    __slots__ = (
+        "_asked_on",
+        "_attempts",
+        "_context",
+        "_narrow_until",
+        "_oldest",
+        "received",
+        "unsent",
+    )
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self._oldest = self._attempts = 0
-        """The frame that holds the aru down, and how often this node has retransmitted it."""
+        """The frame that holds the aru down, and how often this node was asked for it."""
+        self._asked_on = 0
+        """The number of the token visit with the latest of those requests."""
         self._narrow_until = 0
         self.unsent: dict[int, deque[bytes]] = {}
         self.received: dict[int, dict[int, bytes]] = {}
 
-    def may_be_too_wide(self, message: Mcast, token: Token, now: Nanos) -> bool:
-        """Count a retransmission of the whole frame, and return True if slices should follow it.
+    def may_be_too_wide(self, message: Mcast, token: Token, now: Nanos, *, is_served: bool) -> bool:
+        """Count a request for the whole frame, and return True if slices should be sent too.
 
         The suspicion lasts for a while, so that not every frame has to fail repeatedly first.
         """
@@ -685,8 +712,11 @@ class Slices:
         if settings.has_leases or len(message.datagram) <= NARROW_SLICE_BYTES:
             return False
         if message.seq == seq_add(token.aru, 1):
-            self._attempts = self._attempts + 1 if message.seq == self._oldest else 1
-            self._oldest = message.seq
+            # A request that we have left in the token and see again may not have been served.
+            visit = self._context.counters["token_visits"]
+            is_attempt = is_served or visit > self._asked_on + 1
+            self._attempts = self._attempts + is_attempt if message.seq == self._oldest else 1
+            self._oldest, self._asked_on = message.seq, visit
             if self._attempts >= WHOLE_ATTEMPTS_MAX:
                 self._narrow_until = now + settings.token_timeout_ns
         return now < self._narrow_until
