@@ -10,6 +10,7 @@ from unisono.engine.totem.machine import Totem, TotemFastPath
 
 Scenario = Callable[[pytest.MonkeyPatch], None]
 is_discarded = scenarios.test_datagram_from_before_a_pause_is_discarded
+is_cut_off = scenarios.test_commit_token_does_not_prolong_quorum_after_a_pause
 CASES: list[tuple[Mutant, Scenario]] = [
     (
         Mutant(
@@ -20,7 +21,7 @@ CASES: list[tuple[Mutant, Scenario]] = [
             "if ring.pause.was_paused(now):",
             "if False:",
         ),
-        lambda _: scenarios.test_commit_token_does_not_prolong_quorum_after_a_pause("udpu"),
+        lambda patch: is_cut_off("udpu", patch),
     ),
     (
         Mutant(

@@ -7,8 +7,9 @@ from unittest.mock import Mock
 import pytest
 
 from tests.engine.totem.ring import SETTINGS, Ring
-from tests.engine.totem.test_overtime import WatchedCluster, each_transport
+from tests.engine.totem.test_overtime import WatchedCluster, each_transport, make_stock
 from unisono._base.ids import SECOND, Nanos, NodeId
+from unisono._base.log_events import LogEvent
 from unisono.engine.core import NodeCore
 from unisono.engine.driver.driver import NodeDriver
 from unisono.engine.ring_interface import Discard, LeaseReceived, ReformRing, SendAll, SendLease
@@ -126,10 +127,14 @@ async def test_driver_drops_the_datagrams_that_it_has_read_already() -> None:
 
 
 @pytest.mark.long
-@each_transport
-def test_commit_token_does_not_prolong_quorum_after_a_pause(transport: str) -> None:
+@pytest.mark.parametrize("transport", ["udpu", "knet", "ust", "knet beside Corosync"])
+def test_commit_token_does_not_prolong_quorum_after_a_pause(
+    transport: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The pause ends just before the lease of node 3, which has the commit token in its socket."""
-    lab = WatchedCluster(3, transport)
+    if "Corosync" in transport:
+        make_stock(monkeypatch, 2)
+    lab = WatchedCluster(3, transport.split(maxsplit=1)[0])
     lab[1].submit(ReformRing())
     assert lab.cluster.scheduler.run_until(
         lab.cluster.now + 5 * SECOND, lambda: lab[2].totem.state is State.RECOVERY
@@ -150,3 +155,14 @@ def test_ring_survives_the_token_that_a_short_pause_discards(transport: str) -> 
     for node in (1, 2, 3):
         lab.freeze(node, seconds=0.75, apart=0.55)
     assert (lab[1].totem.ring, lab.losers) == (ring, set())
+
+
+@pytest.mark.long
+def test_pause_beside_corosync_counts_once_the_token_is_lost(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    make_stock(monkeypatch, 2)
+    lab = WatchedCluster(3, "udpu")
+    for seconds, is_noticed in ((0.7, False), (1.05, True)):
+        lab.freeze(3, seconds=seconds, apart=0.5)
+        assert (LogEvent.PAUSE_DETECTED in lab.cluster.world.log_events) is is_noticed

@@ -66,7 +66,7 @@ class Leases:
         "_is_refused", "_latest", "_members", "_offered_ms", "_renew_at", "_renews",
         "_voided_at", "_resigned_seq", "_round_trip_ns", "_started_at", "_tick_ns",
         "_token_tick_ns", "_valid_until", "_visited_at", "expires_at", "gate", "offer_ms",
-        "_was_quorate", "_ring_due", "_grace_ns", "_joins", "_is_mixed", "_doubt_until",
+        "_was_quorate", "_ring_due", "_grace_ns", "_joins", "is_mixed", "_doubt_until",
         "_opponents", "_joins_due", "_ask_at",
     )  # fmt: skip
 
@@ -102,7 +102,7 @@ class Leases:
         Invariant: it comes from the commit token, and so is the same on all members. A holder with
         a longer term than its grantors would outlast their promises.
         """
-        self._is_mixed = False
+        self.is_mixed = False
         """Whether a member knows no leases, as Corosync does not. Joins then stand in for grants,
         and `_token_tick_ns` is 0."""
         self._renews = False
@@ -322,7 +322,7 @@ class Leases:
 
     @property
     def _trusts_joins(self) -> bool:
-        return self._is_mixed or not self._context.settings.has_leases
+        return self.is_mixed or not self._context.settings.has_leases
 
     @property
     def is_outdated(self) -> bool:
@@ -339,7 +339,7 @@ class Leases:
         if self._doubt_until <= self.expires_at:  # or a node that stutters would never step down
             # After a pause, Corosync stays silent until libknet has brought its links up again.
             settings = self._context.settings
-            wait_ns = settings.consensus_ns if self._is_mixed else settings.token_timeout_ns // 2
+            wait_ns = settings.consensus_ns if self.is_mixed else settings.token_timeout_ns // 2
             self._doubt_until = resumed_at + wait_ns
         return 0 if self._tick_ns else self._doubt_until
 
@@ -361,7 +361,7 @@ class Leases:
         self._members, self._visited_at = commit.addr, now
         tick_ns = self._token_tick_ns = (commit.failover_ms or 0) * MS // TICKS_PER_TIMEOUT
         self._renews = self.may_be_quorate(commit.addr)
-        self._is_mixed = commit.failover_ms is None
+        self.is_mixed = commit.failover_ms is None
         is_limited = tick_ns and len(commit.addr) > 1
         self._context.hold_ns_max = HOLD_TICKS * tick_ns if is_limited else NEVER
         # The members sent their last joins two rotations ago, and the first token takes a third.

@@ -226,7 +226,8 @@ class Totem:
 
     def expire(self, now: Nanos) -> None:
         """Handle all timers that are due at `now`."""
-        self._ring.pause.check(now, is_gathering=self._ring.state is State.GATHER)
+        ring = self._ring
+        ring.pause.check(now, ring.state, is_mixed=ring.leases.is_mixed)
         for _ in range(2 * len(Timer)):
             timer = self._context.timers.take_expired(now)
             if timer is None:

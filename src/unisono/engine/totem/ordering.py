@@ -684,14 +684,8 @@ class Slices:
     """
 
     __slots__ = (
-        "_asked_on",
-        "_attempts",
-        "_context",
-        "_narrow_until",
-        "_oldest",
-        "received",
-        "unsent",
-    )
+        "_asked_on", "_attempts", "_context", "_narrow_until", "_oldest", "received", "unsent",
+    )  # fmt: skip
 
     def __init__(self, context: Context) -> None:
         self._context = context

@@ -11,7 +11,7 @@ from typing import Final
 from unisono._base.ids import MS, Nanos
 from unisono._base.log_events import Log, LogEvent
 from unisono.engine.ring_interface import Discard
-from unisono.engine.totem.context import NEVER, Context, Timer
+from unisono.engine.totem.context import NEVER, Context, State, Timer
 
 TICKS_PER_TOKEN_TIMEOUT: Final = 5
 
@@ -52,13 +52,19 @@ class PauseDetector:
         """Return True if the token timeout expired while the process was paused."""
         return self._context.timers.deadlines[Timer.TOKEN] <= now and self.was_paused(now)
 
-    def check(self, now: Nanos, *, is_gathering: bool) -> None:
-        """If the process was paused, ask the driver to discard its input, and adjust the timers."""
-        self.is_flushing = self.was_paused(now)
+    def check(self, now: Nanos, state: State, *, is_mixed: bool) -> None:
+        """If the process was paused, ask the driver to discard its input, and adjust the timers.
+
+        In a working ring with Corosync members (`is_mixed`), only a pause that outlasts the token
+        timeout counts. They would repeat a discarded token late, and libknet keeps a link down for
+        seconds if its pings are discarded, so a shorter pause would break the ring.
+        """
+        is_tolerant = is_mixed and state is State.OPERATIONAL
+        self.is_flushing = self.has_missed_token(now) if is_tolerant else self.was_paused(now)
         if not self.is_flushing:
             return
         deadlines, length_ns = self._context.timers.deadlines, now - self._ticked_at
-        if is_gathering:
+        if state is State.GATHER:
             # Otherwise we would fail the healthy candidates whose joins we have not read. The
             # others adopt our failed list, which can split a majority.
             for timer in (Timer.CONSENSUS, Timer.TOKEN):

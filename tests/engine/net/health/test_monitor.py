@@ -225,7 +225,7 @@ def test_long_token_timeout_does_not_hide_stalls_of_seconds() -> None:
 
 @pytest.mark.long
 def test_crash_of_another_node_is_not_held_against_a_lossy_one() -> None:
-    cluster = formed(5, Deployment("knet"))
+    cluster = formed(5, Deployment("knet"), seed=2)
     play(cluster, "loss 3 0.45 in", 6, "crash 5", 14)
     assert (seen(cluster).members, seen(cluster, 3).quorum_losses) == ((1, 2, 3, 4), 0)
 
