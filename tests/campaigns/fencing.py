@@ -2,30 +2,47 @@
 
 from collections import Counter
 from random import Random
+from typing import Final
 
 import pytest
 
 from tests.fencing.core import runs, test_catching_up
-from tests.fencing.core.test_histories import History
+from tests.fencing.core.machines import OUTSIDE
+from tests.fencing.core.test_histories import NAME, History
+from tests.simulation.model_cluster import ModelCluster
 from unisono.testing import Cluster
+
+MIGRATION_EVENTS: Final = ("migrate_outside", "confirm_machine", "poll_fence_agent")
 
 
 def faults(kind: type[Cluster], seed: int) -> Counter[str]:
     return Counter(answers=runs.run(seed, kind=kind).answers)
 
 
+def migrations(seed: int) -> Counter[str]:
+    """Migrate a VM out of the cluster and back while hosts fail."""
+    lines = runs.run(seed, kind=ModelCluster, plan=runs.MigrationRun).lines
+    return Counter(
+        departures=sum(line.endswith(f"to {OUTSIDE}: {OUTSIDE}") for line in lines),
+        confirmations=sum(line.endswith("is confirmed as off") for line in lines),
+    )
+
+
 def histories(seed: int) -> Counter[str]:
     """Sample histories that are longer than those which `test_histories` enumerates."""
     random, counts = Random(seed), Counter[str]()
     for _ in range(50):
-        history, events = History(has_hook=bool(seed % 2)), []
-        for _ in range(10):
+        history, events = History(has_hook=bool(seed % 2), has_migrations=seed % 8 > 1), []
+        for _ in range(16):
             events.append(random.choice([*history.events()]))
             history.time += 1
             getattr(history, events[-1])()
             if history.is_reported_off():
-                assert not history.runs, events
+                assert not history.must_not_be_off, events
                 counts["off"] += 1
+            elif events[-1] == "confirm_machine":
+                assert not history.observer.records.machines.records[NAME].has_left, events
+        counts.update(event for event in events if event in MIGRATION_EVENTS)
     return counts
 
 

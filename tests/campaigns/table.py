@@ -102,7 +102,7 @@ CAMPAIGNS: Final = (
     Campaign(
         "fencing-faults",
         "fencing",
-        4.5,
+        3.5,
         partial(fencing.faults, ModelCluster),
         ("answers",),
         rate=1,
@@ -110,8 +110,18 @@ CAMPAIGNS: Final = (
     Campaign(
         "fencing-faults-ring", "fencing", 2, partial(fencing.faults, Cluster), ("answers",), rate=1
     ),
+    Campaign(
+        "fencing-migrations", "fencing", 1, fencing.migrations, ("departures", "confirmations"), 10
+    ),
     Campaign("fencing-hangs", "fencing", 1, fencing.hangs),
-    Campaign("fencing-histories", "fencing", 0.5, fencing.histories, ("off",)),
+    Campaign(
+        "fencing-histories",
+        "fencing",
+        0.5,
+        fencing.histories,
+        ("off", *fencing.MIGRATION_EVENTS),
+        4,
+    ),
     Campaign("ring-sockets", "sockets", 1, sockets.unisonod, ("stream", "cpg", "status"), 1),
     Campaign("member-sockets", "sockets", 1, sockets.member, ("probe", "owner", "tls"), 1),
     Campaign("ais-sockets", "sockets", 0.5, sockets.aisd, ("requests", "admin"), 1),

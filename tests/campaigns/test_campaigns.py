@@ -29,6 +29,7 @@ TESTED_ELSEWHERE = {
     "ais-faults-ring",
     "ais-recovery",
     "fencing-faults-ring",
+    "fencing-migrations",
     "fencing-hangs",
     "pair",
     "redis",

@@ -6,7 +6,7 @@ fencing must prevent, is recorded in `GroundTruth.violations`.
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import count
 from math import inf
 from random import Random
@@ -19,6 +19,8 @@ SWITCH_SECONDS = (0.001, 0.3)
 """Range of the time that a power operation takes."""
 LIST_SECONDS = 0.01
 """Maximum time that a healthy hypervisor takes to list its VMs."""
+OUTSIDE = 9
+"""A machine that is not a host of the cluster. It is always on, and has no hook."""
 
 
 @dataclass(eq=False)
@@ -30,6 +32,12 @@ class Instance:
     is_saved: bool = False
     target: int | None = None
     """The destination of a migration in progress."""
+    sources: dict[int, float] = field(default_factory=dict)
+    """When it left each host that may not have told the others yet, without passing a hook."""
+    is_untraceable: bool = False
+    """Whether it is outside, and a listed limit applies: a source has died before reporting, a
+    second copy has run, or the hosts may never have learned that it ran on its source.
+    """
 
 
 class VirtualMachine:
@@ -47,11 +55,14 @@ class VirtualMachine:
         """The hosts on which the VM waits for the hook."""
         self.ended_on: set[int] = set()
         """The hosts whose hypervisor knows that its last instance there did not migrate."""
-        self.migrated_from: set[int] = set()
-        """The hosts whose hypervisor knows that its last instance there migrated."""
+        self.departures: dict[int, str] = {}
+        """The mark of the migration on each host that knows that its last instance migrated."""
+        self.migrated_at = -1.0
+        """The time of the last recorded migration, unless all hosts have seen it run since."""
         self.last_host = host
+        """The host that can start it without reporting that, or 0."""
         self.unguarded_at = -1.0
-        """When it last came to a new or fenced host without passing a hook."""
+        """When it last came to a new or fenced host that may have been the only one to know."""
         self.on_at = -1.0
         """The last time at which an instance, or an attempt to start one, ended."""
         self.wanted_until = -1.0
@@ -76,9 +87,12 @@ class GroundTruth:
             VirtualMachine(n, random.randint(1, hosts)) for n in range(1, machines + 1)
         ]
         self._numbers = count(100)
+        self._marks = count(1)
         self.powered = set(self.hosts)
         self.records_migrations = True
         """Whether the hypervisors can tell that a run has migrated, which QEMU alone may not."""
+        self.has_fence_agent = False
+        """Whether the daemons read the hosts' power state instead of a fencing history."""
         self.firewalled: set[int] = set()
         """Hosts whose address does not respond even while they are powered on."""
         self.hooks: dict[int, Callable[[VirtualMachine], Awaitable[bool]]] = {}
@@ -107,6 +121,17 @@ class GroundTruth:
         """Return True if the VM came to an unguarded host that may not have told the others."""
         return machine.unguarded_at > self.reported_until
 
+    def note_reports(self, until: float) -> None:
+        """Record that all hosts have stored what happened to the VMs up to a time."""
+        for machine in self.machines:
+            if machine.unguarded_at < until:
+                machine.unguarded_at = -1.0
+            for instance in machine.instances:
+                instance.sources = {host: at for host, at in instance.sources.items() if at > until}
+                is_running_inside = instance.host != OUTSIDE and not instance.is_saved
+                if is_running_inside and max(machine.migrated_at, instance.booted_at) < until:
+                    machine.migrated_at, machine.last_host = -1.0, instance.host
+
     def reveal_history(self) -> None:
         """End an outage of the history, whose new entries then claim to be recent."""
         for host, fenced_at in self.fencings.items():
@@ -122,6 +147,9 @@ class GroundTruth:
         """Start or resume a VM on `host`; return False if the host refuses."""
         if not await self._prepare(machine, host):
             return False
+        for other in machine.instances:  # a later run ends a migration, wherever that has led
+            if other.host == OUTSIDE or other.sources:
+                self._lose_trace(machine, other)
         instance = next((each for each in machine.instances if each.host == host), None)
         if instance is None:
             machine.instances.append(Instance(host, self.now()))
@@ -131,16 +159,25 @@ class GroundTruth:
         self.notify(host)
         return True
 
-    def _arrive(self, machine: VirtualMachine, host: int) -> None:
-        if host not in self.hooks and (host != machine.last_host or host in self.fencings):
-            machine.unguarded_at = self.now()
-        machine.last_host = host
+    def _arrive(self, machine: VirtualMachine, host: int, *, is_recorded: bool = False) -> None:
+        """Put a VM on a host. `is_recorded` means that the host which it left can report that."""
+        if is_recorded and host not in self.hooks:
+            machine.last_host = machine.last_host if host == OUTSIDE else 0
+        else:
+            if host not in self.hooks and (host != machine.last_host or host in self.fencings):
+                machine.unguarded_at = self.now()
+            machine.last_host = host
         machine.defined.add(host)
-        machine.migrated_from.discard(host)
+        machine.departures.pop(host, None)
+
+    def _lose_trace(self, machine: VirtualMachine, instance: Instance) -> None:
+        """Record that nothing may tell the hosts any longer where an instance has migrated to."""
+        instance.is_untraceable |= instance.host == OUTSIDE
+        machine.unguarded_at = self.now()
 
     async def _prepare(self, machine: VirtualMachine, host: int) -> bool:
         if host not in self.hooks:
-            return host in self.powered
+            return host in self.powered or host == OUTSIDE
         machine.starting.append(host)
         try:
             return await self.hooks[host](machine) and host in self.powered
@@ -173,10 +210,14 @@ class GroundTruth:
     def power_off(self, host: int) -> None:
         """Power a host off, together with its running VMs."""
         self.powered.discard(host)
+        if self.has_fence_agent:  # it cannot tell a power cut from a fencing
+            self.fencings[host] = self.now()
         for machine in self.machines:
             for instance in list(machine.instances):
                 if instance.host == host and not instance.is_saved:
                     self.stop(machine, instance)
+                elif host in instance.sources:
+                    self._lose_trace(machine, instance)
                 if instance.target == host:
                     instance.target = None
             machine.ended_on.discard(host)
@@ -201,10 +242,16 @@ class GroundTruth:
     def switch_over(self, machine: VirtualMachine, instance: Instance, target: int) -> None:
         """Complete a migration."""
         source, instance.host, instance.target = instance.host, target, None
-        self._arrive(machine, target)
+        self._arrive(machine, target, is_recorded=self.records_migrations)
         machine.ended_on.discard(source)
+        instance.is_untraceable = target == OUTSIDE and (
+            instance.is_untraceable or machine.unguarded_at >= 0
+        )
         if self.records_migrations:
-            machine.migrated_from.add(source)
+            machine.departures[source] = f"migration {next(self._marks)}"
+            machine.migrated_at = self.now()
+            if target not in self.hooks:
+                instance.sources[source] = self.now()
         self.notify(source, target)
 
     def notify(self, *hosts: int | None) -> None:
@@ -241,11 +288,16 @@ class Hypervisor:
             elif instance is not None and instance.is_saved:
                 saved.add(vm.uuid)
         ended = frozenset(vm.uuid for vm in self._world.machines if host in vm.ended_on)
-        migrated = frozenset(vm.uuid for vm in self._world.machines if host in vm.migrated_from)
         on = {vm.uuid for vm in machines if vm.is_on}
+        departures = {
+            vm.uuid: vm.departures[host]
+            for vm in self._world.machines
+            if host in vm.departures and vm.uuid not in on
+        }
         return Inventory(
-            tuple(machines), (), frozenset(saved), frozenset(migrating), ended - on, migrated - on
-        )
+            tuple(machines), (), frozenset(saved), frozenset(migrating), ended - on,
+            frozenset(departures), departures,
+        )  # fmt: skip
 
     def _instance(self, machine: VirtualMachine) -> Instance | None:
         return next((each for each in machine.instances if each.host == self._host), None)
@@ -284,7 +336,8 @@ class Hypervisor:
     async def _start(self, machine: VirtualMachine) -> Result:
         world = self._world
         for other in machine.instances:
-            if other.host != self._host and not (other.is_saved or world.is_unreported(machine)):
+            is_hidden = other.is_saved or other.is_untraceable or world.is_unreported(machine)
+            if other.host != self._host and not is_hidden:
                 if other.booted_at < world.now() - 30:  # a more recent one may have raced
                     world.violations.append(("one place", f"{machine.name}: on {other.host}"))
         is_started = await world.start(machine, self._host)

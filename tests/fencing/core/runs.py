@@ -2,17 +2,26 @@
 
 `run(seed)` raises `Violation`, or an invariant failure of the underlying cluster. At the end of a
 run every host is repaired, fenced or manually confirmed, after which every request must be
-answered. Half of the runs then lose one more host, and check the liveness rule. Half end with the
-reinstallation of a host or the rebuilding of a VM.
+answered. A VM is confirmed only if it is off, and may not have been seen running since it migrated.
+Half of the runs then lose one more host, and check the liveness rule. Half end with the
+reinstallation of a host or the rebuilding of a VM, and the others with migrations out of the
+cluster and back. In a fifth of the runs, a fence agent replaces the fencing history.
 """
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from itertools import count
 from typing import NamedTuple
 
-from tests.fencing.core.machines import VirtualMachine
-from tests.fencing.core.simulation import CONFIRMATION_SECONDS, Simulation, Violation, two_node
+from tests.fencing.core.machines import OUTSIDE, VirtualMachine
+from tests.fencing.core.simulation import (
+    CONFIRMATION_SECONDS,
+    Simulation,
+    Violation,
+    checked_merges,
+    two_node,
+)
 from tests.simulation.model_cluster import ModelCluster
 from unisono._base.errors import UsageError
 from unisono.fencing.core.backend import Outcome
@@ -28,18 +37,28 @@ class Run(Simulation):
     """A simulation that injects random faults."""
 
     async def main(self) -> None:
-        """Play a few random scenarios, recover, and check safety and liveness."""
+        """Play a random history, and check safety and liveness."""
         self.install_hooks(self.random.choice(([], [], [*self.hosts], [*self.hosts], [1, 2])))
         self.is_strict = self.random.random() < 0.3
         self.world.records_migrations = self.seed % 3 != 2
+        self.world.has_fence_agent = self.seed % 5 == 4
         self.log(
-            "layout", f"{len(self.hosts)} hosts, hooks {[*self.world.hooks]}, {self.is_strict=}"
+            "layout",
+            f"{len(self.hosts)} hosts, hooks {[*self.world.hooks]}, {self.is_strict=}, "
+            f"{self.world.has_fence_agent=}",
         )
         self.repair()
         # A fencing counts only once the daemons have read the history, which takes a second poll.
         await asyncio.sleep(self.random.choice((2, 5, 5)))
         if not self.is_strict:
             self.world.reported_until = 0
+        with checked_merges(self.world.violations):
+            await self._play()
+        for name, text in self.world.violations:
+            raise Violation(name, text)
+
+    async def _play(self) -> None:
+        """Play a few random scenarios, recover, and end with one that begins without faults."""
         scenarios = (
             self._lose,
             self._return,
@@ -69,12 +88,8 @@ class Run(Simulation):
         await self._check_liveness(self.world.machines, STATUS, OFF, STATUS)
         if not self.is_strict and self.random.random() < 0.7:
             await self._survive()
-        for number, task in enumerate((self._reinstall, self._rebuild)):
-            if self.seed % 4 == number:
-                await self._calm_down()
-                await task()
-        for name, text in self.world.violations:
-            raise Violation(name, text)
+        await self._calm_down()
+        await (self._reinstall, self._rebuild, self._travel, self._travel)[self.seed % 4]()
 
     # -- Scenarios ---------------------------------------------------------------------------------
 
@@ -259,6 +274,76 @@ class Run(Simulation):
         await self._calm_down()
         await self._check_liveness([machine], OFF)
 
+    async def _travel(self) -> None:
+        """Migrate a VM out of the cluster once or twice, and then perhaps within it."""
+        machine, _ = self._choose()
+        self.world.records_migrations = True
+        self.world.reported_until = float("inf") if self.is_strict else 0
+        await self._start_and_report(machine)
+        if self.seed % 7 == 6:
+            await self._run_second_copy(machine)
+        for _ in range(self.random.randint(1, 2)):
+            async with asyncio.TaskGroup() as tasks:
+                await self._emigrate(tasks, machine)
+            await self._recover()
+            await self._check_liveness([machine], STATUS)
+            await self._calm_down()
+        if self.random.random() < 0.5:
+            await self._hand_over(machine)
+
+    async def _emigrate(self, tasks: asyncio.TaskGroup, machine: VirtualMachine) -> None:
+        """Migrate a VM out of the cluster between random faults, and ask about it after each."""
+        owner = machine.host or machine.last_host or self.random.choice([*self.hosts])
+        source = self._other_than(owner) if self.random.random() < 0.3 else owner
+
+        async def arrive() -> None:
+            if not machine.instances:
+                self.log("move", f"{machine.name} is started on {source}")
+                await self.world.start(machine, source)
+            await self._migrate(machine, source)
+
+        if is_early := self.random.random() < 0.5:  # the source may still fail to report it
+            await arrive()
+        if self.random.random() < 0.6:
+            await self._silence(source)
+        for _ in range(self.random.randint(0, 2)):
+            await self._disturb(self._other_than(source))
+        if not is_early:
+            await arrive()
+        await self._migrate(machine, OUTSIDE)
+        for _ in range(self.random.randint(1, 4)):
+            match self.random.randrange(8):
+                case 0 | 1:
+                    await self._calm_down()
+                case 2:
+                    self.cluster.start(source)
+                    self.start_daemon(source)
+                    await self._pause(1.0, 6.0)
+                case 3:
+                    await self._migrate(machine, self.random.choice((*self.hosts, OUTSIDE)))
+                case _:
+                    await self._disturb(self.random.choice([*self.hosts]))
+            await self._look_for(machine)
+        await self._calm_down()
+        await self._look_for(machine)
+        if self.random.random() < 0.3:
+            self._ask(tasks, machine)
+
+    async def _hand_over(self, machine: VirtualMachine) -> None:
+        """Check that no confirmation is needed if a migration's target reports it, and dies."""
+        await self._start_and_report(machine)
+        source = machine.host
+        assert source is not None
+        target = self._other_than(source)
+        # The source reports first, second, or only once the target has been fenced.
+        self.world.delays = self.random.choice(({target: 1.8}, {source: 1.8}, {source: 100.0}))
+        await self._migrate(machine, target)
+        await asyncio.sleep(6)
+        self.fence(target)
+        await self._pause(0.1, 8.0)
+        self.world.delays.clear()
+        await self._check_liveness([machine], OFF)
+
     async def _rebuild(self) -> None:
         """Replace a VM by another of the same name, while other hosts keep the old definition."""
         old, number = self._choose()
@@ -278,11 +363,11 @@ class Run(Simulation):
         self.fence(number)
         self.world.firewalled.discard(number)
         await asyncio.sleep(5)
-        if self.random.random() < 0.5:
-            await asyncio.sleep(CONFIRMATION_SECONDS)
-            self.world.firewalled.add(number)
         self.log("fault", f"host{number} boots without its daemons")
         self.world.powered.add(number)
+        if self.random.random() < 0.5:
+            self.world.firewalled.add(number)
+            await asyncio.sleep(CONFIRMATION_SECONDS)
         await self.world.start(machine, number)
         await self._ask_and_wait(machine)
         self.power_off(number)
@@ -382,6 +467,61 @@ class Run(Simulation):
         """Repair everything, and wait for the hosts to notice."""
         self.repair()
         await asyncio.sleep(6)
+        self.world.note_reports(self.cluster.now - 3)
+
+    async def _start_and_report(self, machine: VirtualMachine) -> None:
+        """Start a VM unless it runs, and let all hosts learn where it does."""
+        if machine.host is None:
+            await self.world.start(machine, self.random.choice([*self.hosts]))
+        await self._calm_down()
+
+    async def _run_second_copy(self, machine: VirtualMachine) -> None:
+        """Start a VM by mistake on another host for a moment, as if it had migrated there."""
+        instances, other = [*machine.instances], self._other_than(machine.host or 0)
+        self.log("move", f"{machine.name} is also started on {other}, and stopped there")
+        await self.world.start(machine, other)
+        await asyncio.sleep(1)
+        for instance in [each for each in machine.instances if each not in instances]:
+            self.world.stop(machine, instance)
+        await self._calm_down()
+
+    async def _migrate(self, machine: VirtualMachine, target: int) -> None:
+        if (source := machine.host) not in (None, target):
+            await self.world.move(machine, target, 0.1)
+            self.log("move", f"{machine.name} migrates from {source} to {target}: {machine.host}")
+
+    async def _silence(self, number: int) -> None:
+        """Keep a host from reporting, while its VMs go on running."""
+        if self.random.random() < 0.5:
+            await self._stop_cleanly(number)
+        else:
+            self.random.choice((self.isolate, self._kill_daemon, self._kill_daemon))(number)
+
+    async def _disturb(self, number: int) -> None:
+        """Make a host one that could have received a VM unseen, and perhaps bring it back."""
+        if self.random.random() < 0.3:
+            await self._silence(number)
+        else:
+            self.random.choice((self.fence, self.fence, self.power_off))(number)
+        await asyncio.sleep(self.random.choice((0.5, 6.0, 6.0)))
+        if number not in self.world.powered and self.random.random() < 0.3:
+            with suppress(UsageError, TimeoutError):  # the remaining hosts may have no quorum
+                await self._vouch_for(number, is_retiring=self.random.random() < 0.3)
+        if self.random.random() < 0.5:
+            self.power_on(number)
+            self.start_daemon(number)
+            await asyncio.sleep(self.random.choice((0.5, 4.0)))
+
+    async def _look_for(self, machine: VirtualMachine) -> None:
+        """Check what each available host says about a VM, without waiting for evidence."""
+        for number in self._find_available():
+            start = self.cluster.now
+            if await self.explain(machine.name, number) is Outcome.IS_OFF:
+                self._check_is_off(machine, start, f"status from host{number}")
+
+    def _find_available(self) -> list[int]:
+        hosts = self.hosts.items()
+        return [number for number, host in hosts if host.group and host.group.is_available]
 
     def _choose(self) -> tuple[VirtualMachine, int]:
         """Return a random VM and its host, or a random host if the VM is off."""
@@ -450,7 +590,7 @@ class Run(Simulation):
     # -- Recovery ----------------------------------------------------------------------------------
 
     async def _recover(self) -> None:
-        """Repair, fence or manually confirm every host."""
+        """Repair, fence or manually confirm every host, and end every open migration."""
         off = [host_id for host_id in self.hosts if host_id not in self.world.powered]
         self.log("repair", "all that is on")
         if len(off) > max(1, (len(self.hosts) - 1) // 2) or self.random.random() < 0.5:
@@ -465,12 +605,34 @@ class Run(Simulation):
                 for record in host.group.cluster.records.machines.records.values()
             )
             await self._vouch_for(number, is_retiring=is_holding_image)
+        for machine in self.world.machines:
+            if machine.migrated_at >= 0:
+                await self._end_migration(machine)
+
+    async def _end_migration(self, machine: VirtualMachine) -> None:
+        """Let a VM run on a host, or else confirm it as an administrator who knows it to be off."""
+        if machine.host == OUTSIDE and self.random.random() < 0.5:
+            await self._migrate(machine, self.random.choice(sorted(self.world.powered)))
+        for instance in list(machine.instances):
+            if instance.host == OUTSIDE:
+                self.log("move", f"{machine.name} is stopped outside")
+                self.world.stop(machine, instance)
+            elif instance.is_saved and instance.host in self.world.powered and not machine.host:
+                await self.world.start(machine, instance.host)
+        await asyncio.sleep(1)
+        if machine.host is None:
+            confirmer = self.hosts[self.random.choice(sorted(self.world.powered))].confirmer
+            assert confirmer is not None
+            with suppress(UsageError):  # a host has seen it run since
+                await confirmer.confirm_machine(machine.uuid)
+                self.log("repair", f"{machine.name} is confirmed as off")
 
     async def _vouch_for(self, number: int, *, is_retiring: bool) -> None:
         """Confirm as an administrator that the host is off, or retire it."""
-        host = self.hosts[self.random.choice([*self.world.powered])]
-        assert host.confirmer is not None and host.group is not None
-        name = host.group.cluster.records.hosts[number].name
+        host = self.hosts[self.random.choice([*self.world.powered] or [number])]
+        if host.confirmer is None or host.group is None:
+            raise UsageError("unisono-fenced is not running")
+        name = f"host{number}"
         vouch = host.confirmer.retire if is_retiring else host.confirmer.confirm
         self.world.fencings[number] = self.cluster.now
         try:
@@ -510,9 +672,16 @@ class Run(Simulation):
                     raise Violation("an answer in the end", f"{machine.name}: none, or a failure")
 
 
-def run(seed: int, hosts: int = 0, kind: type[Cluster] = Cluster) -> Run:
+class MigrationRun(Run):
+    """A run that consists only of migrations out of the cluster, back, and within it."""
+
+    async def _play(self) -> None:
+        await self._travel()
+
+
+def run(seed: int, hosts: int = 0, kind: type[Cluster] = Cluster, plan: type[Run] = Run) -> Run:
     """Run one seed, attaching the event log to any exception."""
-    simulation = Run(seed, hosts, kind=kind)
+    simulation = plan(seed, hosts, kind=kind)
     try:
         with two_node():
             simulation.cluster.run(simulation.main())

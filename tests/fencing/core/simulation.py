@@ -5,8 +5,8 @@ raises `Violation` if it is false.
 """
 
 import asyncio
-from collections.abc import Collection, Sequence
-from contextlib import AbstractContextManager
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from functools import partial
 from random import Random
@@ -19,6 +19,7 @@ from tests.simulation.model_cluster import ModelCluster
 from unisono._base.errors import CommitUnknown, UsageError
 from unisono._base.ids import SECOND
 from unisono.fencing.core.backend import Outcome, Result
+from unisono.fencing.core.records import Records
 from unisono.fencing.core.schema import ClusterSettings
 from unisono.fencing.core.versions import HostVersion, Roster
 from unisono.fencing.daemon.cluster import ClusterBackend
@@ -30,7 +31,7 @@ from unisono.fencing.wire.protocol import EXPLAIN, OFF, ON, REBOOT, STATUS
 from unisono.replication.keys import GroupKeys
 from unisono.replication.takeover import sources
 from unisono.replication.takeover.evidence import Reading
-from unisono.replication.takeover.sources import HISTORY_SECONDS
+from unisono.replication.takeover.sources import DEVICE_SECONDS, HISTORY_SECONDS
 from unisono.testing import Cluster, Process
 from unisono.testing import cluster as cluster_module
 from unisono.testing.simulator.checkers import group_checkers
@@ -60,6 +61,30 @@ def two_node() -> AbstractContextManager[object]:
     return patch.object(cluster_module, "engine_settings", settings)
 
 
+def find_runs(records: Records) -> dict[str, tuple[int, bool]]:
+    """Return each VM's run and whether that has migrated, a pair that no merge may lower."""
+    return {key: (each.run, each.has_left) for key, each in records.machines.records.items()}
+
+
+@contextmanager
+def checked_merges(violations: list[tuple[str, str]]) -> Iterator[None]:
+    """Record every merge of two tables that loses a run, or closes one without a later run."""
+    merge_table = Records._merge_table
+
+    def merge(ours: Records, theirs: Records, **options: bool) -> None:
+        before = [*find_runs(ours).items(), *find_runs(theirs).items()]
+        merge_table(ours, theirs, **options)
+        after = find_runs(ours)
+        violations.extend(
+            ("merges are monotonic", f"{key}: {run} became {after[key]}")
+            for key, run in before
+            if after[key] < run
+        )
+
+    with patch.object(Records, "_merge_table", merge):
+        yield
+
+
 class Violation(AssertionError):
     """A safety or liveness property, given by `name`, does not hold."""
 
@@ -84,6 +109,20 @@ class History:
         if (fenced := self._world.fencings.get(host.node)) is None:
             return Reading()
         return Reading({repr(fenced): 1}, age_ns=int((self._world.now() - fenced) * SECOND))
+
+
+class FenceAgent:
+    """A source that knows whether a host has power now, and nothing about the past."""
+
+    name = "the fence agent"
+    interval_seconds = DEVICE_SECONDS
+
+    def __init__(self, world: GroundTruth) -> None:
+        self._world = world
+
+    async def read(self, host: sources.WatchedHost) -> Reading:
+        await asyncio.sleep(self._world.random.uniform(0, 0.1))
+        return Reading(is_off=host.node not in self._world.powered)
 
 
 class Disk:
@@ -207,8 +246,8 @@ class Simulation:
         group = HostGroup(hypervisor, settings, host.keys, host.disk.open(), log, clock, hook)
         group.cluster.roster = Roster(host.version)
         group.cluster.names = {number: f"host{number}" for number in self.hosts}
-        history = History(self.world)
-        host.confirmer = Confirmer(group, [history], CONFIRMATION_SECONDS, self._is_reachable)
+        source = (FenceAgent if self.world.has_fence_agent else History)(self.world)
+        host.confirmer = Confirmer(group, [source], CONFIRMATION_SECONDS, self._is_reachable)
         host.group, host.backend = group, ClusterBackend(group, host.confirmer)
         async with asyncio.TaskGroup() as tasks:
             confirming = tasks.create_task(host.confirmer.run())
@@ -297,7 +336,7 @@ class Simulation:
         self.hosts[number].disk.files.clear()
         self.world.hooks.pop(number, None)
         for machine in self.world.machines:
-            machine.migrated_from.discard(number)
+            machine.departures.pop(number, None)
         self.world.powered.add(number)
 
     def fence(self, number: int) -> None:
@@ -397,5 +436,6 @@ class Simulation:
         for instance in machine.instances:
             # A VM that is saved in secret and then fenced is the one case that no host can know.
             is_hidden = instance.is_saved and instance.host in self.world.fencings
-            if instance.booted_at < start and not (is_hidden or self.world.is_unreported(machine)):
+            is_unreported = instance.is_untraceable or self.world.is_unreported(machine)
+            if instance.booted_at < start and not (is_hidden or is_unreported):
                 raise Violation("off is true", f"{request}: {machine.name} survives: {instance}")

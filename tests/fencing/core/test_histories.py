@@ -1,6 +1,7 @@
 """Enumerates all short histories of one host and checks that a running VM is never reported off.
 
 The ground truth is kept next to a real `Cluster`, which receives only what an observing host would.
+With `has_migrations`, the VM also moves to the observer, out of the cluster and back.
 """
 
 import pickle
@@ -9,6 +10,7 @@ from typing import Final
 
 import pytest
 
+from tests.fencing.core.machines import OUTSIDE
 from unisono._base.ids import SECOND, Nanos
 from unisono.fencing.core.backend import Outcome
 from unisono.fencing.core.cluster import Cluster
@@ -19,6 +21,7 @@ from unisono.fencing.core.operations import (
     HostInventory,
     HostResigned,
     Listing,
+    MachineConfirmed,
     Operation,
     Standing,
     StatusReply,
@@ -35,11 +38,21 @@ VALID_SECONDS: Final = 100
 class History:
     """The true state of one host, and another host's view of it."""
 
-    def __init__(self, *, has_hook: bool) -> None:
+    def __init__(self, *, has_hook: bool, has_migrations: bool = False) -> None:
         self.has_hook = has_hook
+        self.has_migrations = has_migrations
         self.time = 1
         self.ring = 1
-        self.runs = False
+        self.place = 0
+        """Where the VM runs, or 0."""
+        self.departures: dict[int, str] = {}
+        """The mark of the migration on each host that the VM has left."""
+        self.is_start_reported = True
+        self.is_departure_reported = True
+        self.is_untraceable = False
+        """Whether the VM has left the host beyond the guarantee: the host has died before
+        reporting that, or had no hook and never reported the run.
+        """
         self.is_on = self.is_connected = True
         self.daemon = 0
         """The daemon's incarnation, or 0 if it is not running."""
@@ -50,6 +63,9 @@ class History:
         self.observer.is_strict = not has_hook  # these histories start VMs unannounced
         self._form()
         self.start_daemon()
+        if has_migrations:
+            self.start_machine()
+            self._announce_inventory()
 
     # -- Events ------------------------------------------------------------------------------------
 
@@ -61,18 +77,32 @@ class History:
             yield "stop_daemon" if self.daemon else "start_daemon"
             if self.daemon and self.is_connected:
                 yield "leave"
-            if self.runs:
-                yield "stop_machine"
-            elif self._is_member() or not self.has_hook:
-                yield "start_machine"
+            if self.place != HOST and (self._is_member() or not self.has_hook):
+                yield "migrate_to_host" if self.place else "start_machine"
         else:
             yield "power_on"
             yield "boot_outside_ring"
         yield "fence"
         yield "poll_fencing_history"
+        if self.place:
+            yield "stop_machine"
+        if self.has_migrations:
+            yield from self._find_migration_events()
+
+    def _find_migration_events(self) -> Iterator[str]:
+        if not self.is_on:
+            yield "poll_fence_agent"
+        if self.place in (HOST, OUTSIDE):
+            yield "migrate_to_observer"
+        if self.place in (HOST, OBSERVER):
+            yield "migrate_outside"
+        if not self.place and self.observer.records.machines.records[NAME].has_left:
+            yield "confirm_machine"
 
     def power_off(self) -> None:
-        self.is_on = self.runs = False
+        self.is_on = False
+        self.place = 0 if self.place == HOST else self.place
+        self.is_untraceable |= self.place == OUTSIDE and not self.is_departure_reported
         self.daemon = 0
         self._lose()
 
@@ -115,20 +145,57 @@ class History:
         self.stop_daemon()
 
     def start_machine(self) -> None:
-        self.runs = True
+        self.place, self.is_start_reported, self.is_untraceable = HOST, False, False
+        self.departures.pop(HOST, None)
         if self.has_hook:
             self._announce_inventory()
 
     def stop_machine(self) -> None:
-        self.runs = False
+        source, self.place = self.place, 0
+        if source == OBSERVER:
+            self._announce_observer()
+
+    def migrate_to_host(self) -> None:
+        source = self._depart()
+        self.start_machine()
+        if source == OBSERVER:
+            self._announce_observer()
+
+    def migrate_to_observer(self) -> None:
+        self._depart()
+        self.place, self.is_untraceable = OBSERVER, False
+        self.departures.pop(OBSERVER, None)
+        self._announce_observer()
+
+    def migrate_outside(self) -> None:
+        source, self.place = self._depart(), OUTSIDE
+        self.is_departure_reported = source == OBSERVER
+        if source == OBSERVER:
+            self._announce_observer()
+        else:
+            self.is_untraceable = not self.is_start_reported
+
+    def _depart(self) -> int:
+        self.departures[self.place] = str(self.time)
+        return self.place
+
+    def confirm_machine(self) -> None:
+        run = self.observer.records.machines.records[NAME].run
+        self.deliver(OBSERVER, MachineConfirmed(NAME, run))
+
+    def poll_fence_agent(self) -> None:
+        """Read the power state, which is new evidence each time."""
+        self._confirm(self.time)
 
     def poll_fencing_history(self) -> None:
         """Poll the fencing history as `Confirmer` does."""
+        self._confirm(self.fenced_at)
+
+    def _confirm(self, off_at: int) -> None:
         host = self.observer.records.hosts[HOST]
         if self.observer.find_presence(host) is Presence.LOST:
-            fenced_at = Nanos(self.fenced_at * SECOND)
-            if self.observer.is_ended_by(host, Evidence(fenced_at, self._now())):
-                remaining_ms = max(0, self.fenced_at + VALID_SECONDS - self.time) * 1000
+            if self.observer.is_ended_by(host, Evidence(Nanos(off_at * SECOND), self._now())):
+                remaining_ms = max(0, off_at + VALID_SECONDS - self.time) * 1000
                 self.deliver(OBSERVER, HostFenced(HOST, host.stamp, self.ring, remaining_ms))
                 self._announce_returns()
 
@@ -143,11 +210,20 @@ class History:
 
     def _announce_inventory(self) -> None:
         if self.is_connected:
-            view = self.observer.records.view
-            machines = [Listing(NAME, "", PowerState.ON)] if self.runs else []
-            self.deliver(
-                HOST, HostInventory(self.daemon, 0, view, "host", machines, True, self.has_hook)
-            )
+            self.is_start_reported = self.is_departure_reported = True
+            self.deliver(HOST, self._list(HOST, self.daemon)._replace(is_guarded=self.has_hook))
+
+    def _announce_observer(self) -> None:
+        self.deliver(OBSERVER, self._list(OBSERVER, 1)._replace(standing=Standing.CURRENT))
+
+    def _list(self, node: int, incarnation: int) -> HostInventory:
+        records, mark = self.observer.records, self.departures.get(node)
+        machines = [Listing(NAME, "", PowerState.ON)] if self.place == node else []
+        inventory = HostInventory(incarnation, 0, records.view, f"host{node}", machines)
+        if self.has_migrations:
+            checked = records.machines.find_suspected(node)
+            inventory = inventory._replace(checked=checked, ring=self.ring)
+        return inventory._replace(migrated=(NAME,), departures=(mark,)) if mark else inventory
 
     def _is_member(self) -> bool:
         return self.daemon > 0 and self.is_connected
@@ -157,7 +233,7 @@ class History:
         self.observer.on_view(members, failed)
         view = self.observer.records.view + 1
         self.observer.start_view(view, {*members}, is_participant=True)
-        self.deliver(OBSERVER, HostInventory(1, 0, view, "observer", [], standing=Standing.CURRENT))
+        self._announce_observer()
         self.observer.on_available(self._now())
         self._announce_returns()
 
@@ -180,16 +256,26 @@ class History:
 
     # -- Responses ---------------------------------------------------------------------------------
 
+    @property
+    def must_not_be_off(self) -> bool:
+        """Whether the VM runs, and the guarantee covers it."""
+        return bool(self.place) and not self.is_untraceable
+
     def is_reported_off(self) -> bool:
         """Return True if the observer would report the VM as off."""
+        if self.has_migrations:  # a host announces changes before it replies
+            if self._is_member():
+                self._announce_inventory()
+            if self.observer.records.machines.find_suspected(OBSERVER):
+                self._announce_observer()
         inquiry = Inquiry("request", STATUS, NAME, unknown_is_off=True)
         observer, decision = self.observer, None
         for query_id in (1, 2):
             inquiry.start_query(query_id, observer.records.machines, observer.members)
-            inquiry.on_reply(OBSERVER, 1, StatusReply(OBSERVER, query_id, PowerState.ABSENT))
-            if self._is_member():
-                power_state = PowerState.ON if self.runs else PowerState.ABSENT
-                inquiry.on_reply(HOST, self.daemon, StatusReply(OBSERVER, query_id, power_state))
+            for node, incarnation in ((OBSERVER, 1), (HOST, self.daemon)):
+                if node == OBSERVER or self._is_member():
+                    state = PowerState.ON if self.place == node else PowerState.ABSENT
+                    inquiry.on_reply(node, incarnation, StatusReply(OBSERVER, query_id, state))
             decision = inquiry.decide(
                 observer.records.machines, observer.known_hosts(), is_quorate=True
             )
@@ -209,8 +295,20 @@ class History:
 )
 @pytest.mark.parametrize("has_hook", [False, True])
 def test_running_vm_is_never_reported_off(length: int, has_hook: bool) -> None:
+    check_histories(History(has_hook=has_hook), length)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("length", [4, pytest.param(5, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("has_hook", [False, True])
+def test_migrated_vm_is_never_reported_off(length: int, has_hook: bool) -> None:
+    check_histories(History(has_hook=has_hook, has_migrations=True), length)
+
+
+def check_histories(start: History, length: int) -> None:
+    """Check every history of up to `length` events."""
     # Unpickling the parent's state is cheaper than replaying its events.
-    waiting: list[tuple[tuple[str, ...], bytes]] = [((), pickle.dumps(History(has_hook=has_hook)))]
+    waiting: list[tuple[tuple[str, ...], bytes]] = [((), pickle.dumps(start))]
     histories = certain = 0
     while waiting:
         events, parent = waiting.pop()
@@ -221,7 +319,7 @@ def test_running_vm_is_never_reported_off(length: int, has_hook: bool) -> None:
         histories += 1
         is_reported_off = history.is_reported_off()
         certain += is_reported_off
-        assert not (is_reported_off and history.runs), events
+        assert not (is_reported_off and history.must_not_be_off), events
         if len(events) < length:
             saved = pickle.dumps(history)
             waiting.extend(((*events, event), saved) for event in history.events())

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from tests.fencing.core.runs import run
+from tests.fencing.core.runs import MigrationRun, run
 from tests.fencing.core.simulation import Simulation
 from tests.simulation.model_cluster import ModelCluster
 from unisono.fencing.core.backend import Outcome
@@ -21,6 +21,12 @@ def test_responses_are_correct_under_random_faults() -> None:
 def test_agent_gets_a_true_answer_if_both_sides_of_a_split_pair_call_back() -> None:
     """The VM runs on one host, and waits in the hook on the other. Either might be the survivor."""
     assert run(878439510, kind=ModelCluster).answers
+
+
+@pytest.mark.long
+def test_responses_are_correct_while_a_vm_leaves_the_cluster() -> None:
+    """Seed 4 has two hosts and a fence agent."""
+    assert run(4, kind=ModelCluster, plan=MigrationRun).answers
 
 
 class Reboots(Simulation):
