@@ -215,5 +215,21 @@ MIGRATIONS: Final = (
         "self.heir != 0",
         "False",
     ),
+    Mutant(
+        "admission-is-ignored",
+        "A run cannot leave a host that has never reported it as running.",
+        MachineRecord,
+        "migrate_run",
+        "node in self.admitted",
+        "False",
+    ),
+    Mutant(
+        "higher-run-ends-migrations",
+        "A merge ends a migration with a run that has a higher number, but came earlier.",
+        MachineRecord,
+        "_merge_migrations",
+        "bool(unknown)",
+        "False",
+    ),
 )
 """Mutants that `tests/fencing/core/test_migrations.py` kills."""

@@ -9,6 +9,7 @@ from unittest.mock import patch
 import pytest
 
 from tests.fencing.core import test_evidence
+from tests.fencing.core.machines import OUTSIDE
 from tests.fencing.core.simulation import CONFIRMATION_SECONDS, History, Violation
 from tests.fencing.core.test_evidence import ALL, Script
 from tests.fencing.core.test_ownership import BOTH, move, play, restart, unfenceable
@@ -23,13 +24,11 @@ from unisono.replication.takeover.evidence import Reading
 from unisono.replication.takeover.sources import WatchedHost
 
 pytestmark = pytest.mark.long
-OUTSIDE = 9
 with_and_without_hook = pytest.mark.parametrize("hooks", [(), BOTH])
 two_and_three_hosts = pytest.mark.parametrize("hosts", [2, 3])
 
 
 async def move_outside(s: Script) -> None:
-    s.world.powered.add(OUTSIDE)
     await move(s, OUTSIDE)
 
 
@@ -442,6 +441,67 @@ def test_second_copy_that_has_stopped_does_not_explain_a_migration(hooks: Collec
     play(script, hooks)
 
 
+def test_run_that_was_admitted_but_never_reported_can_leave() -> None:
+    async def script(s: Script) -> None:
+        assert await s.ask(OFF) is Outcome.DONE
+        assert await s.world.start(s.vm, 1)
+        s.hosts[1].kill()
+        await move_outside(s)
+        await restart(s, 1)
+        await check_that_the_vm_is_outside(s)
+
+    play(script)
+
+
+def test_failed_start_does_not_revive_an_old_migration() -> None:
+    async def script(s: Script) -> None:
+        await move(s, 1)
+        assert await s.ask(OFF) is Outcome.DONE
+        await abort_migration(s, 2)
+        await restart(s, 1, 2)
+        assert await s.status() is Outcome.IS_OFF
+
+    play(script)
+
+
+def test_owner_can_leave_again_after_another_host_has_had_the_last_run() -> None:
+    async def script(s: Script) -> None:
+        await move_while_source_falls_silent(s)
+        s.world.stop(s.vm, *s.vm.instances)
+        await restart(s, 2)
+        assert await s.status() is Outcome.IS_OFF
+        s.hosts[2].kill()
+        assert await s.world.start(s.vm, 2)
+        await move_outside(s)
+        await restart(s, 2)
+        await check_that_the_vm_is_outside(s)
+
+    play(script, ())
+
+
+@with_and_without_hook
+def test_earlier_run_with_a_higher_number_does_not_end_a_migration(hooks: Collection[int]) -> None:
+    """Only host 1 knows of its own run, so host 2 does not count that when it runs the VM again."""
+
+    async def script(s: Script) -> None:
+        assert await s.ask(OFF) is Outcome.DONE
+        await s.stop_daemon(2)
+        assert await s.world.start(s.vm, 1)
+        await asyncio.sleep(1)
+        await s.lose(1)
+        await restart(s, 2)
+        assert s.hosts[2].confirmer is not None
+        await s.hosts[2].confirmer.confirm("host1")
+        assert await s.world.start(s.vm, 2)
+        await asyncio.sleep(1)
+        await move_outside(s)
+        s.boot(1)
+        await asyncio.sleep(5)
+        await check_that_the_vm_is_outside(s)
+
+    play(script, hooks)
+
+
 def test_later_confirmation_survives_a_merge_with_an_older_table() -> None:
     async def script(s: Script) -> None:
         await empty_and_reinstall(s, 2)
@@ -520,6 +580,10 @@ KILLERS: dict[str, Callable[[], None]] = {
         test_second_copy_that_has_stopped_does_not_explain_a_migration, ()
     ),
     "heir-is-ignored": test_run_that_leaves_the_cluster_while_its_owner_is_silent_stays_open,
+    "admission-is-ignored": test_run_that_was_admitted_but_never_reported_can_leave,
+    "higher-run-ends-migrations": partial(
+        test_earlier_run_with_a_higher_number_does_not_end_a_migration, BOTH
+    ),
 }
 
 

@@ -1,10 +1,12 @@
 """Tests for the replicated records: operation encoding, snapshots and stale operations."""
 
 import json
+from itertools import permutations
 from random import Random
 
 import pytest
 
+from tests.fencing.core.simulation import checked_merges, find_runs
 from tests.support.cases import fuzzed, in_one_test
 from unisono._base.errors import WireError
 from unisono.fencing.core import records as records_module
@@ -269,6 +271,68 @@ def test_only_another_migration_undoes_a_stored_confirmation(mark: str, has_left
     records = parse_table(records.dump_table())
     records.merge(stale.snapshot())
     assert report_migration(records, 2, mark).has_left is has_left
+
+
+@in_one_test("has_migrated", [False, True])
+def test_heir_explains_only_the_first_report_of_the_owner(has_migrated: bool) -> None:
+    """The owner may later start the VM unseen, and migrate it out of the cluster."""
+    records = lost()
+    announce(records, 1, WEB)
+    announce(records, 1, WEB_OFF)
+    for _ in range(2):
+        if has_migrated:
+            report_migration(records, 2)
+        else:
+            announce(records, 2, WEB_OFF)
+        assert not records.machines.find_migrated()
+    assert report_migration(records, 2, "second").has_left
+
+
+def change_at_random(records: Records, random: Random) -> None:
+    """Apply a random report or confirmation that concerns one VM."""
+    node, record = random.randint(1, 3), records.machines.records[WEB.uuid]
+    match random.randrange(5):
+        case 0 | 1:
+            announce(records, node, WEB._replace(power_state=random.choice([*PowerState][:4])))
+        case 2 | 3:
+            report_migration(records, node, random.choice("abc"))
+        case 4:
+            records.apply(MachineConfirmed(WEB.uuid, record.run), node)
+    if random.random() < 0.3:
+        records.start_view(records.view + 1, [])
+        records.apply(HostFenced(2, records.hosts[2].stamp, 1), 1)
+
+
+@pytest.mark.long
+@in_one_test("seed", fuzzed(range(60)))
+def test_merging_is_monotonic(seed: int) -> None:
+    """In any order and when repeated, no merge loses a run or closes one without a later run."""
+    random, tables = Random(seed), [lost() for _ in range(3)]
+    for _ in range(random.randint(3, 20)):
+        ours, theirs = random.sample(tables, 2)
+        change_at_random(ours, random)
+        if random.random() < 0.2:
+            ours.merge(theirs.snapshot())
+    for first, *others in permutations(tables):
+        merged = copy(first)
+        for other in (*others, first, *others):
+            highest = max(find_runs(each)[WEB.uuid] for each in (merged, other))
+            if random.random() < 0.5:
+                merged.merge(other.snapshot())
+            else:
+                for part in other.split_table():
+                    merged.apply(part, 1)
+            assert find_runs(merged)[WEB.uuid] >= highest
+
+
+def test_simulation_notices_a_merge_that_is_not_monotonic(monkeypatch: pytest.MonkeyPatch) -> None:
+    violations: list[tuple[str, str]] = []
+    with checked_merges(violations):
+        lost().merge(migrated().snapshot())
+        assert not violations
+        monkeypatch.setattr(MachineRecord, "_merge_migrations", lambda *_: None)
+        lost().merge(migrated().snapshot())
+    assert [*dict(violations)] == ["merges are monotonic"]
 
 
 def test_any_host_can_report_the_migration_of_a_vm_that_was_never_seen_running() -> None:
