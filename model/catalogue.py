@@ -1,6 +1,6 @@
 """The checks: the bounds of each search, and the verdict that it must reach."""
 
-from typing import Final, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 
 class Bounds(NamedTuple):
@@ -60,6 +60,9 @@ class HostBounds(NamedTuple):
     losses: int = 0
     device: bool = False
     no_hook: bool = False
+    migrations: bool = False
+    agent: bool = False
+    any_source: bool = False
     any_start: bool = False
     any_loss: bool = False
     any_request: bool = False
@@ -109,6 +112,14 @@ def _scripted(
     """Return the checks that one sequence of faults is safe with a rule, and only with it."""
     bounds = HostBounds(hosts, starts, len(script.split()), script, losses)
     return Check("with-" + _dashed(rule), bounds), _without(rule, bounds=bounds)
+
+
+def _migration(
+    name: str, rule: str, script: str, *, hosts: int = 2, starts: int = 0, **options: Any
+) -> tuple[Check, Check]:
+    """Return the checks that one way out of the cluster is safe with a rule, and only with it."""
+    bounds = HostBounds(hosts, starts, len(script.split()), script, migrations=True, **options)
+    return Check(name, bounds), Check(f"{name}-without-rule", bounds, "violated", (rule,))
 
 
 def _large(name: str, bounds: AnyBounds) -> Check:
@@ -340,6 +351,8 @@ PAIR: Final = (
 
 HOSTS_2: Final = HostBounds(2, starts=2, faults=2)
 HOSTS_3: Final = HostBounds(3, starts=1, faults=2)
+MIGRATIONS_2: Final = HOSTS_2._replace(migrations=True)
+MIGRATIONS_3: Final = HOSTS_3._replace(migrations=True)
 
 OWNERSHIP: Final = (
     Check("hosts-2", HOSTS_2._replace(losses=1)),
@@ -349,6 +362,13 @@ OWNERSHIP: Final = (
     Check("hosts-3", HOSTS_3._replace(losses=1)),
     Check("hosts-3-device", HOSTS_3._replace(device=True)),
     Check("hosts-3-no-hook", HOSTS_3._replace(starts=2, no_hook=True)),
+    Check("migrations-2", MIGRATIONS_2._replace(losses=1)),
+    Check("migrations-2-no-hook", MIGRATIONS_2._replace(no_hook=True)),
+    Check("migrations-2-agent", MIGRATIONS_2._replace(device=True, agent=True)),
+    Check("migrations-3", MIGRATIONS_3),
+    Check("migrations-3-no-hook", MIGRATIONS_3._replace(no_hook=True, agent=True)),
+    _large("large-migrations-2", MIGRATIONS_2._replace(faults=3)),
+    _large("large-migrations-2-no-hook", MIGRATIONS_2._replace(faults=3, no_hook=True)),
     _large("large-hosts-2", HOSTS_2._replace(faults=4)),
     _large("large-hosts-3", HOSTS_3._replace(faults=3)),
     _without("RING_QUORUM", bounds=HOSTS_3),
@@ -380,12 +400,28 @@ OWNERSHIP: Final = (
     *_scripted("SHARED_IS_NOT_RELOADED", "S0 C0 P1 C2", starts=2),
     *_scripted("ONLY_OWNER_RELOADS", "R0 S1 C1 C0 C2", starts=2),
     *_scripted("LOSER_CONSENTS", "C2 C0 P1 S0 C0 C1 C2", starts=2),
+    *_migration("evacuation", "ONLY_LATER_RUN_ENDS", "I0 M0", hosts=3, no_hook=True),
+    *_migration("earlier-fencing", "ONLY_LATER_RUN_ENDS", "C0 P2 W2 M0", hosts=3),
+    *_migration("later-fencing", "ONLY_LATER_RUN_ENDS", "C1 M0 P1"),
+    *_migration("host-stays-off", "ONLY_LATER_RUN_ENDS", "P1 M0", agent=True),
+    *_migration("second-departure", "MARKS_DIFFER", "M0 C0 M0", starts=1, no_hook=True),
+    *_migration("heir-departs", "HEIR_REPORTS", "C0 M1 P0", starts=1),
+    *_migration("owner-departs-again", "OWNER_REPORTS_AGAIN", "C0 C0 M0", starts=2, no_hook=True),
+    *_migration("admitted-departs", "ADMITTED_REPORTS", "C1 M1", starts=1),
+    *_migration("higher-earlier-run", "MERGE_KEEPS_OPEN", "R0 P1 M0", starts=2),
+    _reach("AFTER_VM_CONFIRMATION", MIGRATIONS_2),
+    _reach("AFTER_RETURN", MIGRATIONS_2),
     _reach("AFTER_MIGRATION", HOSTS_2),
     _reach("AFTER_TAKEOVER", HOSTS_2),
     _reach("AFTER_RESIGNATION", HOSTS_2),
     _reach("AFTER_COLD_START", HOSTS_2),
     _reach("WITH_ONE_DAEMON", HOSTS_3),
     Check("limit-unseen-start", HOSTS_2._replace(no_hook=True, any_start=True), "violated"),
+    Check(
+        "limit-unreported-migration",
+        MIGRATIONS_2._replace(starts=0, faults=3, any_source=True),
+        "violated",
+    ),
     Check("limit-lost-table", HOSTS_2._replace(losses=1, any_loss=True), "violated"),
     Check("limit-one-table-of-three", HostBounds(3, 0, faults=3, any_request=True), "violated"),
 )

@@ -34,6 +34,12 @@
 #define FENCING_IS_STORED      27
 #define OWNER_FOLLOWS_RUN      28
 #define LOSER_CONSENTS         29
+#define ONLY_LATER_RUN_ENDS    30
+#define MARKS_DIFFER           31
+#define HEIR_REPORTS           32
+#define ADMITTED_REPORTS       33
+#define OWNER_REPORTS_AGAIN    34
+#define MERGE_KEEPS_OPEN       35
 
 /* The situations in which a reachability check expects "off" although a host is absent. */
 #define AFTER_MIGRATION        1
@@ -41,6 +47,8 @@
 #define AFTER_RESIGNATION      3
 #define AFTER_COLD_START       4
 #define WITH_ONE_DAEMON        5
+#define AFTER_VM_CONFIRMATION  6
+#define AFTER_RETURN           7
 
 hidden byte HOSTS;
 hidden byte STARTS;       /* attempts to start the VM on a host, or to migrate it there */
@@ -49,15 +57,19 @@ hidden byte SCRIPT[32];   /* if set, the faults in order: for each, its letter i
 hidden byte LOSSES;       /* how many of the daemons that stop may lose their table */
 hidden byte DEVICE;       /* 1 for a quorum device; otherwise two_node, or a majority of three */
 hidden byte NO_HOOK;
+hidden byte MIGRATIONS;   /* 1 if a source reports a migration, and a fault may move the VM outside */
+hidden byte AGENT;        /* 1 for a fence agent, which shows the power state and has no history */
+hidden byte ANY_SOURCE;   /* 1 to let a source lose power before it has reported a migration */
 hidden byte ANY_START;    /* 1 to drop the assumption that applies without the hook */
 hidden byte ANY_LOSS;     /* 1 to let a host lose its table while it has one of two copies */
 hidden byte ANY_REQUEST;  /* 1 to demand an answer about a fenced host whatever else has failed */
 hidden byte GOAL;
-hidden int REMOVED;
+hidden byte REMOVED[64];
 
-#define RULE(rule)   (!(REMOVED & (1 << rule)))
+#define RULE(rule)   (!REMOVED[rule])
 #define ONLY(n)      (1 << (n))
 #define ALL          (ONLY(HOSTS) - 1)
+#define OUTSIDE      ONLY(3) /* all other machines */
 #define HAS(set, n)  (((set) >> (n)) & 1)
 #define COUNT(set)   (HAS(set, 0) + HAS(set, 1) + HAS(set, 2))
 #define IS_MAJORITY(set) (2 * COUNT(set) > HOSTS)
@@ -79,6 +91,8 @@ hidden int REMOVED;
 #define OUT(it)     HAVING(it, RESIGNED | FENCED)
 #define CERTAINLY_OUT(it) (OUT(it) & ~it.doubted)
 
+#define PROGRESS(it) (2 * it.number + it.has_left)
+
 #define BLANK   (0)
 #define STALE   (1)
 #define CURRENT (2)
@@ -90,6 +104,12 @@ typedef Knowledge {
     unsigned owner : 2;
     unsigned suspects : 3;
     unsigned claimants : 3;
+    bit has_left;
+    unsigned heir : 3;        /* a set of at most one host */
+    unsigned admitted : 3;
+    unsigned departures : 3;  /* the hosts whose current mark the table has */
+    unsigned former : 3;      /* those of which it has any mark */
+    bit is_expected;          /* only without ONLY_LATER_RUN_ENDS */
     unsigned standing : 2;
     unsigned doubted : 3;
     bit is_held
@@ -105,7 +125,8 @@ byte history[3];      /* the hosts whose last fencing satisfies Cluster.is_ended
 /* Sets of hosts */
 byte powered, daemons, hung, stalled, lapsed;
 byte isolated;        /* at most one host is partitioned from the others */
-byte asking, arriving, running;   /* the VM waits for the hook, has been admitted, or runs */
+byte asking, arriving, running;   /* the VM waits for the hook, is admitted, or runs, even OUTSIDE */
+byte departed;        /* their hypervisors say that the VM has migrated away */
 bool is_isolated_preferred;       /* by the quorum device */
 byte starts, faults, losses;
 
@@ -114,13 +135,16 @@ byte entitled;        /* the hosts that have acquired the VM, and not given it u
 byte home;            /* the VM's only host, once all hosts that are up have stored that */
 byte steady;          /* the hosts that have not rebooted or resigned since, if no table is lost */
 byte told;            /* the hosts that have stored that `home` is fenced, while it stays off */
+byte unreported;      /* the sources of migrations past no hook, until a majority has the report */
+byte relieved;        /* the hosts that have stored that the last migration is over */
+byte ending;          /* how the VM's stay outside has ended, if that is the GOAL */
 
 byte h;               /* the subject of the step; 0 between steps */
 
 /* Scratch variables, which never live across a nondeterministic choice. */
 hidden Knowledge merged;
 hidden byte a, b, c, side, pass, ring, group, best, value, intact, current, vouching, storing;
-hidden byte is_read_quorum, is_informed, may_write, needed, confirmed, is_ok;
+hidden byte is_read_quorum, is_informed, may_write, needed, confirmed, news, is_ok;
 hidden int versions;
 
 #define RING_OF(n)  (powered & (HAS(isolated, n) -> isolated : ~isolated))
@@ -132,7 +156,9 @@ hidden int versions;
 inline copy_table(to, from) {
     to.entry[0] = from.entry[0]; to.entry[1] = from.entry[1]; to.entry[2] = from.entry[2];
     to.number = from.number; to.owner = from.owner; to.suspects = from.suspects;
-    to.claimants = from.claimants
+    to.claimants = from.claimants; to.has_left = from.has_left; to.heir = from.heir;
+    to.admitted = from.admitted; to.departures = from.departures; to.former = from.former;
+    to.is_expected = from.is_expected
 }
 
 inline copy(to, from) {
@@ -142,21 +168,93 @@ inline copy(to, from) {
 
 inline clear(it) {
     it.entry[0] = 0; it.entry[1] = 0; it.entry[2] = 0; it.number = 0; it.owner = 0; it.suspects = 0;
-    it.claimants = 0; it.standing = BLANK; it.doubted = ALL; it.is_held = false
+    it.claimants = 0; it.standing = BLANK; it.doubted = ALL; it.is_held = false;
+    it.has_left = false; it.heir = 0; it.admitted = 0; it.departures = 0; it.former = 0;
+    it.is_expected = false
 }
 
 /* -- the table of a group (records.py) --------------------------------------------------------- */
+
+/* Set `news` to the marks that the `later` table lacks, of the hosts that `earlier` knows better. */
+inline find_news(earlier, later, hosts) {
+    news = earlier.former & (~later.former | (earlier.departures ^ later.departures)) & (hosts);
+    WHEN(!earlier.has_left || !RULE(MERGE_KEEPS_OPEN), news = 0);
+    value = earlier.departures & news
+}
+
+inline merge_migrations(it) {
+    c = 0;
+    EACH(b) { WHEN(it.entry[b] > merged.entry[b], c = c | ONLY(b)) }
+    if
+    :: PROGRESS(it) > PROGRESS(merged) ->
+        find_news(merged, it, ~c);
+        merged.has_left = it.has_left; merged.departures = it.departures;
+        merged.former = it.former; merged.is_expected = false
+    :: else -> find_news(it, merged, c)
+    fi;
+    WHEN(news, merged.has_left = true; merged.former = merged.former | news;
+               merged.departures = merged.departures & ~news | value);
+    merged.admitted = merged.admitted | it.admitted
+}
 
 inline merge_in(it) {
     WHEN(it.number && RULE(LOSER_CONSENTS),
          merged.claimants = merged.claimants | it.claimants | ONLY(it.owner));
     is_ok = it.number > merged.number ||
             (it.number == merged.number && it.entry[it.owner] > merged.entry[it.owner]);
-    WHEN(is_ok, merged.number = it.number; merged.owner = it.owner; merged.suspects = it.suspects);
+    WHEN(MIGRATIONS, merge_migrations(it));
+    WHEN(is_ok, merged.number = it.number; merged.owner = it.owner; merged.suspects = it.suspects;
+                merged.heir = it.heir);
+    WHEN(PROGRESS(it) == PROGRESS(merged) && it.is_expected, merged.is_expected = true);
     EACH(b) {
-        WHEN((RULE(HOLDERS_BY_VERSION) -> it.entry[b] > merged.entry[b] : is_ok),
-             merged.entry[b] = it.entry[b])
+        if
+        :: (RULE(HOLDERS_BY_VERSION) -> it.entry[b] > merged.entry[b] : is_ok) ->
+            merged.entry[b] = it.entry[b];
+            WHEN(it.number == merged.number && HAS(it.heir, b), merged.heir = it.heir)
+        :: else
+        fi
     }
+}
+
+/* The inference that the rule replaced: host `n` could have received the VM, so it has. */
+inline expect_on(it, n) {
+    is_ok = (it.has_left -> HAS(it.suspects, n) : it.owner != n);
+    WHEN(is_ok && !RULE(ONLY_LATER_RUN_ENDS), it.is_expected = true)
+}
+
+inline supersede_migration(it) {
+    it.number = it.number + it.has_left; it.has_left = false
+}
+
+/* Host `a` reports that the VM has migrated away. It repeats that until the VM is back. */
+inline migrate_run() {
+    is_ok = (merged.heir && RULE(HEIR_REPORTS) -> HAS(merged.heir, a) : merged.owner == a) ||
+            (HAS(merged.admitted, a) && RULE(ADMITTED_REPORTS)) || !merged.number ||
+            (merged.owner == a && STATE(merged.entry[a]) == IDLE && RULE(OWNER_REPORTS_AGAIN));
+    if
+    :: is_ok && !HAS(merged.departures, a) ->
+        merged.number = merged.number + (merged.has_left && HAS(merged.former, a));
+        merged.has_left = true;
+        merged.suspects = (RULE(ONLY_LATER_RUN_ENDS) -> 0 : ALL)
+    :: else
+    fi;
+    merged.departures = merged.departures | ONLY(a); merged.former = merged.former | ONLY(a)
+}
+
+/* The part of MachineRecord.set_state that decides whose report of a migration counts. */
+inline follow_migrations() {
+    WHEN(NO_HOOK && HAS(lapsed, a), expect_on(merged, a));
+    if
+    :: value == RUNNING ->
+        supersede_migration(merged);
+        merged.heir = ONLY(a) & ~ONLY(merged.owner);
+        merged.departures = merged.departures & ~ONLY(a); merged.former = merged.former & ~ONLY(a);
+        merged.is_expected = false;
+        merged.admitted = merged.admitted & ~ONLY(a) & HAVING(merged, ARRIVING) & ~HAVING(merged, IDLE)
+    :: value == ARRIVING ->
+        WHEN(STATE(merged.entry[a]) < ARRIVING, merged.admitted = merged.admitted | ONLY(a))
+    :: else -> WHEN(HAS(departed, a), migrate_run())
+    fi
 }
 
 /* Host `a` reports `value`. Repeating its last report needs no new version within one tenure. */
@@ -179,6 +277,7 @@ inline report() {
     :: HAS(asking, a) || (HAS(arriving, a) && RULE(ADMITTED_IS_ON)) -> value = ARRIVING
     :: else -> value = STATE(merged.entry[a]) || (merged.owner == a && !HOLDERS(merged))
     fi;
+    WHEN(MIGRATIONS, follow_migrations());
     announce();
     WHEN(!MEMORY(a).is_held, merged.claimants = merged.claimants & ~ONLY(a));
     merged.suspects = merged.suspects & ~ONLY(a)
@@ -190,7 +289,8 @@ inline follow_run() {
     WHEN(group & running, merged.claimants = 0);
     EACH(a) {
         is_ok = HAS(group & running, a) && STATE(merged.entry[merged.owner]) != RUNNING;
-        WHEN(is_ok && RULE(OWNER_FOLLOWS_RUN), merged.owner = a; merged.number++)
+        WHEN(is_ok && !merged.has_left && RULE(OWNER_FOLLOWS_RUN),
+             merged.owner = a; merged.heir = 0; merged.number++)
     }
     EACH(a) {
         is_ok = HAS(group, a) && STATE(merged.entry[a]) == IDLE && merged.owner != a;
@@ -271,16 +371,21 @@ inline check_request() {
     WHEN(is_informed || vouching, needed = 0);
     value = HOLDERS(merged) & (RULE(ASK_EVERY_HOLDER) -> ALL : ONLY(merged.owner));
     confirmed = HAVING(merged, FENCED) & ~MEMORY(a).doubted & ~powered;
-    needed = (needed | value | (merged.suspects & ~confirmed)) & ~group;
+    needed = (needed | value | (merged.suspects & (merged.has_left -> ALL : ~confirmed))) & ~group;
+    WHEN(merged.has_left && !merged.is_expected, needed = needed | OUTSIDE);
 
-    /* INVARIANT: no false "off" */
-    assert(needed || !((arriving | running) & ~group));
+    /* INVARIANT: no false "off". An attempt to start hides the host's report of a migration, but
+     * the request ends that attempt and looks again, which is another state of the search. */
+    value = group | ((asking | arriving) & departed & group -> OUTSIDE : 0);
+    assert(needed || !((arriving | running) & ~value));
     /* INVARIANT: a request succeeds if the VM's host is healthy and quorate */
     assert(!needed || !(home & group & (steady | running)));
     /* INVARIANT: it succeeds once that host has been fenced, for as long as it stays off */
     assert(!needed || !(told & group & steady) || ((group | home) != ALL && !ANY_REQUEST));
     /* INVARIANT: it succeeds, even after a cold start, if all absent hosts have been fenced since */
-    assert(!needed || (group | confirmed) != ALL);
+    assert(!needed || (group | confirmed) != ALL || merged.has_left);
+    /* INVARIANT: it does not wait for a migration that a later run or a confirmation has ended */
+    assert(!merged.has_left || !(relieved & group) || faults > 2);
 
     if
     :: GOAL == AFTER_MIGRATION -> is_ok = merged.number == 3 && !OUT(merged)
@@ -288,16 +393,28 @@ inline check_request() {
     :: GOAL == AFTER_RESIGNATION -> is_ok = merged.entry[merged.owner] & RESIGNED
     :: GOAL == AFTER_COLD_START -> is_ok = !steady && home
     :: GOAL == WITH_ONE_DAEMON -> is_ok = !is_read_quorum && !vouching
-    :: else -> is_ok = false
+    :: else -> is_ok = ending
     fi;
     assert(!(GOAL && is_ok && !needed && group != ALL))
 }
 
+/* A migration is over once a write quorum has stored that, unless some table has a later one, or a
+ * host that was not seen running the VM before its present run has yet to report one. A merge
+ * may reopen it after a partition, the loss of a table or a third fault. */
+inline relieve() {
+    value = (group & running -> HAVING(merged, IDLE) & HAVING(merged, ARRIVING) : 0);
+    is_ok = may_write && !(isolated | losses) && !(departed & ~merged.departures & ~value);
+    for (b : 0 .. 5) { WHEN(PROGRESS(known[b]) > PROGRESS(merged), is_ok = false) }
+    WHEN(is_ok, relieved = relieved | (group & ~stalled))
+}
+
 inline note_home() {
     is_ok = group == ALL && !(stalled | asking | arriving) && COUNT(running) == 1;
-    WHEN(is_ok, home = running; steady = ALL);
+    WHEN(is_ok && running != OUTSIDE && !merged.has_left, home = running; steady = ALL);
     is_ok = home & ~powered & HAVING(merged, FENCED) && (group | home) == ALL;
-    WHEN(is_ok, told = told | (group & ~stalled))
+    WHEN(is_ok, told = told | (group & ~stalled));
+    WHEN(MIGRATIONS, relieve());
+    WHEN(merged.has_left || isolated || faults > 2, relieved = 0)
 }
 
 /* -- what the daemons do by themselves --------------------------------------------------------- */
@@ -305,6 +422,8 @@ inline note_home() {
 inline meet() {
     clear(merged);
     EACH(a) { WHEN(HAS(group, a), merge_in(MEMORY(a))) }
+    /* INVARIANT: merging is monotonic */
+    EACH(a) { assert(!HAS(group, a) || PROGRESS(merged) >= PROGRESS(MEMORY(a))) }
     EACH(a) { WHEN(HAS(group, a), report()) }
     follow_run();
     c = 0; /* heartbeats tell the others who is certainly out */
@@ -325,6 +444,7 @@ inline meet() {
                 assess();
                 WHEN(pass == 1, check_request());
                 acquire();
+                WHEN(IS_MAJORITY(storing), unreported = unreported & ~ONLY(a));
                 WHEN(!HAS(stalled, a), copy(DISK(a), MEMORY(a)))
             :: else
             fi
@@ -428,22 +548,26 @@ inline power_off() {
 
 /* Its fencing stays in the history. Without the hook, a plain reboot differs from a fencing. */
 inline boot() {
-    EACH(a) { WHEN(HAS(powered, a) && !HAS(entitled, h), history[a] = history[a] | ONLY(h)) }
+    EACH(a) {
+        WHEN(HAS(powered, a) && !HAS(entitled, h) && !AGENT, history[a] = history[a] | ONLY(h))
+    }
     powered = powered | ONLY(h);
     lapsed = lapsed | RING_OF(h);
     WHEN(home == ONLY(h), told = 0);
     printf("%d boots\n", h)
 }
 
+/* Unlike a history, an agent provides new evidence with every reading. */
 #define MAY_CONFIRM(n) (n < HOSTS && IS_AVAILABLE(h) && \
     HAS((~powered | history[h]) & ~RING_OF(h), n) && \
-    (!(MEMORY(h).entry[n] & FENCED) || HAS(MEMORY(h).doubted, n)))
+    (!(MEMORY(h).entry[n] & FENCED) || HAS(MEMORY(h).doubted, n) || AGENT))
 
 inline confirm(n) {
     EACH(a) {
         if
         :: HAS(RING_OF(h) & daemons & ~hung, a) ->
             MEMORY(a).entry[n] = 16 * VERSION(MEMORY(a).entry[n]) + FENCED;
+            expect_on(MEMORY(a), n);
             MEMORY(a).suspects = MEMORY(a).suspects & ~ONLY(n)
         :: else
         fi
@@ -455,7 +579,29 @@ inline confirm(n) {
 
 /* -- the VM ------------------------------------------------------------------------------------ */
 
-/* A start while the VM runs elsewhere is a migration, either end of which may stop first. */
+/* The VM runs at `place` from now on. Its host, if any, has a new mark, which no table knows. */
+inline switch_over(place) {
+    value = running & ALL;
+    WHEN(running == OUTSIDE && GOAL == AFTER_RETURN, ending = GOAL);
+    WHEN(NO_HOOK || place == OUTSIDE, unreported = unreported | value);
+    WHEN(place != OUTSIDE && running, entitled = entitled & place);
+    for (b : 0 .. 5) {
+        WHEN(RULE(MARKS_DIFFER), known[b].departures = known[b].departures & ~value)
+    }
+    WHEN(value, home = 0; steady = 0; told = 0);
+    departed = (departed | value) & ~place; running = place; relieved = 0
+}
+
+/* Confirmer.confirm_machine, by an administrator who knows that the VM is off */
+inline confirm_vm() {
+    group = RING_OF(h) & daemons & ~hung;
+    EACH(a) { WHEN(HAS(group, a), supersede_migration(MEMORY(a))) }
+    WHEN(GOAL == AFTER_VM_CONFIRMATION, ending = GOAL);
+    printf("%d confirms the VM as off\n", h)
+}
+
+/* A start while the VM runs elsewhere is a migration. Without MIGRATIONS, either end of it may stop
+ * first, and the source does not know why the VM is gone. */
 inline start_vm(stage) {
     starts++;
     stage = stage | ONLY(h);
@@ -469,8 +615,13 @@ inline start_without_hook() {
     assess();
     if
     :: HAS(entitled, h) || (IS_AVAILABLE(h) && MAY_ACQUIRE) || ANY_START ->
+        WHEN(MIGRATIONS, switch_over(ONLY(h)));
         start_vm(running); entitled = entitled | ONLY(h)
-    :: IS_AVAILABLE(0) && running == 1 && entitled == 1 && !IS_AVAILABLE(h) &&
+    :: MIGRATIONS && running &&
+       (starts + 1 == STARTS || (IS_AVAILABLE(h) && !(isolated | stalled | hung))) ->
+        /* Beyond it: one end of a migration is silent, and the other reports it. */
+        switch_over(ONLY(h)); start_vm(running)
+    :: !MIGRATIONS && IS_AVAILABLE(0) && running == 1 && entitled == 1 && !IS_AVAILABLE(h) &&
        starts + 1 == STARTS && faults == FAULTS && HAS(steady, h) && !stalled && !hung ->
         /* Beyond it: the VM migrates to a silent host, and the source reports that it has gone. */
         start_vm(running); running = ONLY(h);
@@ -503,11 +654,15 @@ active proctype main() {
             LOSSES = PARAMETER("losses");
             DEVICE = PARAMETER("device");
             NO_HOOK = PARAMETER("no_hook");
+            MIGRATIONS = PARAMETER("migrations");
+            AGENT = PARAMETER("agent");
+            ANY_SOURCE = PARAMETER("any_source");
             ANY_START = PARAMETER("any_start");
             ANY_LOSS = PARAMETER("any_loss");
             ANY_REQUEST = PARAMETER("any_request");
             GOAL = PARAMETER("goal");
-            REMOVED = PARAMETER("removed");
+            unsigned long long removed = strtoull(getenv("removed"), NULL, 10);
+            for (int rule = 0; rule < sizeof REMOVED; rule++) REMOVED[rule] = removed >> rule & 1;
         }
         powered = ALL; daemons = ALL; running = 1; entitled = NO_HOOK; MEMORY(0).number = 1;
         goto settling
@@ -519,12 +674,22 @@ active proctype main() {
         if
         :: d_step { MAY_START && !NO_HOOK && HAS(daemons & ~hung, h) -> start_vm(asking) }
         :: d_step { MAY_START && NO_HOOK -> start_without_hook(); skip }
-        :: HAS(arriving, h) -> end_run(); running = running | ONLY(h); printf("%d: it runs\n", h)
+        :: d_step {
+            HAS(arriving, h) -> end_run(); WHEN(MIGRATIONS, switch_over(ONLY(h)));
+            running = running | ONLY(h); printf("%d: it runs\n", h)
+           }
         :: HAS(asking | arriving | running, h) -> end_run(); printf("%d: the VM ends\n", h)
+        :: running == OUTSIDE && h == 0 -> running = 0; printf("the VM ends outside\n")
+        :: d_step { IS_AVAILABLE(h) && MEMORY(h).has_left && !(running | arriving) -> confirm_vm() }
 
         :: d_step { MAY_FAIL('C', daemons) -> stop_daemon() }
         :: d_step { MAY_FAIL('R', ~stalled) && IS_AVAILABLE(h) -> resign() }
-        :: d_step { MAY_FAIL('P', powered) -> power_off() }
+        :: d_step { MAY_FAIL('P', powered & (ANY_SOURCE -> ALL : ~unreported)) -> power_off() }
+        :: d_step {
+            MIGRATIONS && MAY_FAIL('M', running) ->
+            faults++; switch_over(OUTSIDE); printf("%d: the VM leaves the cluster\n", h)
+           }
+        :: SCRIPT[0] && MAY_FAIL('W', daemons) -> faults++ /* the script waits for this daemon */
         :: MAY_FAIL('H', daemons & ~hung) ->
             faults++; hung = hung | ONLY(h); printf("%d hangs\n", h)
         :: MAY_FAIL('S', daemons & ~stalled & ~hung) ->
@@ -533,7 +698,7 @@ active proctype main() {
             faults++; isolated = ONLY(h); printf("%d is partitioned\n", h);
             if :: is_isolated_preferred = DEVICE :: DEVICE fi
         :: losses < LOSSES && HAS(powered & ~daemons, h) && (!HAS_ONE_OF_TWO || ANY_LOSS) ->
-            losses++; clear(DISK(h)); history[h] = 0; steady = 0;
+            losses++; clear(DISK(h)); history[h] = 0; steady = 0; relieved = 0;
             printf("%d loses its table\n", h)
 
         :: d_step { !HAS(powered, h) -> boot() }
