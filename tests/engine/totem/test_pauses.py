@@ -158,6 +158,22 @@ def test_ring_survives_the_token_that_a_short_pause_discards(transport: str) -> 
 
 
 @pytest.mark.long
+def test_join_does_not_prolong_quorum_after_a_pause_beside_corosync(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The pause is shorter than the token timeout, and so is tolerated until the join is read."""
+    make_stock(monkeypatch, 2)
+    lab = WatchedCluster(3, "udpu")
+    lab[3].pause()
+    lab[1].submit(ReformRing())
+    lab.play(0.1, "cut 3", 0.6)
+    lab[3].resume()
+    lab.play(1.7)
+    assert lab.members(1) == (1, 2)
+    assert not lab.ask(3)
+
+
+@pytest.mark.long
 def test_pause_beside_corosync_counts_once_the_token_is_lost(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -402,7 +402,9 @@ class Totem:
                 self._visit.on_slice(message, now)
             case Join():
                 self._context.counters["joins_received"] += 1
-                ring.on_join(message, now)
+                ring.pause.check_join(now)
+                if not ring.pause.is_flushing:
+                    ring.on_join(message, now)
             case CommitToken():
                 self._context.counters["commit_tokens_received"] += 1
                 ring.on_commit_token(message, now)

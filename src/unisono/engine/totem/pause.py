@@ -19,15 +19,17 @@ TICKS_PER_TOKEN_TIMEOUT: Final = 5
 class PauseDetector:
     """Detects that the process was not running, by means of a periodic timer that fires late."""
 
-    __slots__ = ("_context", "_ticked_at", "is_flushing", "resumed_at")
+    __slots__ = ("_context", "_ticked_at", "_tolerated_until", "is_flushing", "resumed_at")
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self._ticked_at = 0
+        self._tolerated_until = 0
+        """Until when a join makes a pause count after all; see `check_join`."""
         self.resumed_at = -NEVER
         """When a pause was last noticed."""
         self.is_flushing = False
-        """Whether the latest `check` found a pause.
+        """Whether the latest check found a pause.
 
         `Discard` empties only the sockets, and the driver may be working through datagrams that it
         has read already. It has finished with those by the time that it runs the timers again.
@@ -62,6 +64,9 @@ class PauseDetector:
         is_tolerant = is_mixed and state is State.OPERATIONAL
         self.is_flushing = self.has_missed_token(now) if is_tolerant else self.was_paused(now)
         if not self.is_flushing:
+            if self.was_paused(now):
+                timeout_ns = self._context.settings.token_timeout_ns
+                self._tolerated_until = now + timeout_ns // TICKS_PER_TOKEN_TIMEOUT
             return
         deadlines, length_ns = self._context.timers.deadlines, now - self._ticked_at
         if state is State.GATHER:
@@ -71,5 +76,18 @@ class PauseDetector:
                 deadlines[timer] = min(deadlines[timer] + length_ns, NEVER)
         elif deadlines[Timer.TOKEN] <= now:
             deadlines[Timer.TOKEN] = 0  # first, so that a token held during the pause is not used
+        self._context.effects.append(Log(LogEvent.PAUSE_DETECTED, length_ns // MS))
+        self._flush(now)
+
+    def check_join(self, now: Nanos) -> None:
+        """Discard the input after all if a join is read within a tick of a tolerated pause.
+
+        The ring is then no longer working, and the join's sender may be about to exclude this node.
+        """
+        if now < self._tolerated_until:
+            self._flush(now)
+
+    def _flush(self, now: Nanos) -> None:
         self._ticked_at = self.resumed_at = now
-        self._context.effects += Log(LogEvent.PAUSE_DETECTED, length_ns // MS), Discard()
+        self._tolerated_until, self.is_flushing = 0, True
+        self._context.effects.append(Discard())
