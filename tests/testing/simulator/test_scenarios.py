@@ -33,6 +33,7 @@ LONG = {
     "needed_although_in_doubt",
     "newcomer_in_every_state",
     "no_ghost_after_a_death_during_sync",
+    "node_too_slow_to_stay",
     "node_without_its_store",
     "old_nodelist",
     "old_view_is_not_installed",
