@@ -441,6 +441,52 @@ def test_second_copy_that_has_stopped_does_not_explain_a_migration(hooks: Collec
     play(script, hooks)
 
 
+@with_and_without_hook
+def test_second_copy_can_leave_while_its_host_is_silent(hooks: Collection[int]) -> None:
+    async def script(s: Script) -> None:
+        await move(s, 1)
+        await s.world.start(s.vm, 2)
+        await asyncio.sleep(1)
+        s.hosts[2].kill()
+        await asyncio.sleep(1)
+        s.world.stop(s.vm, *(each for each in s.vm.instances if each.host == 1))
+        await asyncio.sleep(1)
+        await move_outside(s)
+        await restart(s, 2)
+        await check_that_the_vm_is_outside(s)
+
+    play(script, hooks)
+
+
+def test_target_becomes_the_owner_once_a_silent_source_is_confirmed() -> None:
+    async def script(s: Script) -> None:
+        await move_while_source_falls_silent(s)
+        await s.lose(2)
+        await s.confirmer.confirm("host2")
+        s.world.stop(s.vm, *s.vm.instances)
+        assert await s.ask(ON) is Outcome.DONE
+        assert s.places == [1]
+
+    play(script)
+
+
+@pytest.mark.parametrize("hooks", [(), ALL])
+def test_source_that_was_cut_off_does_not_reopen_its_migration(hooks: Collection[int]) -> None:
+    async def script(s: Script) -> None:
+        await move(s, 3)
+        moving = asyncio.create_task(s.world.move(s.vm, 2, 5))
+        await asyncio.sleep(1)
+        s.isolate(3)
+        await moving
+        await asyncio.sleep(1)
+        s.world.stop(s.vm, *s.vm.instances)
+        s.cluster.heal()
+        await asyncio.sleep(5)
+        assert await s.status() is Outcome.IS_OFF
+
+    play(script, hooks, 3)
+
+
 def test_run_that_was_admitted_but_never_reported_can_leave() -> None:
     async def script(s: Script) -> None:
         assert await s.ask(OFF) is Outcome.DONE

@@ -473,6 +473,10 @@ class HostGroup:
         self.local.is_stale.set()
 
     async def _rejoin(self) -> None:
+        # A host does not scan while it lacks quorum. If a VM has migrated meanwhile, the old report
+        # would count as a later run, and the next one would open a migration that is long over.
+        if self.local.is_outdated:
+            await self._scan()
         await self.commit(*self._announcement(), checks_ring=False)
 
     def snapshot(self) -> Iterator[bytes]:

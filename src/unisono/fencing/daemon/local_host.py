@@ -72,6 +72,11 @@ class LocalHost:
         self._changes += 1
         self.is_stale.set()
 
+    @property
+    def is_outdated(self) -> bool:
+        """Whether a hypervisor has had an event since the latest scan began."""
+        return self._latest.changes_before != self._changes
+
     def admit(self, name: str, uuid: str) -> None:
         """Report a VM as starting until a later scan shows what became of it.
 
