@@ -548,6 +548,26 @@ def test_earlier_run_with_a_higher_number_does_not_end_a_migration(hooks: Collec
     play(script, hooks)
 
 
+@pytest.mark.parametrize("is_stopped_first", [True, False])
+@pytest.mark.parametrize("is_strict", [True, False])
+def test_unseen_run_on_another_host_counts_once_it_has_left(
+    is_stopped_first: bool, is_strict: bool
+) -> None:
+    async def script(s: Script) -> None:
+        if is_stopped_first:
+            await s.stop_daemon(1)
+        s.world.stop(s.vm, *s.vm.instances)
+        await asyncio.sleep(1)
+        if not is_stopped_first:
+            await s.stop_daemon(1)
+        await s.world.start(s.vm, 1)
+        await move_outside(s)
+        await restart(s, 1)
+        await check_that_the_vm_is_outside(s)
+
+    test_evidence.play(script, (), 3, is_strict=is_strict, kind=ModelCluster)
+
+
 def test_later_confirmation_survives_a_merge_with_an_older_table() -> None:
     async def script(s: Script) -> None:
         await empty_and_reinstall(s, 2)
