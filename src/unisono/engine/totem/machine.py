@@ -402,8 +402,7 @@ class Totem:
                 self._visit.on_slice(message, now)
             case Join():
                 self._context.counters["joins_received"] += 1
-                ring.pause.check_join(now)
-                if not ring.pause.is_flushing:
+                if not ring.pause.check_join(now):
                     ring.on_join(message, now)
             case CommitToken():
                 self._context.counters["commit_tokens_received"] += 1

@@ -79,13 +79,14 @@ class PauseDetector:
         self._context.effects.append(Log(LogEvent.PAUSE_DETECTED, length_ns // MS))
         self._flush(now)
 
-    def check_join(self, now: Nanos) -> None:
-        """Discard the input after all if a join is read within a tick of a tolerated pause.
+    def check_join(self, now: Nanos) -> bool:
+        """Discard the input after all, and return True, within a tick of a tolerated pause.
 
-        The ring is then no longer working, and the join's sender may be about to exclude this node.
+        A join shows that the ring is no longer working, and its sender may exclude this node.
         """
-        if now < self._tolerated_until:
+        if is_stale := now < self._tolerated_until:
             self._flush(now)
+        return is_stale
 
     def _flush(self, now: Nanos) -> None:
         self._ticked_at = self.resumed_at = now
