@@ -15,6 +15,7 @@ from unisono import Counter
 from unisono._base.ids import SECOND, NodeId
 from unisono.engine.config.settings import Settings
 from unisono.engine.core import NodeCore
+from unisono.engine.totem.machine import Totem
 from unisono.replication.links import Links
 from unisono.store.embedded import member, running_member
 
@@ -115,6 +116,8 @@ async def test_excluded_member_does_not_confirm_a_stale_read(
         with monkeypatch.context() as patch:
             for name in ("receive", "expire", "deadline", "_check_lease"):
                 patch.setattr(NodeCore, name, skip_for(frozen._core, getattr(NodeCore, name)))
+            # A lease message would otherwise make the ring notice its pause, and run its timers.
+            patch.setattr(Totem, "expire", skip_for(frozen._core._ring, Totem.expire))
             while len(nodes[1]._member.driver._group_members) == 3:
                 await asyncio.sleep(0.005)
             written = await writer.add()
@@ -125,5 +128,5 @@ async def test_excluded_member_does_not_confirm_a_stale_read(
             assert read.cancel(), f"read {read.result()} after {written} had been written"
 
 
-def skip_for(core: NodeCore, method: Callable[..., Any]) -> Callable[..., Any]:
+def skip_for(core: NodeCore | Totem, method: Callable[..., Any]) -> Callable[..., Any]:
     return lambda self, *rest: None if self is core else method(self, *rest)
