@@ -27,6 +27,7 @@ EPOCH_SECONDS: Final = 1_000_000
 TIME: Final = "a point in time"
 HISTORY: Final = {
     "messages", "answered_at", "_timely_at", "_silent_since",  # what has been received
+    "_logged_sources",  # the multicasts of other tests can arrive at any time
     "idle_rotations", "seq_unchanged",
     "stream", "lines", "_writing_since", "_last_ms", "Target._failed",  # earlier log lines
     "Target._reported", "_last_error", "_quiet_until",
