@@ -61,6 +61,8 @@ class Reader:
                 describe=lambda: command + self.run(command),
                 pause=0.2,
             )
+        elif command.startswith("primary="):
+            wait_until(lambda: self._finds_primary(command), log=self._log, pause=0.2)
         elif "pip install" in command:
             assert self.run(f"{command.strip()} >&2; echo $?") == "0\n", self._log.read_text()
         else:
@@ -69,6 +71,12 @@ class Reader:
             wait_until(self._is_serving, log=self._log)
         elif command.startswith("export UNISONO_URL"):
             wait_until(lambda: "present" in self.run("unisono status"), log=self._log, pause=0.2)
+
+    def _finds_primary(self, command: str) -> bool:
+        """Return True if the command has selected the process that `status` calls the primary."""
+        arguments = self.run(f"{command}xargs -0 < /proc/${{pids[$primary]}}/cmdline")
+        name = re.search(r"^primary +(\S+)", self.run("unisono status"), re.MULTILINE)
+        return name is not None and f"--listen {name[1]} " in arguments
 
     def _is_serving(self) -> bool:
         with socket.socket() as probe:
