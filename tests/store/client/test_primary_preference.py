@@ -1,6 +1,7 @@
 """A client that knows several members prefers the primary."""
 
 import asyncio
+import logging
 from typing import Any
 
 import pytest
@@ -17,8 +18,9 @@ pytestmark = pytest.mark.long
 
 @pytest.mark.parametrize("primary_is", ["near", "distant", "silent"])
 def test_client_moves_only_to_a_primary_that_is_as_near(
-    primary_is: str, monkeypatch: pytest.MonkeyPatch
+    primary_is: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
+    caplog.set_level(logging.INFO, "unisono.audit")
     members, write = Members(cluster := Cluster(3)), Connection._write
 
     def write_slowly(connection: Any) -> None:
@@ -63,3 +65,4 @@ def test_client_moves_only_to_a_primary_that_is_as_near(
                 assert session.address == second
 
     cluster.run(main())
+    assert not [line for line in caplog.messages if "its session" in line], "a move is no crash"

@@ -14,6 +14,7 @@ from typing import Final
 from unisono._base.errors import PermissionDenied
 from unisono.replication.driver import ReplicaDriver
 from unisono.store.server.clients import Principal
+from unisono.store.state.catalog import Catalog
 from unisono.store.state.effects import CommandDenied, SessionAbandoned
 from unisono.store.state.lease_records import LeaseRecord
 from unisono.store.wire.permissions import show_name
@@ -24,14 +25,19 @@ LINES_PER_WINDOW_MAX: Final = 50
 SUBJECTS_MAX: Final = 256
 """The number of limits that are kept apart. Further clients share one."""
 LINE_CHARS_MAX: Final = 1_200
+RESUME_SECONDS: Final = 3.0
+"""How long a disconnected holder has to resume its session before that is logged."""
 _LEVELS: Final = {"refusals": logging.WARNING, "rejections": logging.WARNING}
 
 
 class Audit:
     """Writes to the logger `unisono.audit`. Only the member's event loop may use it."""
 
-    def __init__(self, driver: ReplicaDriver) -> None:
+    def __init__(self, driver: ReplicaDriver, catalog: Catalog) -> None:
         self.denied_requests = 0
+        self._catalog = catalog
+        self._absent: set[tuple[int, int]] = set()
+        """The session and attempt of each holder that has just disconnected."""
         self._counts: Counter[tuple[str, str]] = Counter()
         self._timer: asyncio.TimerHandle | None = None
         self._driver, self._loop = driver, asyncio.get_running_loop()
@@ -83,6 +89,26 @@ class Audit:
         if session.gateway == self._driver.core.client.id:
             self.refuse(session.identity, session.host, denial.problem)
 
+    def on_disconnected(self, session: LeaseRecord, attempt: int) -> None:
+        """Log a holder's disconnection, unless it resumes its session on any member.
+
+        A client that moves to the primary disconnects just like one that has crashed.
+        """
+        self._absent.add(key := (session.id, attempt))
+        self._loop.call_later(min(RESUME_SECONDS, session.seconds / 2), self._check_absence, *key)
+
+    def _check_absence(self, lease: int, attempt: int) -> None:
+        session = self._catalog.leases.find(lease)
+        # A member that is out of sync cannot know whether the client has resumed elsewhere.
+        if session and session.holdings and session.attempt == attempt and self._driver.is_synced:
+            self._report_absence(session, self._catalog.describe_holdings(session))
+        self._absent.discard((lease, attempt))
+
+    def _report_absence(self, session: LeaseRecord, holdings: str) -> None:
+        if (session.id, session.attempt) in self._absent:
+            self._absent.remove((session.id, session.attempt))
+            self._report_loss(session, "has disconnected without closing its session", holdings)
+
     def on_abandoned(self, loss: SessionAbandoned) -> None:
         """Log the loss of a holder on every member, since its own may have gone with it.
 
@@ -90,11 +116,11 @@ class Audit:
         """
         is_own = loss.session.gateway == self._driver.core.client.id
         if loss.holdings and (is_own or self._driver.is_synced):
+            self._report_absence(loss.session, loss.holdings)
             fate = "has crashed or exited" if loss.has_exited else "has crashed or is unreachable"
-            self.report_loss(loss.session, f"{fate}: ending its session", loss.holdings)
+            self._report_loss(loss.session, f"{fate}: ending its session", loss.holdings)
 
-    def report_loss(self, session: LeaseRecord, event: str, holdings: str) -> None:
-        """Log what has happened to a client that has not closed its session."""
+    def _report_loss(self, session: LeaseRecord, event: str, holdings: str) -> None:
         text = f"Client {session.identity} on {session.host} (pid {session.process[1]}) {event}"
         self.report("lost sessions", session.identity, f"{text}; {holdings}")
 

@@ -174,7 +174,7 @@ class Member:
         self._last_warning = ""
         self._is_freeing = False
         self._unlogged_keys: set[str] = set()
-        self.audit = Audit(self.driver)
+        self.audit = Audit(self.driver, self.catalog)
         self.expiry = LeaseExpiry(self.driver, self.catalog, self.lease_seconds * _SESSION_SHARE)
         self.renewals = Renewals(self.driver, self.catalog.leases)
         self.key_expiry = KeyExpiry(self.driver, self.catalog)

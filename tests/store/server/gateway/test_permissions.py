@@ -16,6 +16,7 @@ from unisono.store import limits
 from unisono.store.server import audit, queries
 from unisono.store.server.gateway.server import Gateway
 from unisono.store.state.object_table import BUILTIN_TYPES
+from unisono.store.state.operations import Evict
 from unisono.store.wire import messages
 from unisono.store.wire.payloads import decode_error
 from unisono.store.wire.permissions import Permissions
@@ -274,12 +275,46 @@ async def test_crash_is_logged_only_if_the_client_held_something(site: Site) -> 
 
 
 @simulated
+async def test_disconnection_is_logged_long_before_the_lease_ends(site: Site) -> None:
+    raw = await RawClient.connect(seconds=60)
+    await execute(raw, "locks", b"own/b", "enter", 1, 1, False, b"", True)
+    raw.link.close()
+    await asyncio.sleep(5)
+    assert site.log.text.count("without closing its session; it holds lock 'own/b'") == 1
+    await asyncio.sleep(90)
+    assert (site.log.text.count("without closing"), site.log.text.count("has crashed")) == (1, 2)
+
+
+@simulated
+async def test_disconnection_is_logged_before_an_eviction(site: Site) -> None:
+    raw = await RawClient.connect(seconds=60)
+    await execute(raw, "locks", b"own/b", "enter", 1, 1, False, b"", True)
+    raw.link.close()
+    await asyncio.sleep(0.1)
+    site.gateway.member.expiry._submit(Evict(raw.lease))  # as if its process had exited
+    await asyncio.sleep(5)
+    assert site.log.text.count("without closing") == 1
+    assert site.log.text.index("without closing") < site.log.text.rindex("crashed or exited")
+
+
+@simulated
+async def test_idle_holder_that_reconnects_is_not_logged(site: Site) -> None:
+    async with site.client.lock("own/a"):
+        for _ in range(3):
+            site.client._session.core.channel.move_to(site.client._session.core.channel.target)
+            await (await site.client.open("own/c", Counter)).get()
+            await asyncio.sleep(1.9)
+        await asyncio.sleep(30)
+    assert "its session" not in site.log.text
+
+
+@simulated
 async def test_leaving_a_stopping_member_is_not_logged(site: Site) -> None:
     raw = await RawClient.connect(seconds=60)
     await execute(raw, "locks", b"own/b", "enter", 1, 1, False, b"", True)
     await site.gateway.drain()
     raw.link.close()
-    await asyncio.sleep(1)
+    await asyncio.sleep(5)
     assert "without closing" not in site.log.text
 
 

@@ -219,8 +219,7 @@ class Connection:
         member = self.host.member
         session = member.catalog.leases.find(self.writes.lease)
         if session and session.holdings and not self.host.is_stopping:  # else it was told to move
-            event = "has disconnected without closing its session"
-            member.audit.report_loss(session, event, member.catalog.describe_holdings(session))
+            member.audit.on_disconnected(session, self.writes.attempt)
         self.close("the client has disconnected")
 
     def _handle_frames(self) -> None:

@@ -47,7 +47,7 @@ class Writes:
         self.finished = 0
         """The number of such requests that are over. They end in order."""
         self.renewals = 0
-        self.lease = self._attempt = 0
+        self.lease = self.attempt = 0
         self._executed = self._submitted = 0
         """The numbers of the last write that has been executed, and that has been logged."""
         self._is_connecting = False
@@ -131,7 +131,7 @@ class Writes:
                 peer.reply(request, encode_value(row.number if sent.lease else row.id))
 
     def _enter_session(self, row: LeaseRecord) -> None:
-        self.lease, self._attempt = row.id, row.attempt
+        self.lease, self.attempt = row.id, row.attempt
         self._executed = self._submitted = row.number
         self._member.expiry.connected[row.id] = row.attempt
         if not self._peer.is_open:
@@ -141,7 +141,7 @@ class Writes:
         """Let the session expire, unless the client resumes or renews it."""
         lease, self.lease = self.lease, 0
         if lease and (hello := self._peer.hello):
-            self._member.expiry.on_client_lost(lease, self._attempt, hello.scope, hello.pid)
+            self._member.expiry.on_client_lost(lease, self.attempt, hello.scope, hello.pid)
 
     # -- writes ------------------------------------------------------------------------------------
 
@@ -156,14 +156,14 @@ class Writes:
             raise WireError(f"unexpected write {write.number}: expected {self._submitted + 1}")
         request = self._vet(write)
         self._submitted = write.number
-        key, execution = (self.lease, self._attempt, write.number), Execution()
+        key, execution = (self.lease, self.attempt, write.number), Execution()
         self._member.submit(request, partial(self._on_executed, write, key, execution, self._now()))
         # Only the callback undoes these, and there is none if `submit` raises an exception.
         self._member.executions[key] = execution
         self._count_in_flight(1, len(write.runs))
 
     def _vet(self, write: messages.Write) -> ClientWrite:
-        lease, attempt, number, received = self.lease, self._attempt, write.number, write.received
+        lease, attempt, number, received = self.lease, self.attempt, write.number, write.received
         if not self._peer.identity.is_privileged:
             check_client_batch(write.runs)
         # Every encoding of a name contains its bytes, so most lock commands need not be decoded.
