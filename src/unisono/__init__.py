@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from unisono.store.client.aio.job_queue import Queue
     from unisono.store.client.aio.lease import Lease
     from unisono.store.client.aio.locks import Lock
-    from unisono.store.client.entries import Entry, Job, KeyEvent, Put
+    from unisono.store.client.entries import Enqueued, Entry, Job, KeyEvent, Put
     from unisono.store.client.fences import timeout
     from unisono.store.embedded.api import embedded
 else:
@@ -89,7 +89,7 @@ else:
             "unisono.store.client.aio.locks": ("Lock",),
             "unisono.store.client.aio.job_queue": ("Queue",),
             "unisono.store.client.fences": ("timeout",),
-            "unisono.store.client.entries": ("Job", "Entry", "KeyEvent", "Put"),
+            "unisono.store.client.entries": ("Job", "Enqueued", "Entry", "KeyEvent", "Put"),
             "unisono.sam": (),
         },
     )
@@ -106,6 +106,7 @@ __all__ = [
     "Counter",
     "CsError",
     "Dict",
+    "Enqueued",
     "Entry",
     "Gap",
     "Group",

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     )
     from unisono.engine.client.sync.group import Group
     from unisono.engine.values import Batch, Gap, GroupMember, Message, Reason, Ring, View
-    from unisono.store.client.entries import Entry, Job, KeyEvent, Put
+    from unisono.store.client.entries import Enqueued, Entry, Job, KeyEvent, Put
     from unisono.store.client.fences import timeout
     from unisono.store.client.sync.cluster import Cluster
     from unisono.store.client.sync.collection_types import Counter, Set
@@ -75,7 +75,7 @@ else:
             "unisono.engine.client.sync.group": ("Group",),
             "unisono.store.embedded.blocking_api": ("embedded",),
             "unisono.store.client.fences": ("timeout",),
-            "unisono.store.client.entries": ("Job", "Entry", "KeyEvent", "Put"),
+            "unisono.store.client.entries": ("Job", "Enqueued", "Entry", "KeyEvent", "Put"),
             "unisono.store.client.sync.collection_types": ("Counter", "Set"),
             "unisono.store.client.sync.dictionary": ("Dict",),
             "unisono.store.client.sync.lease": ("Lease",),
@@ -96,6 +96,7 @@ __all__ = [
     "Counter",
     "CsError",
     "Dict",
+    "Enqueued",
     "Entry",
     "Gap",
     "Group",

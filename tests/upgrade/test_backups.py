@@ -50,4 +50,5 @@ def test_backup_is_restored_by_the_other_release(
     hosts.query(1, target, "admin", "restore", "--new-key", "--yes", BACKUP, RESTORED)
     with sole_member(hosts, target, RESTORED):
         entries = hosts.query(1, target, "data", "get", *URL, "config")["entries"]
+        assert hosts.query(1, target, "admin", "status", RESTORED)["level"] == 4
     assert {each["key"]: each["value"] for each in entries} == KEYS

@@ -16,8 +16,10 @@ from typing import Final
 
 from unisono._base.levels import Levels
 
-LEVELS: Final = Levels(4, 4)
+LEVELS: Final = Levels(4, 5)
 """The format levels that this release can share with members and clients."""
+RAISE_ADVICE: Final = "start the new release everywhere, and run `unisono admin raise-level`"
+"""The remedy for a call that needs a higher level."""
 NO_LEVEL: Final = 0
 """The level of a replica that has not joined a cluster yet. Every release supports it."""
 DEFAULT_LEVEL: Final = 1

@@ -23,6 +23,9 @@ async def use_asyncio(cluster: unisono.Cluster) -> None:
     assert_type(await asyncio.create_task(sessions.pop("a")), Session | None)
     assert_type(await anext(sessions.watch()), KeyEvent[str, Session])
     assert_type((await sessions.mirror())["a"], Session)
+    keyed = await cluster.open("keyed", Queue[str])
+    assert_type(await keyed.put("job"), int)
+    assert_type(await keyed.put("job", key=("a", 1)), unisono.Enqueued)
     assert_type(await cluster.open("untyped", Dict), Dict[Any, Any])
     await sessions.set("a", "ann")  # type: ignore[arg-type]  # not a Session
     sessions.set("a", Session("ann"))  # type: ignore[unused-coroutine]  # await is missing

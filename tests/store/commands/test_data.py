@@ -155,6 +155,19 @@ def test_timeout_tells_whether_the_change_was_sent(
     assert run("set frozen a 1") == (75, "")
 
 
+def test_retry_reports_a_dead_letter_whose_key_is_taken(run: Run, running: Member) -> None:
+    with blocking.connect(running.address, timeout=60) as cluster:
+        jobs = cluster.open("reports", blocking.Queue)
+        jobs.put("first", key="daily", attempts=1)
+        with pytest.raises(OSError, match="down"), jobs.reserve():
+            raise OSError("down")
+        while jobs.count():
+            pass
+        assert jobs.put("second", key="daily").is_new
+        status, output = run("dead-letters retry reports --json")
+        assert (status, json.loads(output)) == (0, {"retried": 0, "skipped": 1})
+
+
 def test_dead_letters_are_listed_retried_and_purged(run: Run, running: Member) -> None:
     with blocking.connect(running.address, timeout=60) as cluster:
         jobs = cluster.open("mail", blocking.Queue)

@@ -8,7 +8,7 @@ This writes the files of the highest level, unless it has been released.
 import asyncio
 import lzma
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from hashlib import sha256
@@ -167,6 +167,18 @@ async def _use_keys(keys: Dict) -> None:
     await keys.transaction(require={"new": 0}, put={"refused": 5})
 
 
+async def _use_job_keys(jobs: Queue) -> None:
+    """Leave a dead letter and a ready job with the same key."""
+    dead = await jobs.put(1, key=("a", 1), attempts=1)
+    await jobs.put(2, key=("a", 1))
+    with suppress(OSError):
+        async with jobs.reserve():
+            raise OSError
+    await jobs.put(3, key=("a", 1), follow_up=True)
+    await jobs.retry(dead.id)
+    await jobs.discard((await jobs.put(4, key="b")).id)
+
+
 async def _use_cluster(members: Members) -> None:
     members.start()
     await members.wait_until_synced()
@@ -178,6 +190,7 @@ async def _use_cluster(members: Members) -> None:
         await (counter := await client.open("counter", Counter)).add(5)
         await counter.get()
         await _use_keys(await client.open("keys", Dict))
+        await _use_job_keys(await client.open("keyed jobs", Queue))
         members.start(3)
         await asyncio.sleep(3)
     await asyncio.sleep(1)

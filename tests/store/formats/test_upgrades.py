@@ -11,7 +11,7 @@ import pytest
 import unisono
 from tests.store.server.admin.fleet import Fleet, simulate
 from tests.store.support.simulated_members import Members
-from unisono import ClusterError, Counter, CsError, StorageError, UsageError, admin
+from unisono import ClusterError, Counter, CsError, Dict, Queue, StorageError, UsageError, admin
 from unisono._base.levels import Levels
 from unisono.replication.admin import propose
 from unisono.replication.protocol.configuration import Reconfiguration
@@ -184,6 +184,35 @@ def test_clients_of_both_releases_work_until_the_level_is_raised(install: Instal
         install(OLD)
         with pytest.raises(ClusterError, match=r"level 4, .* \(release 1.0\) supports level 3"):
             await unisono.connect(members.url).__aenter__()
+
+    cluster.run(main())
+
+
+def test_calls_with_a_key_wait_for_level_5(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = Cluster(1)
+    members = Members(cluster)
+
+    async def main() -> None:
+        with monkeypatch.context() as patch:
+            patch.setattr(member, "LEVELS", Levels(4, 4))
+            members.start()
+            await members.wait_until_synced()
+        async with unisono.connect(members.url) as client:
+            jobs, items = await client.open("jobs", Queue), await client.open("items", Dict)
+            events = await items.watch(key=1)
+            await items.set(1, "one")
+            with pytest.raises(UsageError, match=r"put_with_key .* raise-level"):
+                await jobs.put("job", key=1)
+            with pytest.raises(UsageError, match=r"needs format level 5, .* 4: .* raise-level"):
+                await anext(events)
+            with pytest.raises(UsageError, match=r"no query Dict.later: .* raise-level"):
+                await client._session.read("Dict", "items", "later")
+            driver = members.gateways[1].member.driver
+            driver.core.settings = replace(driver.core.settings, levels=Levels(4, 5))
+            driver.core.state._settings = driver.core.settings
+            await members.nodes[1].admin.raise_level()
+            assert (await jobs.put("job", key=1)).is_new
+            assert (await anext(events)).value == "one"
 
     cluster.run(main())
 

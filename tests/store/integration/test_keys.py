@@ -19,7 +19,7 @@ from tests.store.support.lab import (
     run_alone,
     simulate,
 )
-from unisono import Compacted, Dict, LeaseLost, Put, QuotaExceeded, blocking
+from unisono import Compacted, Dict, LeaseLost, Put, QuotaExceeded, UsageError, blocking
 from unisono.store.server import watches
 from unisono.store.state import dictionary, tables, timers
 from unisono.testing import Store
@@ -63,6 +63,42 @@ def test_expiry_is_one_deletion_for_all_calls_and_watchers() -> None:
         assert await read_all(items) == {"a": 1}
 
     run_alone(work)
+
+
+def test_watch_of_one_key_reports_only_that_key() -> None:
+    keys = ["", "a", "ab", b"a", None, 1, True, (1, "a")]
+
+    async def work(items: Dict, _cluster: unisono.Cluster) -> None:
+        start = await items.revision()
+        waiting = [asyncio.ensure_future(anext(items.watch(key=key))) for key in keys]
+        await asyncio.sleep(1)
+        for number, key in enumerate(keys):
+            revision = await items.set(key, number, ttl=60)
+            assert await waiting[number] == ("put", key, number, revision)
+            assert not any(each.done() for each in waiting[number + 1 :])
+        await asyncio.sleep(61)
+        for number, key in enumerate(keys):
+            events = await items.watch(key=key, after=start).poll()
+            assert [each[:3] for each in events] == [("put", key, number), ("expire", key, None)]
+        with pytest.raises(UsageError, match="a prefix or a key"):
+            items.watch("a", key="a")
+
+    run_alone(work)
+
+
+def test_watch_of_one_key_continues_on_another_member() -> None:
+    async def work(members: Members) -> None:
+        async with open_items(members) as items:
+            events = await items.watch(key=7)
+            for node in members.cluster.nodes:
+                waiting = asyncio.ensure_future(anext(events))
+                members.kill(node)
+                await items.update({7: node, 8: 0})
+                assert (await waiting)[:3] == ("put", 7, node)
+                members.start(node)
+                await members.wait_until_synced()
+
+    simulate(work)
 
 
 def test_revision_detects_deletion_and_recreation() -> None:

@@ -76,6 +76,38 @@ async def run_for(seconds: float, *work: Awaitable[object]) -> None:
 
 
 @simulated
+async def test_key_is_held_until_its_job_finishes_or_fails(
+    lab: QueueCluster, jobs: Queue[Any]
+) -> None:
+    first, second = await asyncio.gather(*(jobs.put(n, key=(1,), delay=1) for n in range(2)))
+    assert (first.is_new, second) == (True, (first.id, False))
+    await jobs.set_limits(jobs_max=1)
+    (job,) = await jobs.take()
+    assert (job.id, job.value) == (first.id, 0)
+    assert await jobs.put(2, key=(1.0,)) == second
+    await jobs.release(job)
+    assert await jobs.put(3, key=(1,), follow_up=True) == second
+    await take(jobs)
+    doomed = await jobs.put(4, key=(1,), attempts=1)
+    await jobs.take(deadline=1)
+    await asyncio.sleep(2)
+    later = await jobs.put(5, key=(1,), follow_up=True)
+    assert (doomed.is_new, later.is_new, await jobs.retry(doomed.id)) == (True, True, False)
+    assert (await jobs.purge(), await jobs.retry(doomed.id)) == (1, True)
+    assert await jobs.put(6, key=(1,)) == (doomed.id, False)
+
+
+@simulated
+async def test_keys_of_different_types_are_distinct(lab: QueueCluster, jobs: Queue[Any]) -> None:
+    for key in "", b"", (), 0, False, "0":
+        assert (await jobs.put("job", key=key)).is_new
+    assert await jobs.put("job", key=None) < await jobs.put("job", key=None)
+    for invalid in [], "k" * (limits.KEY_BYTES_MAX + 1):
+        with pytest.raises(UsageError, match="key"):
+            await jobs.put("job", key=invalid)
+
+
+@simulated
 async def test_each_job_goes_to_one_consumer_in_order(lab: QueueCluster, jobs: Queue[Any]) -> None:
     async def work() -> list[int]:
         return [(await take(jobs))[0] for _ in range(4)]
@@ -154,7 +186,7 @@ async def test_concurrent_jobs_share_writes_at_any_size(
 
 
 def test_large_job_that_is_lost_before_it_is_read_is_skipped() -> None:
-    async def scenario(_: QueueCluster, jobs: Queue[Any]) -> None:
+    async def scenario(lab: QueueCluster, jobs: Queue[Any]) -> None:
         large, _small = await jobs.put(bytes(5_000)), await jobs.put("small")
         taking = asyncio.create_task(take(jobs))
         await asyncio.sleep(0)
@@ -415,7 +447,7 @@ async def test_samples_of_the_manual_work(lab: QueueCluster, jobs: Queue[Any]) -
 
 @pytest.mark.parametrize("limit", ["JOB_PAGE_ROWS", "JOB_PAGE_BYTES"])
 def test_listing_spans_pages(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(_: QueueCluster, jobs: Queue[Any]) -> None:
+    async def scenario(lab: QueueCluster, jobs: Queue[Any]) -> None:
         ids = await asyncio.gather(*(jobs.put(each, attempts=1) for each in range(5)))
         await run_for(0.1, *(take(jobs, 9) for _ in ids))
         assert [job.id async for job in jobs.failed() if await jobs.discard(job.id)] == ids

@@ -19,6 +19,7 @@ class ModelJob:
     holder: tuple[int, int] | None = None
     is_running: bool = False
     has_deadline: bool = False
+    key: str | bytes | None = None
 
     def become(self, state: str) -> None:
         self.state, self.holder, self.has_deadline = state, None, False
@@ -60,6 +61,18 @@ class QueueModel:
 
     follow_up = put
 
+    def _find_holder(self, key: str | bytes | None) -> int | None:
+        live = (number for number, x in self.jobs.items() if x.key == key and x.state != "dead")
+        return None if key is None else next(live, None)
+
+    def put_with_key(self, key: str | bytes, *arguments: Any) -> list[Any]:
+        if holder := self._find_holder(key):
+            return [holder, False]
+        self.jobs[number := self.put(*arguments)].key = key
+        return [number, True]
+
+    follow_up_with_key = put_with_key
+
     def take(self, tickets: list[int], deadline: int | None, is_running: bool = False) -> list[int]:
         ready = [number for number, job in self.jobs.items() if job.state == "ready"]
         ready.sort(key=lambda number: (-self.jobs[number].priority, self.jobs[number].place))
@@ -89,9 +102,13 @@ class QueueModel:
             self._fail(job)
 
     def retry(self, number: int) -> bool:
-        if (job := self.jobs.get(number)) is None or job.state != "dead":
+        if (
+            (job := self.jobs.get(number)) is None
+            or job.state != "dead"
+            or self._find_holder(job.key)
+        ):
             return False
-        self.jobs[number] = ModelJob("ready", job.priority, job.attempts, job.place)
+        self.jobs[number] = ModelJob("ready", job.priority, job.attempts, job.place, key=job.key)
         return True
 
     def discard(self, number: int) -> bool:

@@ -73,7 +73,10 @@ def sample_call(random: Random, name: str, model: QueueModel) -> tuple[Any, ...]
         "release": [ticket, pick((0, 50)), b"", random.random() < 0.3],
         "purge": [random.random() < 0.7, pick((None, job, job))],
     }
-    call = arguments.get("put" if name == "follow_up" else name, [job])
+    arguments["retry"] = [pick([job, *(n for n, x in model.jobs.items() if x.state == "dead")])]
+    doomed = [b"job", 0, 1, 20, 255]  # it soon fails, and leaves its key to another job
+    arguments["put_with_key"] = [pick(("", b"\0")), *pick((arguments["put"], doomed))]
+    call = arguments.get(name.replace("follow_up", "put"), [job])
     if random.random() < 0.1:
         call[random.randrange(len(call))] = pick((-1, None, 3.0, True, "x", [], [[]], 2**70))
     return tuple(call)
@@ -95,6 +98,7 @@ def check_seed(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "JOB_INTERRUPTIONS_MAX", 3)
     random, one, two, model = Random(seed), Replica(), Replica(), QueueModel()
     names = [*QueueState.list_commands(LEVELS.high), "put", "put", "reserve", "fail", "release"]
+    names += "put_with_key", "put_with_key"
     for step in range(400):
         model.lease, name = random.randint(1, 2), random.choice(names)
         calls = [sample_call(random, name, model) for _ in range(random.randint(1, 3))]
@@ -141,6 +145,9 @@ BUGS = {
         "job not in self._rows or self._row(job).lease not in (0, self._context.lease)",
     ),
     "purge takes reserved jobs": (QueueState, "purge", "DELAYED)", "DELAYED, RESERVED)"),
+    "dead letter holds its key": (QueueState, "_move_key", "(FAILED, None)", "(None,)"),
+    "retry ignores the key": (QueueState, "retry", "if job in self._keys", "if False"),
+    "retried job holds no key": (QueueState, "_move_key", "elif old_state == FAILED", "elif False"),
     "purge takes later jobs": (QueueState, "purge", "last.__ge__", "bool"),
 }
 
@@ -204,6 +211,41 @@ def test_handed_back_job_keeps_its_new_place_until_it_moves_again() -> None:
     replica.run(1, "take", ([0, 1, 2], None))
     replica.end_lease(1)
     assert [*replica.copy().queue.indexes.list_jobs(job_queue.READY)] == [2, 1, later]
+
+
+def test_batch_of_acknowledgements_frees_the_keys() -> None:
+    replica = Replica()
+    calls = [(key, b"job", 0, 1, 0, 0) for key in "ab"]
+    replica.run(1, "put_with_key", *calls)
+    replica.run(1, "take", ([0, 1], None))
+    assert replica.run(1, "discard", (1,), (2,)) == [True, True]
+    assert replica.queue.measure() == 0
+    assert replica.run(1, "put_with_key", *calls) == [[3, True], [4, True]]
+
+
+def test_deleting_a_dead_letter_leaves_its_key_to_the_later_job() -> None:
+    replica, call = Replica(), ("key", b"job", 0, 1, 0, 0)
+    replica.run(1, "put_with_key", call)
+    replica.run(1, "reserve", (0, None))
+    replica.run(1, "fail", (0, b"", False))
+    assert replica.run(1, "put_with_key", call) == [[3, True]]
+    assert replica.run(1, "retry", (1,)) == [False]
+    assert replica.run(1, "discard", (1,)) == [True]
+    assert replica.copy().run(1, "put_with_key", call) == [[3, False]]
+    assert [job["key"] for job in replica.queue.export()] == ["key"]
+
+
+def test_keys_count_against_the_limits_but_duplicates_do_not() -> None:
+    replica, job = Replica(), (b"job", 0, 1, 0, 0)
+    replica.run(1, "set_limits", (None, 1000))
+    first, second = ("a" * 500, *job), ("b" * 500, *job)
+    added, refused, duplicate = replica.run(1, "put_with_key", first, second, first)
+    assert (added, duplicate) == ([1, True], [1, False])
+    assert refused.startswith("QuotaExceeded('the queue is full")
+    assert replica.queue.measure() > 1000
+    assert replica.run(1, "follow_up_with_key", second) == [[2, True]]
+    (error,) = replica.run(1, "follow_up_with_key", ("c" * (limits.KEY_BYTES_MAX + 1), *job))
+    assert error.startswith("UsageError('key too long")
 
 
 def test_batch_of_purges_takes_one_step() -> None:

@@ -237,6 +237,22 @@ def test_only_a_consumer_may_exceed_the_quota_and_only_a_little() -> None:
     assert log.call(result, ("put", "second", b"1")) == [2, "QuotaExceeded"]
 
 
+@pytest.mark.parametrize(
+    ("level", "expected"), [(4, ["QuotaExceeded", "UsageError"]), (5, [2, [3, True]])]
+)
+def test_follow_up_with_a_key_gains_room_only_at_its_level(
+    level: int, expected: list[object]
+) -> None:
+    """Release 0.5.0 takes the unknown command for a producer's, and so must a member beside it."""
+    log, job = Requests(), (b"job", 0, 1, 0, 0)
+    log.view(level=level)
+    log.call(("put", bytes(MIB), 0, 1, 0), kind="Queue")
+    log.append(SetQuota(log.catalogs[0].used_bytes + 10 * KIB))
+    assert (
+        log.call(("follow_up", *job), ("follow_up_with_key", "a", *job), kind="Queue") == expected
+    )
+
+
 def test_object_is_not_created_at_the_quota_even_if_its_command_does_not_check(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -84,6 +84,23 @@ class Put(NamedTuple, Generic[V]):
     """Whether the key goes with the lease of the connection, as in `Dict.set`."""
 
 
+class Enqueued(NamedTuple):
+    """The result of `Queue.put` with a key.
+
+    Example:
+        >>> jobs = await cluster.open("jobs", unisono.Queue[str])
+        >>> first = await jobs.put("resize", key="photo/7")
+        >>> job_id, is_new = await jobs.put("resize", key="photo/7")
+        >>> job_id == first.id, is_new
+        (True, False)
+    """
+
+    id: int
+    """The ID of the job that has the key."""
+    is_new: bool
+    """Whether this call has added that job."""
+
+
 class Job(Generic[V]):
     """A job of a `Queue`.
 

@@ -15,7 +15,7 @@ from unisono._base.errors import UsageError
 from unisono.store.limits import KEY_PAGE_BYTES, KEYS_PER_PAGE_MAX, WATCH_HISTORY_BYTES_MIN
 from unisono.store.state.dictionary import RawEvent, WatchHistory
 from unisono.store.state.job_queue import READY, JobIndexes, QueueState
-from unisono.store.wire.keys import measure_key
+from unisono.store.wire.keys import OneKey, Selection, measure_key
 
 PROGRESS_REPORTS_PER_HISTORY: Final = 8
 LOOKUPS_PER_TURN: Final = 20_000
@@ -81,8 +81,8 @@ class Watches:
     """The waiting requests of one `Dict`. It exists only as long as there are any.
 
     A watch is only a position in the replicated history, which the client sends with each request.
-    Requests that have reached the end wait in a table of prefixes. A change then costs one look-up
-    per length of prefix, and wakes only the requests that it concerns.
+    Requests that have reached the end wait in a table of keys and prefixes. A change then costs one
+    look-up for its key and one per length of prefix, and wakes only the requests that it concerns.
 
     While other keys change, a waiting request is answered now and then without events, like a
     progress notification of etcd. Its position is thus still in the history if the client has to
@@ -97,19 +97,18 @@ class Watches:
     ) -> None:
         self._find, self._changed, self._on_idle = find, changed, on_idle
         self._revision = find().revision
-        """The revision up to which the events have been compared with the prefixes."""
-        self._waiting: dict[str, dict[asyncio.Future[int], None]] = {}
+        """The revision up to which the events have been compared with the selections."""
+        self._waiting: dict[Selection, dict[asyncio.Future[int], None]] = {}
         self._lengths = Counter[int]()
         self._unreported_bytes = 0
         self._lookups = 0
         self._task = asyncio.create_task(self._follow(), name="unisono key watches")
 
-    async def wait(self, prefix: str, seconds: float | None) -> int:
-        """Return a revision up to which there has been no new event for `prefix`, or 0."""
-        if prefix not in self._waiting:
-            self._waiting[prefix] = {}
-            self._lengths[len(prefix)] += 1
-        future, futures = asyncio.Future[int](), self._waiting[prefix]
+    async def wait(self, keys: Selection, seconds: float | None) -> int:
+        """Return a revision up to which there has been no new event for `keys`, or 0."""
+        if keys not in self._waiting and isinstance(keys, str):
+            self._lengths[len(keys)] += 1
+        future, futures = asyncio.Future[int](), self._waiting.setdefault(keys, {})
         futures[future] = None
         loop = future.get_loop()
         timer = seconds and loop.call_later(seconds, lambda: complete(future, self._revision))
@@ -119,8 +118,8 @@ class Watches:
             if timer:
                 timer.cancel()
             del futures[future]
-            if not futures and self._waiting.get(prefix) is futures:
-                self._wake(prefix)
+            if not futures and self._waiting.get(keys) is futures:
+                self._wake(keys)
 
     async def _follow(self) -> None:
         with suppress(UsageError):  # the name has been given to an object of another type
@@ -138,11 +137,13 @@ class Watches:
         group = history.read_group(self._revision)
         self._lookups += _GROUP_LOOKUPS
         for key in (*group.removed, *group.keys):
+            if (selection := OneKey(key)) in self._waiting:
+                self._wake(selection)
             text = key if type(key) is str else ""
             for length in [*self._lengths]:
                 if text[:length] in self._waiting:
                     self._wake(text[:length])
-            self._lookups += len(self._lengths)
+            self._lookups += 1 + len(self._lengths)
             if self._lookups >= LOOKUPS_PER_TURN:
                 self._lookups = 0
                 await asyncio.sleep(0)
@@ -153,15 +154,16 @@ class Watches:
             self._wake_all()
 
     def _wake_all(self) -> None:
-        for prefix in [*self._waiting]:
-            self._wake(prefix)
+        for keys in [*self._waiting]:
+            self._wake(keys)
 
-    def _wake(self, prefix: str) -> None:
-        for future in self._waiting.pop(prefix):
+    def _wake(self, keys: Selection) -> None:
+        for future in self._waiting.pop(keys):
             complete(future, self._revision)
-        self._lengths[len(prefix)] -= 1
-        if not self._lengths[len(prefix)]:
-            del self._lengths[len(prefix)]
+        if isinstance(keys, str):
+            self._lengths[len(keys)] -= 1
+            if not self._lengths[len(keys)]:
+                del self._lengths[len(keys)]
         if not self._waiting:
             self._on_idle()
             self._task.cancel()
@@ -178,14 +180,14 @@ class Page(NamedTuple):
     is_current: bool
 
 
-def read_changes(history: WatchHistory, prefix: str, after: int, skip: int) -> Page:
+def read_changes(history: WatchHistory, keys: Selection, after: int, skip: int) -> Page:
     """Return the events that follow a position. Raises Compacted."""
     history.require(after)
     events: list[RawEvent] = []
     size = 0
     while after < history.revision and size < KEY_PAGE_BYTES and len(events) < KEYS_PER_PAGE_MAX:
         group = history.read_group(after)
-        selected = group.select(prefix, after)[skip:]
+        selected = group.select(keys, after)[skip:]
         if group.first == group.last and (count := _count_fitting(selected)) < len(selected):
             if not events:
                 events, after, skip = selected[:count], group.first - 1, skip + count

@@ -420,7 +420,9 @@ class Catalog:
             extended = free + limits.CONSUMER_EXTRA_PERCENT * percent
             # A short queue takes a consumer's jobs regardless, or a pipeline would stop there.
             room = max(extended - withheld, min(extended - percent, percent - row.charged_bytes))
-        is_follow_up = is_queue and all(name == "follow_up" for name, _, _ in runs)
+        # Below its level, a command must not give its batch more room than older members give it.
+        follow_ups = ("follow_up", "follow_up_with_key") if self.level >= 5 else ("follow_up",)
+        is_follow_up = is_queue and all(name in follow_ups for name, _, _ in runs)
         return max(room, free) if is_follow_up else room
 
     def _has_reservation(self, session: LeaseRecord) -> bool:

@@ -16,6 +16,7 @@ from typing import Any, ClassVar, Final, NamedTuple, NoReturn, TypeVar
 from msgspec import Struct
 
 from unisono._base.errors import QuotaExceeded, UsageError, WireError
+from unisono.replication.levels import RAISE_ADVICE
 from unisono.store.state.leases import LeaseTable, ObjectLeases
 from unisono.store.state.operations import Tick
 from unisono.store.state.timers import Timer, Timers
@@ -326,7 +327,5 @@ class ImageLoader:
 
 
 def _refuse(name: str, *_arguments: object) -> NoReturn:
-    raise UsageError(
-        f"command {name} is not available in all replicas yet: start the new release everywhere, "
-        "and run `unisono admin raise-level`"
-    )
+    """Raise the same error as a release that lacks the command, since sessions store it."""
+    raise UsageError(f"command {name} is not available in all replicas yet: {RAISE_ADVICE}")

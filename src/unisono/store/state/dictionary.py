@@ -46,6 +46,7 @@ from unisono.store.wire.keys import (
     HEADER,
     NO_EXPIRY,
     SESSION_LEASE,
+    Selection,
     StoredKey,
     check_key_count,
     check_prefix,
@@ -737,10 +738,12 @@ class EventGroup(NamedTuple):
         events += [("put", key, value, self.first + step * number) for number, (key, value) in puts]
         return events
 
-    def select(self, prefix: str, after: int) -> list[RawEvent]:
-        """Return the events that follow revision `after` and whose keys start with `prefix`."""
+    def select(self, keys: Selection, after: int) -> list[RawEvent]:
+        """Return the events of some keys that follow revision `after`."""
         events = self.list_events()
-        return [event for event in events if event[3] > after and has_prefix(event[1], prefix)]
+        if isinstance(keys, str):
+            return [event for event in events if event[3] > after and has_prefix(event[1], keys)]
+        return [event for event in events if event[3] > after and event[1] == keys.key]
 
 
 class WatchHistory(Tracked):

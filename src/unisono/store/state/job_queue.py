@@ -11,6 +11,9 @@ if the reply has never arrived. An acknowledgement names only the job, and is a 
 An attempt is *interrupted* if its consumer dies or is cancelled. That is rarely the job's fault, so
 interruptions are counted apart from failures, and have their own back-off.
 
+A job may have a *key*, which it holds while it is ready, delayed or reserved. No other job can then
+be added with that key. A failed job keeps its key without holding it, so that a retry can check it.
+
 The indexes are not rolled back, so each command validates its arguments before it changes anything.
 """
 
@@ -27,9 +30,15 @@ from unisono._base.errors import QuotaExceeded, UsageError
 from unisono.store import limits
 from unisono.store.state.commands import ObjectState, command, query
 from unisono.store.state.leases import LeaseTable
-from unisono.store.state.tables import NUMBER_BYTES, NumberTable, SortedList
+from unisono.store.state.tables import NUMBER_BYTES, KeyTable, NumberTable, SortedList
 from unisono.store.state.timers import DUE, TIMER_COLUMNS, Timer, Timers
-from unisono.store.wire.keys import validate_number, validate_ttl
+from unisono.store.wire.keys import (
+    StoredKey,
+    decode_key_for_display,
+    validate_key,
+    validate_number,
+    validate_ttl,
+)
 from unisono.store.wire.values import decode_for_display
 
 READY, DELAYED, RESERVED, FAILED = range(4)
@@ -231,6 +240,10 @@ class QueueState(ObjectState):
         super().__init__(leases, floor)
         self._items = NumberTable(self._journal)
         self._rows = NumberTable(self._journal, TIMER_COLUMNS, ranked=(DUE,))
+        self._keys = NumberTable(self._journal)
+        """The packed key of each job that has one. An empty table adds nothing to an image."""
+        self._key_holders = KeyTable(self._journal)
+        """The packed ID of the job that holds each key."""
         self.timers = Timers(self._journal, floor, self._rows)
         self._parts = (self.timers,)
         self.last_id = 0
@@ -241,14 +254,14 @@ class QueueState(ObjectState):
     def measure(self) -> int:
         """Return the approximate memory of the jobs and their timers."""
         size = self._items.memory_bytes + self._rows.memory_bytes
+        size += self._keys.memory_bytes + self._key_holders.memory_bytes
         size += _MOVED_JOB_BYTES * len(self.indexes.moved)
         return size + JOB_OVERHEAD_BYTES * len(self._items) + self.timers.measure()
 
     def check_invariants(self) -> None:
         """Assert that the size, the indexes and the timers agree with the rows."""
-        self._items.check_invariants()
-        self._rows.check_invariants()
-        self.timers.check_invariants()
+        for part in self._items, self._rows, self._keys, self._key_holders, self.timers:
+            part.check_invariants()
         rows, indexes = {job: self._row(job) for job in self._rows}, self.indexes
         for state in range(len(_STATE_NAMES)):
             expected = {job for job, row in rows.items() if row.state == state}
@@ -262,6 +275,11 @@ class QueueState(ObjectState):
         )
         for job in indexes.list_jobs(DELAYED):
             assert self.timers.find(job), "a delayed job would never become ready"
+        assert rows.keys() >= self._keys.keys(), "the key of a deleted job would use memory forever"
+        live = {job: self._key(job) for job in self._keys if rows[job].state != FAILED}
+        assert live == {NumberTable.unpack(job): key for key, job in self._key_holders.items()}, (
+            "two jobs would share a key, or a key would never be free again"
+        )
 
     def find_last_number(self) -> int:
         """Return the highest serial number of a timer. The catalog remembers the last job."""
@@ -292,7 +310,7 @@ class QueueState(ObjectState):
         return JobCounts(ready, delayed, reserved, dead, min(times, default=None))
 
     def export(self) -> Iterator[Any]:
-        """Return the ID, state, attempt, last error and value of each job, as plain values."""
+        """Return the ID, state, attempt, last error, value and any key of each job."""
         for job, data, attempt, error in map(self.describe, self._items):
             yield {
                 "id": job,
@@ -300,10 +318,25 @@ class QueueState(ObjectState):
                 "attempt": attempt,
                 "error": error or None,
                 "value": decode_for_display(data),
+                **({"key": decode_key_for_display(self._key(job))} if job in self._keys else {}),
             }
 
     def _row(self, job: int) -> Row:
         return Row.decode(self._rows[job])
+
+    def _key(self, job: int) -> StoredKey:
+        return KeyTable.unpack(self._keys[job])
+
+    def _move_key(self, job: int, old_state: int, new_state: int | None) -> None:
+        """Let a job hold its key, if any, only until it fails or is deleted (state None)."""
+        if job not in self._keys:
+            return
+        if old_state != FAILED and new_state in (FAILED, None):
+            del self._key_holders[self._key(job)]
+        if new_state is None:
+            del self._keys[job]
+        elif old_state == FAILED:
+            self._key_holders[self._key(job)] = NumberTable.pack(job)
 
     def _move(self, job: int, old: Row, new: Row | None, timer_ms: int | None = None) -> None:
         """Replace a job's row and timer. Without a new row, delete the job."""
@@ -311,6 +344,7 @@ class QueueState(ObjectState):
         if old.lease:
             self.leases.detach(old.lease)
         self.timers.set(job, timer_ms, self._context.token_base)
+        self._move_key(job, old.state, None if new is None else new.state)
         if new is None:
             del self._items[job], self._rows[job]
             return
@@ -390,6 +424,7 @@ class QueueState(ObjectState):
         priority: int = 0,
         *,
         is_limited: bool = True,
+        key_bytes: int = 0,
     ) -> list[int]:
         if set(map(type, values)) != {bytes}:
             raise UsageError("the values of a queue must be encoded")
@@ -399,16 +434,17 @@ class QueueState(ObjectState):
         validate_number("priority", priority, 0, limits.JOB_PRIORITY_MAX)
         self._require_room(JOB_OVERHEAD_BYTES)
         if is_limited and (self._jobs_max, self._bytes_max) != (None, None):
-            self._check_limits(values)
+            self._check_limits(values, key_bytes)
         state, due_at = DELAYED if delay_ms else READY, self._context.time + delay_ms // 1000
         jobs = self.append(values, Row(state, priority, attempts, backoff_ms, due_at))
         for job in jobs if delay_ms else ():
             self.timers.set(job, delay_ms, self._context.token_base)
         return jobs
 
-    def _check_limits(self, values: list[bytes]) -> None:
+    def _check_limits(self, values: list[bytes], key_bytes: int) -> None:
         size = self._items.size_bytes + self._rows.size_bytes - 2 * NUMBER_BYTES * len(self._items)
         size += sum(map(len, values)) + _LAYOUT.size * len(values)
+        size += self._keys.size_bytes - NUMBER_BYTES * len(self._keys) + key_bytes
         for unit, total, limit in (
             ("jobs", len(self._items) + len(values), self._jobs_max),
             ("bytes", size, self._bytes_max),
@@ -438,6 +474,45 @@ class QueueState(ObjectState):
         """Add the next step of a job. If a backlog could refuse it, that would never drain."""
         return self._enqueue([value], delay_ms, attempts, backoff_ms, priority, is_limited=False)[0]
 
+    def _enqueue_with_key(
+        self, key: StoredKey, value: bytes, *options: int, is_limited: bool
+    ) -> list[Any]:
+        validate_key(key)
+        if holder := self._key_holders.read(key):  # this needs no room, so no limit applies
+            return [NumberTable.unpack(holder), False]
+        packed = KeyTable.pack(key)
+        (job,) = self._enqueue([value], *options, is_limited=is_limited, key_bytes=len(packed))
+        self._keys[job], self._key_holders[key] = packed, NumberTable.pack(job)
+        return [job, True]
+
+    @command(level=5)
+    def put_with_key(
+        self,
+        key: StoredKey,
+        value: bytes,
+        delay_ms: int,
+        attempts: int,
+        backoff_ms: int,
+        priority: int,
+    ) -> list[Any]:
+        """Add a job unless one holds `key`. Return the holder's ID, and whether it is new."""
+        options = delay_ms, attempts, backoff_ms, priority
+        return self._enqueue_with_key(key, value, *options, is_limited=True)
+
+    @command(level=5)
+    def follow_up_with_key(
+        self,
+        key: StoredKey,
+        value: bytes,
+        delay_ms: int,
+        attempts: int,
+        backoff_ms: int,
+        priority: int,
+    ) -> list[Any]:
+        """Act like `put_with_key`, with the exemptions of `follow_up`."""
+        options = delay_ms, attempts, backoff_ms, priority
+        return self._enqueue_with_key(key, value, *options, is_limited=False)
+
     @command(level=3)
     def set_limits(self, jobs_max: int | None, bytes_max: int | None) -> None:
         """Change the limits that apply to new jobs."""
@@ -449,9 +524,11 @@ class QueueState(ObjectState):
 
     @command(level=3)
     def retry(self, job: int) -> bool:
-        """Make a failed job ready again. Return False if there is no such job."""
+        """Make a failed job ready again. Return False if there is none, or its key is held."""
         validate_number("the job's ID", job, 0)
         if job not in self._rows or (row := self._row(job)).state != FAILED:
+            return False
+        if job in self._keys and self._key(job) in self._key_holders:
             return False
         new = row._replace(attempt=0, interruptions=0, crashes=0)
         self._move(job, row, new._replace(state=READY, due_at=self._context.time))
@@ -466,6 +543,8 @@ class QueueState(ObjectState):
         self.indexes.remove_tickets(lease, tickets)
         self.timers.on_deleted(self._rows.delete_many(jobs))
         self._items.delete_many(jobs)
+        for job in jobs if self._keys else ():
+            self._move_key(job, RESERVED, None)
         self.leases.detach(lease)
         return [True] * len(jobs)
 

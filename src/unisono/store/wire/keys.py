@@ -12,7 +12,7 @@ A record is one `bytes` object: a header, followed by the value as its writer en
 from datetime import UTC, date, datetime, timedelta
 from struct import Struct
 from types import NoneType
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 from uuid import UUID
 
 from unisono._base.errors import UsageError, WireError
@@ -30,6 +30,8 @@ from unisono.store.wire.plain_values import (
     to_exact_str,
 )
 
+Key: TypeAlias = str | bytes | int | float | UUID | date | timedelta | tuple[Any, ...]
+"""The types that a key can have, apart from None."""
 StoredKey: TypeAlias = str | bytes
 
 _CANONICAL_TYPES: Final = frozenset({NoneType, bool, int, str, bytes, UUID, date, timedelta})
@@ -130,6 +132,16 @@ def validate_ttl(ttl_ms: object, low: int = NO_EXPIRY) -> None:
 def has_prefix(key: object, prefix: str) -> bool:
     """Return True if reads, deletions and watches of `prefix` include `key`."""
     return not prefix or (type(key) is str and key.startswith(prefix))
+
+
+class OneKey(NamedTuple):
+    """What a watch selects if it names a key."""
+
+    key: StoredKey
+
+
+Selection: TypeAlias = str | OneKey
+"""The keys of a watch. A `str` is a prefix."""
 
 
 def check_prefix(prefix: str) -> str:

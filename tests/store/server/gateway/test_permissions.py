@@ -110,6 +110,10 @@ async def test_calls_that_wait_are_refused_at_once(site: Site) -> None:
     async with denied():
         await anext((await client.open("secret/d", Dict)).watch())
     async with denied():
+        await anext((await client.open("secret/d", Dict)).watch(key=1, after=0))
+    async with denied():
+        await (await client.open("public/q", Queue)).put("job", key=1)
+    async with denied():
         await anext(client.lock("secret/a").watch())
     async with denied():
         await (await client.open("secret/vault", Dict)).mirror()

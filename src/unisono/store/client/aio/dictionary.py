@@ -17,6 +17,7 @@ from collections import deque
 from collections.abc import Callable, Generator, ItemsView, Iterable, Iterator, Mapping, ValuesView
 from datetime import timedelta
 from math import ceil, inf
+from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, overload
 
 from unisono._base.durations import to_seconds
@@ -39,9 +40,12 @@ from unisono.store.wire.keys import (
     HEADER_BYTES,
     NO_EXPIRY,
     SESSION_LEASE,
+    OneKey,
+    Selection,
     check_key_count,
     check_prefix,
     measure_key,
+    validate_key,
     validate_number,
 )
 from unisono.store.wire.values import Codec, K, V, create_codecs
@@ -147,21 +151,31 @@ class Dict(Generic[K, V]):
         """Return an iterator with an `Entry` for each key that `items` selects for `prefix`."""
         return Scan(self._session, "Dict", self._name, check_prefix(prefix), self._make_entry)
 
-    def watch(self, prefix: str = "", *, after: int | None = None) -> KeyWatch[KeyEvent[K, V]]:
-        """Return an iterator over the changes of the keys that start with `prefix`.
+    def watch(
+        self, prefix: str = "", *, key: K | EllipsisType = ..., after: int | None = None
+    ) -> KeyWatch[KeyEvent[K, V]]:
+        """Return an iterator over the changes of one key, or of those that start with `prefix`.
 
         It yields every change once and in order, also across reconnections and failovers, or else
         raises `Compacted`. It waits without a deadline.
 
         Args:
             prefix: Selects the same keys as in `items`.
+            key: Selects only this key instead. It may have any type, and None is a key too. Below
+                format level 5, reading from the watch raises `UsageError`.
             after: The last revision that the caller has seen, in any process. By default, the watch
                 starts between the earlier and the later writes of this connection. The blocking
                 call waits for that; with asyncio, awaiting the watch does.
         """
         if after is not None:
             validate_number("after", after, 0)
-        watch = KeyWatch(self._session, self._name, check_prefix(prefix), after, self._make_event)
+        keys: Selection = check_prefix(prefix)
+        if key is not ...:
+            if prefix:
+                raise UsageError(f"a watch takes a prefix or a key, got {prefix!r} and {key!r}")
+            keys = OneKey(self._keys.encode_key(key))
+            validate_key(keys.key)
+        watch = KeyWatch(self._session, self._name, keys, after, self._make_event)
         watch._open()  # only with an event loop
         if IS_BLOCKING:
             _ = watch._start()
@@ -572,13 +586,13 @@ class KeyWatch(Generic[T]):
         self,
         session: Session,
         name: str,
-        prefix: str,
+        keys: Selection,
         after: int | None,
         convert: Callable[[Any], T],
     ) -> None:
         self._session = session
         self._name = name
-        self._prefix = prefix
+        self._query = ("changes", keys) if isinstance(keys, str) else ("key_changes", keys.key)
         self._convert = convert
         self._position = None if after is None else (after, 0)
         self._ready: deque[list[Any]] = deque()
@@ -655,9 +669,10 @@ class KeyWatch(Generic[T]):
     async def _fetch(self, *, waits: bool) -> bool:
         """Read a page, and return True if it was the last one."""
         position = await self._start(waits=waits)
-        arguments = self._prefix, *position, None if waits else 0
+        method, keys = self._query
+        arguments = keys, *position, None if waits else 0
         events, after, skip, is_current = await self._session.read(
-            "Dict", self._name, "changes", arguments, waits=waits
+            "Dict", self._name, method, arguments, waits=waits
         )
         if self._position is not position:
             return False

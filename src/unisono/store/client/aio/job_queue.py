@@ -15,7 +15,7 @@ from functools import partial
 from itertools import islice
 from math import ceil, inf
 from types import CoroutineType
-from typing import Any, Final, Generic, NoReturn, Protocol
+from typing import Any, Final, Generic, NoReturn, Protocol, overload
 
 from unisono._base.durations import to_seconds
 from unisono._base.errors import (
@@ -29,7 +29,7 @@ from unisono._base.errors import (
 from unisono._base.holds import Hold
 from unisono.store.client.aio.primitives import IS_BLOCKING, Call, LossGuard, defer
 from unisono.store.client.aio.session import Session
-from unisono.store.client.entries import Job
+from unisono.store.client.entries import Enqueued, Job
 from unisono.store.client.fences import seconds_left
 from unisono.store.client.remote.requests import CLOSED, WriteDestination, encode_name
 from unisono.store.client.termination import TERMINATION
@@ -41,7 +41,7 @@ from unisono.store.limits import (
     QUEUES_PER_WAIT_MAX,
     TTL_SECONDS_MAX,
 )
-from unisono.store.wire.keys import validate_number
+from unisono.store.wire.keys import Key, encode_key, validate_key, validate_number
 from unisono.store.wire.values import Codec, V
 
 KIND: Final = "Queue"
@@ -89,20 +89,51 @@ class Queue(Generic[V]):
     def __repr__(self) -> str:
         return f"Queue({self._name!r})"
 
+    @overload
     def put(
         self,
         value: V,
         *,
+        key: None = None,
         delay: float | timedelta = 0,
         priority: int = 0,
         attempts: int = 25,
         backoff: float | timedelta = 1.0,
         follow_up: bool = False,
-    ) -> Call[int]:
-        """Add a job, and return its ID.
+    ) -> Call[int]: ...
+    @overload
+    def put(
+        self,
+        value: V,
+        *,
+        key: Key,
+        delay: float | timedelta = 0,
+        priority: int = 0,
+        attempts: int = 25,
+        backoff: float | timedelta = 1.0,
+        follow_up: bool = False,
+    ) -> Call[Enqueued]: ...
+    def put(
+        self,
+        value: V,
+        *,
+        key: Key | None = None,
+        delay: float | timedelta = 0,
+        priority: int = 0,
+        attempts: int = 25,
+        backoff: float | timedelta = 1.0,
+        follow_up: bool = False,
+    ) -> Call[Any]:
+        """Add a job, unless one with the same `key` is ready, delayed or reserved.
+
+        A key is free again once its job is deleted or has no attempt left. A repeat after
+        `CommitUnknown` can therefore still add a second job, if the first has finished.
 
         Args:
             value: What the consumer receives.
+            key: What makes the job unique in this queue: anything that can be a key of a `Dict`.
+                None means that it has no key. A job that has the key already keeps its value and
+                options, and is reported even if the queue is full. This needs format level 5.
             delay: The time before the job becomes ready, in seconds.
             priority: From 0 to 255. Jobs with a higher one are handed out first.
             attempts: How often the job may fail. The defaults retry it for 13 hours. With 1, it
@@ -112,9 +143,13 @@ class Queue(Generic[V]):
             follow_up: Whether this is the next step of a job that is being processed. It is then
                 exempt from the queue's limits, and is refused only if the store is full.
 
+        Returns:
+            The job's ID. With a `key`, an `Enqueued` with that ID and whether the job is new.
+
         Raises:
             QuotaExceeded: If the queue has reached its limits, or the store is 90% full.
-            UsageError: If `value` does not fit the queue's type, or an option is out of range.
+            UsageError: If `value` does not fit the queue's type, an option is out of range, or
+                there is a `key` and the cluster's format level has not been raised yet.
         """
         validate_number("attempts", attempts, 1, JOB_ATTEMPTS_MAX)
         validate_number("priority", priority, 0, JOB_PRIORITY_MAX)
@@ -127,7 +162,12 @@ class Queue(Generic[V]):
             priority,
         )
         self._consumer.has_backlog |= not delay
-        return self._session.write(self._to, "follow_up" if follow_up else "put", arguments)
+        command = "follow_up" if follow_up else "put"
+        if key is None:
+            return self._session.write(self._to, command, arguments)
+        validate_key(stored := encode_key(key))
+        command += "_with_key"
+        return self._session.write(self._to, command, (stored, *arguments), Enqueued._make)
 
     def reserve(
         self, *, deadline: float | timedelta | None = None, timeout: float | timedelta | None = None
@@ -322,8 +362,8 @@ class Queue(Generic[V]):
 
         Args:
             jobs_max: The maximum number of jobs, or None for no limit.
-            bytes_max: The maximum total size of their encoded values and last errors, plus 56 bytes
-                for each, or None for no limit.
+            bytes_max: The maximum total size of their encoded values, keys and last errors, plus 56
+                bytes for each, or None for no limit.
 
         Raises:
             UsageError: If a limit is negative or not an integer.
@@ -354,7 +394,10 @@ class Queue(Generic[V]):
                 yield Job(self._name, row, self._codec.decode)
 
     def retry(self, job_id: int) -> Call[bool]:
-        """Give the job `job_id` all of its attempts again. Return False unless it had failed."""
+        """Give the job `job_id` all of its attempts again.
+
+        Return False, and change nothing, if it has not failed or another job now has its key.
+        """
         return self._session.command(KIND, self._name, "retry", (job_id,), bool)
 
     def discard(self, job_id: int) -> Call[bool]:

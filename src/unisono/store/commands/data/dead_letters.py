@@ -21,7 +21,8 @@ def parser() -> CommandParser:
     parser = CommandParser(
         NAME,
         "List, retry or purge the jobs of a replicated Queue that have no attempt left. The list "
-        "has a line for each, with its ID, attempts, last error and value separated by tabs.",
+        "has a line for each, with its ID, attempts, last error and value separated by tabs. "
+        "A retry skips a job whose key another job now has.",
         {
             **STATUSES,
             0: "the jobs were listed, retried or purged",
@@ -61,10 +62,11 @@ async def _run(options: argparse.Namespace, call: Call) -> int:
     count = 0
     for start in range(0, len(found), JOB_PAGE_ROWS):
         count += sum(await asyncio.gather(*map(act, found[start : start + JOB_PAGE_ROWS])))
+    counts = {verb: count} | ({"skipped": len(found) - count} if count < len(found) else {})
     if options.json:
-        common.print_record(**{verb: count})
+        common.print_record(**counts)
     else:
-        print(f"Dead letters {verb}: {count}")
+        print("\n".join(f"Dead letters {name}: {number}" for name, number in counts.items()))
     return 0
 
 

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 from msgspec import Struct
 
 from unisono._base.errors import UsageError
+from unisono.replication.levels import RAISE_ADVICE
 from unisono.store.server.watches import Release, release_all
 from unisono.store.wire.permissions import show_name
 
@@ -77,6 +78,12 @@ class Query(Struct, eq=False):
             level, target = "admin", b""
         if not target.startswith(getattr(self.client.permissions, level)):
             raise self.member.audit.deny(self.client, action, level, target or None)
+
+    def require_level(self, level: int, what: str) -> None:
+        """Raise UsageError below a format level, where a failover could reach an older member."""
+        if self.catalog.level < level:
+            problem = f"needs format level {level}, but the cluster uses level {self.catalog.level}"
+            raise UsageError(f"{what} {problem}: {RAISE_ADVICE}")
 
     def administer(self, action: str, name: bytes | None = None) -> None:
         """Log an administrative action on a name, or else the cluster. Raises PermissionDenied."""

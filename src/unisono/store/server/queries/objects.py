@@ -13,7 +13,14 @@ from unisono.store.state.commands import QuerySpec
 from unisono.store.state.dictionary import FIRST_REVISION, WatchHistory
 from unisono.store.state.job_queue import READY
 from unisono.store.state.object_table import BUILTIN_TYPES
-from unisono.store.wire.keys import check_prefix, validate_number
+from unisono.store.wire.keys import (
+    OneKey,
+    Selection,
+    StoredKey,
+    check_prefix,
+    validate_key,
+    validate_number,
+)
 
 
 def _run_query(spec: QuerySpec, query: Query, *arguments: Any) -> Any:
@@ -39,15 +46,26 @@ def _find_history(query: Query) -> WatchHistory:
 
 @answers("Dict", "changes", needs=Need.READ)
 def _changes(query: Query, prefix: str, after: int, skip: int, wait_ms: int | None) -> Any:
+    """Answer a watch of a prefix."""
+    return _read_or_wait(query, check_prefix(prefix), after, skip, wait_ms)
+
+
+@answers("Dict", "key_changes", needs=Need.READ)
+def _key_changes(query: Query, key: StoredKey, after: int, skip: int, wait_ms: int | None) -> Any:
+    """Answer a watch of one key."""
+    query.require_level(5, "a watch of one key")
+    validate_key(key)
+    return _read_or_wait(query, OneKey(key), after, skip, wait_ms)
+
+
+def _read_or_wait(query: Query, keys: Selection, after: int, skip: int, wait_ms: int | None) -> Any:
     """Return a page as `read_changes` does. Wait up to `wait_ms` if there is nothing to report."""
     for name, number in ("after", after), ("skip", skip), ("wait_ms", wait_ms or 0):
         validate_number(name, number, 0)
-    page = read_changes(
-        _find_history(query), check_prefix(prefix), max(after, FIRST_REVISION), skip
-    )
+    page = read_changes(_find_history(query), keys, max(after, FIRST_REVISION), skip)
     if page.events or not page.is_current or wait_ms == 0:
         return [*page]
-    return _wait_for_changes(query, prefix, page.after, wait_ms / 1000 if wait_ms else None)
+    return _wait_for_changes(query, keys, page.after, wait_ms / 1000 if wait_ms else None)
 
 
 @answers("Dict", "wait_for_key", needs=Need.READ)
@@ -61,7 +79,7 @@ def _wait_for_key(query: Query, key: str, wait_ms: int) -> Any:
 
 
 async def _wait_for_changes(
-    query: Query, prefix: str, after: int, seconds: float | None
+    query: Query, keys: Selection, after: int, seconds: float | None
 ) -> list[Any]:
     """Return the next page once there are events or progress to report, or after `seconds`."""
     if _find_history(query).revision == after:
@@ -71,9 +89,9 @@ async def _wait_for_changes(
             tables[query.name] = Watches(
                 partial(_find_history, query), changed, partial(tables.pop, query.name)
             )
-        after = max(after, await tables[query.name].wait(prefix, seconds))
+        after = max(after, await tables[query.name].wait(keys, seconds))
         await query.take_turn()
-    return [*read_changes(_find_history(query), prefix, after, 0)]
+    return [*read_changes(_find_history(query), keys, after, 0)]
 
 
 def _list_queues(query: Query, others: tuple[bytes, ...]) -> list[bytes]:
