@@ -50,7 +50,7 @@ PHRASES = {
     r"\bunisono\.(connect|embedded)\(": r"blocking.\1(",
     r"\bunisono\.(Dict|Set|Counter|Queue)\b": r"blocking.\1",
     r"\basyncio\.sleep\(": "time.sleep(",
-    r"\bais\.(connect|Timer)\(": r"ais.blocking.\1(",
+    r"\bais\.connect\(": "ais.blocking.connect(",
 }
 """Patterns to replace in the code that docstrings and error messages quote."""
 PARAGRAPHS = {

@@ -13,34 +13,48 @@ from typing import TYPE_CHECKING
 from unisono._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
-    from unisono._base.errors import (
-        ClusterError,
-        ClusterTimeout,
-        CommitUnknown,
-        Compacted,
-        ConfigError,
-        ConnectionLost,
-        CsError,
-        LeaseLost,
-        PermissionDenied,
-        QuotaExceeded,
-        StorageError,
-        Unavailable,
-        UnisonoError,
-        UsageError,
-    )
-    from unisono.engine.client.sync.group import Group
-    from unisono.engine.values import Batch, Gap, GroupMember, Message, Reason, Ring, View
-    from unisono.store.client.entries import Enqueued, Entry, Job, KeyEvent, Put
-    from unisono.store.client.fences import timeout
-    from unisono.store.client.sync.cluster import Cluster
-    from unisono.store.client.sync.collection_types import Counter, Set
-    from unisono.store.client.sync.connect import connect
-    from unisono.store.client.sync.dictionary import Dict
-    from unisono.store.client.sync.job_queue import Queue
-    from unisono.store.client.sync.lease import Lease
-    from unisono.store.client.sync.locks import Lock
-    from unisono.store.embedded.blocking_api import embedded
+    from unisono._base.errors import ClusterError as ClusterError
+    from unisono._base.errors import ClusterTimeout as ClusterTimeout
+    from unisono._base.errors import CommitUnknown as CommitUnknown
+    from unisono._base.errors import Compacted as Compacted
+    from unisono._base.errors import ConfigError as ConfigError
+    from unisono._base.errors import ConnectionLost as ConnectionLost
+    from unisono._base.errors import CsError as CsError
+    from unisono._base.errors import LeaseLost as LeaseLost
+    from unisono._base.errors import PermissionDenied as PermissionDenied
+    from unisono._base.errors import QuotaExceeded as QuotaExceeded
+    from unisono._base.errors import StorageError as StorageError
+    from unisono._base.errors import Unavailable as Unavailable
+    from unisono._base.errors import UnisonoError as UnisonoError
+    from unisono._base.errors import UsageError as UsageError
+    from unisono.engine.client.sync.group import Group as Group
+    from unisono.engine.values import Batch as Batch
+    from unisono.engine.values import Gap as Gap
+    from unisono.engine.values import GroupMember as GroupMember
+    from unisono.engine.values import Message as Message
+    from unisono.engine.values import Reason as Reason
+    from unisono.engine.values import Ring as Ring
+    from unisono.engine.values import View as View
+    from unisono.store.client.entries import Enqueued as Enqueued
+    from unisono.store.client.entries import Entry as Entry
+    from unisono.store.client.entries import Job as Job
+    from unisono.store.client.entries import KeyEvent as KeyEvent
+    from unisono.store.client.entries import Put as Put
+    from unisono.store.client.fences import timeout as timeout
+    from unisono.store.client.sync.admin import Admin as Admin
+    from unisono.store.client.sync.cluster import Cluster as Cluster
+    from unisono.store.client.sync.collection_types import Counter as Counter
+    from unisono.store.client.sync.collection_types import Set as Set
+    from unisono.store.client.sync.connect import connect as connect
+    from unisono.store.client.sync.dictionary import Dict as Dict
+    from unisono.store.client.sync.dictionary import DictMirror as DictMirror
+    from unisono.store.client.sync.dictionary import KeyWatch as KeyWatch
+    from unisono.store.client.sync.dictionary import Scan as Scan
+    from unisono.store.client.sync.job_queue import Queue as Queue
+    from unisono.store.client.sync.lease import Lease as Lease
+    from unisono.store.client.sync.locks import Barrier as Barrier
+    from unisono.store.client.sync.locks import Lock as Lock
+    from unisono.store.embedded.blocking_api import embedded as embedded
 else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
@@ -77,49 +91,10 @@ else:
             "unisono.store.client.fences": ("timeout",),
             "unisono.store.client.entries": ("Job", "Enqueued", "Entry", "KeyEvent", "Put"),
             "unisono.store.client.sync.collection_types": ("Counter", "Set"),
-            "unisono.store.client.sync.dictionary": ("Dict",),
+            "unisono.store.client.sync.dictionary": ("Dict", "DictMirror", "KeyWatch", "Scan"),
+            "unisono.store.client.sync.admin": ("Admin",),
             "unisono.store.client.sync.lease": ("Lease",),
-            "unisono.store.client.sync.locks": ("Lock",),
+            "unisono.store.client.sync.locks": ("Barrier", "Lock"),
             "unisono.store.client.sync.job_queue": ("Queue",),
         },
     )
-
-__all__ = [
-    "Batch",
-    "Cluster",
-    "ClusterError",
-    "ClusterTimeout",
-    "CommitUnknown",
-    "Compacted",
-    "ConfigError",
-    "ConnectionLost",
-    "Counter",
-    "CsError",
-    "Dict",
-    "Enqueued",
-    "Entry",
-    "Gap",
-    "Group",
-    "GroupMember",
-    "Job",
-    "KeyEvent",
-    "Lease",
-    "LeaseLost",
-    "Lock",
-    "Message",
-    "PermissionDenied",
-    "Put",
-    "Queue",
-    "QuotaExceeded",
-    "Reason",
-    "Ring",
-    "Set",
-    "StorageError",
-    "Unavailable",
-    "UnisonoError",
-    "UsageError",
-    "View",
-    "connect",
-    "embedded",
-    "timeout",
-]

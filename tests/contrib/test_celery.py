@@ -363,7 +363,7 @@ def test_remote_control_and_events_leave_nothing(store: Store, app: Celery, chan
 
 def test_subscription_starts_once_a_full_store_has_room(channel: Any) -> None:
     bindings = find_connection().open("celery/bindings", blocking.Dict)
-    bindings.set_limits(0)
+    bindings.set_limits(keys_max=0)
     exchange = Exchange("events", "fanout")
     consume(channel, Queue("all", exchange, auto_delete=True), no_ack=True)
     bindings.set_limits()
@@ -400,7 +400,7 @@ def test_worker_repeats_an_upload_that_outlasted_its_lease(
 
 
 def test_full_queue_refuses_a_task(app: Celery) -> None:
-    find_connection().open("celery/queue/celery", blocking.Queue).set_limits(0)
+    find_connection().open("celery/queue/celery", blocking.Queue).set_limits(jobs_max=0)
     with pytest.raises(OperationalError, match="full"):
         app.send_task("any")
 
@@ -423,7 +423,7 @@ def test_worker_keeps_a_result_until_there_is_room(
     app: Celery, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     results = find_connection().open("celery/results", blocking.Dict)
-    results.set_limits(0)
+    results.set_limits(keys_max=0)
     monkeypatch.setattr(store_module, "time", SimpleNamespace(sleep=lambda _: results.set_limits()))
     app.backend.mark_as_done("a", 7, Context(id="a"))
     assert app.AsyncResult("a").result == 7
@@ -670,7 +670,7 @@ def test_beat_accepts_a_crontab_that_is_always_overdue(app: Celery, channel: Any
 def test_beat_repeats_a_refused_task(app: Celery, channel: Any) -> None:
     scheduler = start_beat(app, 0, report=60)
     jobs = find_connection().open("celery/queue/celery", blocking.Queue)
-    jobs.set_limits(0)
+    jobs.set_limits(jobs_max=0)
     assert tick(channel, 60, scheduler) == []
     jobs.set_limits()
     assert tick(channel, 65, scheduler) == ["report"]

@@ -38,7 +38,7 @@ def test_operation_of_the_wrong_type_is_refused_and_the_replica_continues() -> N
         async with process.connect() as cluster, replicate(cluster, "words", words) as replica:
             for wrong in (1, "text"):
                 with pytest.raises(TypeError, match="must be bytes"):
-                    replica.write(b"first", wrong)
+                    await replica.commit(b"first", wrong)
             await replica.commit(b"second")
 
     run(main)
@@ -56,7 +56,7 @@ def test_exception_in_the_core_stops_the_replica_even_if_the_caller_catches_it(
         async with process.connect() as cluster, replicate(cluster, "words", Words()) as replica:
             monkeypatch.setattr(Client, "submit", fail)
             with pytest.raises(error):
-                replica.write(b"word")
+                await replica.commit(b"word")
             await asyncio.sleep(1)
 
     async def main(process: Process) -> None:

@@ -108,7 +108,8 @@ def test_member_without_a_directory_uses_the_disk_of_its_node() -> None:
         assert await add() == 3
         async with cluster.member(1) as second:
             await second.ready()
-            assert [each.role for each in await second.admin.members()].count("spare") == 1
+            status = await second.admin.store_status()
+            assert [each.role for each in status.members].count("spare") == 1
         cluster.wipe_disk(1)
         assert await add() == 1
 

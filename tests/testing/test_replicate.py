@@ -127,13 +127,13 @@ async def start(cluster: Cluster, *, merges: bool = False) -> list[Application]:
 @pytest.mark.parametrize("merges", [False, True])
 def test_minority_applies_nothing_until_the_partition_heals(*, merges: bool) -> None:
     """With `merge`, it is the daemon's quorum that stops the minority."""
-    cluster = Cluster(3, seed=1, settings=ring_settings(500))
+    cluster = Cluster(3, seed=1, _settings=ring_settings(500))
 
     async def main() -> None:
         one, two, _ = await start(cluster, merges=merges)
         cluster.partition([1], [2, 3])
         await asyncio.sleep(2)
-        pending = one.replica.write(b"minority")
+        pending = asyncio.create_task(one.replica.commit(b"minority"))
         await two.replica.commit(b"majority")
         assert (one.words, one.replica.is_synced, pending.done()) == ([], False, False)
         cluster.heal()

@@ -85,7 +85,7 @@ class Fleet:
     """Applications on a simulated cluster, by default each in the directory of its node."""
 
     def __init__(self, root: Path, nodes: int = 3, *, merges: bool = False) -> None:
-        self.cluster = Cluster(nodes, seed=1, settings=ring_settings(500))
+        self.cluster = Cluster(nodes, seed=1, _settings=ring_settings(500))
         self._root, self._merges = root, merges
 
     def directory(self, node: int) -> Path:
@@ -393,7 +393,7 @@ def test_full_disk_is_reported_and_delays_commits(tmp_path: Path, *, merges: boo
         fleet.cluster.fill_disk(1)
         await two.commit(b"first")
         await asyncio.sleep(SETTLE_SECONDS)
-        pending = one.replica.write(b"second")
+        pending = asyncio.create_task(one.replica.commit(b"second"))
         await asyncio.sleep(SETTLE_SECONDS)
         assert "No space left on device" in one.waits[-1]
         assert not pending.done()
@@ -428,7 +428,7 @@ def test_half_applied_operation_is_not_stored_in_a_snapshot(tmp_path: Path) -> N
         process = cluster.spawn(1, run)
         await asyncio.sleep(SETTLE_SECONDS)
         async with cluster.connect(2) as node, replicate(node, "words", Words()) as replica:
-            replica.write(b"word")
+            await replica.commit(b"word")
             await process.wait()
 
     cluster.run(main())

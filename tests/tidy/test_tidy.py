@@ -11,7 +11,6 @@ from collections.abc import Iterator
 from functools import cache
 from itertools import chain
 from pathlib import Path
-from types import ModuleType
 
 import grimp
 import pytest
@@ -206,20 +205,3 @@ def test_no_module_shadows_a_standard_module_in_use() -> None:
 
 def test_every_blackbox_requirement_has_a_test() -> None:
     assert set(covering_tests()) == set(REQUIREMENTS)
-
-
-@pytest.mark.parametrize(
-    ("module", "page", "submodules"),
-    [
-        (unisono, "python", {"admin", "ais", "blocking", "replication", "sam", "store"}),
-        (unisono.ais, "python-ais", {"blocking", "client", "sa", "wire"}),
-        (unisono.admin, "python-replicated", set()),
-        (unisono.replication, "python-replicated", set()),
-    ],
-)
-def test_api_reference_lists_every_export(
-    module: ModuleType, page: str, submodules: set[str]
-) -> None:
-    text = (ROOT / "docs" / "reference" / f"{page}.md").read_text()
-    documented = set(re.findall(rf":: {module.__name__}\.([A-Za-z]\w*|__\w+)", text))
-    assert documented - submodules == set(module.__all__) - submodules

@@ -14,6 +14,8 @@ def lazy_exports(
 ) -> "tuple[Callable[[str], object], Callable[[], list[str]]]":
     """Return `__getattr__` and `__dir__` functions that import a module's exports on first use.
 
+    This also sets the module's `__all__`. Type checkers learn of an export from `import X as X`.
+
     Args:
         namespace: The `globals()` of the exporting module.
         sources: The exported names, keyed by the module that defines them. An empty tuple exports
@@ -24,6 +26,7 @@ def lazy_exports(
         for source, names in sources.items()
         for name in names or (source.rpartition(".")[2],)
     }
+    namespace["__all__"] = sorted(origins)
 
     def load(name: str) -> object:
         from importlib import import_module

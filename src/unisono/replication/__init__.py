@@ -18,15 +18,16 @@ from typing import TYPE_CHECKING
 from unisono._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
-    from unisono.replication.events import Synced, Waiting
-    from unisono.replication.replica import Replica, replicate
+    from unisono.replication.events import Synced as Synced
+    from unisono.replication.events import Waiting as Waiting
+    from unisono.replication.replica import Replica as Replica
+    from unisono.replication.replica import State as State
+    from unisono.replication.replica import replicate as replicate
 else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
         {
             "unisono.replication.events": ("Synced", "Waiting"),
-            "unisono.replication.replica": ("Replica", "replicate"),
+            "unisono.replication.replica": ("Replica", "State", "replicate"),
         },
     )
-
-__all__ = ["Replica", "Synced", "Waiting", "replicate"]

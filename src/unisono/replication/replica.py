@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager
@@ -248,28 +247,6 @@ class Replica:
         """
         return self._core.state.executor.view
 
-    @property
-    def is_full(self) -> bool:
-        """Whether the buffer of pending operations is full, so that `commit` would wait."""
-        return self._driver.is_full
-
-    def write(self, *operations: bytes) -> asyncio.Future[None]:
-        """Submit operations without waiting, even if `is_full` is True.
-
-        Args:
-            *operations: The operations to apply in all replicas, in order.
-
-        Returns:
-            A future that completes when the operations are committed, or fails with `CommitUnknown`
-            if the replica stops first.
-
-        Raises:
-            ClusterError: With code TOO_BIG, if an operation exceeds the message size limit.
-            TypeError: If an operation is not bytes.
-            UsageError: If the replica has stopped, or belongs to the parent of this process.
-        """
-        return self._driver.commit(*operations)
-
     async def commit(self, *operations: bytes) -> None:
         """Apply operations in all replicas and wait until they are committed.
 
@@ -287,11 +264,12 @@ class Replica:
         Raises:
             ClusterError: With code TOO_BIG, if an operation exceeds the message size limit.
             CommitUnknown: If the replica stops before the outcome is known.
+            TypeError: If an operation is not bytes.
             UsageError: If the replica has already stopped, or belongs to the parent process.
         """
-        if self.is_full:
+        if self._driver.is_full:
             await self._driver.wait_for_space()
-        await self.write(*operations)
+        await self._driver.commit(*operations)
 
     def discard_state(self) -> None:
         """Replace the local state with another replica's, because it is known to be wrong.

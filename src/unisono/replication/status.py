@@ -23,7 +23,8 @@ class StoreMember:
 
     Example:
         >>> await cluster.ready()
-        >>> [(each.name, each.role, each.state) for each in await cluster.admin.members()]
+        >>> status = await cluster.admin.store_status()
+        >>> [(each.name, each.role, each.state) for each in status.members]
         [('node1', 'voter', 'present')]
     """
 

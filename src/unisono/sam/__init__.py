@@ -19,9 +19,11 @@ from typing import TYPE_CHECKING
 from unisono._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
-    from unisono.sam.machine import Outcome, Reason
-    from unisono.sam.supervisor import Supervisor
-    from unisono.sam.worker import Worker, attach
+    from unisono.sam.machine import Outcome as Outcome
+    from unisono.sam.machine import Reason as Reason
+    from unisono.sam.supervisor import Supervisor as Supervisor
+    from unisono.sam.worker import Worker as Worker
+    from unisono.sam.worker import attach as attach
 else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
@@ -31,5 +33,3 @@ else:
             "unisono.sam.worker": ("Worker", "attach"),
         },
     )
-
-__all__ = ["Outcome", "Reason", "Supervisor", "Worker", "attach"]

@@ -106,10 +106,6 @@ class Supervisor:
         """The data most recently stored by the program with `Worker.store`."""
         return self._driver.data
 
-    @data.setter
-    def data(self, data: bytes) -> None:
-        self._driver.data = data
-
     def run(self) -> Outcome:
         """Run the program, blocking until it has ended and is not to be restarted.
 

@@ -16,10 +16,11 @@ from typing import TYPE_CHECKING
 from unisono._base.lazy import lazy_exports
 
 if TYPE_CHECKING:
-    from unisono.testing.cluster import Cluster, PropertyBroken
-    from unisono.testing.loop import Deadlock
-    from unisono.testing.process import Process
-    from unisono.testing.store import Store
+    from unisono.testing.cluster import Cluster as Cluster
+    from unisono.testing.cluster import PropertyBroken as PropertyBroken
+    from unisono.testing.loop import Deadlock as Deadlock
+    from unisono.testing.process import Process as Process
+    from unisono.testing.store import Store as Store
 else:
     __getattr__, __dir__ = lazy_exports(
         globals(),
@@ -30,5 +31,3 @@ else:
             "unisono.testing.store": ("Store",),
         },
     )
-
-__all__ = ["Cluster", "Deadlock", "Process", "PropertyBroken", "Store"]

@@ -136,11 +136,10 @@ class Cluster:
         nodes: The number of nodes. Their IDs are 1 to `nodes`.
         seed: The seed for all random choices, such as network delays. The same seed and the same
             test produce the same run.
-        settings: The ring's timeouts and flow control settings. None selects the defaults.
         failover_timeout: How long a node may be silent before it is excluded, in virtual seconds;
             see `unisono.embedded`, whose own argument has no effect here. Pass 0.4 to test with
             the default of real members. This simulates the secure transport and its heartbeats,
-            which is much slower. With 0, only the timeouts in `settings` apply.
+            which is much slower. With 0, only the ring's default timeouts apply.
         daemons: Whether to start a daemon on each node. Pass False if the spawned processes use
             `unisono.embedded`, one per node.
         ais: Whether to also start an AIS daemon on each node, for applications that use
@@ -167,10 +166,10 @@ class Cluster:
         nodes: int,
         *,
         seed: int = 1,
-        settings: RingSettings | None = None,
         failover_timeout: float = 0,
         daemons: bool = True,
         ais: bool | str = False,
+        _settings: RingSettings | None = None,
     ) -> None:
         self.seed = seed
         """The seed of the run."""
@@ -183,7 +182,7 @@ class Cluster:
         self._world = _choose_world(failover)(
             node_ids,
             seed=str(seed),
-            settings=settings or RingSettings(),
+            settings=_settings or RingSettings(),
             options=QUIET,
             checkers=ring_checkers() + group_checkers(),
             create_services=lambda node, ring: ServiceManager(
@@ -396,19 +395,16 @@ class Cluster:
             if process.node == node and process.is_alive:
                 process.kill()
 
-    def start(self, node: int, *, keep_store: bool = True) -> None:
+    def start(self, node: int) -> None:
         """Start a node's daemon, and its AIS daemon if enabled, unless already running.
 
         Args:
             node: The ID of the node.
-            keep_store: Whether the daemon finds its stored ring sequence. False simulates a lost
-                disk, but is ignored while another node may still refer to a ring that this node
-                created.
 
         Raises:
             UsageError: If there is no such node.
         """
-        self._world.start(self._validate_node(node), keep_store=keep_store)
+        self._world.start(self._validate_node(node))
         if self._ais is not None:
             self._ais.start(node)
 
@@ -584,12 +580,6 @@ class Cluster:
     def digest(self) -> str:
         """A hash of the trace so far. Identical runs have identical digests."""
         return self._world.trace.hexdigest()
-
-    @property
-    def recent_events(self) -> list[str]:
-        """The last 40 events of the trace, formatted as one line each."""
-        records = list(self._world.trace.last)
-        return [format_record(record) for record in records[-EXCERPT_RECORDS:]]
 
     def run(
         self,
@@ -819,7 +809,8 @@ class Cluster:
             process.kill()
 
     def _report(self, text: str) -> str:
-        return "\n".join([text, *self.recent_events])
+        records = list(self._world.trace.last)[-EXCERPT_RECORDS:]
+        return "\n".join([text, *map(format_record, records)])
 
     def _describe_blocked_tasks(self, loop: VirtualLoop) -> str:
         """Return the source location at which each of the user's tasks is blocked."""

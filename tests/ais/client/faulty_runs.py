@@ -201,7 +201,7 @@ class FaultyRun:
     def __init__(self, seed: int, kind: type[Cluster], faults: Sequence[int] = FAULTS) -> None:
         self.faults = faults
         self.random = Random(f"AIS faults {seed}")
-        self.cluster = kind(3, seed=seed, settings=QUICK, ais=True)
+        self.cluster = kind(3, seed=seed, _settings=QUICK, ais=True)
         self.ledger = Ledger()
         self.processes: list[Process] = []
 

@@ -315,7 +315,7 @@ class HostileRun:
 
     def __init__(self, seed: int, kind: type[Cluster]) -> None:
         self.random = random = Random(f"AIS hostile user {seed}")
-        self.cluster = kind(3, seed=seed, settings=QUICK, ais=True)
+        self.cluster = kind(3, seed=seed, _settings=QUICK, ais=True)
         self.consent = Consent()
         self.generosity = random.choice((0.0, 0.0, 0.1, 0.3))
         """The probability that a call of the victim's consents to sharing."""

@@ -104,18 +104,6 @@ def test_closing_session_wakes_blocked_threads(
     assert len(errors) == 2
 
 
-def test_periodic_timer_expires_until_cancelled() -> None:
-    timer = ais.blocking.Timer(0.001, 0.001)
-    counts = []
-    for expired in timer:
-        counts.append(expired.times)
-        if len(counts) == 3:
-            timer.cancel()
-    assert counts == sorted(set(counts))
-    assert len(counts) == 3
-    assert [expired.times for expired in ais.blocking.Timer(0)] == [1]
-
-
 def test_dispatch_reports_handles_opened_by_another_thread(
     threaded: ThreadedCluster, tmp_path: Path
 ) -> None:

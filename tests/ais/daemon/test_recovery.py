@@ -111,7 +111,7 @@ async def until(condition: Callable[[], object]) -> None:
 
 
 def make_cluster(seed: int = 1) -> Cluster:
-    return Cluster(3, seed=seed, settings=ring_settings(500))
+    return Cluster(3, seed=seed, _settings=ring_settings(500))
 
 
 async def start(cluster: Cluster) -> list[Daemon]:

@@ -212,7 +212,7 @@ class Simulation:
         count = hosts or self.random.choice((2, 2, 3, 3, 4, 5))
         checkers = partial(group_checkers, replace(PLAIN, two_node=count == 2, wait_for_all=False))
         with two_node(), patch.object(cluster_module, "group_checkers", checkers):
-            self.cluster = kind(count, seed=seed, settings=ring_settings(TOKEN_MS))
+            self.cluster = kind(count, seed=seed, _settings=ring_settings(TOKEN_MS))
         if isinstance(self.cluster, ModelCluster):
             self.cluster._rings.is_always_quorate = count == 2
         self.world = GroundTruth(count, machines, self.random, lambda: self.cluster.now)

@@ -156,7 +156,7 @@ def test_healthy_holder_keeps_lock_when_another_member_fails() -> None:
 @pytest.mark.long
 def test_default_lease_follows_the_ring_timeouts() -> None:
     slow = replace(RingSettings(), token_timeout_ns=12 * SECOND, consensus_ns=15 * SECOND)
-    assert not check_fault(1, lambda cluster: cluster.pause(3), settings=slow)
+    assert not check_fault(1, lambda cluster: cluster.pause(3), _settings=slow)
 
 
 @pytest.mark.long

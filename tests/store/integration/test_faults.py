@@ -116,7 +116,7 @@ def test_hung_replica_is_evicted_and_rejoins(
                 await one.set("a", 1)
             async with asyncio.timeout(2), cluster.member(1) as newcomer:
                 assert await (await newcomer.open("carts", Dict)).get("a") == 1
-                members = await newcomer.admin.members()
+                members = (await newcomer.admin.store_status()).members
                 assert [each.name for each in members if each.state != "present"] == ["node3"]
             async with asyncio.timeout(0.5):  # the view changes no longer wait for it
                 await two.set("b", 2)

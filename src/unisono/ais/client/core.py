@@ -37,7 +37,7 @@ from unisono.ais.services.delivery_queue import lost_event
 from unisono.ais.wire.ckpt import SectionsChanged
 from unisono.ais.wire.clm import ClusterView
 from unisono.ais.wire.evt import EventDelivered, Unsubscribe
-from unisono.ais.wire.lck import Lock, Locked, LockWanted, Recalled, Renewed, Unlock
+from unisono.ais.wire.lck import Lock, Locked, LockStatus, LockWanted, Recalled, Renewed, Unlock
 from unisono.ais.wire.messages import DONE, DONE_RESPONSE, decode_message
 from unisono.ais.wire.msg import (
     NO_REPLY,
@@ -102,6 +102,41 @@ class TimeoutRefusal(Refusal, ClusterTimeout):
     def __init__(self, text: str = "", part: int = 0) -> None:
         ClusterTimeout.__init__(self, text)
         self.part = part
+
+
+_REFUSAL_ERRORS: Final = {
+    LockStatus.DEADLOCK: (
+        CsError.BUSY,
+        "waiting for the lock would deadlock: release the locks that others need",
+    ),
+    LockStatus.NOT_QUEUED: (CsError.BUSY, "the lock is held by another client"),
+    LockStatus.ORPHANED: (
+        CsError.BUSY,
+        "the lock is orphaned: repair what it protects, then purge the resource",
+    ),
+    LockStatus.NO_MORE: (CsError.NO_RESOURCES, "the lock quota is exhausted: release some locks"),
+    LockStatus.DUPLICATE_EXCLUSIVE: (CsError.EXIST, "this session already holds the lock"),
+}
+
+
+class LockRefused(ClusterError):
+    """Raised when the lock service declines to grant a lock.
+
+    Attributes:
+        status: The `LockStatus` that gives the reason.
+
+    Example:
+        >>> async with session.resource("printer") as printer, printer.lock():
+        ...     try:
+        ...         await printer.lock().acquire()
+        ...     except unisono.ClusterError as error:
+        ...         print(error.status.name)
+        DUPLICATE_EXCLUSIVE
+    """
+
+    def __init__(self, status: LockStatus) -> None:
+        super().__init__(*_REFUSAL_ERRORS[status])
+        self.status = status
 
 
 class Core:

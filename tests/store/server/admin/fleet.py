@@ -7,8 +7,7 @@ from pathlib import Path
 from typing import Self
 
 import unisono
-from unisono import Dict
-from unisono.admin import Admin
+from unisono import Admin, Dict
 from unisono.testing import Cluster
 
 

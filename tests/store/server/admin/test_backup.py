@@ -97,7 +97,7 @@ def test_blocking_backup_includes_every_object(tmp_path: Path) -> None:
         node.open("sessions", Dict).set("ann", 1)
         assert {"sessions", "visits"} <= {each.name for each in node.admin.objects()}
         node.admin.backup(file)
-        assert node.admin.add_member(LISTEN).members == node.admin.members()
+        assert node.admin.add_member(LISTEN).members == node.admin.store_status().members
         shutil.copy(data_dir / "main.db", tmp_path / "copy.db")
     assert admin.read_object(file, "sessions") == {"ann": 1}
     assert admin.read_object(file, "visits") == 3

@@ -8,14 +8,14 @@ import pytest
 
 import unisono
 from tests.store.server.admin.fleet import Fleet, grow_and_shrink, simulate
-from unisono import Unavailable, UsageError
-from unisono.admin import Admin
+from unisono import Admin, Unavailable, UsageError
 from unisono.replication.admin import _check_candidate
 from unisono.testing import Cluster, Process
 
 
 async def roles(admin: Admin) -> list[str]:
-    return [f"{each.name} {each.role} {each.state}" for each in await admin.members()]
+    members = (await admin.store_status()).members
+    return [f"{each.name} {each.role} {each.state}" for each in members]
 
 
 @pytest.mark.long

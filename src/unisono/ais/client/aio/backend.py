@@ -23,11 +23,11 @@ from unisono._os.waiters import resolve
 from unisono.ais.client.core import Core
 from unisono.ais.limits import AIS_REQUEST_WINDOW
 from unisono.ais.paths import ais_endpoint
-from unisono.engine.client.aio.clock import now, sleep
+from unisono.engine.client.aio.clock import now
 from unisono.engine.client.aio.retry import is_try_again, retry
 from unisono.engine.client.discovery import connect_stream
 
-__all__ = ["Connection", "Mutex", "now", "open_connection", "sleep"]
+__all__ = ["Connection", "Mutex", "now", "open_connection"]
 
 Mutex = asyncio.Lock
 _TIMER_SECONDS_MIN: Final = 0.001

@@ -257,7 +257,7 @@ class Group:
         group = await self._link.request(TrackGroup(self._name, GroupTrack.CURRENT, self._expect))
         return [member.queue for member in group.members]
 
-    def changes(self) -> GroupChanges:
+    def changes(self) -> Notices[GroupMembers]:
         """Return a stream that reports the group's queues whenever one is added or removed.
 
         Enter it with `async with`, then iterate with `async for`.

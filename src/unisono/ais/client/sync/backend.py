@@ -27,11 +27,11 @@ from unisono.ais.client.core import Core
 from unisono.ais.limits import AIS_REQUEST_WINDOW
 from unisono.ais.paths import ais_endpoint
 from unisono.engine.client.discovery import connect_stream
-from unisono.engine.client.sync.clock import now, sleep
+from unisono.engine.client.sync.clock import now
 from unisono.engine.client.sync.driver import SocketDriver
 from unisono.engine.client.sync.retry import is_try_again, retry
 
-__all__ = ["Connection", "Mutex", "now", "open_connection", "sleep"]
+__all__ = ["Connection", "Mutex", "now", "open_connection"]
 
 Mutex = threading.Lock
 POLL_SECONDS_MAX: Final = 1e6

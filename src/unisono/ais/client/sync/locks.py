@@ -5,52 +5,19 @@ from __future__ import annotations
 
 from contextlib import suppress
 from types import TracebackType
-from typing import Final, Self
+from typing import Self
 
 from unisono._base.errors import ClusterError, ClusterTimeout, CsError, LeaseLost, UsageError
 from unisono._base.holds import INHERITED
 from unisono._os import forks
+from unisono.ais.client.core import LockRefused
 from unisono.ais.client.sync.backend import now
 from unisono.ais.client.sync.link import Link
 from unisono.ais.client.sync.named_object import NamedObject
 from unisono.ais.client.values import nanoseconds
 from unisono.ais.wire import lck as wire
-from unisono.ais.wire.lck import LockFlag, LockMode, LockStatus
+from unisono.ais.wire.lck import LockFlag, LockMode, LockStatus, LockWanted
 from unisono.ais.wire.objects import Entry
-
-_REFUSAL_ERRORS: Final = {
-    LockStatus.DEADLOCK: (
-        CsError.BUSY,
-        "waiting for the lock would deadlock: release the locks that others need",
-    ),
-    LockStatus.NOT_QUEUED: (CsError.BUSY, "the lock is held by another client"),
-    LockStatus.ORPHANED: (
-        CsError.BUSY,
-        "the lock is orphaned: repair what it protects, then purge the resource",
-    ),
-    LockStatus.NO_MORE: (CsError.NO_RESOURCES, "the lock quota is exhausted: release some locks"),
-    LockStatus.DUPLICATE_EXCLUSIVE: (CsError.EXIST, "this session already holds the lock"),
-}
-
-
-class LockRefused(ClusterError):
-    """Raised when the lock service declines to grant a lock.
-
-    Attributes:
-        status: The `LockStatus` that gives the reason.
-
-    Example:
-        >>> with session.resource("printer") as printer, printer.lock():
-        ...     try:
-        ...         printer.lock().acquire()
-        ...     except unisono.ClusterError as error:
-        ...         print(error.status.name)
-        DUPLICATE_EXCLUSIVE
-    """
-
-    def __init__(self, status: LockStatus) -> None:
-        super().__init__(*_REFUSAL_ERRORS[status])
-        self.status = status
 
 
 class Resource(NamedObject):
@@ -310,7 +277,7 @@ class Lock:
     def _lost_error(self, reason: ClusterError) -> LeaseLost:
         return LeaseLost(f"lost lock {self._label!r}: {reason}")
 
-    def wanted(self, timeout: float | None = None) -> wire.LockWanted:
+    def wanted(self, timeout: float | None = None) -> LockWanted:
         """Wait until another client requests this lock.
 
         Args:
@@ -328,5 +295,5 @@ class Lock:
         if inbox is None:
             raise UsageError(f"lock {self._label!r} is not held: acquire it first")
         deadline = None if timeout is None else now() + timeout
-        wanted: wire.LockWanted = self._link.next_notification(inbox, deadline)
+        wanted: LockWanted = self._link.next_notification(inbox, deadline)
         return wanted

@@ -258,7 +258,7 @@ class Group:
         group = self._link.request(TrackGroup(self._name, GroupTrack.CURRENT, self._expect))
         return [member.queue for member in group.members]
 
-    def changes(self) -> GroupChanges:
+    def changes(self) -> Notices[GroupMembers]:
         """Return a stream that reports the group's queues whenever one is added or removed.
 
         Enter it with `with`, then iterate with `for`.

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from unisono.engine.client.aio.node import Node
     from unisono.engine.values import GroupMember
-    from unisono.replication.status import StoreMember, StoreStatus
+    from unisono.replication.status import StoreStatus
     from unisono.store.client.aio.route import Route
     from unisono.store.server.admin.live import StoreAdmin
     from unisono.store.server.admin.overview import MemoryQuota, Overview
@@ -51,7 +51,7 @@ class Admin:
 
     Example:
         >>> await cluster.ready()
-        >>> [each.role for each in await cluster.admin.members()]
+        >>> [each.role for each in (await cluster.admin.store_status()).members]
         ['voter']
     """
 
@@ -245,10 +245,6 @@ class Admin:
         from unisono.replication.status import StoreStatus
 
         return await self._call("status", (), self._route.session.timeout, StoreStatus)
-
-    async def members(self) -> tuple[StoreMember, ...]:
-        """Return the voters, followed by the other running members, from `store_status`."""
-        return (await self.store_status()).members
 
     async def add_member(
         self, name: str, *, timeout: float | timedelta | None = TIMEOUT_SECONDS

@@ -354,7 +354,9 @@ class Queue(Generic[V]):
             if last is None:
                 return total
 
-    def set_limits(self, jobs_max: int | None = None, bytes_max: int | None = None) -> Call[None]:
+    def set_limits(
+        self, *, jobs_max: int | None = None, bytes_max: int | None = None
+    ) -> Call[None]:
         """Limit the size of the queue, for all processes. This replaces any earlier limits.
 
         A `put` that would exceed a limit raises `QuotaExceeded`. Jobs in every state count,

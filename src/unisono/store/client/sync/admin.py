@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
     from unisono.engine.client.sync.node import Node
     from unisono.engine.values import GroupMember
-    from unisono.replication.status import StoreMember, StoreStatus
+    from unisono.replication.status import StoreStatus
     from unisono.store.client.sync.route import Route
     from unisono.store.server.admin.live import StoreAdmin
     from unisono.store.server.admin.overview import MemoryQuota, Overview
@@ -52,7 +52,7 @@ class Admin:
 
     Example:
         >>> cluster.ready()
-        >>> [each.role for each in cluster.admin.members()]
+        >>> [each.role for each in (cluster.admin.store_status()).members]
         ['voter']
     """
 
@@ -245,10 +245,6 @@ class Admin:
         from unisono.replication.status import StoreStatus
 
         return self._call("status", (), self._route.session.timeout, StoreStatus)
-
-    def members(self) -> tuple[StoreMember, ...]:
-        """Return the voters, followed by the other running members, from `store_status`."""
-        return (self.store_status()).members
 
     def add_member(
         self, name: str, *, timeout: float | timedelta | None = TIMEOUT_SECONDS

@@ -384,7 +384,7 @@ class Dict(Generic[K, V]):
         return int(total)
 
     def set_limits(
-        self, keys_max: int | None = None, bytes_max: int | None = None, evict: bool = False
+        self, *, keys_max: int | None = None, bytes_max: int | None = None, evict: bool = False
     ) -> None:
         """Limit the size of the dictionary, for all processes. This replaces any earlier limits.
 

@@ -352,7 +352,7 @@ class Queue(Generic[V]):
             if last is None:
                 return total
 
-    def set_limits(self, jobs_max: int | None = None, bytes_max: int | None = None) -> None:
+    def set_limits(self, *, jobs_max: int | None = None, bytes_max: int | None = None) -> None:
         """Limit the size of the queue, for all processes. This replaces any earlier limits.
 
         A `put` that would exceed a limit raises `QuotaExceeded`. Jobs in every state count,

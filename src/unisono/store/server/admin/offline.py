@@ -101,7 +101,7 @@ def read_object(path: StrPath, name: str, *, progress: Progress | None = None) -
     return _replay(maintenance.read_log(Path(path), progress), progress).export(name)
 
 
-def backup_store(data_dir: StrPath, file: StrPath, *, progress: Progress | None = None) -> None:
+def backup_store(data_dir: StrPath, path: StrPath, *, progress: Progress | None = None) -> None:
     """Back up a data directory as it is, whether or not its member is running.
 
     The backup lacks any writes that this member has missed. Prefer `Admin.backup` while the
@@ -109,17 +109,17 @@ def backup_store(data_dir: StrPath, file: StrPath, *, progress: Progress | None 
 
     Args:
         data_dir: The data directory.
-        file: The backup file. It appears only when it is complete, and replaces an earlier backup.
+        path: The backup file. It appears only when it is complete, and replaces an earlier backup.
         progress: As in `inspect_store`.
 
     Raises:
-        StorageError: If the data is damaged, or `file` cannot be written or is not a backup.
+        StorageError: If the data is damaged, or `path` cannot be written or is not a backup.
     """
-    maintenance.backup(Path(data_dir), Path(file), progress)
+    maintenance.backup(Path(data_dir), Path(path), progress)
 
 
 def restore_backup(
-    file: StrPath,
+    path: StrPath,
     data_dir: StrPath,
     *,
     owner: str | None = None,
@@ -134,7 +134,7 @@ def restore_backup(
     later revocations: a backup of the store needs either `new_key` or `forget_revocations`.
 
     Args:
-        file: The backup file.
+        path: The backup file.
         data_dir: The directory to create. If it exists, it must be empty.
         owner: The name or ID of the user that the member runs as. By default, root leaves the files
             to the owner of `data_dir` or, if that is new, to the owner of its parent.
@@ -150,7 +150,7 @@ def restore_backup(
             exactly one of `new_key` and `forget_revocations` is set.
     """
     list_keys = partial(list_old_keys, new_key=new_key, forget_revocations=forget_revocations)
-    maintenance.restore(Path(file), Path(data_dir), progress, owner=owner, list_old_keys=list_keys)
+    maintenance.restore(Path(path), Path(data_dir), progress, owner=owner, list_old_keys=list_keys)
 
 
 def list_old_keys(log: NamedLog, *, new_key: bool, forget_revocations: bool) -> list[str]:
