@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     from unisono.store.client.aio.dictionary import Scan as Scan
     from unisono.store.client.aio.job_queue import Queue as Queue
     from unisono.store.client.aio.lease import Lease as Lease
+    from unisono.store.client.aio.locks import Acquisition as Acquisition
     from unisono.store.client.aio.locks import Barrier as Barrier
     from unisono.store.client.aio.locks import Lock as Lock
     from unisono.store.client.entries import Enqueued as Enqueued
@@ -105,7 +106,7 @@ else:
             "unisono.store.client.aio.dictionary": ("Dict", "DictMirror", "KeyWatch", "Scan"),
             "unisono.store.client.aio.admin": ("Admin",),
             "unisono.store.client.aio.lease": ("Lease",),
-            "unisono.store.client.aio.locks": ("Barrier", "Lock"),
+            "unisono.store.client.aio.locks": ("Acquisition", "Barrier", "Lock"),
             "unisono.store.client.aio.job_queue": ("Queue",),
             "unisono.store.client.fences": ("timeout",),
             "unisono.store.client.entries": ("Job", "Enqueued", "Entry", "KeyEvent", "Put"),

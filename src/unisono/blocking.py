@@ -52,6 +52,7 @@ if TYPE_CHECKING:
     from unisono.store.client.sync.dictionary import Scan as Scan
     from unisono.store.client.sync.job_queue import Queue as Queue
     from unisono.store.client.sync.lease import Lease as Lease
+    from unisono.store.client.sync.locks import Acquisition as Acquisition
     from unisono.store.client.sync.locks import Barrier as Barrier
     from unisono.store.client.sync.locks import Lock as Lock
     from unisono.store.embedded.blocking_api import embedded as embedded
@@ -94,7 +95,7 @@ else:
             "unisono.store.client.sync.dictionary": ("Dict", "DictMirror", "KeyWatch", "Scan"),
             "unisono.store.client.sync.admin": ("Admin",),
             "unisono.store.client.sync.lease": ("Lease",),
-            "unisono.store.client.sync.locks": ("Barrier", "Lock"),
+            "unisono.store.client.sync.locks": ("Acquisition", "Barrier", "Lock"),
             "unisono.store.client.sync.job_queue": ("Queue",),
         },
     )

@@ -667,19 +667,22 @@ class Lock(locking.Lock):
         forks.check()
         waits, seconds = utils.convert_blocking(blocking, timeout)
         if not waits or (seconds is not None and seconds <= 0):
-            waits, seconds = False, self._request_seconds
+            seconds = 0
         if shared and self._share_again():
             return True
         with _translated():
-            lock = self._client().lock(self._key, shared=shared)
-            try:
-                if not lock.acquire(wait=waits, timeout=seconds):
-                    return False
-            except Unavailable:
-                return False
-        with self._mutex:
-            self._holds.append(_Hold(lock, shared, threading.get_ident()))
-        return True
+            held = self._request(shared, seconds)
+        if held is not None:
+            with self._mutex:
+                self._holds.append(_Hold(held, shared, threading.get_ident()))
+        return held is not None
+
+    def _request(self, shared: bool, seconds: float | None) -> blocking.Acquisition | None:
+        lock = self._client().lock(self._key, shared=shared)
+        limit = None if seconds is None else max(seconds, self._request_seconds)
+        with suppress(Unavailable), blocking.timeout(limit):
+            return lock.acquire(timeout=seconds)
+        return None
 
     def release(self) -> bool:
         """Undo one `acquire`. Return False if the lock was not held, or was lost or broken."""
@@ -732,7 +735,7 @@ class Lock(locking.Lock):
 class _Hold(NamedTuple):
     """One successful call of `acquire`. Nested shared holds have the same `lock`."""
 
-    lock: blocking.Lock
+    lock: blocking.Acquisition
     is_shared: bool
     thread: int
 

@@ -291,9 +291,9 @@ def test_invalid_durations_are_refused(option: str, value: Any) -> None:
 @simulated
 async def test_losing_many_locks_does_not_recurse(site: Site) -> None:
     locks = [site.client.lock(str(number)) for number in range(250)]
-    await asyncio.gather(*[each.acquire() for each in locks])
+    held = await asyncio.gather(*[each.acquire() for each in locks])
     await site.client.close()
-    assert all("closed" in each._acquired.end_reason for each in locks)
+    assert all("closed" in each._claim.end_reason for each in held)
 
 
 @simulated

@@ -173,7 +173,7 @@ async def test_call_does_not_depend_on_the_loop_that_connected() -> None:
 async def test_blocked_loop_keeps_its_lease_across_a_reconnection() -> None:
     def block_until_renewed() -> None:
         began_at = session.now()
-        while lock.is_held and lock._acquired.hold.state.confirmed_at < began_at:
+        while lock.is_held and lock._claim.hold.state.confirmed_at < began_at:
             time.sleep(0.05)
 
     with Store() as store:

@@ -17,7 +17,7 @@ from unisono.store.client import fences
 from unisono.testing import Store
 
 
-async def can_write(client: ModelClient | unisono.Lock, delay: float = 0) -> bool:
+async def can_write(client: ModelClient | unisono.Acquisition, delay: float = 0) -> bool:
     """Try a write, and check that it has taken effect if and only if it has succeeded."""
     await asyncio.sleep(delay)
     counter = await client.open("writes", Counter)
@@ -70,15 +70,14 @@ def test_write_needs_every_enclosing_lock(lost: str) -> None:
 @modelled
 async def test_handle_belongs_to_one_acquisition(client: ModelClient, other: ModelClient) -> None:
     lock = client.lock("job")
-    with pytest.raises(UsageError, match="acquire it first"):
-        await lock.open("keys", Dict)
-    await asyncio.create_task(lock.acquire())
-    keys, jobs = await lock.open("keys", Dict), await lock.open("jobs", Queue)
+    first = await asyncio.create_task(lock.acquire())
+    keys, jobs = await first.open("keys", Dict), await first.open("jobs", Queue)
     await Context().run(keys.set, "a", 1)
     await lock.release()
     assert not await other.lock("job").holders()
-    async with lock:
-        assert await can_write(lock)
+    async with lock as second:
+        assert await can_write(second)
+        assert not await can_write(first)
         with client.unfenced():
             for write in (keys.set("a", 2), keys.delete_prefix("a"), keys.clear(), jobs.put(1)):
                 with pytest.raises(LeaseLost):
@@ -130,9 +129,9 @@ async def test_tasks_share_a_lock_object(client: ModelClient, other: ModelClient
 
     async def work() -> None:
         async with lock as held:
-            tokens.append(lock.token)
-            assert await asyncio.create_task(can_write(lock, 1))
-            assert tokens[-1] == held.token == lock.token
+            tokens.append(held.token)
+            assert await asyncio.create_task(can_write(held, 1))
+            assert tokens[-1] == held.token
 
     await asyncio.gather(*(work() for _ in range(4)))
     assert len({*tokens}) == 4
@@ -195,25 +194,25 @@ async def test_loss_that_a_block_notices_cancels_nothing_after_it(
     with pytest.raises(LeaseLost):  # noqa: PT012  # the end of the block raises it
         async with client.lock("job") as lock:
             session = lock._session
-            session.step(session.core.keeper.end, lock._acquired.hold.state, "ended by the test")
+            session.step(session.core.keeper.end, lock._claim.hold.state, "ended by the test")
     assert await can_write(other, 1)
 
 
 def test_block_in_a_dependency_fails_on_its_first_use() -> None:
     """FastAPI runs each half of a `def` dependency, and the endpoint, in a context of its own."""
 
-    def dependency() -> Iterator[blocking.Lock]:
+    def dependency() -> Iterator[blocking.Acquisition]:
         with cluster.lock("account") as lock:
             yield lock
 
     with Store() as store:
         cluster = store.connect_blocking()
         counter, steps = cluster.open("writes", blocking.Counter), dependency()
-        lock = copy_context().run(next, steps)
+        copy_context().run(next, steps)
         for step in (counter.add, steps.__next__):
             with pytest.raises(UsageError, match=r"'account'.*FastAPI.*lock\.open"):
                 copy_context().run(step)
-        assert (counter.add(), lock.holders()) == (1, [])
+        assert (counter.add(), cluster.lock("account").holders()) == (1, [])
 
 
 @modelled
@@ -232,8 +231,7 @@ async def test_only_a_blocks_own_release_lifts_its_fence(
 async def test_explicit_token_works_on_any_connection(
     client: ModelClient, other: ModelClient
 ) -> None:
-    lock = client.lock("job")
-    await asyncio.create_task(lock.acquire())
+    lock = await asyncio.create_task(client.lock("job").acquire())
     with other.fenced(lock.token):
         assert await can_write(other)
         with other.fenced(lock.token + 1):
@@ -242,7 +240,7 @@ async def test_explicit_token_works_on_any_connection(
         assert not await can_write(other, 1)
         with other.unfenced():
             assert await can_write(other)
-    with pytest.raises(UsageError, match="invalid fencing token"), other.fenced(lock.token):
+    with pytest.raises(UsageError, match="invalid fencing token"), other.fenced(0):
         pass
 
 
@@ -285,8 +283,7 @@ async def test_writes_that_are_not_awaited_precede_the_release(
 async def test_holder_may_write_during_its_grace_period(
     client: ModelClient, other: ModelClient
 ) -> None:
-    lock = client.lock("job", ttl=1, grace=2)
-    await lock.acquire()
+    lock = await client.lock("job", ttl=1, grace=2).acquire()
     await lock.lost()
     assert await can_write(lock, 1)
     assert not await can_write(lock, 2)
@@ -296,7 +293,7 @@ async def test_holder_may_write_during_its_grace_period(
 async def test_write_of_a_partitioned_holder_does_not_follow_its_successors(
     client: ModelClient, other: ModelClient
 ) -> None:
-    await (lock := client.lock("balance")).acquire()
+    lock = await client.lock("balance").acquire()
     ours, theirs = await lock.open("accounts", Dict), await other.open("accounts", Dict)
     client.sending.stall(2 * LEASE)
     await asyncio.sleep(1.5 * LEASE)
@@ -347,8 +344,7 @@ def test_threads_are_fenced_by_their_context_or_explicitly() -> None:
             cluster.admin.break_lock("outer", force=True)
             assert try_everywhere(outer.token) == [False, False, False, True]
             assert type(pool.submit(outer.open("n", blocking.Counter).add).exception()) is LeaseLost
-        assert outer.acquire()
-        pool.submit(outer.release).result()
+        pool.submit(cluster.lock("outer").acquire().release).result()
         assert is_accepted(), "a release in another thread must not leave this one fenced"
 
 

@@ -24,7 +24,7 @@ async def main(listen, data_dir):
         carts = await node.open("carts", Dict)
         if not await carts.count():
             await carts.set("ann", 1)
-            await (lock := node.lock("job")).acquire()
+            lock = await node.lock("job").acquire()
             if not (child := os.fork()):
                 with ThreadPoolExecutor() as pool:  # a loop of its own must not reach the member
                     error = pool.submit(asyncio.run, write(carts)).exception()

@@ -48,23 +48,23 @@ def test_lock_is_freed_while_the_traceback_of_its_aborted_exit_is_alive(tmp_path
             raise KeyboardInterrupt
 
     with blocking.embedded("interrupted", data_dir=tmp_path) as cluster:
-        with pytest.raises(KeyboardInterrupt) as caught, cluster.lock("report") as lock:
+        with pytest.raises(KeyboardInterrupt) as caught, (lock := cluster.lock("report")):
             sys.setprofile(interrupt)
         assert caught.traceback[-2].name == "__exit__"
         assert not lock.holders()
-        with lock:
-            assert lock.is_held
+        with lock as held:
+            assert held.is_held
 
 
 def test_other_references_to_exit_do_not_release_the_lock(tmp_path: Path) -> None:
     with blocking.embedded("interrupted", data_dir=tmp_path) as cluster:
-        with cluster.lock("report") as lock:
+        with (lock := cluster.lock("report")) as held:
             assert hasattr(lock, "__exit__")
             with pytest.raises(UsageError, match="already in use"), lock:
                 pass
-            assert lock.is_held
+            assert held.is_held
         unused, enter = lock.__exit__, lock.__enter__
-        enter()
+        held = enter()
         del unused
-        assert lock.is_held
+        assert held.is_held
         lock.__exit__(None, None, None)

@@ -16,7 +16,7 @@ import pytest
 import unisono
 from tests.store.support.lease_model import Exclusion, SkewedHost
 from tests.support.cases import fuzzed
-from unisono import LeaseLost, Lock, admin
+from unisono import Acquisition, LeaseLost, Lock, admin
 from unisono._base.errors import StorageError
 from unisono._base.ids import SECOND
 from unisono._os.lease_host import lease_host
@@ -59,9 +59,10 @@ async def spawn_member(
     return cluster.spawn(number, serve), await opened
 
 
-async def acquired(lock: Lock) -> Lock:
-    assert await lock.acquire()
-    return lock
+async def acquired(lock: Lock) -> Acquisition:
+    held = await lock.acquire()
+    assert held
+    return held
 
 
 async def wait_for(condition: Callable[[], object]) -> None:
@@ -72,8 +73,8 @@ async def wait_for(condition: Callable[[], object]) -> None:
 async def work(lock: Lock, exclusion: Exclusion, seconds: float, clean_up_seconds: float) -> str:
     """Use a resource under the lock. Return the error message if the lock is lost."""
     try:
-        async with lock:
-            await exclusion.hold(lock.token, seconds, clean_up_seconds)
+        async with lock as held:
+            await exclusion.hold(held.token, seconds, clean_up_seconds)
     except LeaseLost as error:
         return str(error)
     return ""
@@ -332,7 +333,7 @@ def test_tokens_increase_after_amnesia(first_returns: bool, tmp_path: Path) -> N
         cluster.partition([1, 2], [3])
         for _ in range(30):
             lock.release()
-            await lock.acquire()
+            lock = await acquired(one.lock("job"))
         token = lock.token
         cluster.heal()
         cluster.partition([1], [2, 3])
@@ -497,10 +498,10 @@ def test_acquire_timeout_withdraws_the_request() -> None:
             async with node.lock("report") as holder:
                 with pytest.raises(unisono.Unavailable):
                     await waiter.acquire(timeout=1)
-                assert (holder.is_held, waiter.is_held) == (True, False)
+                assert holder.is_held
             assert not holder.is_held
             with pytest.raises(unisono.UsageError, match="not held"):
-                await waiter.check()
+                await waiter.release()
             assert await waiter.acquire(wait=False)
 
     cluster.run(main(), hours=0.05)

@@ -4,9 +4,9 @@ Both are context variables, so tasks and `asyncio.to_thread` inherit them. Backg
 neither, and runs in a `context_without_deadline`.
 
 A *fence* belongs to one acquisition of a lock, and gives its token to writes (Burrows, "The Chubby
-lock service", 2006, section 2.4). The handles from `Lock.open` carry it wherever they go. A `with`
-block also puts it into the context. The transports of a web server inherit that context too, which
-is why the fence cannot simply stay there.
+lock service", 2006, section 2.4). The handles from `Acquisition.open` carry it wherever they go. A
+`with` block also puts it into the context. The transports of a web server inherit that context too,
+which is why the fence cannot simply stay there.
 
 A deadline comes from `timeout`, and applies to the calls in its block.
 """
@@ -264,13 +264,15 @@ def context_without_deadline() -> Context:
     return context
 
 
-# -- Blocks that a signal handler interrupts -------------------------------------------------------
+# -- Blocks whose exit fails -----------------------------------------------------------------------
 
 
 def watch_exit(manager: Any, callback: Callable[[Any], object]) -> object:
     """Run `callback` when the `with` statement ends, unless the result has been dropped by then.
 
-    Call this directly from `__enter__`. It does nothing unless a `with` statement has called that.
+    Call this directly from `__enter__` or `__aenter__`, before that waits. It does nothing unless a
+    `with` statement has called that method. An `async with` drops `__aexit__` before it awaits the
+    result, so that method has to drop the watch itself.
 
     This cleans up after an `__exit__` that is aborted before its first line. Python may run a
     signal handler on entering any function, where no `try` catches its exception (PEP 419). But the
@@ -284,9 +286,10 @@ def watch_exit(manager: Any, callback: Callable[[Any], object]) -> object:
 
 
 def watched_exit(cls: _Class) -> _Class:
-    """Prepare a class for `watch_exit`, if it is a blocking context manager."""
-    if hasattr(cls, "__exit__"):
-        cls.__exit__, cls._last_exit = _Exit(cls.__exit__), (None, None)
+    """Prepare a context manager's class for `watch_exit`."""
+    name = "__exit__" if hasattr(cls, "__exit__") else "__aexit__"
+    setattr(cls, name, _Exit(getattr(cls, name)))
+    cls._last_exit = None, None
     return cls
 
 

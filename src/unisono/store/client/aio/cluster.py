@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from unisono.engine.client.aio.node import Node
     from unisono.store.client.aio.route import Route
     from unisono.store.client.aio.session import Session
+    from unisono.store.client.stopping import StopFlag
     from unisono.store.server.member import Member
 
 T = TypeVar("T")
@@ -39,8 +40,8 @@ class Cluster:
     to a daemon, belong to the event loop that opened them.
 
     Example:
-        >>> async with cluster.lock("delivery") as lock:
-        ...     stock = await lock.open("stock", unisono.Dict[str, int])
+        >>> async with cluster.lock("delivery") as held:
+        ...     stock = await held.open("stock", unisono.Dict[str, int])
         ...     revision = await stock.set("apples", await stock.get("apples", 0) + 3)
         >>> stock = await cluster.open("stock", unisono.Dict[str, int])
         >>> await stock.get("apples")
@@ -147,11 +148,12 @@ class Cluster:
         ttl: float | timedelta | None = None,
         grace: float | timedelta | None = None,
         timeout: float | timedelta | None = None,
+        stop: StopFlag | None = None,
     ) -> Lock:
         """Create a cluster-wide lock, to be acquired with `async with`.
 
-        Writes in the block or through `Lock.open` are fenced: they raise `LeaseLost` once it has
-        moved. A leader is the holder of a lock, and a semaphore is a lock with several permits.
+        Writes in the block or through `Acquisition.open` are fenced: they raise `LeaseLost` once it
+        has moved. A leader is the holder of a lock, and a semaphore is a lock with several permits.
 
         Args:
             name: The name of the lock.
@@ -162,7 +164,10 @@ class Cluster:
             ttl: Maximum time for which the lock may be held, in seconds. None means no limit.
             grace: The time that a holder has to stop after it has lost the lock, in seconds. It is
                 part of the connection's lease, and defaults to a tenth of it.
-            timeout: Maximum time to wait for the lock, in seconds. None waits indefinitely.
+            timeout: Maximum time to wait for other holders, in seconds. None waits indefinitely.
+                A free lock is acquired with any timeout.
+            stop: An event that ends the wait within 0.1 seconds. Like the timeout, it makes
+                `async with` raise `Unavailable`. It has no effect on a lock that is held.
 
         Returns:
             The lock, not yet acquired.
@@ -179,6 +184,7 @@ class Cluster:
             ttl=ttl,
             grace=grace,
             timeout=timeout,
+            stop=stop,
         )
 
     def barrier(self, name: str, parties: int) -> Barrier:
@@ -200,7 +206,7 @@ class Cluster:
         unless the token is still that of a current holder.
 
         Args:
-            token: The `Lock.token` of the holder.
+            token: The `Acquisition.token` of the holder.
 
         Returns:
             A context manager.

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Generator, ItemsView, Iterable, Iterator, Mapping, ValuesView
+from contextlib import suppress
 from datetime import timedelta
 from math import ceil, inf
 from types import EllipsisType
@@ -28,6 +29,7 @@ from unisono.store.client.aio.primitives import IS_BLOCKING, Call, defer, sleep,
 from unisono.store.client.entries import AnyLease, Entry, KeyEvent, Put
 from unisono.store.client.fences import current_deadline
 from unisono.store.client.remote.requests import WriteDestination, encode_name
+from unisono.store.client.stopping import StopFlag, Stopped, check_stop
 from unisono.store.limits import (
     KEY_PAGE_BYTES,
     KEYS_PER_COMMAND_MAX,
@@ -152,7 +154,12 @@ class Dict(Generic[K, V]):
         return Scan(self._session, "Dict", self._name, check_prefix(prefix), self._make_entry)
 
     def watch(
-        self, prefix: str = "", *, key: K | EllipsisType = ..., after: int | None = None
+        self,
+        prefix: str = "",
+        *,
+        key: K | EllipsisType = ...,
+        after: int | None = None,
+        stop: StopFlag | None = None,
     ) -> KeyWatch[KeyEvent[K, V]]:
         """Return an iterator over the changes of one key, or of those that start with `prefix`.
 
@@ -166,6 +173,8 @@ class Dict(Generic[K, V]):
             after: The last revision that the caller has seen, in any process. By default, the watch
                 starts between the earlier and the later writes of this connection. The blocking
                 call waits for that; with asyncio, awaiting the watch does.
+            stop: An event that ends the iteration within 0.1 seconds. No change is lost: `poll`
+                and `revision` still work.
         """
         if after is not None:
             validate_number("after", after, 0)
@@ -176,6 +185,7 @@ class Dict(Generic[K, V]):
             keys = OneKey(self._keys.encode_key(key))
             validate_key(keys.key)
         watch = KeyWatch(self._session, self._name, keys, after, self._make_event)
+        watch._stop = check_stop(stop)
         watch._open()  # only with an event loop
         if IS_BLOCKING:
             _ = watch._start()
@@ -596,6 +606,7 @@ class KeyWatch(Generic[T]):
         self._convert = convert
         self._position = None if after is None else (after, 0)
         self._ready: deque[list[Any]] = deque()
+        self._stop: StopFlag | None = None
 
     # -- only with an event loop -------------------------------------------------------------------
 
@@ -605,9 +616,9 @@ class KeyWatch(Generic[T]):
         if self._position is None:
             self._opening = self._session.read_ahead("Dict", self._name, "revision")
 
-    async def _wait_until_open(self, *, waits: bool) -> None:
+    async def _wait_until_open(self, **options: Any) -> None:
         if (opening := self._opening) is not None:
-            await self._session.until(opening.is_set, waits=waits)
+            await self._session.until(opening.is_set, **options)
             self._opening = None
             if opening.error is not None:
                 raise opening.error
@@ -655,24 +666,27 @@ class KeyWatch(Generic[T]):
         return self
 
     async def __anext__(self) -> T:
-        while not self._ready:
-            await self._fetch(waits=True)
-        return self._convert(self._ready.popleft())
+        with suppress(Stopped):
+            while self._stop is None or not self._stop.is_set():
+                if self._ready:
+                    return self._convert(self._ready.popleft())
+                await self._fetch(waits=True, stop=self._stop)
+        raise StopAsyncIteration
 
-    async def _start(self, *, waits: bool = False) -> tuple[int, int]:
-        await self._wait_until_open(waits=waits)  # only with an event loop
+    async def _start(self, **options: Any) -> tuple[int, int]:
+        await self._wait_until_open(**options)  # only with an event loop
         if (position := self._position) is None:
-            position = await self._session.read("Dict", self._name, "revision", waits=waits), 0
+            position = await self._session.read("Dict", self._name, "revision", **options), 0
         self._position = self._position or position
         return self._position
 
-    async def _fetch(self, *, waits: bool) -> bool:
+    async def _fetch(self, *, waits: bool, stop: StopFlag | None = None) -> bool:
         """Read a page, and return True if it was the last one."""
-        position = await self._start(waits=waits)
+        position = await self._start(waits=waits, stop=stop)
         method, keys = self._query
         arguments = keys, *position, None if waits else 0
         events, after, skip, is_current = await self._session.read(
-            "Dict", self._name, method, arguments, waits=waits
+            "Dict", self._name, method, arguments, waits=waits, stop=stop
         )
         if self._position is not position:
             return False

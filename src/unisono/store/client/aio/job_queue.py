@@ -15,7 +15,7 @@ from functools import partial
 from itertools import islice
 from math import ceil, inf
 from types import CoroutineType
-from typing import Any, Final, Generic, NoReturn, Protocol, overload
+from typing import Any, Final, Generic, NoReturn, overload
 
 from unisono._base.durations import to_seconds
 from unisono._base.errors import (
@@ -32,6 +32,7 @@ from unisono.store.client.aio.session import Session
 from unisono.store.client.entries import Enqueued, Job
 from unisono.store.client.fences import seconds_left
 from unisono.store.client.remote.requests import CLOSED, WriteDestination, encode_name
+from unisono.store.client.stopping import STOPPED, StopFlag, Stopped, check_stop
 from unisono.store.client.termination import TERMINATION
 from unisono.store.limits import (
     JOB_ATTEMPTS_MAX,
@@ -50,13 +51,6 @@ DEADLINE_SECONDS_PER_BLOCK: Final = 5e-6
 """The pause between two searches for overdue blocks, which keeps their total cost linear."""
 _STORE_ERRORS: Final = QuotaExceeded, Unavailable, CommitUnknown
 """The errors in a block that are not the fault of its job."""
-
-
-class StopFlag(Protocol):
-    """An event of `threading`, `asyncio` or `multiprocessing`."""
-
-    def is_set(self) -> bool:
-        """Return True if the consumer should stop."""
 
 
 class Queue(Generic[V]):
@@ -170,7 +164,11 @@ class Queue(Generic[V]):
         return self._session.write(self._to, command, (stored, *arguments), Enqueued._make)
 
     def reserve(
-        self, *, deadline: float | timedelta | None = None, timeout: float | timedelta | None = None
+        self,
+        *,
+        deadline: float | timedelta | None = None,
+        timeout: float | timedelta | None = None,
+        stop: StopFlag | None = None,
     ) -> AbstractAsyncContextManager[Job[V]]:
         """Wait for a job, and reserve it for the duration of an `async with` block.
 
@@ -187,19 +185,21 @@ class Queue(Generic[V]):
             deadline: The time that the block may take, in seconds. None sets no limit.
             timeout: Maximum time to wait for a job, in seconds. Reserving one is a write, which has
                 the connection's timeout. None waits indefinitely, also through outages.
+            stop: An event that ends the wait within 0.1 seconds.
 
         Returns:
             A context manager that yields the job.
 
         Raises:
-            Unavailable: If there is no job in time. It is a `TimeoutError`. To tell an empty queue
-                from an outage, use `take`.
+            Unavailable: If there is no job in time, or `stop` is set. It is a `TimeoutError`. To
+                tell an empty queue from an outage, use `take`.
             LeaseLost: If the reservation has ended before the block, so that the job may run again.
             CommitUnknown: If the block has completed, but the cluster has not confirmed that within
                 the connection's timeout. The client keeps trying.
             UsageError: If an argument is out of range, or the connection is closed.
         """
-        return NextAttempt(self._consumer, _to_deadline_ms(deadline), _check_timeout(timeout))
+        limits = _to_deadline_ms(deadline), _check_timeout(timeout), check_stop(stop)
+        return NextAttempt(self._consumer, *limits)
 
     async def consume(
         self,
@@ -225,10 +225,10 @@ class Queue(Generic[V]):
         """
         if not callable(handler):
             raise UsageError(f"handler must be a function, got {handler!r}")
-        deadline_ms, stop = _to_deadline_ms(deadline), _check_stop(stop)
+        deadline_ms, stop = _to_deadline_ms(deadline), check_stop(stop)
         while await self._consumer.find_ready((), inf, stop) and not TERMINATION.is_pending:
             with TERMINATION.postponed() if stop is None else nullcontext():
-                for job, reservation in await self._consumer.request(None, deadline_ms):
+                for job, reservation in await self._consumer.request(None, deadline_ms, inf, stop):
                     try:
                         async with Attempt(reservation, deadline_ms):
                             _check_finished(await handler(job))
@@ -279,7 +279,7 @@ class Queue(Generic[V]):
         validate_number("count", count, 1, JOBS_PER_STEP_MAX)
         others = self._list_consumers(also)
         taken = await self._consumer.take(
-            count, _to_deadline_ms(deadline), _check_timeout(timeout), others, _check_stop(stop)
+            count, _to_deadline_ms(deadline), _check_timeout(timeout), others, check_stop(stop)
         )
         for job, reservation in taken:
             job._reservation = reservation
@@ -429,12 +429,6 @@ def _check_timeout(timeout: float | timedelta | None) -> float | None:
     return to_seconds(timeout)
 
 
-def _check_stop(stop: StopFlag | None) -> StopFlag | None:
-    if stop is not None and not hasattr(stop, "is_set"):
-        raise UsageError(f"stop must be an event, got {stop!r}")
-    return stop
-
-
 def _find_reservation(job: object) -> Reservation:
     if not (isinstance(job, Job) and isinstance(job._reservation, Reservation)):
         raise UsageError(f"expected a job that take() has returned, got {job!r}")
@@ -469,21 +463,22 @@ class Consumer(Generic[V]):
             return None
         if self.has_backlog:
             return self
-        position = await self._wait([each.destination.name for each in others], end, stop)
+        position = None
+        with suppress(Stopped):
+            position = await self._wait([each.destination.name for each in others], end, stop)
         is_stopped = stop is not None and stop.is_set()
         return None if position is None or is_stopped else [self, *others][position]
 
     async def _wait(self, others: list[bytes], end: float, stop: StopFlag | None) -> Any:
-        read, is_stopped = self.session.read, None if stop is None else stop.is_set
-        method = "wait" if others else "wait_alone"
-        wait = partial(read, KIND, self.name, method, others, waits=True, is_stopped=is_stopped)
+        read = partial(self.session.read, KIND, self.name, stop=stop)
+        wait = partial(read, "wait" if others else "wait_alone", others, waits=True)
         if end == inf:
             return await wait()
         if (seconds := end - self.session.now()) > 0:
             with suppress(Unavailable):
                 return await wait(timeout=seconds)
         # Only an answer tells an empty queue from an outage.
-        return await read(KIND, self.name, "find_ready", others, is_stopped=is_stopped)
+        return await read("find_ready", others)
 
     async def take(
         self,
@@ -497,29 +492,31 @@ class Consumer(Generic[V]):
         timeout = seconds_left(timeout)
         end = inf if timeout is None else self.session.now() + timeout
         while consumer := await self.find_ready(others, end, stop):
-            if taken := await consumer.request(count, deadline_ms, end):
+            if taken := await consumer.request(count, deadline_ms, end, stop):
                 return taken
         return []
 
     async def request(
-        self, count: int | None, deadline_ms: int | None, end: float = inf
+        self, count: int | None, deadline_ms: int | None, end: float, stop: StopFlag | None
     ) -> list[tuple[Job[V], Reservation]]:
         """Reserve up to `count` jobs, or with None, one that runs immediately.
 
-        In an outage, return none before the time `end`, and raise Unavailable after it.
+        In an outage, return none before the time `end`, and raise Unavailable after it. Return
+        none if `stop` is set.
         """
         session, shared, taken = self.session, None, []
         tickets = [*islice(iter(session.next_number, None), count or 1)]
         try:
             shared = self._shared and self._shared.join(tickets)
             if shared is None:
-                hold = await session.hold()
+                hold = await session.hold(stop=stop)
                 shared = self._shared = SharedHold(session, self.name, hold, tickets)
+            to = shared.destination
             if count is None:
-                row = await session.write(shared.destination, "reserve", (tickets[0], deadline_ms))
+                row = await session.write(to, "reserve", (tickets[0], deadline_ms), stop=stop)
                 rows = [row] if row else []
             else:
-                rows = await session.write(shared.destination, "take", (tickets, deadline_ms))
+                rows = await session.write(to, "take", (tickets, deadline_ms), stop=stop)
             self.has_backlog = len(rows) == len(tickets)
             if not self.has_backlog:
                 shared.leave(*tickets[len(rows) :])
@@ -535,9 +532,11 @@ class Consumer(Generic[V]):
                 for ticket in tickets:
                     Reservation(self, shared, ticket).end("release")
             has_lapsed = isinstance(error, LeaseLost) and shared and shared.hold.loss
-            if not (has_lapsed or isinstance(error, Unavailable | CommitUnknown)):
+            if has_lapsed or isinstance(error, Stopped):
+                return []
+            if not isinstance(error, Unavailable | CommitUnknown):
                 raise
-            if has_lapsed or self.session.now() < end:
+            if self.session.now() < end:
                 return []
             raise Unavailable(f"cannot reserve a job of queue {self.name!r}: {error}") from None
         return taken
@@ -765,19 +764,27 @@ class Attempt:
 class NextAttempt(Attempt, Generic[V]):
     """The block of `Queue.reserve`, which first waits for a job."""
 
-    __slots__ = ("_consumer", "_is_used", "_timeout")
+    __slots__ = ("_consumer", "_is_used", "_stop", "_timeout")
 
     def __init__(
-        self, consumer: Consumer[V], deadline_ms: int | None, timeout: float | None
+        self,
+        consumer: Consumer[V],
+        deadline_ms: int | None,
+        timeout: float | None,
+        stop: StopFlag | None,
     ) -> None:
         self._consumer, self._deadline_ms, self._timeout = consumer, deadline_ms, timeout
-        self._is_used = False
+        self._stop, self._is_used = stop, False
 
     async def __aenter__(self) -> Job[V]:
         if self._is_used:
             raise UsageError("a reservation can be entered only once: call reserve() again")
-        self._is_used, name = True, self._consumer.name
-        if not (taken := await self._consumer.take(None, self._deadline_ms, self._timeout)):
+        self._is_used, name, stop = True, self._consumer.name, self._stop
+        if not (
+            taken := await self._consumer.take(None, self._deadline_ms, self._timeout, (), stop)
+        ):
+            if stop is not None and stop.is_set():
+                raise Unavailable(f"gave up waiting for a job of queue {name!r}: {STOPPED}")
             raise Unavailable(f"timed out waiting for a job of queue {name!r}: none is ready")
         ((job, self._reservation),) = taken
         self._guard = self._reservation.shared.watch(self._reservation.ticket, self._deadline_ms)

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from math import inf
 from types import TracebackType
 from typing import Final, Self
@@ -18,6 +19,7 @@ from unisono._base.holds import (
 )
 from unisono.store.client.fences import is_duration, seconds_left
 from unisono.store.client.remote.requests import CLOSED
+from unisono.store.client.stopping import StopFlag, Stopped, check_stop
 from unisono.store.client.sync.session import Session
 from unisono.store.limits import TTL_SECONDS_MAX
 
@@ -98,7 +100,7 @@ class Lease:
         state.end_reason = _REVOKED if was_live else state.end_reason
         return bool(was_live)
 
-    def lost(self, *, confirmed: bool = False) -> str:
+    def lost(self, *, confirmed: bool = False, stop: StopFlag | None = None) -> str:
         """Wait until this process can no longer be sure that the lease is running.
 
         The lease may yet survive, because time without a majority does not count against it. Once
@@ -107,31 +109,38 @@ class Lease:
 
         Args:
             confirmed: If True, wait until the cluster has ended the lease.
+            stop: An event that ends the wait within 0.1 seconds.
 
         Returns:
-            A description of the cause. Closing the connection also ends the wait.
+            A description of the cause, or an empty string if `stop` is set. Closing the connection
+            also ends the wait.
 
         Raises:
             Unavailable: If an enclosing `timeout` block expires.
         """
         if self._is_inherited and not confirmed:
             return INHERITED
+        with suppress(Stopped):
+            return self._follow(confirmed, check_stop(stop))
+        return ""
+
+    def _follow(self, confirmed: bool, stop: StopFlag | None) -> str:
         writer = self._session.core.writer
         state = self._granted or writer.watched
         if state is not None and (self._granted or state.is_pinned or state.end_reason):
-            return self._wait_for_loss(state, confirmed=confirmed)
+            return self._wait_for_loss(state, confirmed, stop)
         if (state := writer.session) is not None and state.holds:
             hold = self._session.hold_lease(state)
         else:
-            hold = self._hold(waits=True)
+            hold = self._hold(waits=True, stop=stop)
         try:
-            reason = self._wait_for_loss(hold.state, confirmed=confirmed)
+            reason = self._wait_for_loss(hold.state, confirmed, stop)
             writer.watched = writer.watched or hold.state
             return reason
         finally:
             hold.release()
 
-    def _wait_for_loss(self, state: LeaseState, *, confirmed: bool) -> str:
+    def _wait_for_loss(self, state: LeaseState, confirmed: bool, stop: StopFlag | None) -> str:
         session = self._session
         while not state.end_reason:
             end = state.confirmed_at + state.seconds * (1 - 1 / RENEWALS_PER_LEASE)
@@ -139,7 +148,9 @@ class Lease:
             if left is not None and left <= 0:
                 return LEASE_EXPIRED
             try:
-                session.read("leases", "", "ended", (state.id,), waits=True, timeout=left)
+                session.read(
+                    "leases", "", "ended", (state.id,), waits=True, timeout=left, stop=stop
+                )
                 session.step(session.core.keeper.end, state, LEASE_ENDED)
             except Unavailable:
                 if seconds_left() == 0:
@@ -150,16 +161,16 @@ class Lease:
                 return CLOSED
         return state.end_reason
 
-    def _hold(self, *, waits: bool = False) -> Hold:
+    def _hold(self, *, waits: bool = False, stop: StopFlag | None = None) -> Hold:
         """Return a confirmed hold. A session that has lapsed with nothing to lose is replaced."""
         if self._is_inherited:
             raise LeaseLost(f"cannot renew lease {self.id}: {INHERITED}")
         session, writer = self._session, self._session.core.writer
         while True:
             state = self._find_granted() or writer.watched
-            hold = session.hold_lease(state) if state else session.hold(waits=waits)
+            hold = session.hold_lease(state) if state else session.hold(waits=waits, stop=stop)
             try:
-                session.confirm(hold, waits=waits)
+                session.confirm(hold, waits=waits, stop=stop)
             except LeaseLost:
                 if waits and state is not None:
                     return hold

@@ -1,36 +1,41 @@
 # Generated from ../aio/locks.py by tools/generate_blocking.py.
 """Cluster-wide locks, semaphores and barriers.
 
-Their replicated state is in `store.state.lock_table`. A `Lock` makes one `Claim` after another
-until it gets a grant, because a waiter loses its place in the queue with its lease.
+Their replicated state is in `store.state.lock_table`. Each use of a `Lock` is an `Acquisition`,
+which makes one `Claim` after another until it gets a grant, because a waiter loses its place in the
+queue with its lease.
 """
 
 from __future__ import annotations
 
 import logging
+import threading
 from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager, suppress
-from copy import copy
 from datetime import timedelta
 from functools import partial
-from itertools import chain
 from math import inf
 from types import TracebackType
-from typing import Any, Final, Self
-from weakref import WeakKeyDictionary
+from typing import Any, Final
+from weakref import WeakKeyDictionary, ref
 
 from msgspec import Struct
 
 from unisono._base.durations import to_seconds
 from unisono._base.errors import CommitUnknown, LeaseLost, Unavailable, UnisonoError, UsageError
-from unisono._base.holds import CLOCK_RATE_RATIO_MAX, GRACE_SHARE_MAX, LEASE_EXPIRED, Hold
-from unisono._os import forks
+from unisono._base.holds import (
+    CLOCK_RATE_RATIO_MAX,
+    GRACE_SHARE_MAX,
+    INHERITED,
+    LEASE_EXPIRED,
+    Hold,
+)
 from unisono.store import limits
 from unisono.store.client import fences
 from unisono.store.client.fences import Fence, FencedBlock, seconds_left, watch_exit, watched_exit
+from unisono.store.client.stopping import STOP_POLL_SECONDS, STOPPED, StopFlag, Stopped, check_stop
 from unisono.store.client.sync.handles import FencedSession, T, create_handle
 from unisono.store.client.sync.primitives import (
-    IS_BLOCKING,
     Event,
     LossGuard,
     current_owner,
@@ -49,40 +54,36 @@ _FORGOTTEN: Final = (
     "the cluster has restarted without its data, so another process may already hold the lock"
 )
 _NO_VALUE: Final = encode_value(None)
-_ENDED_TASK: Final = object()
 _resumes_at: Final[WeakKeyDictionary[Session, float]] = WeakKeyDictionary()
 """For a session whose cluster has lost its data, when the old leases will be over."""
-_owners: Final[set[tuple[int, str, object]]] = set()
+_owners: Final[set[tuple[int, str, int]]] = set()
 """The lease, the name and the owner of each acquired lock, for the warning about deadlocks."""
 
 
 @watched_exit
 class Lock:
-    """A cluster-wide lock or one permit of a semaphore, created by `Cluster.lock`.
+    """A cluster-wide lock or semaphore, created by `Cluster.lock`.
 
-    Use it with `with`. Waiters acquire the lock in FIFO order. The handles from `open` carry
-    its fencing token, so their writes raise `LeaseLost` instead of taking effect once the lock has
-    moved. So do all other writes that the code of the block makes.
+    Use it with `with`, which returns an `Acquisition`. Waiters acquire the lock in FIFO
+    order. The writes that the code of the block makes carry its fencing token, so they raise
+    `LeaseLost` instead of taking effect once the lock has moved.
 
     The lock depends on the connection's lease, which is renewed in the background. If that fails
     for too long, for example during a partition, the lock is lost and the block raises `LeaseLost`.
     The holder has the lock's grace period to stop before the next one starts. This assumes that no
     process's clock runs more than 10% faster than another's; wall clocks play no part.
 
-    Nothing interrupts a blocking call or a computation. Before a step outside the cluster, test
-    `is_held` or call `check`. To be safe against a pause just after that, pass `token` to the
-    protected resource and have it reject any token lower than the highest it has seen.
-
     Leaving the block waits until the release is committed, so that every client finds the lock
     free. It waits for at most the connection's timeout, and not at all without a majority.
 
-    The lock is not reentrant. Several threads may have blocks on one object, but `acquire` needs an
-    object of its own.
+    The lock is not reentrant. Several threads may share this object, and each gets an acquisition
+    of its own. A block that ends in another thread than it began in ends the object's only open
+    block, and raises `UsageError` if there are several.
 
     Example:
-        >>> with cluster.lock("report") as lock:
-        ...     lock.check()
-        ...     print(lock.token > 0)
+        >>> with cluster.lock("report") as held:
+        ...     held.check()
+        ...     print(held.token > 0)
         True
     """
 
@@ -97,6 +98,7 @@ class Lock:
         ttl: float | timedelta | None = None,
         grace: float | timedelta | None = None,
         timeout: float | timedelta | None = None,
+        stop: StopFlag | None = None,
     ) -> None:
         self._session = session
         self._name = _check_name(name)
@@ -111,216 +113,83 @@ class Lock:
         if shared and permits != 1:
             raise UsageError(f"a shared lock has no limit on its holders: omit permits={permits}")
         self._timeout = None if timeout is None else _check_seconds("timeout", timeout)
-        self._reset()
+        self._stop = check_stop(stop)
+        self._acquisitions: dict[Acquisition, None] = {}
+        """Those that have yet to be released or whose blocks are open, oldest first."""
 
-    def _reset(self) -> None:
-        self._user: forks.Process | None = None
-        """The process that is holding or acquiring this object. A forked child may use it anew."""
-        self._claim: Claim | None = None
-        self._block: FencedBlock | None = None
-        self._owner: Any = None
-        """The thread that has entered the block."""
-        self._twins: dict[Self, None] = {}
-        """The copies for the blocks that began while this object was in use."""
-        self._guard: LossGuard | None = None
-        self._exit_watch: object = None
+    def acquire(
+        self,
+        *,
+        wait: bool = True,
+        timeout: float | timedelta | None = None,
+        stop: StopFlag | None = None,
+    ) -> Acquisition | None:
+        """Acquire the lock without a block. Only the handles from `Acquisition.open` are fenced.
 
-    @property
-    def _own(self) -> Self:
-        """The object that has the caller's acquisition."""
-        if not self._twins:
-            return self
-        users, owner = [self, *self._twins], current_owner()
-        owned = (each for each in users if owner is not None and each._owner is owner)
-        inherited = (each for each in users if (block := each._block) and block.encloses_caller())
-        return next(chain(owned, inherited), self)
-
-    @property
-    def token(self) -> int:
-        """The fencing token, which increases with each grant, or 0 if the lock is not acquired."""
-        own = self._own
-        return claim.token if (claim := own._claim) and own._user is forks.current() else 0
-
-    @property
-    def is_held(self) -> bool:
-        """Whether the lock has been acquired and its lease is still running. This does no I/O."""
-        claim = self._own._claim
-        return claim is not None and not claim.end_reason and claim.hold.is_held
-
-    @property
-    def _was_queued(self) -> bool:
-        """Whether the cluster has accepted the last request, rather than failed to answer."""
-        return self._claim is not None and self._claim.has_entered
-
-    @property
-    def _acquired(self) -> Claim:
-        if (claim := self._own._claim) is None or not self.token:
-            raise UsageError(f"lock {self._name!r} is not held: acquire it first")
-        return claim
-
-    def open(self, name: str, kind: type[T]) -> T:
-        """Return a handle whose writes depend on the current acquisition of the lock.
-
-        The handle may be passed to any other code in the process. Its writes raise `LeaseLost` once
-        the lock has moved or been released, even if it has been acquired again. This does no I/O.
-
-        Args:
-            name: The name of the object.
-            kind: Its type, as for `Cluster.open`.
-
-        Returns:
-            The handle.
-
-        Raises:
-            UsageError: If the lock has not been acquired, or an argument is invalid.
-        """
-        return create_handle(FencedSession(self._session, self._acquired.fence), name, kind)
-
-    def acquire(self, *, wait: bool = True, timeout: float | timedelta | None = None) -> bool:
-        """Acquire the lock without a block. Only the handles from `open` are then fenced.
-
-        Use `lost` or `check` to learn of a loss, and stop within the grace period. Call `release`,
-        or leave a lock with a `ttl` to expire. If the call raises, its request is withdrawn.
+        Release the acquisition, or leave one with a `ttl` to expire. If the call gives up or
+        raises, its request is withdrawn.
 
         Args:
             wait: If False, give up instead of waiting for another holder.
-            timeout: Maximum time to wait, in seconds. It defaults to the lock's own. Without
-                either, the call waits indefinitely or, if `wait` is False, for the connection's.
+            timeout: Maximum time to wait for other holders, in seconds. It defaults to the lock's
+                own, and without either there is no limit. A free lock is acquired with any timeout,
+                because the request itself has at least the connection's timeout.
+            stop: An event that ends the wait within 0.1 seconds. It defaults to the lock's own.
 
         Returns:
-            True if the lock was acquired. False is returned only if `wait` is False.
+            The acquisition, or None if `stop` is set, or if the lock is busy and `wait` is False.
 
         Raises:
             Unavailable: If the time is up.
             QuotaExceeded: If this client has too many lock requests.
-            UsageError: If this object is already held or being acquired, the name is in use with
-                another number of permits, the grace period is too long for the lease, or the
-                connection is closed or leads over TCP to members without a data directory.
+            UsageError: If the caller would wait inside its own block on this object, the name is
+                in use with another number of permits, the grace period is too long for the lease,
+                or the connection is closed or leads over TCP to members without a data directory.
         """
         seconds = self._timeout if timeout is None else _check_seconds("timeout", timeout)
-        self._occupy()
-        return self._acquire(wait, seconds)
+        stop = self._stop if stop is None else check_stop(stop)
+        # The owner is the caller, even if `asyncio.wait_for` runs the rest in a task of its own.
+        return self._acquire(self._prepare(waits=wait), wait, seconds, stop)
 
-    def _occupy(self) -> None:
-        with self._session.mutex:
-            if self._user is forks.current():
+    def _prepare(self, *, waits: bool) -> Acquisition:
+        acquisition = Acquisition(self._session, self._terms, self._acquisitions)
+        for each in [*self._acquisitions]:
+            is_own = each._owner is acquisition._owner
+            if each._block is None:
+                if (is_own or each._owner() is None) and each._claim.end_reason:
+                    self._acquisitions.pop(each, None)  # it is lost, and its owner has moved on
+            elif waits and is_own and not each._claim.hold.is_inherited:
                 raise UsageError(
-                    f"lock {self._name!r} is already in use: call cluster.lock() for each user"
+                    f"lock {self._name!r} is already in use by the caller's own `with` "
+                    "block: locks are not reentrant"
                 )
-            self._user, self._claim = forks.current(), None
+        return acquisition
 
-    def _acquire(self, wait: bool, seconds: float | None) -> bool:
-        try:
-            if seconds:
-                with fences.timeout(seconds):
-                    is_acquired = self._persist(waits=bool(wait))
-            else:
-                is_acquired = self._persist(waits=bool(wait) and seconds is None)
-        except BaseException:
-            self._let_go()
-            raise
-        if not is_acquired:
-            self._let_go()
+    def _acquire(
+        self, acquisition: Acquisition, wait: bool, seconds: float | None, stop: StopFlag | None
+    ) -> Acquisition | None:
+        with suppress(Stopped):
+            if acquisition._obtain(seconds if wait else 0, stop):
+                return acquisition
             if wait:
                 raise Unavailable(f"lock {self._name!r} was not acquired in time: it is not free")
-        return is_acquired
-
-    def _persist(self, *, waits: bool) -> bool:
-        while True:
-            try:
-                return self._attempt(waits=waits)
-            except LeaseLost:  # a waiter loses its place with its lease
-                continue
-            except (Unavailable, CommitUnknown) as error:
-                reason = self._session.explain_unavailability() or (
-                    self._was_queued and "it is not free"
-                )
-                message = f"lock {self._name!r} was not acquired in time: {reason or error}"
-                raise Unavailable(self._session.explain_absence() or message) from None
-
-    def _attempt(self, *, waits: bool) -> bool:
-        session = self._session
-        if self._claim is not None:
-            self._claim.release()
-        claim = self._claim = Claim(session, self._terms, session.hold(waits=waits))
-        try:
-            return claim.acquire(waits=waits)
-        except CommitUnknown:
-            if claim.hold.loss:
-                raise LeaseLost(claim.hold.loss) from None
-            raise
+        return None
 
     def release(self) -> None:
-        """Release the lock. The call does nothing if the lock has not been acquired.
-
-        With asyncio the release begins immediately, and awaiting the result is optional. That waits
-        as at the end of a block, which the blocking version always does. Inside a block, the rest
-        of the block runs without the lock.
-        """
-        own = self._own
-        # A block that is released from elsewhere does not know, so its writes must fail.
-        if own._block and own._owner is current_owner():
-            own._block.is_open = False
-        is_being_acquired = not own.token and own._user is forks.current()
-        return defer(self._settle, None if is_being_acquired else own._let_go())
-
-    def _settle(self, claim: Claim | None) -> None:
-        if claim and claim.left:
-            self._session.settle(claim.left)
-
-    def _let_go(self) -> Claim | None:
-        claim = self._claim
-        try:
-            self._end_claim(claim)
-        except BaseException:  # after a signal handler's exception, the lock would stay renewed
-            self._end_claim(claim)
-            raise
-        finally:
-            self._user = None
-        return claim
-
-    def _end_claim(self, claim: Claim | None) -> None:
-        if self._guard is not None:
-            self._guard.stop()
-        if claim is not None:
-            claim.release()
-
-    def lost(self) -> str:
-        """Wait until the lock is lost or released. The grace period begins when it is lost.
-
-        Returns:
-            A description of the cause.
+        """Release the calling thread's latest acquisition of this object, as `Acquisition.release`.
 
         Raises:
-            Unavailable: If an enclosing `unisono.timeout` block expires.
-            UsageError: If the lock has not been acquired.
+            UsageError: If the caller has none. A caller that was refused therefore cannot free the
+                lock under its holder.
         """
-        claim = self._acquired
-        claim.hold.poll()
-        claim.hold.watchers += 1
-        try:
-            if not claim.ended.wait(seconds_left()):
-                raise Unavailable(f"timed out while lock {self._name!r} was still held")
-        finally:
-            claim.hold.watchers -= 1
-        return claim.end_reason
-
-    def check(self) -> None:
-        """Confirm with the cluster that the lock is still held.
-
-        Without a majority, the call waits until there is one again or the lease runs out.
-
-        Raises:
-            LeaseLost: If the lock has been lost.
-            Unavailable: If an enclosing `unisono.timeout` block expires.
-            UsageError: If the lock has not been acquired.
-        """
-        claim = self._acquired
-        if not claim.hold.poll():
-            with suppress(LeaseLost):
-                self._session.confirm(claim.hold, waits=True)
-        if reason := claim.end_reason or claim.hold.poll():
-            raise LeaseLost(f"lost lock {self._name!r}: {reason}")
+        owner = _identify_caller()
+        for each in reversed([*self._acquisitions]):
+            if each._owner is owner and not each._is_released:
+                return each.release()
+        raise UsageError(
+            f"lock {self._name!r} is not held by the calling thread or task: to release it "
+            "elsewhere, pass on the result of acquire() and call its release()"
+        )
 
     def holders(self) -> list[LockHolder]:
         """List the holders with a linearizable read. The caller need not hold the lock.
@@ -333,10 +202,13 @@ class Lock:
         """
         return to_holders(self._session.read(KIND, self._name, "holders"))
 
-    def watch(self) -> Generator[list[LockHolder], None]:
+    def watch(self, *, stop: StopFlag | None = None) -> Generator[list[LockHolder], None]:
         """Follow the holders, for example to find a leader. The caller need not hold the lock.
 
         The iterator waits through outages, and a slow reader skips to the latest holders.
+
+        Args:
+            stop: An event that ends the iteration within 0.1 seconds. It defaults to the lock's.
 
         Yields:
             The result of `holders`, first immediately and then whenever a holder comes or goes.
@@ -344,67 +216,34 @@ class Lock:
         Raises:
             Unavailable: If an enclosing `unisono.timeout` block expires.
         """
-        session, version = self._session, None
-        while True:
-            version, rows = session.read(KIND, self._name, "watch", (version,), waits=True)
-            yield to_holders(rows)
+        stop, version = self._stop if stop is None else check_stop(stop), None
+        read = partial(self._session.read, KIND, self._name, "watch", waits=True, stop=stop)
+        with suppress(Stopped):
+            while True:
+                version, rows = read((version,))
+                yield to_holders(rows)
 
-    # -- blocks ------------------------------------------------------------------------------------
-
-    def __enter__(self) -> Self:
-        own = self._occupy_for_block()
+    def __enter__(self) -> Acquisition:
+        acquisition = self._prepare(waits=True)
         try:
-            own._acquire(True, self._timeout)
-            claim, own._guard = own._acquired, LossGuard()
-            claim.hold.watchers, claim.on_loss = claim.hold.watchers + 1, own._guard.cancel
-            own._block = FencedBlock(claim.fence, self._session.stranded)
-            if claim.end_reason:  # another thread has noticed it before there was a guard
-                own._guard.cancel(claim.end_reason)
-            if IS_BLOCKING:
-                own._exit_watch = watch_exit(self, lambda _: self._vacate(own))
-            else:
-                own._owner.add_done_callback(own._on_owner_done)
+            acquisition._exit_watch = watch_exit(self, acquisition._abort_block)
+            if not self._acquire(acquisition, True, self._timeout, self._stop):
+                raise Unavailable(f"lock {self._name!r} was not acquired: {STOPPED}")
+            acquisition._begin_block()
         except BaseException:
-            self._vacate(own)
+            acquisition._vacate()
             raise
-        return own
+        return acquisition
 
-    def _on_owner_done(self, task: Any) -> None:
-        """Forget the thread, whose traceback would keep an abandoned generator's block open."""
-        if self._owner is task and self._block and self._claim:
-            self._block.orphan(may_continue=not task.cancelled())
-            self._claim.forget_owner()
-            self._owner, self._guard = _ENDED_TASK, None
-
-    def _occupy_for_block(self) -> Self:
-        with self._session.mutex:
-            own, owner = self._own, current_owner()
-            if own._owner not in (None, owner):
-                own = copy(self)
-                own._reset()
-                self._twins[own] = None
-            own._occupy()
-            own._owner = owner
-            return own
-
-    def _vacate(self, own: Self) -> Claim | None:
-        """End a block. If a signal handler aborts this, the watch on the exit repeats it."""
-        if own._block is not None:
-            own._block.end()
-            if not IS_BLOCKING and own._owner is not _ENDED_TASK:
-                own._owner.remove_done_callback(own._on_owner_done)
-        claim = own._let_go()
-        self._twins.pop(own, None)
-        own._block = own._guard = own._exit_watch = own._owner = None
-        return claim
-
-    def _find_leaver(self) -> Self:
-        """Return the object whose block is ending. Outside its context, that is a guess."""
-        own = self._own
-        if own._block and (own._owner is current_owner() or own._block.encloses_caller()):
-            return own
-        users = [each for each in (self, *self._twins) if each._block]
-        return next((each for each in users if each._owner is _ENDED_TASK), users[0])
+    def _find_ending_block(self) -> Acquisition:
+        owner, blocks = _identify_caller(), [each for each in [*self._acquisitions] if each._block]
+        own = [each for each in blocks if each._owner is owner and not each._has_strayed]
+        if own or len(blocks) == 1:
+            return (own or blocks)[-1]
+        raise UsageError(
+            f"a block of lock {self._name!r} has ended in another thread or task, and the object "
+            f"has {len(blocks)} open blocks: call cluster.lock() for each such block"
+        )
 
     def __exit__(
         self,
@@ -412,26 +251,252 @@ class Lock:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        own = self._find_leaver()
-        guard, block = own._guard or LossGuard(), own._block
+        acquisition = self._find_ending_block()
+        return acquisition._end_block(error)
+
+
+class Acquisition:
+    """One grant of a `Lock`, as returned by `with` and `Lock.acquire`.
+
+    Any thread or thread that is given this object may use and release it. It never stands for a
+    later grant of the same lock.
+
+    Nothing interrupts a blocking call or a computation when the lock is lost. Before a step outside
+    the cluster, test `is_held` or call `check`. To be safe against a pause just after that, pass
+    `token` to the protected resource and have it reject any token lower than the highest it has
+    seen.
+
+    Example:
+        >>> if held := cluster.lock("report").acquire(wait=False):
+        ...     print(held.is_held)
+        ...     held.release()
+        True
+    """
+
+    _claim: Claim
+    """It exists once the connection has a lease."""
+
+    def __init__(self, session: Session, terms: Terms, peers: dict[Acquisition, None]) -> None:
+        self._session, self._terms, self._peers = session, terms, peers
+        self._owner = _identify_caller()
+        self._is_released = False
+        self._block: FencedBlock | None = None
+        self._guard: LossGuard | None = None
+        self._exit_watch: object = None
+
+    def __repr__(self) -> str:
+        return f"<Acquisition of lock {self._terms.name!r} with token {self.token}>"
+
+    @property
+    def token(self) -> int:
+        """The fencing token, which increases with each grant."""
+        return self._claim.token
+
+    @property
+    def is_held(self) -> bool:
+        """Whether this has not been released, and its lease is still running. This does no I/O."""
+        return not self._claim.end_reason and self._claim.hold.is_held
+
+    def open(self, name: str, kind: type[T]) -> T:
+        """Return a handle whose writes depend on this acquisition.
+
+        The handle may be passed to any other code in the process. Its writes raise `LeaseLost` once
+        the lock has moved or been released, even if it has been acquired again. This does no I/O.
+
+        Args:
+            name: The name of the object.
+            kind: Its type, as for `Cluster.open`.
+
+        Returns:
+            The handle.
+
+        Raises:
+            UsageError: If an argument is invalid.
+        """
+        return create_handle(FencedSession(self._session, self._claim.fence), name, kind)
+
+    def lost(self, *, stop: StopFlag | None = None) -> str:
+        """Wait until the lock is lost or released. The grace period begins when it is lost.
+
+        Args:
+            stop: An event that ends the wait within 0.1 seconds.
+
+        Returns:
+            A description of the cause, or an empty string if `stop` is set.
+
+        Raises:
+            Unavailable: If an enclosing `unisono.timeout` block expires.
+        """
+        claim, stop = self._claim, check_stop(stop)
+        if claim.hold.poll() == INHERITED:
+            return INHERITED
+        claim.hold.watchers += 1
+        try:
+            with suppress(Stopped):
+                if not claim.wait_for_end(inf, stop):
+                    raise Unavailable(f"timed out while lock {self._terms.name!r} was still held")
+        finally:
+            claim.hold.watchers -= 1
+        return claim.end_reason
+
+    def check(self) -> None:
+        """Confirm with the cluster that the lock is still held.
+
+        Without a majority, the call waits until there is one again or the lease runs out.
+
+        Raises:
+            LeaseLost: If the lock has been lost or released.
+            Unavailable: If an enclosing `unisono.timeout` block expires.
+        """
+        claim = self._claim
+        if self.is_held:
+            with suppress(LeaseLost):
+                self._session.confirm(claim.hold, waits=True)
+        if reason := claim.end_reason or claim.hold.poll():
+            raise LeaseLost(f"lost lock {self._terms.name!r}: {reason}")
+
+    def release(self) -> None:
+        """Release the lock. This is idempotent, and never affects a later acquisition.
+
+        With asyncio the release begins immediately, and awaiting the result is optional. That waits
+        as at the end of a block, which the blocking version always does. Inside a block, the rest
+        of the block runs without the lock.
+        """
+        # A block that is released from elsewhere does not know, so its writes must fail.
+        if self._block and self._owner is _identify_caller():
+            self._block.is_open = False
+        self._let_go()
+        return defer(self._settle)
+
+    def _settle(self) -> None:
+        if self._claim.left:
+            self._session.settle(self._claim.left)
+
+    def _let_go(self) -> None:
+        try:
+            self._end_claim()
+        except BaseException:  # after a signal handler's exception, the lock would stay renewed
+            self._end_claim()
+            raise
+
+    def _end_claim(self) -> None:
+        self._is_released = True
+        if self._guard is not None:
+            self._guard.stop()
+        if hasattr(self, "_claim"):
+            self._claim.release()
+        if self._block is None:
+            self._peers.pop(self, None)
+
+    # -- waiting -----------------------------------------------------------------------------------
+
+    def _obtain(self, seconds: float | None, stop: StopFlag | None) -> bool:
+        """Return False if the lock is still busy after `seconds`. Raises Unavailable or Stopped."""
+        session = self._session
+        end = inf if seconds is None else session.now() + seconds
+        wait = Wait(session.now, end, session.find_limits(None, False)[0], stop)
+        try:
+            while (is_granted := self._attempt(wait)) is None:
+                pass
+            if is_granted:
+                self._peers[self] = None
+                return True
+        except BaseException as error:
+            self._let_go()
+            if isinstance(error, Unavailable | CommitUnknown):
+                reason = session.explain_unavailability() or error
+                message = f"lock {self._terms.name!r} was not acquired in time: {reason}"
+                raise Unavailable(session.explain_absence() or message) from None
+            raise
+        self._let_go()
+        return False
+
+    def _attempt(self, wait: Wait) -> bool | None:
+        """Return whether the lock is granted, or None if the claim has ended with its lease."""
+        session = self._session
+        self._claim = Claim(session, self._terms, session.hold(**wait.options))
+        try:
+            return self._claim.acquire(wait)
+        except (LeaseLost, CommitUnknown) as error:
+            if isinstance(error, CommitUnknown) and not self._claim.hold.loss:
+                raise
+        self._claim.release()
+        return None
+
+    # -- blocks ------------------------------------------------------------------------------------
+
+    def _begin_block(self) -> None:
+        claim, self._guard = self._claim, LossGuard()
+        claim.hold.watchers, claim.on_loss = claim.hold.watchers + 1, self._guard.cancel
+        self._block = FencedBlock(claim.fence, self._session.stranded)
+        if claim.end_reason:  # another thread has noticed it before there was a guard
+            self._guard.cancel(claim.end_reason)
+
+    @property
+    def _has_strayed(self) -> bool:
+        """Whether the block is open, and the calling context lacks its fence."""
+        return bool(self._block and self._block.is_open and not self._block.encloses_caller())
+
+    def _abort_block(self, _watch: object) -> None:
+        """Clean up after a statement whose exit has been interrupted or has raised UsageError."""
+        if self._block is not None:
+            _keep_fencing_leftovers(self._block)
+        self._vacate()
+
+    def _vacate(self) -> None:
+        if self._block is not None:
+            self._block.end()
+        self._block = None
+        self._let_go()
+        self._guard = self._exit_watch = None
+
+    def _end_block(self, error: BaseException | None) -> None:
+        guard, block, name = self._guard or LossGuard(), self._block, self._terms.name
         assert block is not None
         try:
             guard.stop()
             # A block that never yields has not been told.
-            loss = own._claim.hold.poll() if own._claim and own.token else ""
-            has_strayed = block.is_open and not block.encloses_caller()
-            is_interrupted = not isinstance(error, Exception | None)
+            hold = self._claim.hold
+            loss = "" if self._is_released or hold.is_inherited else hold.poll()
+            has_strayed, is_interrupted = self._has_strayed, not isinstance(error, Exception | None)
             if block.is_open and (loss or is_interrupted or isinstance(error, LeaseLost)):
                 _keep_fencing_leftovers(block)
         finally:
-            claim = self._vacate(own)
+            self._vacate()
         if has_strayed and error is None:
             raise block.describe_stranding()
-        guard.close(f"lock {self._name!r}", error)
+        guard.close(f"lock {name!r}", error)
         if loss and error is None:
-            raise LeaseLost(f"lost lock {self._name!r}: {loss}")
+            raise LeaseLost(f"lost lock {name!r}: {loss}")
         if not (loss or is_interrupted):
-            self._settle(claim)
+            self._settle()
+
+
+def _identify_caller() -> Callable[[], Any]:
+    """Return the one weak reference to the calling thread or, outside of any, to the thread."""
+    return ref(current_owner() or threading.current_thread())
+
+
+class Wait(Struct, frozen=True):
+    """The limits of one call of `acquire`. Times are on the lease clock."""
+
+    now: Callable[[], float]
+    end: float
+    """When the wait for other holders is over."""
+    deadline: float
+    """When an ordinary call would time out. The requests have at least that long."""
+    stop: StopFlag | None
+
+    @property
+    def seconds_left(self) -> float:
+        """How much longer the caller waits for other holders."""
+        return self.end - self.now()
+
+    @property
+    def options(self) -> dict[str, Any]:
+        """The arguments for a request. Only a wait that is longer than usual outlasts an outage."""
+        seconds = max(self.end, self.deadline) - self.now()
+        return {"waits": self.end >= self.deadline, "timeout": seconds, "stop": self.stop}
 
 
 class Terms(Struct, frozen=True):
@@ -467,31 +532,43 @@ class Claim:
         self._terms = terms
         self._cluster = session.cluster_id
         self._number = session.next_number()
-        self._owner = hold.lease, terms.name, current_owner()
+        self._caller = _identify_caller()
+        self._owner = hold.lease, terms.name, id(self._caller)
         self._may_have_ticket = self.has_entered = False
         self._on_release: list[Callable[[], object]] = []
         hold.key, hold.on_loss = (KIND, self._number), self._lose
 
-    def acquire(self, *, waits: bool) -> bool:
-        """Return False if the lock is busy. Raises LeaseLost if another claim is needed."""
-        session, terms, hold = self._session, self._terms, self.hold
+    def acquire(self, wait: Wait) -> bool:
+        """Return False if the lock stays busy. Raises LeaseLost if another claim is needed."""
+        session, resumes_at = self._session, _resumes_at.get(self._session, -inf)
         self._check_terms()
-        resumes_at = _resumes_at.get(session, -inf)
-        if not waits and session.now() < resumes_at:
+        if wait.seconds_left <= 0 < resumes_at - session.now():
             return False
-        token = self._enter(waits=waits)
-        if token is None:
-            self._may_have_ticket = False
+        token = self._enter(queues=wait.seconds_left > 0, **wait.options)
+        self._may_have_ticket = token is not None
+        if token is None or not (token := token or self._wait_for_grant(wait)):
             return False
-        token = token or self._wait_for_grant()
         if (seconds := resumes_at - session.now()) > 0:
-            if not self.ended.wait(left := seconds_left(seconds)) and left != seconds:
+            is_over = self.wait_for_end(min(seconds, wait.seconds_left), wait.stop)
+            if not is_over and session.now() < resumes_at:
                 raise Unavailable(_FORGOTTEN)
         while not self._accept(token):
-            session.confirm(hold, waits=waits)
-        if terms.permits == 1:
+            session.confirm(self.hold, **wait.options)
+        if self._terms.permits == 1:
             _owners.add(self._owner)
         return True
+
+    def wait_for_end(self, seconds: float, stop: StopFlag | None) -> bool:
+        """Return False if `seconds` or the deadline pass before the claim ends. Raises Stopped."""
+        now = self._session.now
+        end = now() + (seconds_left(seconds) or 0.0)
+        while not self.ended.is_set() and (left := end - now()) > 0:
+            if stop is not None and stop.is_set():
+                raise Stopped
+            self.ended.wait(
+                min(left, limits.TTL_SECONDS_MAX if stop is None else STOP_POLL_SECONDS)
+            )
+        return self.ended.is_set()
 
     def _check_terms(self) -> None:
         grace, seconds = self._terms.grace, self.hold.state.seconds
@@ -501,17 +578,18 @@ class Claim:
                 f"{seconds * GRACE_SHARE_MAX:g} s): pass a longer `lease` to connect()"
             )
 
-    def _enter(self, *, waits: bool) -> int | None:
+    def _enter(self, *, queues: bool, **options: Any) -> int | None:
         terms, lease = self._terms, self.hold.lease
-        arguments = self._number, terms.permits, terms.is_shared, terms.value, waits
+        arguments = self._number, terms.permits, terms.is_shared, terms.value, queues
         self._may_have_ticket = True
         token: int | None = self._session.command(
-            KIND, terms.name, "enter", arguments, lease=lease, is_fenced=False, waits=waits
+            KIND, terms.name, "enter", arguments, lease=lease, is_fenced=False, **options
         )
         self.has_entered = True
         return token
 
-    def _wait_for_grant(self) -> int:
+    def _wait_for_grant(self, wait: Wait) -> int:
+        """Return the token, or 0 if other holders still have the lock at the end of the wait."""
         name, key = self._terms.name, (self.hold.lease, self._number)
         if self._owner in _owners:
             LOG.warning(
@@ -519,7 +597,13 @@ class Claim:
                 "already acquired; locks are not reentrant",
                 name,
             )
-        token: int = self._session.read(KIND, name, "grant", key, waits=True, hold=self.hold)
+        read = partial(self._session.read, KIND, name, "grant", key, hold=self.hold, stop=wait.stop)
+        try:
+            token: int = read(waits=True, timeout=wait.seconds_left)
+        except Unavailable:
+            if self._session.explain_unavailability():
+                raise
+            return 0
         if not token:
             raise LeaseLost(f"the request for lock {name!r} has expired or been broken")
         return token
@@ -570,15 +654,10 @@ class Claim:
         with suppress(UnisonoError):
             claim = Claim(self._session, self._terms, self._session.hold())
             try:
-                claim._enter(waits=True)
+                claim._enter(queues=True, waits=True)
                 released.wait(self.hold.grace)
             finally:
                 claim.release()
-
-    def forget_owner(self) -> None:
-        """Drop the references to a thread that has ended."""
-        _owners.discard(self._owner)
-        self._owner, self.on_loss = (self.hold.lease, self._terms.name, None), None
 
     def release(self) -> None:
         """Remove the ticket without waiting for the cluster. This is idempotent."""
@@ -618,6 +697,7 @@ class Barrier:
 
     Example:
         >>> cluster.barrier("loaded", parties=1).wait()
+        True
     """
 
     def __init__(self, session: Session, name: str, parties: int) -> None:
@@ -625,11 +705,17 @@ class Barrier:
         self._name = _check_name(name)
         self._parties = _check_count("parties", parties)
 
-    def wait(self) -> None:
+    def wait(self, *, stop: StopFlag | None = None) -> bool:
         """Wait until `parties` threads in the cluster are waiting, then release them all.
 
         A thread that gives up no longer counts once the cluster has learned of that. One whose
         process has died or is partitioned counts until its lease ends.
+
+        Args:
+            stop: An event that ends the wait within 0.1 seconds.
+
+        Returns:
+            True, or False if the caller has given up because `stop` is set.
 
         Raises:
             Unavailable: If an enclosing `unisono.timeout` block expires.
@@ -637,25 +723,27 @@ class Barrier:
             UsageError: If those already waiting expect another number of parties, or the
                 connection is closed.
         """
-        session, has_passed = self._session, False
-        while not has_passed:
-            number = session.next_number()
-            hold = session.hold(waits=True)
-            try:
-                has_passed = self._arrive(hold.lease, number)
-            finally:
-                session.clean_up(KIND, self._name, "leave", (number,), lease=hold.lease)
-                hold.release()
+        session, has_passed, stop = self._session, False, check_stop(stop)
+        with suppress(Stopped):
+            while not has_passed:
+                number = session.next_number()
+                hold = session.hold(waits=True, stop=stop)
+                try:
+                    has_passed = self._arrive(hold.lease, number, waits=True, stop=stop)
+                finally:
+                    session.clean_up(KIND, self._name, "leave", (number,), lease=hold.lease)
+                    hold.release()
+        return has_passed
 
-    def _arrive(self, lease: int, number: int) -> bool:
+    def _arrive(self, lease: int, number: int, **options: Any) -> bool:
         """Wait under one lease. Return False if that ends before the barrier opens."""
         session, arguments = self._session, (number, self._parties)
         with suppress(LeaseLost, CommitUnknown):  # the read tells what has happened
             if session.command(
-                KIND, self._name, "arrive", arguments, lease=lease, is_fenced=False, waits=True
+                KIND, self._name, "arrive", arguments, lease=lease, is_fenced=False, **options
             ):
                 return True
-        return bool(session.read(KIND, self._name, "passed", (lease, number), waits=True))
+        return bool(session.read(KIND, self._name, "passed", (lease, number), **options))
 
 
 # -- Administration --------------------------------------------------------------------------------

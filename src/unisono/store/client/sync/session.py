@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from math import inf
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 from weakref import ref
 
 from msgspec.structs import replace
@@ -30,6 +30,7 @@ from unisono.store.client.remote.requests import (
     describe_excess,
     encode_name,
 )
+from unisono.store.client.stopping import STOP_POLL_SECONDS, StopFlag, Stopped
 from unisono.store.client.sync.driver import Driver
 from unisono.store.client.sync.primitives import Event
 from unisono.store.limits import COMMANDS_PER_BATCH_MAX, COMMANDS_WAITING_MAX
@@ -40,7 +41,7 @@ from unisono.store.wire.plain_values import are_atom_types, encode, encode_plain
 GOODBYE_SECONDS_MAX: Final = 2.0
 """How long closing waits for the end of the session, which otherwise expires."""
 CLEAN_UPS_PER_BATCH_MAX: Final = 32
-STOP_POLL_SECONDS: Final = 0.1
+_Request = TypeVar("_Request", bound=Outcome)
 
 
 class Completion(Event):
@@ -75,7 +76,7 @@ class Session(Driver):
 
     A call ends at the earlier of its own `timeout` and the deadline of the enclosing `timeout`
     blocks. With neither, the connection's timeout applies, unless the call `waits` and a member
-    has answered at least once.
+    has answered at least once. It raises `Stopped` soon after its `stop` event is set.
     """
 
     def _reset(self) -> None:
@@ -140,12 +141,11 @@ class Session(Driver):
         waits: bool = False,
         timeout: float | None = None,
         hold: Hold | None = None,
-        is_stopped: Callable[[], bool] | None = None,
+        stop: StopFlag | None = None,
     ) -> Any:
         """Ask a member, and return `convert(answer)`. Raises LeaseLost once `hold` is lost.
 
-        A `name` in bytes must come from `encode_name`. The answer is None once `is_stopped` returns
-        True.
+        A `name` in bytes must come from `encode_name`.
         """
         if not forks.IS_CHECKED[0]:
             forks.check()
@@ -156,23 +156,28 @@ class Session(Driver):
         data = encode(arguments) if is_flat else encode_plain([*arguments])
         if len(data) > messages.OPERATION_BYTES_MAX:
             raise describe_excess(data)
-        deadline, patience = self._find_limits(timeout, waits)
+        deadline, patience = self.find_limits(timeout, waits)
         query = ClientQuery(deadline, patience, kind, name, method, data, waits)
         if hold is not None:
             with self.mutex:
                 if loss := hold.poll():
                     raise LeaseLost(f"cannot keep waiting: {loss}")
                 hold.queries = [query, *[each for each in hold.queries if not each.is_done]]
-        if is_stopped is not None:
-            self._poll_stop(query, is_stopped)
-        return self._call(query, convert)
+        return self._call(query if stop is None else self._heed(stop, query), convert)
 
-    def _poll_stop(self, query: ClientQuery, is_stopped: Callable[[], bool]) -> None:
-        """Watch a flag. Polling works with every kind of event, and with signal handlers."""
-        if is_stopped():
-            query.finish(None)
-        elif not query.is_done:
-            self.call_later(STOP_POLL_SECONDS, lambda: self._poll_stop(query, is_stopped))
+    def _heed(self, stop: StopFlag, request: _Request) -> _Request:
+        """Have a request fail once `stop` is set, and return it. Raises Stopped."""
+
+        def poll() -> None:
+            if stop.is_set():
+                request.fail(Stopped())
+            elif not request.is_done:
+                self.call_later(STOP_POLL_SECONDS, poll)
+
+        if stop.is_set():
+            raise Stopped
+        poll()
+        return request
 
     # -- commands ----------------------------------------------------------------------------------
 
@@ -192,6 +197,7 @@ class Session(Driver):
         window: int = 0,
         waits: bool = False,
         timeout: float | None = None,
+        stop: StopFlag | None = None,
     ) -> Any:
         """Execute a command at most once, after all earlier ones, and return `convert(result)`.
 
@@ -201,7 +207,14 @@ class Session(Driver):
         name, batch_max = encode_name(name), 1 if alone else batch_max
         to = WriteDestination(kind, name, lease, (), batch_max, keeps_lease, window)
         return self.write(
-            to, command, arguments, convert, is_fenced=is_fenced, waits=waits, timeout=timeout
+            to,
+            command,
+            arguments,
+            convert,
+            is_fenced=is_fenced,
+            waits=waits,
+            timeout=timeout,
+            stop=stop,
         )
 
     def write(
@@ -214,6 +227,7 @@ class Session(Driver):
         is_fenced: bool = True,
         waits: bool = False,
         timeout: float | None = None,
+        stop: StopFlag | None = None,
     ) -> Any:
         """Execute a command like `command`, for a caller that keeps its destination."""
         if not forks.IS_CHECKED[0]:
@@ -229,8 +243,9 @@ class Session(Driver):
                 )
                 raise UsageError(f"{problem}: use unfenced()")
         arguments, size = capture(arguments)
-        deadline, patience = self._find_limits(timeout, waits)
-        return self._call(Command(deadline, patience, to, command, arguments, size), convert)
+        deadline, patience = self.find_limits(timeout, waits)
+        request = Command(deadline, patience, to, command, arguments, size)
+        return self._call(request if stop is None else self._heed(stop, request), convert)
 
     def clean_up(
         self,
@@ -271,11 +286,12 @@ class Session(Driver):
         waits: bool = False,
         timeout: float | None = None,
         needs_session: bool = False,
+        stop: StopFlag | None = None,
     ) -> Any:
         """Keep the connection going until it is in some state. Raises Unavailable."""
         forks.check()
-        limits = self._find_limits(timeout, waits)
-        return self._call(Condition(*limits, is_met, needs_session), None)
+        request = Condition(*self.find_limits(timeout, waits), is_met, needs_session)
+        return self._call(request if stop is None else self._heed(stop, request), None)
 
     def call_later(self, seconds: float, callback: Callable[[], object]) -> ClientTimer:
         """Run a callback under the mutex, after a time on the lease clock."""
@@ -283,7 +299,7 @@ class Session(Driver):
         self.step(self.core.add_timer, timer)
         return timer
 
-    def _find_limits(self, timeout: float | None, waits: bool) -> tuple[float, float]:
+    def find_limits(self, timeout: float | None, waits: bool) -> tuple[float, float]:
         """Return the deadline and the patience of a call."""
         now = self.now()
         if current_scope() is not None and (deadline := current_deadline()) is not None:
@@ -296,17 +312,15 @@ class Session(Driver):
     # -- leases ------------------------------------------------------------------------------------
 
     def hold(
-        self,
-        on_loss: Callable[[str], object] | None = None,
-        *,
-        key: object = None,
-        waits: bool = False,
-        timeout: float | None = None,
+        self, on_loss: Callable[[str], object] | None = None, *, key: object = None, **options: Any
     ) -> Hold:
-        """Open the session if necessary, and keep it renewed until the hold is released."""
+        """Open the session if necessary, and keep it renewed until the hold is released.
+
+        `options` are those of `until`.
+        """
         writer = self.core.writer
         while not (writer.has_session and (state := writer.session)):
-            self.until(lambda: writer.has_session, waits=waits, timeout=timeout, needs_session=True)
+            self.until(lambda: writer.has_session, needs_session=True, **options)
         return self.hold_lease(state, on_loss, key)
 
     def hold_lease(
@@ -324,7 +338,7 @@ class Session(Driver):
                 raise
             return hold
 
-    def confirm(self, hold: Hold, *, waits: bool = False, timeout: float | None = None) -> None:
+    def confirm(self, hold: Hold, **options: Any) -> None:
         """Wait for a renewal that is sent after this call. Raises LeaseLost if the hold is lost."""
         keeper, state = self.core.keeper, hold.state
 
@@ -333,7 +347,7 @@ class Session(Driver):
 
         if not hold.poll():
             mark = self.step(keeper.renew_now, state)
-            self.until(is_answered, waits=waits, timeout=timeout)
+            self.until(is_answered, **options)
         if hold.poll() or hold not in state.holds:
             raise LeaseLost(
                 f"lost the hold on lease {state.id}: {hold.poll() or 'it was released'}"

@@ -42,7 +42,7 @@ from unisono.sam.machine import (
     RestartBackoff,
 )
 from unisono.store.client.aio.cluster import Cluster
-from unisono.store.client.aio.locks import Lock
+from unisono.store.client.aio.locks import Acquisition
 from unisono.store.client.remote.writer import LEASE_SHARE
 from unisono.store.commands.client_command import CONNECT_SECONDS, connect
 from unisono.store.commands.lock import statuses
@@ -147,10 +147,9 @@ class _Holder:
         return max(float(options.lease or default) + self._grace, seconds_min) / LEASE_SHARE
 
     async def _work(self, cluster: Cluster) -> None:
-        options, backoff, loop = self._options, RestartBackoff(), asyncio.get_running_loop()
+        backoff, loop = RestartBackoff(), asyncio.get_running_loop()
         while True:
-            lock = cluster.lock(options.name, grace=self._grace)
-            if not await self._acquire(cluster, lock):
+            if not (lock := await self._acquire(cluster)):
                 return
             started = loop.time()
             try:
@@ -162,18 +161,20 @@ class _Holder:
             self._status = None
             await asyncio.sleep(backoff.next_delay(int((loop.time() - started) * SECOND)) / SECOND)
 
-    async def _acquire(self, cluster: Cluster, lock: Lock) -> bool:
+    async def _acquire(self, cluster: Cluster) -> Acquisition | None:
         """Acquire the lock, or report why that failed and set the exit status."""
         options = self._options
         self._report("waiting", f"waiting for lock {options.name!r}", is_routine=True)
         loop = asyncio.get_running_loop()
         hint = loop.call_later(_HINT_SECONDS, self._hint_at_missing_members, cluster)
+        # Unlike `acquire`, this tells a busy lock from an outage when the time is up.
+        lock = cluster.lock(options.name, grace=self._grace)._prepare(waits=True)
         try:
-            if await lock.acquire(wait=not options.no_wait, timeout=options.timeout or None):
-                return True
+            if await lock._obtain(0 if options.no_wait else options.timeout or None, None):
+                return lock
             reason = ""
         except Unavailable as error:
-            reason = _explain(cluster) or ("" if lock._was_queued else str(error))
+            reason = _explain(cluster) or str(error)
         finally:
             hint.cancel()
         if reason:
@@ -182,13 +183,13 @@ class _Holder:
         else:
             self._report("conflict", f"lock {options.name!r} is held by another process")
             self._status = options.conflict_exit_code
-        return False
+        return None
 
     def _hint_at_missing_members(self, cluster: Cluster) -> None:
         if reason := _explain(cluster):
             self._report("warning", f"still waiting: {reason}")
 
-    async def _run_command(self, lock: Lock) -> Outcome:
+    async def _run_command(self, lock: Acquisition) -> Outcome:
         options, token = self._options, lock.token
         text = f"acquired lock {options.name!r} with token {token}"
         self._report("acquired", text, is_routine=True, token=token)
@@ -272,7 +273,7 @@ class AnonymousHost(LeaseHost):
         return ProcessIdentity("", os.getpid(), 0)
 
 
-async def run_locked(driver: Driver, lock: Lock) -> Outcome:
+async def run_locked(driver: Driver, lock: Acquisition) -> Outcome:
     """Run a driver for as long as an acquired lock is held, and wait until its tree has ended.
 
     The calling process must be a subreaper, which lets it take over if both guardians are killed.
@@ -296,11 +297,11 @@ def _run_driver(driver: Driver, lease: Lease) -> Outcome:
         return Outcome(Reason.EXITED, -signal.SIGKILL, 1)
 
 
-async def _follow_lock(lock: Lock, lease: Lease) -> None:
+async def _follow_lock(lock: Acquisition, lease: Lease) -> None:
     """Copy each renewal of the lock to the lease, and revoke the lease when the lock is lost."""
     try:
         while lock.is_held:
-            end = int(lock._acquired.hold.deadline * SECOND)
+            end = int(lock._claim.hold.deadline * SECOND)
             lease.extend(end)
             remaining = (end - guardian.now()) / SECOND
             with suppress(TimeoutError):
