@@ -38,8 +38,8 @@ async def run(command: list[str]) -> str:
 async def lead(cluster: unisono.Cluster, command: list[str], period: float) -> None:
     """Become the job's only scheduler, so that one clock decides, and run it once per interval."""
     job = " ".join(command)
-    async with cluster.lock(job, grace=KILL_SECONDS) as lock:
-        done = await lock.open("done", unisono.Dict[str, float])  # when its last interval began
+    async with cluster.lock(job, grace=KILL_SECONDS) as held:
+        done = await held.open("done", unisono.Dict[str, float])  # when its last interval began
         while True:
             last = await done.get(job, 0)
             if last > time.time() + period:

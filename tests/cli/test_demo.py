@@ -111,11 +111,8 @@ FAULTS = {
     "unfenced": (
         "store",
         """
-        def lock_without_fence(cluster, *arguments, **options):
-            new = lock(cluster, *arguments, **options)
-            new.open = cluster.open
-            return new
-        Cluster.lock = lock_without_fence
+        from unisono.store.client.sync import locks
+        locks.FencedSession = lambda session, _fence: session
         """,
         "former holder is rejected",
     ),

@@ -89,16 +89,16 @@ class Client:
 
     def take_lock(self, lock: Any) -> None:
         """Hold a lock briefly. The interval counts only if the cluster confirms it afterwards."""
-        with lock:
+        with lock as acquisition:
             start = time.monotonic()
             time.sleep(HOLD_SECONDS)
-            held = {"token": lock.token, "until": time.monotonic()}
-            lock.check()
+            held = {"token": acquisition.token, "until": time.monotonic()}
+            acquisition.check()
             self.record("locked", start, held)
         time.sleep(PAUSE_SECONDS)
 
-    def keep_lock(self, lock: Any) -> None:
-        lock.check()
+    def keep_lock(self, acquisition: Any) -> None:
+        acquisition.check()
         self.record("kept")
         time.sleep(PAUSE_SECONDS)
 
@@ -189,8 +189,9 @@ def _start(client: Client, stack: ExitStack, kind: str, arguments: tuple[str, ..
         case "holder":
             remote = _connect_remotely(stack, arguments)
             lock = remote.lock("kept")
-            lock.acquire()
-            client.repeat(client.keep_lock, lock)
+            result = lock.acquire()
+            # In 0.5.0 the result is a bool, and the lock itself stands for the acquisition.
+            client.repeat(client.keep_lock, lock if result is True else result)
 
 
 def main(journal: str, name: str, kind: str, *arguments: str) -> None:

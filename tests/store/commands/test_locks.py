@@ -23,19 +23,19 @@ def test_locks_are_listed_and_broken(tmp_path: Path, capsys: pytest.CaptureFixtu
         member("--serve", f"unix:{tmp_path}/member.sock") as running,
         blocking.connect(running.address, lease=200) as client,
     ):
-        lock, permit = (
+        locks = (
             client.lock("job\x1b", grace=100, value=b"\xff"),
             client.lock("gpu", permits=2),
         )
-        for each in (lock, permit):
-            Context().run(each.acquire)  # the command must not run under their fences
+        # The command must not run under their fences.
+        held, _ = [Context().run(each.acquire) for each in locks]
         (record,) = json.loads(run("job", "--json")[1])["locks"]
         (holder,) = record["holders"]
-        assert (holder["token"], holder["pid"]) == (lock.token, os.getpid())
+        assert (holder["token"], holder["pid"]) == (held.token, os.getpid())
         assert run("--break", "job") == (listing.EXIT_NOT_HELD, "")
         assert run("--break", "job\x1b") == (0, "")
         with pytest.raises(blocking.LeaseLost, match="broken"):
-            lock.check()
+            held.check()
         me = f"{UnixAccounts((), ()).name(os.geteuid())}@{socket.gethostname()}:{os.getpid()}"
         assert run() == (0, f"gpu\tsemaphore(2)\t{me}\t0\njob\\x1b\texclusive\t{me}(broken)\t0\n")
         assert run("--break", "gpu", "--force") == (0, "")

@@ -451,13 +451,13 @@ def test_lock_without_the_key_is_lost_before_members_with_one_grant_it(role: str
         if role == "connect":
             cluster.start_members()
         async with getattr(cluster, role)(1) as early:
-            lock = early.lock("job")
-            assert await lock.acquire()
+            held = await early.lock("job").acquire()
+            assert held
             keyed = cluster.member(1, key=KEY)
             async with keyed, keyed.lock("job"):
-                assert not lock.is_held
+                assert not held.is_held
                 with pytest.raises(LeaseLost):
-                    await lock.check()
+                    await held.check()
                 with pytest.raises(unisono.PermissionDenied, match="--key-file"):
                     await early.ready()
 

@@ -107,11 +107,11 @@ def test_timeout_interrupts_a_blocked_call(node: blocking.Cluster) -> None:
 def test_partitioned_lock_holder_fails_its_next_check(tmp_path: Path) -> None:
     with cluster(tmp_path, 2, lease=3) as (one, two):
         lock = one.lock("report")
-        lock.__enter__()
-        lock.check()
+        held = lock.__enter__()
+        held.check()
         two.close()
         with pytest.raises(LeaseLost):
-            lock.check()
+            held.check()
         with pytest.raises(LeaseLost):
             lock.__exit__(None, None, None)
 

@@ -47,13 +47,12 @@ def test_samples_of_the_page_on_locks_work(capsys: pytest.CaptureFixture[str]) -
         cluster.start_members()
         async with cluster.connect(1) as node:
             assert [await names["next_invoice"](node) for _ in range(2)] == [1, 2]
-            lock = node.lock("jobs/1")
-            await lock.acquire()
+            held = await node.lock("jobs/1").acquire()
             for name in ("read_prices", "render", "clear_jobs"):
                 await names[name](node)
-            await asyncio.wait_for(lock.lost(), 3)  # the next renewal reports the break
-            assert not lock.is_held
-            lock.release()
+            await asyncio.wait_for(held.lost(), 3)  # the next renewal reports the break
+            assert not held.is_held
+            held.release()
             with pytest.raises(TimeoutError):
                 await asyncio.wait_for(
                     asyncio.gather(

@@ -43,10 +43,10 @@ async def contend(process: ModelClient, exclusion: Exclusion, kind: str, random:
         if kind == "semaphore":
             lock = process.lock("job", permits=2, grace=GRACE, ttl=ttl)
         with suppress(LeaseLost):
-            async with lock:
+            async with lock as held:
                 seconds, clean_up = random.choice((0.1, LEASE / 2, 4 * LEASE)), 0.99 * GRACE
                 await exclusion.hold(
-                    lock.token, seconds, clean_up / process.host.rate, shared=shared
+                    held.token, seconds, clean_up / process.host.rate, shared=shared
                 )
 
 
@@ -178,11 +178,10 @@ def test_model_catches_planted_bug(bug: str, monkeypatch: pytest.MonkeyPatch) ->
 async def test_paused_client_loses_its_lock_although_its_member_is_healthy(
     client: ModelClient, other: ModelClient
 ) -> None:
-    lock = client.lock("job", grace=GRACE)
-    await lock.acquire()
+    held = await client.lock("job", grace=GRACE).acquire()
     client.sending.stall(1_000)
     paused_at = now()
-    await lock.lost()
+    await held.lost()
     lost_at = now()
     await other.lock("job").acquire()
     assert GRACE < now() - lost_at < GRACE + 2
@@ -193,13 +192,12 @@ async def test_paused_client_loses_its_lock_although_its_member_is_healthy(
 async def test_suspended_holder_loses_lock_even_if_a_renewal_then_commits(
     client: ModelClient, other: ModelClient
 ) -> None:
-    lock = client.lock("job")
-    await lock.acquire()
+    held = await client.lock("job").acquire()
     client.host.offset += LEASE  # the event loop's clock does not count a suspension
-    assert not lock.is_held
+    assert not held.is_held
     await client.lock("renews the lease").acquire()
-    assert not lock.is_held
-    assert "lease expired" in await lock.lost()
+    assert not held.is_held
+    assert "lease expired" in await held.lost()
 
 
 def test_grant_from_before_lost_entries_is_not_used() -> None:
@@ -208,23 +206,21 @@ def test_grant_from_before_lost_entries_is_not_used() -> None:
     async def main() -> None:
         log = ModelLog()
         first, lagging, unknown = (ModelClient(ModelMember(log)) for _ in range(3))
-        held, stale, newer = first.lock("job"), lagging.lock("job"), unknown.lock("job")
-        await held.acquire()
-        waiting = asyncio.create_task(stale.acquire())
+        held = await first.lock("job").acquire()
+        waiting = asyncio.create_task(lagging.lock("job").acquire())
         await asyncio.sleep(0.1)
         lagging.member.sending.stall(1_000)
         await asyncio.sleep(LEASE * 0.6)
         held.release()
         await asyncio.sleep(0.1)
         lagging.member.receiving.stall(1_000)
-        await newer.acquire()
-        token = newer.token
+        newer = await unknown.lock("job").acquire()
         log.lose_entries(lagging.member)
         lagging.member.sending.stall(0)
         lagging.member.receiving.stall(0)
-        await waiting
+        stale = await waiting
         assert not newer.is_held
-        assert stale.token > token
+        assert stale.token > newer.token
 
     run(main())
 
@@ -233,8 +229,7 @@ def test_grant_from_before_lost_entries_is_not_used() -> None:
 async def test_forced_view_ends_locks_and_delays_grants(
     client: ModelClient, other: ModelClient
 ) -> None:
-    held = ModelClient(client.member, lease=50).lock("held")
-    await held.acquire()
+    held = await ModelClient(client.member, lease=50).lock("held").acquire()
     client.member.log.lose_entries(client.member)
     began = now()
     assert not await client.lock("job").acquire(wait=False)
@@ -248,8 +243,7 @@ async def test_waiter_holds_back_after_the_cluster_has_lost_its_data(
     client: ModelClient, other: ModelClient
 ) -> None:
     """The new cluster knows nothing of the holder, which cannot reach it."""
-    held = other.lock("job", grace=0)
-    await held.acquire()
+    held = await other.lock("job", grace=0).acquire()
     waiting = asyncio.create_task(client.lock("job").acquire())
     await asyncio.sleep(1)
     for each in (client, other):
@@ -320,8 +314,7 @@ def count_lines(crowd: int, action: Callable[[Any, Any], Coroutine[Any, Any, Any
 
     async def main() -> None:
         member = ModelMember(ModelLog())
-        holder = ModelClient(member).lock("job")
-        await holder.acquire()
+        holder = await ModelClient(member).lock("job").acquire()
         waiters = [asyncio.create_task(ModelClient(member).lock("job").acquire())]
         await asyncio.sleep(0.05)
         clients = [ModelClient(member) for _ in range(crowd)]

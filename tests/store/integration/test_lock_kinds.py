@@ -14,10 +14,10 @@ from tests.store.support.lease_model import (
     modelled,
     now,
 )
-from unisono import CommitUnknown, LeaseLost, Lock, Unavailable, UsageError
+from unisono import Acquisition, CommitUnknown, LeaseLost, Lock, Unavailable, UsageError, timeout
 
 
-async def queue(lock: Lock) -> asyncio.Task[bool]:
+async def queue(lock: Lock) -> asyncio.Task[Acquisition | None]:
     task = asyncio.create_task(lock.acquire())
     await asyncio.sleep(0.1)
     return task
@@ -27,23 +27,23 @@ async def queue(lock: Lock) -> asyncio.Task[bool]:
 async def test_readers_share_and_do_not_overtake_a_writer(
     client: ModelClient, other: ModelClient
 ) -> None:
-    first, second, late = (each.lock("job", shared=True) for each in (client, other, client))
-    writer = other.lock("job")
-    assert await first.acquire(wait=False)
-    assert await second.acquire(wait=False)
-    writing = await queue(writer)
+    first = await client.lock("job", shared=True).acquire(wait=False)
+    second = await other.lock("job", shared=True).acquire(wait=False)
+    assert first
+    assert second
+    writing, late = await queue(other.lock("job")), client.lock("job", shared=True)
     assert not await late.acquire(wait=False)
     reading, tokens = await queue(late), [first.token, second.token]
     second.release()
     await asyncio.sleep(1)
     assert not writing.done(), "one reader is left"
     first.release()
-    await writing
+    writer = await writing
     tokens.append(writer.token)
     assert not reading.done()
     writer.release()
-    await reading
-    assert 0 < tokens[0] < tokens[1] < tokens[2] < late.token
+    reader = await reading
+    assert 0 < tokens[0] < tokens[1] < tokens[2] < reader.token
 
 
 @modelled
@@ -90,17 +90,16 @@ async def test_differing_permits_and_parties_are_refused(
 @modelled
 async def test_listing(client: ModelClient, other: ModelClient) -> None:
     locks = [client.lock("a/x"), other.lock("a/s", permits=2), client.lock("a", shared=True)]
-    for lock in locks:
-        await lock.acquire()
+    held = [await lock.acquire() for lock in locks]
     await queue(other.lock("a/x"))
     await asyncio.gather(*(other.lock(f"b/{n:03}").acquire() for n in range(300)))
     assert [
         (each.name, each.mode, each.permits, each.holders[0].token, each.waiters)
         for each in await client.admin.locks("a")
     ] == [
-        ("a", "shared", 1, locks[2].token, 0),
-        ("a/s", "semaphore", 2, locks[1].token, 0),
-        ("a/x", "exclusive", 1, locks[0].token, 1),
+        ("a", "shared", 1, held[2].token, 0),
+        ("a/s", "semaphore", 2, held[1].token, 0),
+        ("a/x", "exclusive", 1, held[0].token, 1),
     ]
     assert [each.name for each in await client.admin.locks("b")] == [
         f"b/{n:03}" for n in range(300)
@@ -144,8 +143,9 @@ async def test_close_does_not_wait_for_a_lost_lock_that_nothing_watches(
 async def test_break_waits_for_an_unreachable_holder_unless_forced(
     client: ModelClient, other: ModelClient
 ) -> None:
-    patient, forced = client.lock("patient"), client.lock("forced")
-    await asyncio.gather(patient.acquire(), forced.acquire())
+    patient, forced = await asyncio.gather(
+        client.lock("patient").acquire(), client.lock("forced").acquire()
+    )
     client.receiving.stall(10 * LEASE)
     await other.admin.break_lock("patient")
     await other.admin.break_lock("forced", force=True)
@@ -159,9 +159,11 @@ async def test_break_waits_for_an_unreachable_holder_unless_forced(
 async def test_lock_without_ttl_stays_held_after_a_refused_second_acquire(
     client: ModelClient, other: ModelClient
 ) -> None:
-    async with client.lock("job") as lock:
+    lock = client.lock("job")
+    async with lock:
         with pytest.raises(UsageError, match="already in use"):
-            await lock.acquire(wait=False)
+            await lock.acquire()
+        assert await lock.acquire(wait=False) is None
         await asyncio.sleep(20 * LEASE)
         assert not await other.lock("job").acquire(wait=False)
         assert await other.lock("job/1").acquire(wait=False)
@@ -188,8 +190,8 @@ async def test_calls_that_do_not_wait_are_bounded_if_nothing_commits(
 async def test_request_in_doubt_is_withdrawn(client: ModelClient, other: ModelClient) -> None:
     async with client.lock("keeps the lease"):
         client.receiving.stall(2)
-        with pytest.raises(Unavailable):
-            await client.lock("job", timeout=0.5).acquire()
+        with pytest.raises(Unavailable), timeout(0.5):
+            await client.lock("job").acquire()
         assert await other.lock("job").acquire(timeout=3)
         with pytest.raises(Unavailable, match="not free"):
             await client.lock("job", timeout=0).acquire()
@@ -234,8 +236,7 @@ async def test_election_has_values_and_observers(client: ModelClient, other: Mod
             await asyncio.sleep(2 * LEASE)
             assert (observing.done(), await second.holders()) == (False, [seen])
         assert [each.value for each in await observing] == ["next"]
-        await waiting
-        second.release()
+        (await waiting).release()
         assert await anext(observer) == []
 
 

@@ -14,8 +14,7 @@ async def test_holder_keeps_its_lock_while_all_members_restart(tmp_path: Path) -
     link = tmp_path / "link"
     link.symlink_to("0.sock")
     async with members(tmp_path) as cluster, unisono.connect(f"unix:{link}", lease=150) as old:
-        held = old.lock("job")
-        await held.acquire()
+        held = await old.lock("job").acquire()
         link.unlink()
         await cluster.stop()
         await cluster.start(0)
@@ -39,8 +38,7 @@ async def test_restart_without_holders_causes_no_delay(tmp_path: Path) -> None:
 @pytest.mark.long
 async def test_reconnected_holder_blocks_the_lock_until_it_has_stopped(tmp_path: Path) -> None:
     async with members(tmp_path) as cluster, unisono.connect(cluster.url, lease=150) as old:
-        held = old.lock("job", grace=60)
-        await held.acquire()
+        held = await old.lock("job", grace=60).acquire()
         await cluster.stop()
         cluster.wipe()
         await cluster.start(0)

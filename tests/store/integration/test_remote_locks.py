@@ -37,22 +37,21 @@ async def test_lock_calls_survive_a_cut_at_each_stage(tmp_path: Path) -> None:
             for _ in range(stage):
                 await asyncio.sleep(0)
             cluster.disconnect_clients()
-            await asyncio.gather(calls, party)
+            (held, *_), _ = await asyncio.gather(calls, party)
             (info,) = await client.admin.locks()
-            assert ([each.token for each in info.holders], info.waiters) == ([lock.token], 0)
-            lock.release()
+            assert ([each.token for each in info.holders], info.waiters) == ([held.token], 0)
+            held.release()
 
 
 async def test_client_hears_of_a_break_after_reconnecting(tmp_path: Path) -> None:
     async with members(tmp_path) as cluster, unisono.connect(cluster.url) as client:
         for force in (False, True):
-            lock = client.lock("job")
-            await lock.acquire()
+            held = await client.lock("job").acquire()
             cluster.disconnect_clients()
             assert await cluster.nodes[0].admin.break_lock("job", force=force)
             with pytest.raises(LeaseLost, match="broken"):
-                await lock.check()
-            lock.release()
+                await held.check()
+            held.release()
 
 
 @pytest.mark.long
@@ -87,8 +86,7 @@ async def test_waiter_holds_back_after_the_cluster_has_lost_its_data(
         unisono.connect(cluster.url, lease=60) as first,
         unisono.connect(cluster.url, lease=60) as second,
     ):
-        held = first.lock("job")
-        await held.acquire()
+        held = await first.lock("job").acquire()
         token, waiter = held.token, second.lock("job")
         waiting = asyncio.create_task(waiter.acquire())
         while not (await second.admin.locks())[0].waiters:
@@ -184,7 +182,7 @@ async def test_blocking_client_has_the_same_calls(tmp_path: Path) -> None:
             with pytest.raises(LeaseLost, match="broken"), client.lock("job") as lock:
                 assert client.admin.break_lock("job") == ("broken" in lock.lost())
             with client.lock("boss", value="here") as elected:
-                assert elected.holders()[0].value == "here"
+                assert client.lock("boss").holders()[0].value == "here"
                 assert next(client.lock("boss").watch())[0].token == elected.token
             client.barrier("loaded", 1).wait()
 

@@ -36,9 +36,9 @@ def test_running_client_follows_a_recovery(tmp_path: Path) -> None:
         members.start()
         await members.wait_until_synced()
         async with unisono.connect(members.url) as client:
-            orders, held = await client.open("orders", Dict), client.lock("job")
+            orders = await client.open("orders", Dict)
             await orders.set("before", 1)
-            await asyncio.create_task(held.acquire())
+            held = await asyncio.create_task(client.lock("job").acquire())
             token, session = held.token, client.lease.id
             await stop(members)
             admin.force_new_cluster(tmp_path / "2")

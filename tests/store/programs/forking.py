@@ -3,9 +3,10 @@
 import os
 import sys
 import threading
+from contextlib import suppress
 
 from unisono import blocking
-from unisono.blocking import Counter, Dict
+from unisono.blocking import Counter, Dict, LeaseLost
 
 
 def append(name: str) -> None:
@@ -24,8 +25,11 @@ def grandchild() -> None:
 
 
 def child() -> None:
-    assert not (lock.is_held or lock.token)
-    lock.release()
+    assert not held.is_held
+    with suppress(LeaseLost):
+        held.check()
+        sys.exit("the child holds its parent's lock")
+    held.release()
     assert not lock.acquire(wait=False)
     append("child")
     assert [*mirror.latest().values()][-1] == "child"
@@ -43,14 +47,15 @@ names, visits = node.open("names", Dict), node.open("visits", Counter)
 put = names.set  # a method that is looked up in the parent
 mirror = names.mirror()
 counts, stop = [], threading.Event()
-with node.lock("report") as lock:  # the children leave this block as they exit
+lock = node.lock("report")
+with lock as held:  # the children leave this block as they exit
     caller = threading.Thread(target=keep_calling, daemon=True)
     caller.start()
     for _ in range(2):
         fork(child)
     stop.set()
     caller.join()
-    lock.check()
+    held.check()
 assert counts == [*range(1, len(counts) + 1)]
 append("parent")
 print(*mirror.latest().values())

@@ -35,8 +35,7 @@ assert asyncio._get_running_loop() is None
 # Both parties only get through if one greenlet runs while the other is in a call.
 gevent.joinall([gevent.spawn(node.barrier(when, 2).wait) for _ in range(2)], raise_error=True)
 
-held = node.lock(when)
-gevent.spawn(held.acquire).get()
+held = gevent.spawn(node.lock(when).acquire).get()
 with gevent.Timeout(0.01, False):
     node.lock(when).acquire()
     sys.exit("acquired a lock that is held")

@@ -4,8 +4,8 @@ import ast
 import asyncio
 import os
 from collections import Counter
-from collections.abc import Callable
-from contextlib import AbstractContextManager, suppress
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractContextManager, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -39,16 +39,19 @@ class _Watched:
         await self._target.set(*arguments)
 
 
-def _watch_lock(create: Any, report: Callable[[], object], name: str, **options: Any) -> Any:
-    """Create a lock. If it is the one for invoices, the handles that it opens are `_Watched`."""
+@asynccontextmanager
+async def _watch_lock(
+    create: Any, report: Callable[[], object], name: str, **options: Any
+) -> AsyncIterator[Any]:
+    """Hold a lock. If it is the one for invoices, the handles that it opens are `_Watched`."""
 
     async def open_watched(*arguments: Any) -> _Watched:
-        return _Watched(await type(lock).open(lock, *arguments), report)
+        return _Watched(await type(held).open(held, *arguments), report)
 
-    lock = create(name, **options)
-    if name == "invoice":
-        lock.open = open_watched
-    return lock
+    async with create(name, **options) as held:
+        if name == "invoice":
+            held.open = open_watched
+        yield held
 
 
 class Run:

@@ -52,7 +52,7 @@ async def test_member_stops_and_keeps_its_successor_waiting_for_the_holders(
     ):
         running = (await serving.enter_async_context(member.admin.serve(url))).member
         async with unisono.connect(url, timeout=100, lease=200) as client:
-            await (held := client.lock("job")).acquire()
+            held = await client.lock("job").acquire()
             (tmp_path / "data").rename(tmp_path / "moved")
             (tmp_path / "data").mkdir(0o755)
             await until(lambda: running.has_ended)

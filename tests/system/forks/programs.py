@@ -131,7 +131,7 @@ def store_workers(url: str) -> None:
 
 def store_holds(url: str) -> None:
     def act() -> None:
-        assert not lock.is_held and not lock.token
+        assert not held.is_held and "parent" in held.lost()
         assert not cluster.lock("report").acquire(wait=False)
         assert cluster.lease.id not in (0, session)
         assert mirror.get("theme") == "dark"
@@ -146,12 +146,13 @@ def store_holds(url: str) -> None:
         jobs.put("only job")
         config.set("theme", "dark", ephemeral=True)
         mirror = config.mirror()
-        with cluster.grant_lease(600) as lease, cluster.lock("report") as lock, jobs.reserve():
+        lock = cluster.lock("report")
+        with cluster.grant_lease(600) as lease, lock as held, jobs.reserve():
             session = cluster.lease.id
-            for each in (act, fail, lock.release, cluster.close, lambda: None):
+            for each in (act, fail, lock.release, held.release, cluster.close, lambda: None):
                 with held_by_a_thread(cluster._session.mutex):
                     in_child(each)
-                lock.check()
+                held.check()
                 lease.renew()
                 assert config.get("theme") == "dark" and cluster.lease.id == session
 
@@ -184,9 +185,9 @@ def store_lease(url: str) -> None:
 def store_at_exit(url: str) -> None:
     """The child never uses the client, so only the exit handler and finalizers can notice."""
     cluster = blocking.connect(url, timeout=SECONDS_MAX)
-    (lock := cluster.lock("report")).acquire()
+    held = cluster.lock("report").acquire()
     in_child()
-    lock.check()
+    held.check()
 
 
 async def store_asyncio(url: str) -> None:

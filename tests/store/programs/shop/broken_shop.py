@@ -16,5 +16,5 @@ def put(name):
 shop.carts.get = lambda _user: "another user's"
 shop.visits.add = lambda add=shop.visits.add: add(2)
 shop.invoice_lock = shop.cluster.lock("invoice", shared=True)
-blocking.Lock.open = lambda _lock, name, kind: shop.cluster.open(name, kind)
+blocking.Acquisition.open = lambda _held, name, kind: shop.cluster.open(name, kind)
 shop.orders.put = put

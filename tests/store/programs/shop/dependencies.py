@@ -20,12 +20,12 @@ def in_a_block():
 
 
 def without_waiting():
-    lock = cluster.lock("accounts")
-    assert lock.acquire(wait=False)
+    held = cluster.lock("accounts").acquire(wait=False)
+    assert held
     try:
-        yield lock.open("accounts", blocking.Dict)
+        yield held.open("accounts", blocking.Dict)
     finally:
-        lock.release()
+        held.release()
 
 
 @app.get("/block")

@@ -65,7 +65,7 @@ async def test_blocking_client_has_what_its_file_grants(site: Site, tmp_path: Pa
     def work() -> None:
         with blocking.connect(f"tls://{site.address}", credentials=site.pem) as client:
             visits = client.open("visits", blocking.Counter)
-            with client.lock("own/a") as lock:
+            with (lock := client.lock("own/a")):
                 breaking = partial(client.admin.break_lock, "own/a")
                 for call in visits.add, client.lock("visits").acquire, breaking:
                     with pytest.raises(PermissionDenied, match="client web may not"):
