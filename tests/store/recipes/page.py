@@ -13,5 +13,5 @@ def to_asyncio(code: str) -> str:
     """Follow the page's instructions for asyncio. The caller supplies `time` and `secrets`."""
     code = re.sub(r"import (time|secrets)\n", "", code).replace("unisono.blocking", "unisono")
     code = re.sub(r"( +)with (suppress\(.*?\)), ", r"\1with \2:\n\1  with ", code)
-    code = re.sub(r"\bdef |with (cluster\.|lock:)", r"async \g<0>", code)
+    code = re.sub(r"\bdef |with (cluster\.|leader )", r"async \g<0>", code)
     return re.sub(_CALLS, r"await \g<0>", code)
