@@ -67,7 +67,7 @@ WITH_MAJORITY = [
 WITHOUT_MAJORITY = [
     ("admin ready --live", 0, "live"),
     ("admin status", 3, "blocked"),
-    ("admin members", 0, "this member"),
+    ("admin members", 3, "this member"),
     ("doctor", 1, "Start the"),
     ("metrics", 0, "unisono_store_up 1"),
     ("blackbox", 0, "still running"),

@@ -217,14 +217,14 @@ def test_bb14_damaged_dump_prints_intact_entries_and_exits_with_2(
     data[data.index(b"\xa1\xa1\xa1\xa1", 60)] ^= 1
     damaged = tmp_path / "damaged"
     damaged.write_bytes(data)
-    assert run([str(damaged)]) == 2
+    assert run([str(damaged)]) == 3
     captured = capsys.readouterr()
     expected = (VECTORS / "plain.txt").read_text().replace("\x1b", "?").splitlines()
     assert captured.out.splitlines() == expected[:1] + expected[2:]
     assert "damaged: no entry begins at byte" in captured.err
     for garbage in (b"", b"nonsense", make_dump()[:100], b"\0" * 5_000):
         damaged.write_bytes(garbage)
-        assert run([str(damaged)]) == 2
+        assert run([str(damaged)]) == 3
         captured = capsys.readouterr()
         assert not captured.out
         assert len(captured.err.splitlines()) == 1

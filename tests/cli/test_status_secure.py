@@ -66,7 +66,7 @@ def test_status_shows_links_and_exits_with_2_on_key_mismatch(tmp_path: Path) -> 
         stack.callback(daemons[2].stop)
         daemons[2].start()
         for directory in (tmp_path / "n0", tmp_path / "n2"):
-            _await(lambda directory=directory: _status(directory).returncode == 2)
+            _await(lambda directory=directory: _status(directory).returncode == 3)
             theirs = _transport(tmp_path / "n2" if directory.name == "n0" else tmp_path / "n0")
             ours = _transport(directory)
             expected = f"reason=key-differs theirs={theirs['key']} ours={ours['key']}"

@@ -16,6 +16,8 @@ EXIT_FAILED: Final = 1
 EXIT_USAGE: Final = 2
 EXIT_REFUSED: Final = 3
 """A service has refused to run, and restarting it will not help."""
+EXIT_UNHEALTHY: Final = 3
+"""A command has inspected something, and found it degraded or damaged."""
 EXIT_INTERRUPTED: Final = 130
 EXIT_PIPE_CLOSED: Final = 141
 """The exit status that a shell reports for a process killed by SIGPIPE."""
@@ -34,7 +36,7 @@ class CommandParser(argparse.ArgumentParser):
         *,
         usage_status: int = EXIT_USAGE,
     ) -> None:
-        self.statuses = dict(sorted(statuses.items()))
+        self.statuses = dict(sorted({usage_status: "invalid arguments", **statuses}.items()))
         """The meaning of each exit status, in ascending order."""
         self._usage_status = usage_status
         super().__init__(f"unisono {name}", description=description, formatter_class=_Formatter)

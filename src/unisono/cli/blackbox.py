@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from unisono._base.errors import ConnectionLost, CsError, Unavailable, UnisonoError, WireError
 from unisono._base.event import event
-from unisono._os.command import EXIT_FAILED, CommandParser, report_error
+from unisono._os.command import EXIT_FAILED, EXIT_UNHEALTHY, CommandParser, report_error
 from unisono._os.process_identity import boot_id, start_ticks
 from unisono.ais.paths import ais_status_endpoint
 from unisono.blackbox.dump import (
@@ -54,7 +54,6 @@ from unisono.fencing.paths import fenced_endpoint
 from unisono.store.client.url import MEMBER_RUN_DIR, MEMBER_STATE_DIR, SYSTEM_MEMBER_SOCKET
 from unisono.store.commands.client_command import add_location, find_url
 
-EXIT_DAMAGED: Final = 2
 _MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun",
                   "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")  # fmt: skip
 _UNPRINTABLE: Final = dict.fromkeys((*range(32), *range(127, 160)), "?")
@@ -94,8 +93,8 @@ def parser() -> CommandParser:
         "or a member crashed. Dumps written by Corosync and Pacemaker are also supported.",
         {
             0: "the dump is intact",
-            EXIT_FAILED: "no dump was found",
-            2: "the dump is damaged; the intact entries were printed",
+            EXIT_FAILED: "no dump was found, or the member did not provide one",
+            EXIT_UNHEALTHY: "the dump is damaged; the intact entries were printed",
         },
     )
     parser.add_argument(
@@ -412,7 +411,7 @@ def _run(options: argparse.Namespace) -> int:
         decoded = decode_any_dump(data)
     except WireError as error:
         _log(f"{path}: {error}")
-        return EXIT_DAMAGED
+        return EXIT_UNHEALTHY
     _log(_headline(path, decoded))
     for warning in decoded.warnings:
         _log(f"warning: {warning}")
@@ -422,7 +421,7 @@ def _run(options: argparse.Namespace) -> int:
         _print(path, decoded, as_json=options.json)
     for defect in decoded.defects:
         _log(f"damaged: {defect}")
-    return EXIT_DAMAGED if decoded.defects else 0
+    return EXIT_UNHEALTHY if decoded.defects else 0
 
 
 def run(arguments: Sequence[str]) -> int:

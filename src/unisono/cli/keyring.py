@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from unisono._base.crypto import AUTHKEY_BYTES_MAX, expand_hex_key
 from unisono._base.errors import ConnectionLost, CsError, UnisonoError, UsageError
 from unisono._base.limits import KEYRING_SECONDS_MAX
-from unisono._os.command import CommandParser, between, printable, report_error
+from unisono._os.command import EXIT_FAILED, CommandParser, between, printable, report_error
 from unisono._os.linux.key_file import read_key_file
 from unisono.cli.pipes import is_pipe, open_input
 from unisono.cli.target import report_absence
@@ -32,7 +32,6 @@ ROLES: Final = "active", "next", "previous"
 SECONDS_DEFAULT: Final = 30.0
 SECONDS_MIN: Final = 0.1
 KEY_BYTES: Final = 256
-EXIT_REJECTED: Final = 1
 Body = Mapping[str, Any]
 
 
@@ -77,7 +76,7 @@ def parser() -> CommandParser:
         "daemon or, by default, if one is running, the command applies to that daemon's key.",
         {
             0: "the command succeeded on all connected nodes",
-            EXIT_REJECTED: "the command was rejected, or a node did not respond",
+            EXIT_FAILED: "the command was rejected, or a node did not respond",
         },
     )
     verbs = parser.add_subparsers(
@@ -135,7 +134,7 @@ def run(arguments: Sequence[str]) -> int:
         print("\n".join(map(printable, lines)))
     if response.error is not CsError.OK:
         print(f"unisono auth keyring: {_format_error(response)}", file=sys.stderr)
-        return EXIT_REJECTED
+        return EXIT_FAILED
     return 0
 
 

@@ -19,7 +19,7 @@ from unisono._base.errors import ClusterError, ConnectionLost, CsError, UnisonoE
 from unisono._daemon.http_server import Server
 from unisono._daemon.metrics import Measured
 from unisono._daemon.scrape import MISSING_DEPENDENCY, PATH, serve_scrapes
-from unisono._os.command import CommandParser, printable
+from unisono._os.command import EXIT_FAILED, CommandParser, printable
 from unisono._os.linux.listen_socket import Listener
 from unisono._os.linux.notify import Notifier
 from unisono.cli.target import Target, add_target, report_absence
@@ -35,7 +35,6 @@ from unisono.store.metrics import (
     measure_store,
 )
 
-EXIT_NO_METRICS: Final = 1
 QUERY_INTERVAL_SECONDS: Final = 0.1
 """Minimum interval between status queries. Scrapes within it share the previous result."""
 DAEMON_TIMEOUT_SECONDS: Final = 2
@@ -54,7 +53,7 @@ def parser() -> CommandParser:
         "serve them over HTTP until SIGTERM or Ctrl-C.",
         {
             0: "the metrics were printed, or the server was stopped",
-            EXIT_NO_METRICS: "one of them did not respond (with --listen, unisono_up or "
+            EXIT_FAILED: "the daemon or the member did not respond (with --listen, unisono_up or "
             "unisono_store_up is 0 instead)",
         },
     )
@@ -79,7 +78,7 @@ def run(arguments: Sequence[str]) -> int:
         import prometheus_client  # noqa: F401  this is the question: is it there?
     except ImportError:
         _log(MISSING_DEPENDENCY)
-        return EXIT_NO_METRICS
+        return EXIT_FAILED
     if options.fenced and (options.url or options.namespace):
         parser().error("--fenced takes only --instance, not the location of a member")
     try:
@@ -91,7 +90,7 @@ def run(arguments: Sequence[str]) -> int:
             return asyncio.run(_print_once(target, is_fenced=options.fenced))
     except UnisonoError as error:
         _log(str(error))
-        return EXIT_NO_METRICS
+        return EXIT_FAILED
     target.timeout = min(target.timeout, MEMBER_TIMEOUT_SECONDS)
     try:
         asyncio.run(_serve(target, listener, is_fenced=options.fenced))
@@ -111,7 +110,7 @@ async def _print_once(target: Target, *, is_fenced: bool) -> int:
         exporter = Exporter(target, tasks, _log, is_fenced=is_fenced)
         measured = await exporter.get()
     sys.stdout.write(expose(measured)[0].decode())
-    return EXIT_NO_METRICS if reports_outage(measured) else 0
+    return EXIT_FAILED if reports_outage(measured) else 0
 
 
 def reports_outage(measured: Sequence[Measured]) -> bool:
@@ -188,8 +187,8 @@ class Exporter:
             self._log(printable(reading.error) or "the member is responding again")
         if self._target.is_optional(reading):
             return []
-        ring = measure_status(reading.ring or {}) if reading.store else measure_down()
-        return [*ring, *measure_store(reading.store)]
+        ring = measure_status(reading.ring or {}) if reading.has_answer else measure_down()
+        return [*ring, *measure_store(reading.store, reading.outage)]
 
     def close(self) -> None:
         """Cancel the queries in flight."""

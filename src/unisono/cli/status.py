@@ -12,7 +12,15 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from msgspec import to_builtins
 
 from unisono._base.errors import ConnectionLost, UnisonoError
-from unisono._os.command import EXIT_INTERRUPTED, CommandParser, between, printable, report_error
+from unisono._os.command import (
+    EXIT_FAILED,
+    EXIT_INTERRUPTED,
+    EXIT_UNHEALTHY,
+    CommandParser,
+    between,
+    printable,
+    report_error,
+)
 from unisono.cli.events import format_event, read_events, without_short_pauses
 from unisono.cli.health import (
     Names,
@@ -35,9 +43,6 @@ if TYPE_CHECKING:
 
 RATE_SECONDS: Final = 1.0
 SECONDS_MAX: Final = 3600
-EXIT_NO_DAEMON: Final = 1
-EXIT_KEY_FAULTS: Final = 2
-EXIT_STORE_FAULTS: Final = 3
 ROWS_SHOWN_MAX: Final = 20
 INCIDENTS_SHOWN_MAX: Final = 10
 
@@ -51,11 +56,10 @@ def parser() -> CommandParser:
         "local daemon and for any member, even without a majority.",
         {
             0: "no problem found",
-            EXIT_NO_DAEMON: "cannot connect to the daemon or the member",
+            EXIT_FAILED: "the daemon or the member cannot be reached, or refuses the client",
             EXIT_INTERRUPTED: "--watch: stopped by Ctrl-C",
-            EXIT_KEY_FAULTS: "a peer is incompatible, fails authentication or uses an unknown key",
-            EXIT_STORE_FAULTS: "a voter is absent or lagging, the store is waiting for something, "
-            "an object has failed, or the quota is full",
+            EXIT_UNHEALTHY: "the store is degraded or unavailable, or a peer is incompatible, "
+            "fails authentication or uses an unknown key",
         },
     )
     add_target(parser)
@@ -247,22 +251,22 @@ def _show(target: Target, options: argparse.Namespace) -> int:
                     absence = f"; {readings[-1].error}" if readings else ""
                     raise ConnectionLost(target.explain(error) + absence) from error
                 raise
-            result["error"], exit_status = str(error), EXIT_NO_DAEMON
+            result["error"], exit_status = str(error), EXIT_FAILED
             lines = [f"{'daemon':<{LABEL_WIDTH}}{printable(str(error))}"]
-    elif readings[-1].store is None:
+    elif not readings[-1].has_answer:
         raise UnisonoError(readings[-1].error)
     else:
         ring = _add_rates(readings)
         lines = [*map(printable, _describe_member_ring(ring))] if ring else []
     if ring and count_key_faults(ring.get("daemon", {}).get("transport", {})):
-        exit_status = EXIT_KEY_FAULTS
+        exit_status = EXIT_UNHEALTHY
     for reading in readings[-1:]:
-        panel = summarize_store(reading.store, reading.error)
+        panel = summarize_store(reading.store, reading.error, reading.outage)
         summary = {"verdict": panel.verdict, "problems": panel.problems}
         result["store"] = summary | (to_builtins(reading.store) or {})
         lines = [*format_panel(panel, ROWS_SHOWN_MAX), "", *lines]
         if not (exit_status or panel.verdict == HEALTHY or target.is_optional(reading)):
-            exit_status = EXIT_STORE_FAULTS if reading.store else EXIT_NO_DAEMON
+            exit_status = EXIT_UNHEALTHY if reading.has_answer else EXIT_FAILED
     print(json.dumps({**(ring or {}), **result}, indent=2) if options.json else "\n".join(lines))
     return exit_status
 

@@ -19,12 +19,13 @@ from unisono.engine.client.discovery import is_listening, libqb_endpoint, stream
 from unisono.engine.client.instance import find_instance
 from unisono.engine.commands.local_config import state_directory
 from unisono.store.client.url import DefaultTimeout, Url, private_socket
-from unisono.store.commands.client_command import add_location, connect, find_url
+from unisono.store.commands.client_command import add_location, connect, find_outage, find_url
 from unisono.store.server.admin.overview import Overview, decode_overview
 from unisono.store.wire.addresses import UNIX, is_tcp
 
 if TYPE_CHECKING:
     from unisono.engine.status import Status
+    from unisono.replication.status import StoreWait
     from unisono.store.client.aio.cluster import Cluster
 
 TIMEOUT_SECONDS: Final = 10.0
@@ -40,6 +41,13 @@ class Reading(NamedTuple):
     """The member's view of its ring, unless the local daemon is observed or the ring has none."""
     error: str = ""
     is_denied: bool = False
+    outage: StoreWait | None = None
+    """Why the store is unavailable, if that is all that the member reveals."""
+
+    @property
+    def has_answer(self) -> bool:
+        """Whether a member has answered, with or without figures."""
+        return bool(self.store or self.outage)
 
 
 def add_target(parser: argparse.ArgumentParser) -> None:
@@ -118,11 +126,13 @@ class Target:
             async with asyncio.timeout(self.timeout):
                 return await self._ask(needs_ring=needs_ring, diagnosis=diagnosis)
         except (UnisonoError, OSError) as error:
-            reason = str(error)
+            reason, outage = str(error), find_outage(self._client, error) if self._client else None
             if self._client and not reason:
                 session = self._client._session
                 reason = session.explain_unavailability() or f"{session.address}: no answer"
             await self.aclose()
+            if outage:
+                return Reading(None, outage=outage)
             text = f"Cannot query the member: {reason}"
             return Reading(None, error=text, is_denied=isinstance(error, PermissionDenied))
 

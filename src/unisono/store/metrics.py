@@ -21,6 +21,7 @@ from unisono.engine.metrics import (
     UP,
 )
 from unisono.replication.latency import BUCKET_SECONDS, Latency
+from unisono.replication.status import StoreWait
 from unisono.store.server.admin.overview import Overview
 
 _Reader: TypeAlias = Callable[[Overview], float | Mapping[str, float] | None]
@@ -42,6 +43,10 @@ def _histogram(latency: Latency) -> dict[str, float]:
     bounds = *map(str, BUCKET_SECONDS), "+Inf"
     counts = dict(zip(bounds, accumulate(latency.buckets), strict=False))
     return {**counts, SUM: latency.total_seconds}
+
+
+def _flag_waits(*waits: StoreWait) -> dict[str, float]:
+    return dict.fromkeys(WAIT_KINDS, 0.0) | {each.kind: 1.0 for each in waits}
 
 
 def _voters_present(store: Overview) -> dict[str, float]:
@@ -70,12 +75,16 @@ def _job_readers(field: str, name: str, help_text: str) -> dict[Family, _Reader]
 
 
 STORE_UP: Final = _gauge("up", "1 if the member responded, 0 otherwise.")
+_READY: Final = _gauge(
+    "ready", "1 if the member has a majority and no commit has been pending for 2 s."
+)
+_WAITING: Final = _gauge(
+    "waiting", f"1 during a wait of this kind: {', '.join(WAIT_KINDS)}.", "kind"
+)
 _READERS: Final[dict[Family, _Reader]] = {
     STORE_UP: lambda _: 1,
-    _gauge("ready", "1 if the member has a majority and no commit has been pending for 2 s."):
-        lambda store: store.is_ready,
-    _gauge("waiting", f"1 during a wait of this kind: {', '.join(WAIT_KINDS)}.", "kind"):
-        lambda store: dict.fromkeys(WAIT_KINDS, 0) | {each.kind: 1 for each in store.waits},
+    _READY: lambda store: store.is_ready,
+    _WAITING: lambda store: _flag_waits(*store.waits),
     _gauge("primary", "1 for the member that orders the writes, 0 for the others.", "member"):
         lambda store: {each.name: each.name == store.primary for each in store.members},
     _gauge("voters", "Voters, whether or not they are present."):
@@ -149,13 +158,17 @@ _READERS: Final[dict[Family, _Reader]] = {
 STORE_FAMILIES: Final = tuple(_READERS)
 
 
-def measure_store(store: Overview | None) -> list[Measured]:
-    """Return a member's metrics, or only `unisono_store_up 0` if it did not respond."""
-    if store is None:
-        return [Measured(STORE_UP, [Sample((), 0.0)])]
+def measure_store(store: Overview | None, outage: StoreWait | None = None) -> list[Measured]:
+    """Return a member's metrics, or those of its `outage`, or else only `unisono_store_up 0`."""
+    if store:
+        values = {family: read(store) for family, read in _READERS.items()}
+    else:
+        values = (
+            {STORE_UP: 1, _READY: 0, _WAITING: _flag_waits(outage)} if outage else {STORE_UP: 0}
+        )
     measured = []
-    for family, read in _READERS.items():
-        if isinstance(value := read(store), Mapping):
+    for family, value in values.items():
+        if isinstance(value, Mapping):
             samples = [Sample((label,), float(each)) for label, each in value.items()]
             measured.append(Measured(family, samples))
         elif value is not None:

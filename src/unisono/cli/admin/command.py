@@ -23,7 +23,7 @@ from unisono._base.levels import Levels
 from unisono._base.limits import MIB
 from unisono._os.command import (
     EXIT_FAILED,
-    EXIT_USAGE,
+    EXIT_UNHEALTHY,
     CommandParser,
     between,
     printable,
@@ -45,13 +45,12 @@ from unisono.replication.storage.backup_file import (
 )
 from unisono.replication.storage.records import storage_errors
 from unisono.store.client.url import DATA_DIR_VARIABLE
-from unisono.store.commands.client_command import add_location, find_url, has_location
+from unisono.store.commands.client_command import add_location, find_outage, find_url, has_location
 from unisono.store.server.admin import offline
 from unisono.store.server.admin.json_values import to_json
 from unisono.store.server.admin.overview import MemoryQuota
 from unisono.store.state.catalog import ObjectInfo, ObjectPage
 
-EXIT_UNAVAILABLE: Final = 3
 TIMEOUT_SECONDS: Final = 30.0
 _FLAGS: Final = {
     "forget-revocations": "keep the old key, although credentials that were revoked after the "
@@ -186,8 +185,8 @@ def parser() -> CommandParser:
         {
             0: "the command succeeded",
             EXIT_FAILED: "the command failed or was not confirmed, or `verify` found damage",
-            EXIT_USAGE: "the arguments are invalid",
-            EXIT_UNAVAILABLE: "`status` found that the member cannot commit, or misses a voter",
+            EXIT_UNHEALTHY: "`status`, `members`: the member cannot commit; `status`: or a voter "
+            "is missing",
         },
     )
     verbs = parser.add_subparsers(
@@ -265,24 +264,23 @@ def _printable_text(argument: str) -> str:
 # -- inspection ------------------------------------------------------------------------------------
 
 
-def _get_status(options: Namespace) -> tuple[StoreStatus, bool]:
-    """Return the status, and whether it comes from a running member."""
-    if status := _ask(options, "status", (), StoreStatus):
-        return status, True
-    return offline.describe_log(_read_log(options.path)), False
-
-
 def _status(options: Namespace) -> _Outcome:
-    status, is_live = _get_status(options)
+    """Describe the cluster or only its members, as a running member or else the files show them."""
+    try:
+        live = _ask(options, "status", (), StoreStatus)
+    except UnisonoError as error:
+        if not (outage := options.client and find_outage(options.client, error)):
+            raise
+        summary = {"is_live": True, "is_available": False, "reason": outage.text}
+        return _Outcome(summary, [f"state  blocked: {outage.text}"], EXIT_UNHEALTHY)
+    status, is_live = live or offline.describe_log(_read_log(options.path)), bool(live)
+    if options.verb == "members":
+        exit_status = EXIT_UNHEALTHY * (is_live and not status.is_available)
+        return _Outcome([*map(asdict, status.members)], format_members(status), exit_status)
     is_complete = len(status.voters) >= status.size and not status.missing_voters
     is_wanting = (is_live or options.needs_member) and not (status.is_available and is_complete)
     lines = format_status(status, is_live=is_live)
-    return _Outcome({"is_live": is_live, **asdict(status)}, lines, EXIT_UNAVAILABLE * is_wanting)
-
-
-def _members(options: Namespace) -> _Outcome:
-    status, _ = _get_status(options)
-    return _Outcome([*map(asdict, status.members)], format_members(status))
+    return _Outcome({"is_live": is_live, **asdict(status)}, lines, EXIT_UNHEALTHY * is_wanting)
 
 
 def _read_pages(options: Namespace) -> Sequence[ObjectInfo] | None:
@@ -508,7 +506,7 @@ def _raise_level(options: Namespace) -> _Outcome:
 
 _HANDLERS: Final[dict[str, Callable[[Namespace], _Outcome]]] = {
     "status": _status,
-    "members": _members,
+    "members": _status,
     "objects": _objects,
     "show": _show,
     "delete-object": _delete_object,

@@ -39,7 +39,6 @@ def parser() -> CommandParser:
         {
             0: "all checks passed",
             1: "a check failed, or a process failed unexpectedly",
-            2: "invalid arguments",
         },
     )
     parser.add_argument(

@@ -50,7 +50,6 @@ def parser() -> CommandParser:
         {
             0: "COMMAND succeeded; if it fails, its exit status is returned",
             1: "a daemon failed to start or refused the connection",
-            2: "invalid arguments",
             130: "stopped by Ctrl-C",
         },
     )

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Final, TypedDict
 from msgspec import to_builtins
 
 from unisono._base.errors import UnisonoError
-from unisono._os.command import CommandParser, between, printable, report_error
+from unisono._os.command import EXIT_FAILED, CommandParser, between, printable, report_error
 from unisono._os.process_identity import boot_id, start_ticks
 from unisono.blackbox.dump import PRIORITIES, Entry
 from unisono.blackbox.dump_directory import (
@@ -49,7 +49,7 @@ from unisono.cli.doctor.daemons import (
 )
 from unisono.cli.doctor.report import Cause, Commands, Finding, Report, State
 from unisono.cli.doctor.ring_rules import RECENT_MINUTES, examine
-from unisono.cli.doctor.store_rules import find_faults, find_risks, list_notes
+from unisono.cli.doctor.store_rules import describe_wait, find_faults, find_risks, list_notes
 from unisono.cli.health import Names, format_rejection
 from unisono.cli.target import Reading, Target, add_target, report_absence
 from unisono.cli.watch.store_panel import format_panel, summarize_store
@@ -60,7 +60,6 @@ from unisono.store.server.admin.overview import Overview
 if TYPE_CHECKING:
     from unisono.engine.status import Status
 
-EXIT_PROBLEMS_FOUND: Final = 1
 MEMBER: Final = "member"
 MINUTES_MAX: Final = 1_000_000
 ROWS_SHOWN_MAX: Final = 5
@@ -104,7 +103,7 @@ def parser() -> CommandParser:
         "is not configured is no problem, unless there is nothing to check.",
         {
             0: "the member and every configured daemon are healthy",
-            EXIT_PROBLEMS_FOUND: "there is or recently was a problem, or a check failed",
+            EXIT_FAILED: "there is or recently was a problem, or a check failed",
         },
     )
     add_target(parser)
@@ -140,7 +139,7 @@ def run(arguments: Sequence[str]) -> int:
         print(_format_json(reports, saved, store, is_ok=is_ok))
     else:
         print("\n".join(_format_text(reports, saved, store)))
-    return 0 if is_ok else EXIT_PROBLEMS_FOUND
+    return 0 if is_ok else EXIT_FAILED
 
 
 def _check_all(
@@ -201,6 +200,8 @@ def _check_further(directory: Path) -> Report:
 
 def examine_member(reading: Reading, minutes: float) -> Report:
     """Analyse a member's answer. Faults of its ring that have ended become notes."""
+    if reading.outage:
+        return Report(State.NOT_SERVING, [describe_wait(reading.outage)])
     if (store := reading.store) is None:
         remedy = "Check that the member is running, and its log; then check --url and --credentials"
         if reading.is_denied:

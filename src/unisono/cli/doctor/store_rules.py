@@ -95,6 +95,12 @@ def format_wait(wait: StoreWait) -> str:
     return wait.text + ("" if wait.seconds_left is None else f" ({wait.seconds_left:.0f} s left)")
 
 
+def describe_wait(wait: StoreWait, member: str = "that member") -> Finding:
+    """Return the finding for something that a member is waiting for."""
+    default = f"If this lasts, check the log of {member}", Cause.WAITING
+    return Finding(f"Waiting: {format_wait(wait)}", *_WAIT_REMEDIES.get(wait.kind, default))
+
+
 def find_faults(store: Overview) -> Iterator[Finding]:
     """Yield what makes calls fail or wait, or has cost the cluster a voter. Causes come first."""
     yield from check_split("the store", [store.warning])
@@ -102,9 +108,7 @@ def find_faults(store: Overview) -> Iterator[Finding]:
     if (seconds := store.disk_latency.pending_seconds) >= STALL_SECONDS:
         text = f"A disk write on {store.name} has been pending for {seconds:.0f} s"
         yield Finding(text, _CHECK_DISK, Cause.SLOW_DISK)
-    for wait in store.waits:
-        default = f"If this lasts, check the log of {store.name}", Cause.WAITING
-        yield Finding(f"Waiting: {format_wait(wait)}", *_WAIT_REMEDIES.get(wait.kind, default))
+    yield from (describe_wait(each, store.name) for each in store.waits)
     if not (store.is_ready or any(each.text == store.reason for each in store.waits)):
         pending = f"a write has been pending for {store.commit_latency.pending_seconds:.0f} s"
         text = f"{store.name} cannot commit: {store.reason or pending}"

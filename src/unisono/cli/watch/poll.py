@@ -50,7 +50,7 @@ async def _poll_member(
 ) -> None:
     while True:
         if reading := await target.read():
-            history.store = summarize_store(reading.store, reading.error)
+            history.store = summarize_store(reading.store, reading.error, reading.outage)
             if not target.has_daemon():
                 history.has_ring = reading.ring is not None
                 if reading.ring is None:

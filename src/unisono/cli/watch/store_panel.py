@@ -6,13 +6,21 @@ from itertools import chain
 from typing import Final
 
 from unisono._os.command import printable
-from unisono.cli.doctor.store_rules import find_faults, find_risks, list_notes, list_resources
+from unisono.cli.doctor.store_rules import (
+    describe_wait,
+    find_faults,
+    find_risks,
+    list_notes,
+    list_resources,
+)
 from unisono.cli.health import format_duration
 from unisono.replication.latency import Latency
+from unisono.replication.status import StoreWait
 from unisono.store.server.admin.overview import LockSummary, Overview, QueueSummary
 
 LABEL_WIDTH: Final = 12
 HEALTHY: Final = "healthy"
+_NO_FIGURES: Final = "over TLS, the figures need a majority; see them on a member's host"
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,8 +48,12 @@ class StorePanel:
     """The next point of each line in the page's graphs."""
 
 
-def summarize_store(store: Overview | None, error: str = "") -> StorePanel:
-    """Format a member's status, or else the `error` with which the request has failed."""
+def summarize_store(
+    store: Overview | None, error: str = "", outage: StoreWait | None = None
+) -> StorePanel:
+    """Format a member's status, the `outage` that it reports instead, or the request's `error`."""
+    if outage:
+        return StorePanel("unavailable", (describe_wait(outage).text,), (_NO_FIGURES,))
     if store is None:
         return StorePanel("unknown", (error,))
     faults = [*find_faults(store)]

@@ -30,7 +30,6 @@ def parser() -> CommandParser:
         {
             0: "--count messages were printed",
             1: "the connection to the daemon failed or was lost",
-            2: "invalid arguments",
             130: "interrupted by Ctrl-C",
         },
     )

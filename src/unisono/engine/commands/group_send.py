@@ -29,7 +29,6 @@ def parser() -> CommandParser:
         {
             0: "all members of the group received all messages",
             1: "the connection to the daemon failed, or delivery was not confirmed",
-            2: "invalid arguments",
         },
     )
     parser.add_argument("group", metavar="GROUP", help="name of the group")

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from unisono._base.errors import UnisonoError, UsageError
 from unisono._base.levels import Levels
-from unisono._os.command import CommandParser, printable, report_error
+from unisono._os.command import EXIT_FAILED, CommandParser, printable, report_error
 from unisono.engine.client.daemon_status import read_status
 from unisono.fencing.agent.main import read_key, select_transport
 from unisono.fencing.agent.manual import PARAMETERS, default_of
@@ -26,7 +26,6 @@ from unisono.fencing.commands.machines import HostError, Hosts, Report
 from unisono.fencing.paths import fenced_endpoint
 from unisono.fencing.wire.protocol import HASH_NAMES, OFF, ON, REBOOT
 
-EXIT_FAILED: Final = 1
 EXIT_OFF: Final = 3
 TRANSPORT_OPTIONS: Final = (
     "key_file", "ipaddr", "vsock", "serial_device", "serial_params", "channel_address",

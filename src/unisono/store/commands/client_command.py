@@ -26,8 +26,10 @@ from unisono.store.client.url import (
     resolve_url,
 )
 from unisono.store.commands.lock.statuses import UNAVAILABLE
+from unisono.store.wire.addresses import is_tcp
 
 if TYPE_CHECKING:  # a command loads only the client that it uses
+    from unisono.replication.status import StoreWait
     from unisono.store.client.aio.cluster import Cluster
     from unisono.store.client.sync.cluster import Cluster as BlockingCluster
 
@@ -35,7 +37,6 @@ CONNECT_SECONDS: Final = 10.0
 EXIT_REFUSED: Final = 4
 EXIT_UNKNOWN: Final = 75
 STATUSES: Final = {
-    EXIT_USAGE: "invalid arguments",
     EXIT_REFUSED: "the member has refused the client or the request",
     UNAVAILABLE: "no member with a majority answered in time; nothing was changed",
 }
@@ -117,6 +118,22 @@ def connect_blocking(options: argparse.Namespace) -> "Iterator[BlockingCluster]"
     with _silence_library(), closing(client):
         client._session.start()
         yield client
+
+
+def find_outage(client: "Cluster | BlockingCluster", error: Exception) -> "StoreWait | None":
+    """Return what the members are waiting for, if that is why a request for the status has failed.
+
+    Over TLS, a member answers no request without a majority, because the credentials may have been
+    revoked. It has still answered the client, so the store is unavailable rather than unreachable.
+    """
+    from unisono.replication.status import StoreWait
+
+    channel = client._session.core.channel
+    is_present = channel.reports_outage or channel.is_responsive  # it may not have noticed yet
+    if not (isinstance(error, TimeoutError) and is_tcp(channel.target.address) and is_present):
+        return None
+    text = channel.explain() or f"{channel.target.address}: no majority has confirmed the request"
+    return StoreWait("majority" if channel.status.lacks_majority else "sync", text)
 
 
 @contextmanager

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from unisono._base.errors import ConfigError, UnisonoError
-from unisono._os.command import EXIT_FAILED, EXIT_USAGE, CommandParser, between, report_error
+from unisono._os.command import EXIT_FAILED, CommandParser, between, report_error
 from unisono._os.linux.files import write_atomically
 from unisono._os.linux.key_file import choose_key, read_cluster_key
 from unisono.store.commands.member.command import VARIABLE_PREFIX
@@ -34,7 +34,6 @@ def parser() -> CommandParser:
         {
             0: "the file was written",
             EXIT_FAILED: "the key cannot be read, or the file cannot be written",
-            EXIT_USAGE: "invalid arguments",
         },
     )
     parser.add_argument("name", metavar="NAME", help="the client's name, by which it is revoked")

@@ -216,6 +216,17 @@ async def test_status_reports_a_lost_majority_without_waiting_for_it(site: Site)
 
 
 @simulated
+async def test_status_reports_a_majority_that_is_lost_during_the_request(site: Site) -> None:
+    client = unisono.connect("tls://node3:7000", timeout=3_000)
+    await client.ready()
+    site.cluster.partition([1], [2], [3])
+    async with asyncio.timeout(30):
+        with pytest.raises(Unavailable, match="no majority"):
+            await client.admin.status()
+    await client.close()
+
+
+@simulated
 async def test_names_from_other_authorities_can_be_revoked_as_they_are_shown(site: Site) -> None:
     """Logs and listings show such a name with percent escapes."""
     for name in "svc:web", "unix:ann", "Zo\u00eb", "100%41":

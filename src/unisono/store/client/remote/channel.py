@@ -303,6 +303,11 @@ class Channel:
         return tried.issuperset(self._roster.list_targets())
 
     @property
+    def reports_outage(self) -> bool:
+        """Whether a member is still there, and has said that it cannot commit."""
+        return bool(self.status.problem and (self.is_greeted or self._responders))
+
+    @property
     def is_responsive(self) -> bool:
         """Whether the member is ready and has not fallen silent. If not, it is sent no writes."""
         return self.is_ready and not (self._watch.is_pinging and self._now() > self.trusted_until)

@@ -264,11 +264,16 @@ class ClientCore:
             for query in [each for each in unsent if each.kind == _ADMIN]:
                 if not is_tcp(channel.target.address):
                     self._ask(query)
-                elif channel.lacks_majority and not query.waits:
-                    query.fail(Unavailable(channel.explain()))  # all that it can learn
+                elif self._is_unanswerable(query):
+                    query.fail(Unavailable(channel.explain()))
                 else:
                     continue
                 unsent.remove(query)
+
+    def _is_unanswerable(self, query: ClientQuery) -> bool:
+        """Return True for a request for the status, if the reason is all that it can learn."""
+        channel, is_inspection = self.channel, query.kind == _ADMIN and not query.waits
+        return is_inspection and is_tcp(channel.target.address) and channel.lacks_majority
 
     def _ask(self, query: ClientQuery) -> None:
         if not query.is_done:
@@ -332,6 +337,8 @@ class ClientCore:
         self._clean_ups = deque([each for each in self._clean_ups if not each.is_done])
         # An ordinary read stays, so that a member that answers none is noticed despite timeouts.
         for query in [*self._asked.values()]:
+            if self._is_unanswerable(query):  # it was sent before the member noticed
+                query.fail(Unavailable(self.channel.explain()))
             if query.is_done and (query.waits or query.kind == _ADMIN):
                 self.withdraw(query)
         self.keeper.callbacks.extend([each.fire for each in self.timers if now >= each.due])

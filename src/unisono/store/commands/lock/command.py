@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from unisono._os.command import EXIT_USAGE, CommandParser, between
+from unisono._os.command import CommandParser, between
 from unisono.store.commands.client_command import add_location
 from unisono.store.commands.lock import statuses
 
@@ -35,7 +35,6 @@ def parser() -> CommandParser:
         {
             0: "COMMAND succeeded; if it fails, its status is returned, or 128 + N for signal N",
             statuses.CONFLICT: "another process holds the lock (--no-wait or --timeout)",
-            EXIT_USAGE: "invalid arguments",
             statuses.UNAVAILABLE: "no member answers, or the cluster has no majority (--no-wait or "
             "--timeout)",
             statuses.LOST: "COMMAND was stopped because the lock was lost",

@@ -13,7 +13,6 @@ from unisono._base.limits import NODES_MAX
 from unisono._os.command import (
     EXIT_FAILED,
     EXIT_REFUSED,
-    EXIT_USAGE,
     CommandParser,
     add_instance,
     between,
@@ -46,7 +45,6 @@ def parser() -> CommandParser:
         {
             0: "stopped by SIGTERM or SIGINT",
             EXIT_FAILED: "the member could not start, or its replica has failed",
-            EXIT_USAGE: "invalid arguments",
             EXIT_REFUSED: "the member cannot use its data directory or join its cluster until an "
             "administrator intervenes, for example because of a version mismatch",
         },

@@ -16,7 +16,6 @@ def parser() -> CommandParser:
         {
             0: "the member is ready; with --live, it has answered",
             EXIT_FAILED: "it has not, for the reason on stderr",
-            EXIT_USAGE: "invalid arguments",
         },
     )
     parser.add_argument(
