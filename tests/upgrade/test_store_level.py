@@ -1,14 +1,19 @@
 """The calls of format level 5, beside members and clients of 0.5.0 and after the raise."""
 
+import subprocess
 from collections.abc import Callable
 
 import pytest
+from msgspec import msgpack
 
+from tests.store.formats.recorder import generate_log
+from tests.store.state import test_fuzzing
 from tests.upgrade.deployment import Deployment
 from tests.upgrade.hosts import CLIENT_HOST, NODES, Hosts
 from tests.upgrade.load import CREDENTIALS, DATA_DIR
 from tests.upgrade.members import PEERS, SERVED, StandaloneMembers
 from tests.upgrade.releases import Release
+from unisono._base.levels import Levels
 
 pytestmark = [pytest.mark.slow, pytest.mark.interop, pytest.mark.timeout(600)]
 
@@ -27,6 +32,20 @@ try:
                 print(repr(error))
 except UnisonoError as error:
     print(repr(error))
+"""
+REPLAY = """
+import hashlib, sys
+from msgspec import msgpack
+from unisono.replication.protocol.log import LogEntry, decode_view_record
+from unisono.store.state.catalog import Catalog
+
+catalog = Catalog()
+for entry in msgpack.decode(sys.stdin.buffer.read(), type=list[LogEntry]):
+    if entry.client:
+        catalog.apply(entry)
+    else:
+        catalog.start_view(entry.index, decode_view_record(entry.data))
+    print(hashlib.sha256(b"".join(catalog.snapshot())).hexdigest())
 """
 PUT = "jobs.put('job', key=7).is_new"
 WATCH = "[event.value for event in items.watch(key=7, after=0).poll()]"
@@ -96,6 +115,22 @@ def test_calls_with_a_key_wait_for_the_raise(
     assert call(hosts, new, 3, PUT, "jobs.count()") == ["False", "1"]
     (refusal,) = call(hosts, old, 1, "jobs.count()")
     assert "version mismatch" in refusal and "level 5" in refusal, refusal
+
+
+def test_both_releases_have_the_same_snapshots_at_level_4(
+    release: Callable[[str], Release], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The log includes the new commands, whose refusals are stored in the sessions."""
+    monkeypatch.setattr(test_fuzzing, "LEVELS", Levels(4, 4))
+    entries = generate_log()
+    log = msgpack.encode(entries)
+    assert b"put_with_key" in log and b"follow_up_with_key" in log
+    old, new = (
+        subprocess.check_output([release(name).command("python"), "-c", REPLAY], input=log).split()
+        for name in ("pinned", "head")
+    )
+    assert len(old) == len(entries)
+    assert old == new
 
 
 def test_new_cluster_starts_at_level_5(
