@@ -1,6 +1,7 @@
 """Sphinx configuration; `make docs` treats every warning as an error and runs the examples."""
 
 import builtins
+import re
 import sys
 from importlib import import_module
 from importlib.metadata import version as installed
@@ -38,6 +39,7 @@ nitpick_ignore_regex = [
     ("py:(class|obj)", r"(.*\.)?_?[A-Z]"),  # type variables
     ("py:class", r".*\.StopFlag"),  # any kind of event
     ("py:class", r"_asyncio\.(Future|Task)"),  # the inventory lists these under asyncio
+    ("py:class", r"types\.EllipsisType"),  # the inventory lists it as data
     *([] if _inventory else [("py:.*", rf"({_standard_names})(\..*)?")]),
 ]
 
@@ -88,6 +90,12 @@ def _qualify_types(_app: Any, doctree: Any) -> None:
                 reference.attributes.pop("refspecific", None)  # do not match by suffix
 
 
+def _hide_private_keyword(*arguments: Any) -> tuple[str | None, str | None]:
+    *_, signature, result = arguments
+    return signature and re.sub(r", _\w+: [^,]+\)$", ")", signature), result
+
+
 def setup(app: Any) -> None:
-    """Register the hook above with Sphinx."""
+    """Register the hooks above with Sphinx."""
+    app.connect("autodoc-process-signature", _hide_private_keyword)
     app.connect("doctree-read", _qualify_types)
