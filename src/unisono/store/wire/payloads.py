@@ -234,7 +234,7 @@ class LockHolder(NamedTuple):
 
     Example:
         >>> async with cluster.lock("api", value="10.0.0.1:8000") as lock:
-        ...     (holder,) = await lock.holders()
+        ...     (holder,) = await cluster.lock("api").holders()
         ...     print(holder.value, holder.token == lock.token)
         10.0.0.1:8000 True
     """
