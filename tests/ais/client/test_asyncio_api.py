@@ -8,7 +8,7 @@ import pytest
 
 from tests.ais.client.simulated import AisCluster, holding, simulated
 from unisono import ais
-from unisono._base.errors import ClusterError, ConnectionLost, CsError, LeaseLost
+from unisono._base.errors import ClusterError, ConnectionLost, CsError, LeaseLost, UsageError
 
 ALICE = (ais.Entry(0, uid=1001),)
 SOON = 0.05
@@ -437,6 +437,35 @@ async def test_immediate_release_reports_no_error_to_the_loop(cluster: AisCluste
     async with ais.connect(cluster.user("alice")) as session, session.lock("master") as lock:
         await lock.release()
     assert not errors
+
+
+@simulated(nodes=2)
+async def test_only_the_acquiring_task_releases_a_lock(cluster: AisCluster) -> None:
+    async def lose() -> None:
+        try:
+            await lock.acquire(wait=False)
+        finally:
+            await lock.release()
+
+    async with ais.connect(cluster.user("alice")) as session:
+        lock = session.lock("master")
+        assert await asyncio.wait_for(lock.acquire(), 5)
+        with pytest.raises(UsageError, match="another thread or task"):
+            await asyncio.create_task(lose())
+        await lock.check()
+        await lock.release()
+        assert await session.lock("master").acquire(wait=False)
+
+
+@simulated(nodes=2)
+async def test_concurrent_calls_cannot_overwrite_a_grant(cluster: AisCluster) -> None:
+    async with ais.connect(cluster.user("alice")) as session, session.resource("a") as resource:
+        lock = resource.lock(shared=True)
+        first, second = await asyncio.gather(lock.acquire(), lock.acquire(), return_exceptions=True)
+        assert first is True
+        assert isinstance(second, UsageError)
+        await lock.release()
+        assert await resource.lock().acquire(wait=False)
 
 
 # -- Membership and connection loss ----------------------------------------------------------------

@@ -5,6 +5,7 @@ import select
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from queue import SimpleQueue
 
@@ -12,7 +13,7 @@ import pytest
 
 from tests.ais.client.threaded import ThreadedCluster, in_thread
 from unisono import ais
-from unisono._base.errors import ClusterError, ConnectionLost, CsError
+from unisono._base.errors import ClusterError, ConnectionLost, CsError, UsageError
 from unisono.ais import sa
 from unisono.ais.client.values import nanoseconds
 from unisono.ais.daemon.leases import Leases
@@ -163,3 +164,10 @@ def test_idle_holders_renew_their_leases_and_notice_a_hung_daemon(
     assert sa.saLckResourceUnlock(lock_id) == CsError.NOT_EXIST
     lock.release()
     sa.saLckFinalize(service)
+
+
+def test_refused_thread_cannot_release(alice: ais.blocking.Session) -> None:
+    with ThreadPoolExecutor(1) as pool, alice.lock("master") as lock:
+        assert isinstance(pool.submit(lock.acquire, wait=False).exception(), UsageError)
+        assert isinstance(pool.submit(lock.release).exception(), UsageError)
+        lock.check()

@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import select
+import threading
 import weakref
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import ContextVar
 from math import inf
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 
 from unisono._base.errors import ClusterTimeout
 from unisono._base.limits import CLIENT_UNSENT_BYTES_MAX
@@ -27,16 +28,24 @@ from unisono.engine.client.aio.clock import now
 from unisono.engine.client.aio.retry import is_try_again, retry
 from unisono.engine.client.discovery import connect_stream
 
-__all__ = ["Connection", "Mutex", "now", "open_connection"]
+__all__ = ["Call", "Connection", "Mutex", "current_owner", "now", "open_connection"]
 
 Mutex = asyncio.Lock
 _TIMER_SECONDS_MIN: Final = 0.001
 _T = TypeVar("_T")
+R = TypeVar("R")
+Call: TypeAlias = Coroutine[Any, Any, R]
 
 opener: Final[ContextVar[Callable[[Path | None], Awaitable[RawSocket]] | None]] = ContextVar(
     "unisono_ais_opener", default=None
 )
 """A replacement for `connect_ais`, which the simulator sets. It must raise the same errors."""
+
+
+def current_owner() -> object:
+    """Return the calling task or, outside of any, the thread."""
+    return (asyncio._get_running_loop() and asyncio.current_task()) or threading.current_thread()
+
 
 _awaited: Final[set[Connection]] = set()
 """Connections with waiting tasks. The loop holds tasks weakly, so this keeps both alive."""

@@ -31,9 +31,10 @@ from unisono.engine.client.sync.clock import now
 from unisono.engine.client.sync.driver import SocketDriver
 from unisono.engine.client.sync.retry import is_try_again, retry
 
-__all__ = ["Connection", "Mutex", "now", "open_connection"]
+__all__ = ["Connection", "Mutex", "current_owner", "now", "open_connection"]
 
 Mutex = threading.Lock
+current_owner = threading.current_thread
 POLL_SECONDS_MAX: Final = 1e6
 """An upper bound that keeps the timeout of poll(2) within a C int of milliseconds."""
 _T = TypeVar("_T")

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import threading
 from contextlib import suppress
 from types import TracebackType
 from typing import Self
@@ -11,7 +12,7 @@ from unisono._base.errors import ClusterError, ClusterTimeout, CsError, LeaseLos
 from unisono._base.holds import INHERITED
 from unisono._os import forks
 from unisono.ais.client.core import LockRefused
-from unisono.ais.client.sync.backend import now
+from unisono.ais.client.sync.backend import current_owner, now
 from unisono.ais.client.sync.link import Link
 from unisono.ais.client.sync.named_object import NamedObject
 from unisono.ais.client.values import nanoseconds
@@ -128,6 +129,9 @@ class Lock:
         self._handle = 0
         self._token = 0
         self._holder = forks.current()
+        self._owner: object = None
+        self._acquiring = threading.Lock()
+        """Nobody waits for it. It keeps a second request from overwriting the first one's grant."""
         self._label = resource.name.decode(errors="backslashreplace")
 
     def __enter__(self) -> Self:
@@ -146,7 +150,7 @@ class Lock:
                 raise self._lost_error(reason)
         finally:
             with suppress(ClusterError):  # already released with the connection
-                self.release()
+                self._release(self._owner)
 
     @property
     def token(self) -> int:
@@ -183,10 +187,23 @@ class Lock:
         Raises:
             ClusterTimeout: If the lock is not acquired in time.
             LockRefused: If the service declines the request, for example to avoid a deadlock.
-            UsageError: If this object is already held.
+            UsageError: If this object is already held or being acquired.
         """
-        if self._lock_id:
-            raise UsageError(f"lock {self._label!r} is already held: release it first")
+        # The owner is the caller, even if `asyncio.wait_for` runs the rest in a task of its own.
+        return self._acquire(current_owner(), wait, timeout)
+
+    def _acquire(self, owner: object, wait: bool, timeout: float | None) -> bool:
+        if not self._acquiring.acquire(blocking=False):
+            raise UsageError(f"lock {self._label!r} is already being acquired")
+        try:
+            if self._lock_id:
+                raise UsageError(f"lock {self._label!r} is already held: release it first")
+            self._owner = owner
+            return self._request(wait, timeout)
+        finally:
+            self._acquiring.release()
+
+    def _request(self, wait: bool, timeout: float | None) -> bool:
         timeout = self._timeout if timeout is None else timeout
         flags = self._flags | (0 if wait else LockFlag.NO_QUEUE)
         if self._owns_resource:
@@ -209,7 +226,19 @@ class Lock:
         return True
 
     def release(self) -> None:
-        """Release the lock. Does nothing if it is not held."""
+        """Release the lock. Does nothing if it is not held.
+
+        Raises:
+            UsageError: If another thread has acquired it. A caller that was refused therefore
+                cannot free the lock under its holder.
+        """
+        return self._release(current_owner())
+
+    def _release(self, caller: object) -> None:
+        if caller is not self._owner:
+            if self.token:
+                raise UsageError(f"lock {self._label!r} is held by another thread or task")
+            return
         lock_id, self._lock_id, self._token = self._lock_id, 0, 0
         if not lock_id:
             return
