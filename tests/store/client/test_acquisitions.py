@@ -3,9 +3,10 @@
 import asyncio
 import gc
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, ExitStack, closing, suppress
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -136,6 +137,46 @@ def test_block_that_ends_elsewhere_ends_only_an_unambiguous_acquisition(blocks: 
     scenario()
 
 
+@pytest.mark.parametrize("has_stack", [False, True])
+def test_foreign_block_does_not_end_the_threads_own(has_stack: bool) -> None:
+    """The garbage collector can close an abandoned generator in any thread."""
+
+    def rows() -> Generator[blocking.Acquisition, None, None]:
+        if has_stack:
+            with ExitStack() as stack:
+                yield stack.enter_context(lock)
+        else:
+            with lock as held:
+                yield held
+
+    with Store() as store, ThreadPoolExecutor(1) as pool:
+        lock, generator = store.connect_blocking(lease=300).lock("job", permits=2), rows()
+        theirs = pool.submit(next, generator).result()
+        with lock as ours:
+            with pytest.raises(UsageError, match="2 open blocks"):
+                generator.close()
+            ours.check()
+            assert theirs.is_held == has_stack  # only a statement knows which block it has
+        theirs.release()
+
+
+@modelled
+async def test_foreign_block_does_not_end_the_tasks_own(
+    client: ModelClient, other: ModelClient
+) -> None:
+    async def rows() -> AsyncGenerator[unisono.Acquisition, None]:
+        async with lock as held:
+            yield held
+
+    lock, generator = client.lock("job", permits=2), rows()
+    theirs = await asyncio.ensure_future(anext(generator))
+    async with lock as ours:
+        with pytest.raises(UsageError, match="2 open blocks"):
+            await generator.aclose()
+        await ours.check()
+        assert not theirs.is_held
+
+
 # -- timeouts --------------------------------------------------------------------------------------
 
 
@@ -223,6 +264,10 @@ async def watch_keys(client: ModelClient, stop: asyncio.Event) -> object:
     return [each async for each in (await client.open("keys", Dict)).watch(stop=stop)]
 
 
+async def await_watch(client: ModelClient, stop: asyncio.Event) -> object:
+    return [each async for each in await (await client.open("keys", Dict)).watch(stop=stop)]
+
+
 async def watch_holders(client: ModelClient, stop: asyncio.Event) -> object:
     return [each async for each in client.lock("free").watch(stop=stop) if each]
 
@@ -235,6 +280,7 @@ WAITS: dict[str, Wait] = {
     "reserve": reserve,
     "take": take,
     "keys": watch_keys,
+    "awaited keys": await_watch,
     "holders": watch_holders,
     "lease": lambda client, stop: client.lease.lost(stop=stop),
 }
@@ -270,6 +316,12 @@ async def test_stopped_watch_loses_no_change(client: ModelClient, other: ModelCl
     async for _ in events:
         stop.set()
     assert [each.key for each in await events.poll()] == ["b"]
+
+
+def test_blocking_watch_is_stopped_before_any_member_answers(tmp_path: Path) -> None:
+    (stop := threading.Event()).set()
+    with closing(blocking.connect(f"unix:{tmp_path}/none", timeout=1)) as cluster:
+        assert not [*cluster.open("keys", blocking.Dict).watch(stop=stop)]
 
 
 def test_blocking_candidate_withdraws_without_closing_its_connection() -> None:

@@ -8,6 +8,7 @@ queue with its lease.
 from __future__ import annotations
 
 import logging
+import sys
 import threading
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -231,6 +232,7 @@ class Lock:
         acquisition = self._prepare(waits=True)
         try:
             acquisition._exit_watch = watch_exit(self, acquisition._abort_block)
+            acquisition._frame_id = id(sys._getframe(1)) if acquisition._exit_watch else None
             if not await self._acquire(acquisition, True, self._timeout, self._stop):
                 raise Unavailable(f"lock {self._name!r} was not acquired: {STOPPED}")
             acquisition._begin_block()
@@ -239,9 +241,12 @@ class Lock:
             raise
         return acquisition
 
-    def _find_ending_block(self) -> Acquisition:
+    def _find_ending_block(self, frame_id: int) -> Acquisition:
         owner, blocks = _identify_caller(), [each for each in [*self._acquisitions] if each._block]
-        own = [each for each in blocks if each._owner is owner and not each._has_strayed]
+        # A thread that closes another's generator would otherwise end its own block instead.
+        statement = frame_id if frame_id in [each._frame_id for each in blocks] else None
+        possible = [each for each in blocks if each._frame_id == statement]
+        own = [each for each in possible if each._owner is owner and not each._has_strayed]
         if own or len(blocks) == 1:
             return (own or blocks)[-1]
         raise UsageError(
@@ -255,7 +260,7 @@ class Lock:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> Call[None]:
-        acquisition = self._find_ending_block()
+        acquisition = self._find_ending_block(id(sys._getframe(1)))
         acquisition._exit_watch = None  # only with an event loop
         return acquisition._end_block(error)
 
@@ -263,8 +268,8 @@ class Lock:
 class Acquisition:
     """One grant of a `Lock`, as returned by `async with` and `Lock.acquire`.
 
-    Any thread or task that is given this object may use and release it. It never stands for a later
-    grant of the same lock.
+    Any code that is given this object may use and release it, also in another thread. It never
+    stands for a later grant of the same lock.
 
     Nothing interrupts a blocking call or a computation when the lock is lost. Before a step outside
     the cluster, test `is_held` or call `check`. To be safe against a pause just after that, pass
@@ -288,6 +293,8 @@ class Acquisition:
         self._block: FencedBlock | None = None
         self._guard: LossGuard | None = None
         self._exit_watch: object = None
+        self._frame_id: int | None = None
+        """Identifies the frame whose `with` statement has begun the block, if there is one."""
 
     def __repr__(self) -> str:
         return f"<Acquisition of lock {self._terms.name!r} with token {self.token}>"
@@ -489,7 +496,7 @@ class Acquisition:
 
 
 def _identify_caller() -> Callable[[], Any]:
-    """Return the one weak reference to the calling task or, outside of any, to the thread."""
+    """Return a weak reference to the caller. It is the same object on every call."""
     return ref(current_owner() or threading.current_thread())
 
 

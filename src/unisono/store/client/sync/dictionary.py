@@ -174,8 +174,8 @@ class Dict(Generic[K, V]):
             after: The last revision that the caller has seen, in any process. By default, the watch
                 starts between the earlier and the later writes of this connection. The blocking
                 call waits for that; with asyncio, awaiting the watch does.
-            stop: An event that ends the iteration within 0.1 seconds. No change is lost: `poll`
-                and `revision` still work.
+            stop: An event that ends the iteration, or the wait for the start, within 0.1 seconds.
+                Once the watch has started, no change is lost: `poll` and `revision` still work.
         """
         if after is not None:
             validate_number("after", after, 0)
@@ -188,7 +188,8 @@ class Dict(Generic[K, V]):
         watch = KeyWatch(self._session, self._name, keys, after, self._make_event)
         watch._stop = check_stop(stop)
         if IS_BLOCKING:
-            _ = watch._start()
+            with suppress(Stopped):
+                _ = watch._start(stop=stop)
         return watch
 
     def mirror(self, *, max_staleness: float | timedelta = 5.0) -> DictMirror[K, V]:
