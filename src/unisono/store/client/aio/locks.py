@@ -406,7 +406,7 @@ class Acquisition:
         """Return False if the lock is still busy after `seconds`. Raises Unavailable or Stopped."""
         session = self._session
         end = inf if seconds is None else session.now() + seconds
-        wait = Wait(session.now, end, session.find_limits(None, False)[0], stop)
+        wait = WaitLimits(session.now, end, session.find_limits(None, False)[0], stop)
         try:
             while (is_granted := await self._attempt(wait)) is None:
                 pass
@@ -423,7 +423,7 @@ class Acquisition:
         self._let_go()
         return False
 
-    async def _attempt(self, wait: Wait) -> bool | None:
+    async def _attempt(self, wait: WaitLimits) -> bool | None:
         """Return whether the lock is granted, or None if the claim has ended with its lease."""
         session = self._session
         self._claim = Claim(session, self._terms, await session.hold(**wait.options))
@@ -500,7 +500,7 @@ def _identify_caller() -> Callable[[], Any]:
     return ref(current_owner() or threading.current_thread())
 
 
-class Wait(Struct, frozen=True):
+class WaitLimits(Struct, frozen=True):
     """The limits of one call of `acquire`. Times are on the lease clock."""
 
     now: Callable[[], float]
@@ -561,7 +561,7 @@ class Claim:
         self._on_release: list[Callable[[], object]] = []
         hold.key, hold.on_loss = (KIND, self._number), self._lose
 
-    async def acquire(self, wait: Wait) -> bool:
+    async def acquire(self, wait: WaitLimits) -> bool:
         """Return False if the lock stays busy. Raises LeaseLost if another claim is needed."""
         session, resumes_at = self._session, _resumes_at.get(self._session, -inf)
         self._check_terms()
@@ -611,7 +611,7 @@ class Claim:
         self.has_entered = True
         return token
 
-    async def _wait_for_grant(self, wait: Wait) -> int:
+    async def _wait_for_grant(self, wait: WaitLimits) -> int:
         """Return the token, or 0 if other holders still have the lock at the end of the wait."""
         name, key = self._terms.name, (self.hold.lease, self._number)
         if self._owner in _owners:
