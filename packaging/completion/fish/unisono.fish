@@ -224,6 +224,7 @@ complete -c unisono -n '_shtab_unisono_using auth credentials' -l admin -x -d 'l
 complete -c unisono -n '_shtab_unisono_using auth credentials' -s k -l key-file -xka "(__fish_complete_path (commandline -ct))" -d 'the cluster'"'"'s key (default: the active key of the member that this environment describes, or $UNISONO_KEY)'
 complete -c unisono -n '_shtab_unisono_using auth credentials' -s o -l output -xka "(__fish_complete_path (commandline -ct))" -d 'file to write, or - for standard output (default NAME.pem)'
 complete -c unisono -n '_shtab_unisono_using auth credentials' -l days -x -d 'days until the credentials expire (default 365)'
+complete -c unisono -n '_shtab_unisono_using auth credentials' -l single-use -d 'mark credentials that will not be renewed, such as those for one backup, so that nothing warns about their expiry; they still work any number of times until then'
 complete -c unisono -n '_shtab_unisono_using auth credentials' -l force -d 'overwrite existing credentials'
 complete -c unisono -n '_shtab_unisono_using auth credentials' -l json -d 'print the result as JSON'
 complete -c unisono -n '_shtab_unisono_using auth; and test $_shtab_unisono_npos -eq 0' -a keyring -d 'Rotate the cluster key without downtime: install the new key, switch to it with'

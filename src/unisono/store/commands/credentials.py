@@ -58,6 +58,12 @@ def parser() -> CommandParser:
         default=DAYS_DEFAULT,
         help=f"days until the credentials expire (default {DAYS_DEFAULT})",
     )
+    parser.add_argument(
+        "--single-use",
+        action="store_true",
+        help="mark credentials that will not be renewed, such as those for one backup, so that "
+        "nothing warns about their expiry; they still work any number of times until then",
+    )
     parser.add_argument("--force", action="store_true", help="overwrite existing credentials")
     parser.add_argument("--json", action="store_true", help="print the result as JSON")
     return parser
@@ -119,7 +125,9 @@ def _issue(options: argparse.Namespace) -> tuple[dict[str, object], str]:
     path = Path(options.output or f"{options.name}.pem")
     expires = datetime.now(UTC).replace(microsecond=0) + timedelta(days=options.days)
     permissions = _choose_permissions(options, path)
-    data = Authority(key).issue_client(options.name, expires, permissions)
+    data = Authority(key).issue_client(
+        options.name, expires, permissions, is_single_use=options.single_use
+    )
     if is_piped := options.output == "-":
         print(data.decode(), end="", flush=True)
     else:

@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from unisono._base.errors import ConfigError, UsageError
-from unisono.store.wire.permissions import READ_WRITE, Permissions, parse_uris
+from unisono.store.wire.permissions import READ_WRITE, SINGLE_USE_URI, Permissions, parse_uris
 
 NAME_CHARS_MAX: Final = 64
 """The upper bound of a common name in RFC 5280."""
@@ -56,11 +56,19 @@ class Authority:
         self.certificate = builder.sign(self._key, None).public_bytes(Encoding.PEM)
 
     def issue_client(
-        self, name: str, expires: datetime, permissions: Permissions = READ_WRITE
+        self,
+        name: str,
+        expires: datetime,
+        permissions: Permissions = READ_WRITE,
+        *,
+        is_single_use: bool = False,
     ) -> bytes:
-        """Return a new client's certificate, its private key and the authority's certificate."""
+        """Return a new client's certificate, its private key and the authority's certificate.
+
+        Nothing warns about the expiry of credentials for a single use. They work until then.
+        """
         check_client_name(name)
-        uris = permissions.to_uris()
+        uris = permissions.to_uris() + ([SINGLE_USE_URI] if is_single_use else [])
         return self._issue(name, ExtendedKeyUsageOID.CLIENT_AUTH, expires, *uris) + self.certificate
 
     def issue_member(self) -> bytes:

@@ -13,6 +13,8 @@ from unisono._base.limits import KIB
 
 LEVELS: Final = ("read", "write", "admin")
 URI_SCHEME: Final = "unisono:"
+SINGLE_USE_URI: Final = "urn:unisono:single-use"
+"""Marks credentials that nobody renews. Under `URI_SCHEME`, it would count as a grant."""
 URI_BYTES_MAX: Final = 8 * KIB
 """The space for the grants in one certificate, which is sent with every handshake."""
 WRITES_ALL: Final = b""
