@@ -412,7 +412,7 @@ def test_backlog_refuses_producers_but_not_the_next_task_of_a_chain(
     jobs = find_connection().open("celery/queue/celery", blocking.Queue)
     with pytest.raises(OperationalError, match="90%"):
         _ = [app.send_task("first", ["x" * 20_000]) for _ in range(100)]
-    jobs.set_limits(count := jobs.count())
+    jobs.set_limits(jobs_max=(count := jobs.count()))
     monkeypatch.setattr(store_module, "current_task", SimpleNamespace(request=Context(id="a")))
     with blocking.timeout(30):
         app.send_task("next")

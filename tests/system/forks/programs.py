@@ -250,7 +250,6 @@ async def replica(directory: str = "") -> None:
         assert not log.is_synced
         refused(partial(log.commit(b"child").send, None))
         refused(partial(log.commit().send, None))
-        refused(lambda: log.write(b"child"))
         refused(log.discard_state)
 
     state = Operations()
@@ -259,7 +258,8 @@ async def replica(directory: str = "") -> None:
             await log.commit(b"before")
             in_child()
             in_child(act)
-            pending = log.write(b"pending")
+            pending = asyncio.create_task(log.commit(b"pending"))
+            await asyncio.sleep(0)
             in_child()
             await pending
             await log.commit(b"after")

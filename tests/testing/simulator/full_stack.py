@@ -48,7 +48,7 @@ FAST_RING = RingSettings(
 def run_on_full_stack(plan: Plan, directory: Path, log: Any = lambda text: None) -> Counter[str]:
     """Run a plan and return its event counts. Raises Violation or PropertyBroken if it fails."""
     plan = plan._replace(is_durable=plan.is_durable or not plan.is_mergeable)
-    cluster = Cluster(len(HOSTS), seed=plan.seed, settings=FAST_RING, daemons=False)
+    cluster = Cluster(len(HOSTS), seed=plan.seed, _settings=FAST_RING, daemons=False)
     director = Director(
         plan, lambda: int(cluster.now * SECOND), lambda text: log(f"{cluster.now:9.4f} {text}")
     )
