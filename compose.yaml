@@ -54,6 +54,29 @@ services:
   two: {<<: *member, hostname: two, volumes: ["key:/key:ro", "two:/data"]}
   three: {<<: *member, hostname: three, volumes: ["key:/key:ro", "three:/data"]}
 
+  # Renews them every day. A member that is down may have missed a rotation or lost its volume, so
+  # this takes the first key that the cluster accepts.
+  renew:
+    <<: *application
+    depends_on: [one, two, three]
+    environment: {<<: *member-environment, UNISONO_URL: "tls://one:7001,two:7001,three:7001"}
+    working_dir: /
+    volumes: ["key:/key:ro", "credentials:/credentials", "one:/one:ro", "two:/two:ro", "three:/three:ro"]
+    command:
+      - sh
+      - -c
+      - |
+        while true; do
+          for member in one two three; do
+            export UNISONO_MEMBER_DATA_DIR=/$$member
+            unisono auth credentials renewal --read renewal/ --single-use --days 1 -o /tmp/trial.pem --force &&
+              unisono admin ready --url "$$UNISONO_URL" --credentials /tmp/trial.pem &&
+              unisono auth credentials shop -o /credentials/shop.pem --force &&
+              sleep 1d && continue 2
+          done
+          sleep 10
+        done
+
   worker: {<<: *application, command: celery -A tasks worker --concurrency 2}
   sender: {<<: *application, command: python3 send.py}
 

@@ -118,6 +118,21 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The credentials of a client of {{ $labels.instance }} expire within two weeks."
+      # The chart's ServiceMonitor sets `backup_cronjob`, and kube-state-metrics describes that CronJob. It needs a next run,
+      # which a suspended one lacks, and its last run must have succeeded. A frequent one may always be running.
+      - alert: UnisonoBackupMissing
+        expr: >-
+          count by (job, namespace, cronjob) (label_replace(up{backup_cronjob!=""}, "cronjob", "$1", "backup_cronjob", "(.+)"))
+          unless on (namespace, cronjob) (
+            kube_cronjob_next_schedule_time > time()
+            unless (kube_cronjob_status_last_schedule_time
+              unless kube_cronjob_status_last_successful_time >= kube_cronjob_status_last_schedule_time)
+          )
+          unless on (namespace, cronjob) changes(kube_cronjob_status_last_successful_time[1h]) > 0
+        for: 2h
+        labels: {severity: warning}
+        annotations:
+          summary: "A scheduled backup of {{ $labels.job }} is missing."
   - name: unisono-ring
     rules:
       - alert: UnisonoDown

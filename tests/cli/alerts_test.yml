@@ -401,3 +401,121 @@ tests:
         exp_alerts:
           - exp_labels: {job: shop, instance: a, source: ipmi, severity: warning}
             exp_annotations: {summary: "The fencing source ipmi of a fails its test."}
+  # A nightly backup succeeds.
+  - interval: 5m
+    input_series:
+      - series: up{job="web/shop", instance="shop-0", namespace="web", backup_cronjob="shop-backup"}
+        values: 1x72
+      - series: up{job="web/other", instance="other-0", namespace="web"}
+        values: 1x72
+      - series: kube_cronjob_next_schedule_time{namespace="web", cronjob="shop-backup"}
+        values: 1200x3 87600x68
+      - series: kube_cronjob_status_last_schedule_time{namespace="web", cronjob="shop-backup"}
+        values: 0x3 1200x68
+      - series: kube_cronjob_status_last_successful_time{namespace="web", cronjob="shop-backup"}
+        values: 60x5 1700x66
+    alert_rule_test:
+      - {alertname: UnisonoBackupMissing, eval_time: 135m}
+      - {alertname: UnisonoBackupMissing, eval_time: 4h}
+  # The first backup is not yet due.
+  - interval: 5m
+    input_series:
+      - series: up{job="web/shop", instance="shop-0", namespace="web", backup_cronjob="shop-backup"}
+        values: 1x72
+      - series: up{job="web/other", instance="other-0", namespace="web"}
+        values: 1x72
+      - series: kube_cronjob_next_schedule_time{namespace="web", cronjob="shop-backup"}
+        values: 87600x72
+    alert_rule_test:
+      - {alertname: UnisonoBackupMissing, eval_time: 135m}
+      - {alertname: UnisonoBackupMissing, eval_time: 4h}
+  # At every scrape, the next of many backups is running.
+  - interval: 5m
+    input_series:
+      - series: up{job="web/shop", instance="shop-0", namespace="web", backup_cronjob="shop-backup"}
+        values: 1x72
+      - series: up{job="web/other", instance="other-0", namespace="web"}
+        values: 1x72
+      - series: kube_cronjob_next_schedule_time{namespace="web", cronjob="shop-backup"}
+        values: 60+300x72
+      - series: kube_cronjob_status_last_schedule_time{namespace="web", cronjob="shop-backup"}
+        values: 0+300x72
+      - series: kube_cronjob_status_last_successful_time{namespace="web", cronjob="shop-backup"}
+        values: -10+300x72
+    alert_rule_test:
+      - {alertname: UnisonoBackupMissing, eval_time: 135m}
+      - {alertname: UnisonoBackupMissing, eval_time: 4h}
+  # A backup fails.
+  - interval: 5m
+    input_series:
+      - series: up{job="web/shop", instance="shop-0", namespace="web", backup_cronjob="shop-backup"}
+        values: 1x72
+      - series: up{job="web/other", instance="other-0", namespace="web"}
+        values: 1x72
+      - series: kube_cronjob_next_schedule_time{namespace="web", cronjob="shop-backup"}
+        values: 1200x3 87600x68
+      - series: kube_cronjob_status_last_schedule_time{namespace="web", cronjob="shop-backup"}
+        values: 0x3 1200x68
+      - series: kube_cronjob_status_last_successful_time{namespace="web", cronjob="shop-backup"}
+        values: 60x72
+    alert_rule_test:
+      - {alertname: UnisonoBackupMissing, eval_time: 135m}
+      - alertname: UnisonoBackupMissing
+        eval_time: 4h
+        exp_alerts:
+          - exp_labels: {job: web/shop, namespace: web, cronjob: shop-backup, severity: warning}
+            exp_annotations: {summary: "A scheduled backup of web/shop is missing."}
+  # The first backup fails.
+  - interval: 5m
+    input_series:
+      - series: up{job="web/shop", instance="shop-0", namespace="web", backup_cronjob="shop-backup"}
+        values: 1x72
+      - series: up{job="web/other", instance="other-0", namespace="web"}
+        values: 1x72
+      - series: kube_cronjob_next_schedule_time{namespace="web", cronjob="shop-backup"}
+        values: 1200x3 87600x68
+      - series: kube_cronjob_status_last_schedule_time{namespace="web", cronjob="shop-backup"}
+        values: _x4 1200x68
+    alert_rule_test:
+      - {alertname: UnisonoBackupMissing, eval_time: 135m}
+      - alertname: UnisonoBackupMissing
+        eval_time: 4h
+        exp_alerts:
+          - exp_labels: {job: web/shop, namespace: web, cronjob: shop-backup, severity: warning}
+            exp_annotations: {summary: "A scheduled backup of web/shop is missing."}
+  # A backup does not start.
+  - interval: 5m
+    input_series:
+      - series: up{job="web/shop", instance="shop-0", namespace="web", backup_cronjob="shop-backup"}
+        values: 1x72
+      - series: up{job="web/other", instance="other-0", namespace="web"}
+        values: 1x72
+      - series: kube_cronjob_next_schedule_time{namespace="web", cronjob="shop-backup"}
+        values: 1200x72
+      - series: kube_cronjob_status_last_schedule_time{namespace="web", cronjob="shop-backup"}
+        values: 0x72
+      - series: kube_cronjob_status_last_successful_time{namespace="web", cronjob="shop-backup"}
+        values: 60x72
+    alert_rule_test:
+      - {alertname: UnisonoBackupMissing, eval_time: 135m}
+      - alertname: UnisonoBackupMissing
+        eval_time: 4h
+        exp_alerts:
+          - exp_labels: {job: web/shop, namespace: web, cronjob: shop-backup, severity: warning}
+            exp_annotations: {summary: "A scheduled backup of web/shop is missing."}
+  # The CronJob is suspended or deleted, or kube-state-metrics is gone.
+  - interval: 5m
+    input_series:
+      - series: up{job="web/shop", instance="shop-0", namespace="web", backup_cronjob="shop-backup"}
+        values: 1x72
+      - series: up{job="web/other", instance="other-0", namespace="web"}
+        values: 1x72
+      - series: kube_cronjob_next_schedule_time{namespace="web", cronjob="shop-backup"}
+        values: 87600x3 stale
+    alert_rule_test:
+      - {alertname: UnisonoBackupMissing, eval_time: 135m}
+      - alertname: UnisonoBackupMissing
+        eval_time: 4h
+        exp_alerts:
+          - exp_labels: {job: web/shop, namespace: web, cronjob: shop-backup, severity: warning}
+            exp_annotations: {summary: "A scheduled backup of web/shop is missing."}

@@ -5,9 +5,8 @@ import subprocess
 import sys
 from datetime import UTC, datetime
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
-from common import KEY_FILE
+from common import temporary_credentials
 
 
 def run(*arguments: str | Path) -> None:
@@ -20,10 +19,8 @@ def main(url: str, keep: int) -> None:
     """Point `latest` at a new backup. Nothing is deleted unless that has been verified."""
     new = Path("unverified")
     new.unlink(missing_ok=True)
-    with TemporaryDirectory() as directory:
-        # Stored credentials would expire one day, and end the backups.
-        credentials = Path(directory, "backup.pem")
-        run("auth", "credentials", "backup", "--admin", "-k", KEY_FILE, "-o", credentials)
+    # Stored credentials would expire one day, and end the backups.
+    with temporary_credentials("backup", "--admin") as credentials:
         run("admin", "backup", new, "--url", url, "--credentials", credentials)
     run("admin", "verify", new)
     backup = new.rename(f"{datetime.now(UTC):%Y%m%dT%H%M%SZ}.backup")

@@ -1,10 +1,14 @@
-"""Access to the Kubernetes API and to the members' metrics, for the chart's other scripts."""
+"""What the chart's scripts share: the Kubernetes API, the members' metrics, and credentials."""
 
 import json
 import os
 import ssl
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
 from http.client import HTTPException
 from pathlib import Path
+from tempfile import NamedTemporaryFile
 from typing import Any, Final
 from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 
@@ -13,22 +17,41 @@ KEY_FILE: Final = "/key/key"
 TIMEOUT_SECONDS: Final = 5
 
 
-def call_api(resource: str, patch: object = None) -> Any:
-    """Read a resource in the pod's namespace, or merge `patch` into it. Raises OSError."""
+def call_api(resource: str, body: object = None, *, method: str = "PATCH") -> Any:
+    """Read a resource in the pod's namespace, or send `body` to it. Raises OSError."""
     host, port = os.environ["KUBERNETES_SERVICE_HOST"], os.environ["KUBERNETES_SERVICE_PORT"]
     server = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     namespace, token = ((ACCOUNT / name).read_text() for name in ("namespace", "token"))
     request = Request(f"https://{server}/api/v1/namespaces/{namespace}/{resource}")
     request.add_header("Authorization", f"Bearer {token}")
-    if patch is not None:
-        request.method, request.data = "PATCH", json.dumps(patch).encode()
-        request.add_header("Content-Type", "application/merge-patch+json")
+    if body is not None:
+        request.method, request.data = method, json.dumps(body).encode()
+        kind = "merge-patch+json" if method == "PATCH" else "json"
+        request.add_header("Content-Type", f"application/{kind}")
     context = ssl.create_default_context(cafile=ACCOUNT / "ca.crt")
     # Python 3.13 would reject the authorities of some clusters, which lack key identifiers.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     opener = build_opener(ProxyHandler({}), HTTPSHandler(context=context))
     with opener.open(request, timeout=6 * TIMEOUT_SECONDS) as response:
         return json.load(response)
+
+
+def issue(name: str, *options: str) -> str:
+    """Return new credentials. This needs only the key, and no member."""
+    command = ["unisono", "auth", "credentials", name, *options, "-k", KEY_FILE, "-o", "-"]
+    return subprocess.check_output(command, text=True)
+
+
+@contextmanager
+def temporary_credentials(name: str, *options: str) -> Iterator[Path]:
+    """Provide a file with credentials that last a day, and about whose expiry nothing warns."""
+    # An upgrade of the chart may keep the image of 0.5.0, which lacks the option.
+    usage = subprocess.check_output(["unisono", "auth", "credentials", "--help"], text=True)
+    mark = ["--single-use"] if "--single-use" in usage else []
+    with NamedTemporaryFile("w") as file:
+        file.write(issue(name, *options, *mark, "--days", "1"))
+        file.flush()
+        yield Path(file.name)
 
 
 def read_metrics(host: str) -> dict[str, float]:

@@ -1,19 +1,43 @@
-"""Put new credentials into each client's Secret: credentials.py RELEASE CLIENTS_AS_JSON."""
+"""Put new credentials into each client's Secret: credentials.py NAME CLIENTS_AS_JSON [URL]."""
 
 import json
 import subprocess
 import sys
 
-from common import KEY_FILE, call_api
+from common import TIMEOUT_SECONDS, call_api, issue, temporary_credentials
+
+import unisono
 
 
-def main(release: str, clients: dict[str, list[str]]) -> None:
-    """Issue credentials for each name, with its options."""
+def check_key(url: str) -> None:
+    """Exit if the members refuse the key, as they do if a rotation has left its Secret behind.
+
+    Otherwise, an unattended job would replace credentials that work with some that do not.
+    """
+    with temporary_credentials("renewal", "--read", "renewal/") as path:
+        try:
+            with unisono.connect(url, credentials=path, timeout=2 * TIMEOUT_SECONDS) as cluster:
+                cluster.ready()
+        except unisono.PermissionDenied as error:
+            sys.exit(f"Renewing nothing: put the cluster's active key into its Secret ({error})")
+        except unisono.UnisonoError as error:
+            print(f"Renewing without checking the key: {error}")
+
+
+def main(cluster: str, clients: dict[str, list[str]], url: str = "") -> None:
+    """Issue credentials for each name, with its options. One failure does not stop the rest."""
+    if url:
+        check_key(url)
+    failures = []
     for name, options in clients.items():
-        issue = ["unisono", "auth", "credentials", name, *options, "-k", KEY_FILE, "-o", "-"]
-        patch = {"stringData": {"credentials.pem": subprocess.check_output(issue, text=True)}}
-        call_api(f"secrets/{release}-client-{name}", patch)
+        try:
+            patch = {"stringData": {"credentials.pem": issue(name, *options)}}
+            call_api(f"secrets/{cluster}-client-{name}", patch)
+        except (OSError, subprocess.CalledProcessError) as error:
+            failures.append(f"Failed to renew the credentials of {name}: {error}")
+    if failures:
+        sys.exit("\n".join(failures))
 
 
 if __name__ == "__main__":
-    main(sys.argv[1], json.loads(sys.argv[2]))
+    main(sys.argv[1], json.loads(sys.argv[2]), *sys.argv[3:])

@@ -1,22 +1,100 @@
-{{/* The labels of a component. Takes the root context and the component's name. */}}
+{{/*
+The name of this chart's StatefulSet, if Helm is connected and finds one. A release may have the
+chart several times, under aliases. Version 0.5.0 did not record the alias.
+*/}}
+{{- define "unisono.installedName" -}}
+{{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
+{{- $isOurs := eq (dig "annotations" "meta.helm.sh/release-name" "" .metadata) $.Release.Name }}
+{{- $isOurs = and $isOurs (dig "annotations" "unisono/replicas" "" .metadata) }}
+{{- if and $isOurs (eq (dig "annotations" "unisono/chart" $.Chart.Name .metadata) $.Chart.Name) }}
+{{- .metadata.name }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* A dependency gets a suffix, because its parent's resources are often named after the release. */}}
+{{- define "unisono.chooseName" -}}
+{{- $installed := include "unisono.installedName" . }}
+{{- $name := .Values.fullnameOverride }}
+{{- $suffix := .Values.nameOverride }}
+{{- if not (or $name $suffix) }}
+{{- if or .Chart.IsRoot (eq $installed .Release.Name) }}
+{{- $name = .Release.Name }}
+{{- end }}
+{{- $suffix = .Chart.Name | lower | replace "_" "-" }}
+{{- end }}
+{{- if not $name }}
+{{- $name = print .Release.Name "-" $suffix }}
+{{- if gt (len $name) 40 }}
+{{- $name = print (trunc 33 $name) "-" (sha256sum $name | trunc 6) }}
+{{- end }}
+{{- end }}
+{{- if not (regexMatch "^[a-z]([a-z0-9-]{0,38}[a-z0-9])?$" $name) }}
+{{- fail (printf "the name %s must start with a letter, and have at most 40 letters, digits and hyphens: set fullnameOverride" $name) }}
+{{- end }}
+{{- if and $installed (ne $installed $name) }}
+{{- fail (printf "renaming %s to %s would replace it with an empty cluster: set fullnameOverride=%s" $installed $name $installed) }}
+{{- end }}
+{{- $name }}
+{{- end }}
+
+{{/* The cluster's name, with which all other names start. It is cached, since it takes a request. */}}
+{{- define "unisono.name" -}}
+{{- if not .unisonoName }}{{ $_ := set . "unisonoName" (include "unisono.chooseName" .) }}{{ end }}
+{{- .unisonoName }}
+{{- end }}
+
+{{/* The selector of a component, which cannot change. Takes the root context and the component. */}}
 {{- define "unisono.labels" -}}
 app.kubernetes.io/name: unisono
-app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
+app.kubernetes.io/instance: {{ include "unisono.name" (first .) | quote }}
 app.kubernetes.io/component: {{ last . }}
 {{- end }}
 
+{{/* All labels of a component. Takes the same, and further labels. Nothing overrides the selector. */}}
+{{- define "unisono.allLabels" -}}
+{{- $values := (first .).Values }}
+{{- $labels := dict }}
+{{- range list ($values.global).labels $values.commonLabels (last .) (include "unisono.labels" (initial .) | fromYaml) }}
+{{- range $key, $value := . }}{{ $_ := set $labels $key (toString $value) }}{{ end }}
+{{- end }}
+{{- toYaml $labels }}
+{{- end }}
+
+{{/* Takes the root context, a name, a component, and optionally annotations and then labels. */}}
+{{- define "unisono.metadata" -}}
+{{- $arguments := concat . (list dict dict) -}}
+name: {{ index . 1 | quote }}
+labels: {{- include "unisono.allLabels" (list (first .) (index . 2) (index $arguments 4)) | nindent 2 }}
+{{- with mergeOverwrite dict ((first .).Values.commonAnnotations | default dict) (index $arguments 3) }}
+annotations: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
+{{/* Takes the root context and a component. */}}
+{{- define "unisono.podMetadata" -}}
+{{- $values := (first .).Values }}
+{{- $own := ternary dict ($values.jobs | default dict) (eq (last .) "member") }}
+{{- $labels := mergeOverwrite dict ($values.podLabels | default dict) ($own.podLabels | default dict) -}}
+labels: {{- include "unisono.allLabels" (append . $labels) | nindent 2 }}
+{{- with mergeOverwrite dict ($values.podAnnotations | default dict) ($own.podAnnotations | default dict) }}
+annotations: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
 {{- define "unisono.keySecret" -}}
-{{ .Values.keySecret | default (print .Release.Name "-key") }}
+{{ .Values.keySecret | default (print (include "unisono.name" .) "-key") }}
 {{- end }}
 
 {{/* The headless service resolves to all members, so the URL does not depend on their number. */}}
 {{- define "unisono.url" -}}
-tls://{{ .Release.Name }}.{{ .Release.Namespace }}.svc:7001
+tls://{{ include "unisono.name" . }}.{{ .Release.Namespace }}.svc:7001
 {{- end }}
 
 {{- define "unisono.peers" -}}
+{{- $name := include "unisono.name" . }}
 {{- range $ordinal := until (int .Values.replicas) -}}
-{{ if $ordinal }},{{ end }}{{ $.Release.Name }}-{{ $ordinal }}.{{ $.Release.Name }}:7000
+{{ if $ordinal }},{{ end }}{{ $name }}-{{ $ordinal }}.{{ $name }}:7000
 {{- end }}
 {{- end }}
 
@@ -42,9 +120,11 @@ securityContext:
   {{- end }}
   # Otherwise each mount would make the rotated keys on the volume writable for the group.
   fsGroupChangePolicy: OnRootMismatch
-{{- with pick .Values "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}
-{{ toYaml . }}
+{{- $secrets := list }}
+{{- range concat (.Values.imagePullSecrets | default list) ((.Values.global).imagePullSecrets | default list) }}
+{{- $secrets = append $secrets (ternary (dict "name" .) . (kindIs "string" .)) }}
 {{- end }}
+{{ set (pick .Values "nodeSelector" "tolerations" "priorityClassName") "imagePullSecrets" (uniq $secrets) | toYaml }}
 {{- end }}
 
 {{- define "unisono.container" -}}
@@ -57,10 +137,10 @@ securityContext:
   capabilities: {drop: [ALL]}
 {{- end }}
 
+{{/* After `helm upgrade --reuse-values`, a value is missing if the previous chart did not have it. */}}
 {{- define "unisono.smallResources" -}}
-resources:
-  requests: {cpu: 10m, memory: 32Mi}
-  limits: {memory: 256Mi}
+{{- $default := fromYaml "{requests: {cpu: 10m, memory: 32Mi}, limits: {memory: 256Mi}}" -}}
+resources: {{- (.Values.jobs).resources | default $default | toYaml | nindent 2 }}
 {{- end }}
 
 {{/* The mode is 0440: a member refuses a key that every user can read. */}}
@@ -69,7 +149,7 @@ resources:
 {{- end }}
 
 {{- define "unisono.scriptsVolume" -}}
-{name: scripts, configMap: {name: {{ .Release.Name }}-scripts}}
+{name: scripts, configMap: {name: {{ include "unisono.name" . }}-scripts}}
 {{- end }}
 
 {{- define "unisono.claim" -}}

@@ -1,29 +1,23 @@
+{{- $cluster := include "unisono.name" . }}
 {{- if .Values.backup.schedule }}
-{{- $name := print .Release.Name "-backups" }}
+{{- $name := print $cluster "-backups" }}
 {{- $labels := include "unisono.labels" (list . "backups") }}
 apiVersion: v1
 kind: PersistentVolumeClaim
-metadata:
-  name: {{ $name }}
-  labels: {{- $labels | nindent 4 }}
-  annotations:
-    helm.sh/resource-policy: keep
+metadata: {{- include "unisono.metadata" (list $ $name "backups" (dict "helm.sh/resource-policy" "keep")) | nindent 2 }}
 spec: {{- include "unisono.claim" .Values.backup.storage | nindent 2 }}
 ---
 # An idle pod through which `kubectl exec` reads the backups. It also binds the claim, for which
 # `helm --wait` would otherwise wait until the first backup.
 apiVersion: apps/v1
 kind: Deployment
-metadata:
-  name: {{ $name }}
-  labels: {{- $labels | nindent 4 }}
+metadata: {{- include "unisono.metadata" (list $ $name "backups") | nindent 2 }}
 spec:
   strategy: {type: Recreate}
   selector:
     matchLabels: {{- $labels | nindent 6 }}
   template:
-    metadata:
-      labels: {{- $labels | nindent 8 }}
+    metadata: {{- include "unisono.podMetadata" (list . "backups") | nindent 6 }}
     spec:
       {{- include "unisono.pod" . | nindent 6 }}
       automountServiceAccountToken: false
@@ -41,9 +35,7 @@ spec:
 ---
 apiVersion: batch/v1
 kind: CronJob
-metadata:
-  name: {{ .Release.Name }}-backup
-  labels: {{- $labels | nindent 4 }}
+metadata: {{- include "unisono.metadata" (list $ (print $cluster "-backup") "backups") | nindent 2 }}
 spec:
   schedule: {{ .Values.backup.schedule | quote }}
   concurrencyPolicy: Forbid
@@ -52,8 +44,7 @@ spec:
       # A job that hangs would prevent all later ones.
       activeDeadlineSeconds: 3600
       template:
-        metadata:
-          labels: {{- include "unisono.labels" (list . "backup") | nindent 12 }}
+        metadata: {{- include "unisono.podMetadata" (list . "backup") | nindent 10 }}
         spec:
           {{- include "unisono.pod" . | nindent 10 }}
           automountServiceAccountToken: false
@@ -71,7 +62,7 @@ spec:
               command: [python3, /scripts/backup.py, {{ include "unisono.url" . | quote }}, {{ .Values.backup.keep | quote }}]
               workingDir: /backups
               # Verifying a backup loads its objects, as a member does.
-              resources: {{- toYaml .Values.resources | nindent 16 }}
+              resources: {{- mergeOverwrite (deepCopy (.Values.resources | default dict)) (.Values.backup.resources | default dict) | toYaml | nindent 16 }}
               volumeMounts:
                 - {name: backups, mountPath: /backups}
                 - {name: key, mountPath: /key}

@@ -1,5 +1,5 @@
-{{- $name := print .Release.Name "-check" }}
-{{- $labels := include "unisono.labels" (list . "check") }}
+{{- $cluster := include "unisono.name" . }}
+{{- $name := print $cluster "-check" }}
 {{- /*
 Argo CD runs this hook before the first sync too, when nothing of the release exists. All that the
 job needs is therefore a hook of lower weight.
@@ -8,34 +8,22 @@ job needs is therefore a hook of lower weight.
 {{- $_ := set $needed "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
 apiVersion: v1
 kind: ConfigMap
-metadata:
-  name: {{ $name }}
-  labels: {{- $labels | nindent 4 }}
-  annotations: {{- toYaml $needed | nindent 4 }}
+metadata: {{- include "unisono.metadata" (list $ $name "check" $needed) | nindent 2 }}
 data: {{- (.Files.Glob "scripts/{check,common}.py").AsConfig | nindent 2 }}
 ---
 apiVersion: v1
 kind: ServiceAccount
-metadata:
-  name: {{ $name }}
-  labels: {{- $labels | nindent 4 }}
-  annotations: {{- toYaml $needed | nindent 4 }}
+metadata: {{- include "unisono.metadata" (list $ $name "check" $needed) | nindent 2 }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
-metadata:
-  name: {{ $name }}
-  labels: {{- $labels | nindent 4 }}
-  annotations: {{- toYaml $needed | nindent 4 }}
+metadata: {{- include "unisono.metadata" (list $ $name "check" $needed) | nindent 2 }}
 rules:
   - {apiGroups: [""], resources: [pods], verbs: [list]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
-metadata:
-  name: {{ $name }}
-  labels: {{- $labels | nindent 4 }}
-  annotations: {{- toYaml $needed | nindent 4 }}
+metadata: {{- include "unisono.metadata" (list $ $name "check" $needed) | nindent 2 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }} }
 subjects:
   - {kind: ServiceAccount, name: {{ $name }} }
@@ -43,19 +31,13 @@ subjects:
 # This runs the new image, so one that cannot be pulled stops the upgrade before any member does.
 apiVersion: batch/v1
 kind: Job
-metadata:
-  name: {{ $name }}
-  labels: {{- $labels | nindent 4 }}
-  annotations:
-    helm.sh/hook: pre-upgrade,pre-rollback
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-    helm.sh/hook-output-log-policy: hook-failed
+{{- $hook := set (omit $needed "helm.sh/hook-weight") "helm.sh/hook-output-log-policy" "hook-failed" }}
+metadata: {{- include "unisono.metadata" (list $ $name "check" $hook) | nindent 2 }}
 spec:
   backoffLimit: 0
   ttlSecondsAfterFinished: 3600
   template:
-    metadata:
-      labels: {{- $labels | nindent 8 }}
+    metadata: {{- include "unisono.podMetadata" (list . "check") | nindent 6 }}
     spec:
       {{- include "unisono.pod" . | nindent 6 }}
       serviceAccountName: {{ $name }}
@@ -64,19 +46,17 @@ spec:
         - name: check
           {{- include "unisono.container" . | nindent 10 }}
           {{- include "unisono.smallResources" . | nindent 10 }}
-          command: [python3, /scripts/check.py, {{ .Release.Name | quote }}, {{ .Values.replicas | quote }}]
+          command: [python3, /scripts/check.py, {{ $cluster | quote }}, {{ .Values.replicas | quote }}]
           volumeMounts:
             - {name: scripts, mountPath: /scripts}
       volumes:
         - {name: scripts, configMap: {name: {{ $name }} }}
 {{- if .Values.admissionPolicy }}
-{{- $policy := printf "%s.%s.unisono" .Release.Name .Release.Namespace }}
+{{- $policy := printf "%s.%s.unisono" $cluster .Release.Namespace }}
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
-metadata:
-  name: {{ $policy }}
-  labels: {{- $labels | nindent 4 }}
+metadata: {{- include "unisono.metadata" (list $ $policy "check") | nindent 2 }}
 spec:
   matchConstraints:
     namespaceSelector:
@@ -86,7 +66,7 @@ spec:
         apiVersions: [v1]
         operations: [UPDATE]
         resources: [statefulsets, statefulsets/scale]
-        resourceNames: [{{ .Release.Name }}]
+        resourceNames: [{{ $cluster }}]
   validations:
     # Helm changes the annotation together with the number. A Scale has no annotations.
     - expression: >-
@@ -97,9 +77,7 @@ spec:
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
-metadata:
-  name: {{ $policy }}
-  labels: {{- $labels | nindent 4 }}
+metadata: {{- include "unisono.metadata" (list $ $policy "check") | nindent 2 }}
 spec:
   policyName: {{ $policy }}
   validationActions: [Deny]

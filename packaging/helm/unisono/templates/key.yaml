@@ -1,21 +1,65 @@
+{{- $cluster := include "unisono.name" . }}
 {{- /*
-The key is a hook rather than a part of the release, so that a rollback cannot undo a rotation and
-the volumes keep their key after `helm uninstall`. Without a connection, as in `helm template`,
-`lookup` finds nothing. No key is generated then, because each rendering would replace the last.
+A job generates the key, because Helm stores and prints whatever a template renders. The Secret is
+no part of the release, so a rollback cannot undo a rotation, and the volumes keep their key after
+`helm uninstall`. An upgrade needs the job if it adds this chart to another as a dependency.
 */}}
-{{- $name := include "unisono.keySecret" . }}
-{{- if and .Release.IsInstall (not .Values.keySecret) }}
-{{- $isConnected := lookup "v1" "Secret" .Release.Namespace "" }}
-{{- if and $isConnected (not (lookup "v1" "Secret" .Release.Namespace $name)) }}
+{{- $name := print $cluster "-keygen" }}
+{{- $isSuffixed := not (or .Chart.IsRoot .Values.nameOverride .Values.fullnameOverride) }}
+{{- if and (or $isSuffixed (not .Values.keySecret)) (not (include "unisono.installedName" .)) }}
+{{- $hook := dict "helm.sh/hook" "pre-install,pre-upgrade" "helm.sh/hook-weight" "-3" }}
+{{- $_ := set $hook "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
 apiVersion: v1
-kind: Secret
-metadata:
-  name: {{ $name }}
-  labels: {{- include "unisono.labels" (list . "key") | nindent 4 }}
-  annotations:
-    helm.sh/hook: pre-install
-    helm.sh/hook-delete-policy: hook-failed
-data:
-  key: {{ randBytes 32 | sha256sum | b64enc }}
-{{- end }}
+kind: ConfigMap
+metadata: {{- include "unisono.metadata" (list $ $name "key" $hook) | nindent 2 }}
+data: {{- (.Files.Glob "scripts/{keygen,common}.py").AsConfig | nindent 2 }}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata: {{- include "unisono.metadata" (list $ $name "key" $hook) | nindent 2 }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {{- include "unisono.metadata" (list $ $name "key" $hook) | nindent 2 }}
+rules:
+  - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list]}
+  {{- if not .Values.keySecret }}
+  - {apiGroups: [""], resources: [secrets], verbs: [create]}
+  {{- end }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata: {{- include "unisono.metadata" (list $ $name "key" $hook) | nindent 2 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }} }
+subjects:
+  - {kind: ServiceAccount, name: {{ $name }} }
+---
+apiVersion: batch/v1
+kind: Job
+{{- $hook = merge (dict "helm.sh/hook-weight" "-2" "helm.sh/hook-output-log-policy" "hook-failed") $hook }}
+metadata: {{- include "unisono.metadata" (list $ $name "key" $hook) | nindent 2 }}
+spec:
+  backoffLimit: 1
+  ttlSecondsAfterFinished: 3600
+  template:
+    metadata: {{- include "unisono.podMetadata" (list . "key") | nindent 6 }}
+    spec:
+      {{- include "unisono.pod" . | nindent 6 }}
+      serviceAccountName: {{ $name }}
+      restartPolicy: Never
+      containers:
+        - name: keygen
+          {{- include "unisono.container" . | nindent 10 }}
+          {{- include "unisono.smallResources" . | nindent 10 }}
+          {{- $secret := include "unisono.metadata" (list . (include "unisono.keySecret" .) "key") | fromYaml }}
+          command:
+            - python3
+            - /scripts/keygen.py
+            - {{ $cluster | quote }}
+            - {{ ternary .Release.Name $cluster $isSuffixed | quote }}
+            - {{ ternary "null" (toJson $secret) (not (empty .Values.keySecret)) | quote }}
+          volumeMounts:
+            - {name: scripts, mountPath: /scripts}
+      volumes:
+        - {name: scripts, configMap: {name: {{ $name }} }}
 {{- end }}

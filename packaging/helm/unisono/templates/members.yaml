@@ -1,13 +1,8 @@
-{{- $name := .Release.Name }}
-{{- if not (regexMatch "^[a-z][a-z0-9-]{0,39}$" $name) }}
-{{- fail "the release's name must start with a letter, and have at most 40 letters, digits and hyphens" }}
-{{- end }}
+{{- $name := include "unisono.name" . }}
 {{- $labels := include "unisono.labels" (list . "member") }}
 apiVersion: v1
 kind: Service
-metadata:
-  name: {{ $name }}
-  labels: {{- $labels | nindent 4 }}
+metadata: {{- include "unisono.metadata" (list $ $name "member") | nindent 2 }}
 spec:
   clusterIP: None
   # The members must find each other before they can be ready.
@@ -19,16 +14,12 @@ spec:
 ---
 apiVersion: v1
 kind: ConfigMap
-metadata:
-  name: {{ $name }}-scripts
-  labels: {{- $labels | nindent 4 }}
+metadata: {{- include "unisono.metadata" (list $ (print $name "-scripts") "member") | nindent 2 }}
 data: {{- (.Files.Glob "scripts/*.py").AsConfig | nindent 2 }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
-metadata:
-  name: {{ $name }}
-  labels: {{- $labels | nindent 4 }}
+metadata: {{- include "unisono.metadata" (list $ $name "member") | nindent 2 }}
 spec:
   maxUnavailable: 1
   selector:
@@ -36,11 +27,8 @@ spec:
 ---
 apiVersion: apps/v1
 kind: StatefulSet
-metadata:
-  name: {{ $name }}
-  labels: {{- $labels | nindent 4 }}
-  annotations:
-    unisono/replicas: {{ .Values.replicas | quote }}
+{{- $annotations := dict "unisono/replicas" (toString .Values.replicas) "unisono/chart" .Chart.Name }}
+metadata: {{- include "unisono.metadata" (list $ $name "member" $annotations) | nindent 2 }}
 spec:
   serviceName: {{ $name }}
   replicas: {{ .Values.replicas }}
@@ -49,8 +37,7 @@ spec:
   selector:
     matchLabels: {{- $labels | nindent 6 }}
   template:
-    metadata:
-      labels: {{- $labels | nindent 8 }}
+    metadata: {{- include "unisono.podMetadata" (list . "member") | nindent 6 }}
     spec:
       {{- include "unisono.pod" . | nindent 6 }}
       automountServiceAccountToken: false
