@@ -97,26 +97,30 @@ def test_optional_resources_follow_the_values() -> None:
 
 
 @pytest.mark.long
-def test_check_can_run_before_the_release_exists() -> None:
+@pytest.mark.parametrize(("script", "first", "last"), [("check", -1, 0), ("keygen", -3, -2)])
+def test_hook_can_run_before_the_release_exists(script: str, first: int, last: int) -> None:
     """Argo CD runs the hooks of an upgrade before its first sync."""
     weights, hooks = {}, {}
     for each in render():
         annotations = each["metadata"].get("annotations", {})
         if "pre-upgrade" in annotations.get("helm.sh/hook", ""):
+            assert each["metadata"]["name"] in {"shop-check", "shop-keygen"}
+            if each["metadata"]["name"] != f"shop-{script}":
+                continue
             hooks[each["kind"]] = each
             weights[each["kind"]] = int(annotations.get("helm.sh/hook-weight", 0))
     assert weights == {
-        "ConfigMap": -1,
-        "ServiceAccount": -1,
-        "Role": -1,
-        "RoleBinding": -1,
-        "Job": 0,
+        "ConfigMap": first,
+        "ServiceAccount": first,
+        "Role": first,
+        "RoleBinding": first,
+        "Job": last,
     }
     (pod,) = find_pods(hooks["Job"])
     assert pod["serviceAccountName"] == hooks["ServiceAccount"]["metadata"]["name"]
     (volume,) = pod["volumes"]
     assert volume["configMap"]["name"] == hooks["ConfigMap"]["metadata"]["name"]
-    assert hooks["ConfigMap"]["data"].keys() == {"check.py", "common.py"}
+    assert hooks["ConfigMap"]["data"].keys() == {f"{script}.py", "common.py"}
 
 
 @pytest.mark.long

@@ -130,6 +130,27 @@ def test_data_outlives_the_containers(project: Project) -> None:
     project.wait_for_new_results()
 
 
+def test_running_clients_get_new_credentials_without_the_first_member(project: Project) -> None:
+    """After the rotation, only the volumes of `two` and `three` have the active key."""
+
+    def renew() -> None:
+        read = "worker", "cat", "/credentials/shop.pem"
+        before = project.exec(*read)
+        project.compose("restart", "--no-deps", "renew")
+        wait_until(lambda: project.exec(*read) != before, SECONDS_MAX, pause=1)
+
+    keyring = "unisono", "auth", "keyring"
+    project.exec("one", *keyring, "install", "-", stdin=b"0123456789abcdef" * 4)
+    project.exec("one", *keyring, "use")
+    renew()
+    project.host.wait_for(*COMPOSE, "exec", "-T", "one", *keyring, "remove", seconds=SECONDS_MAX)
+    project.compose("stop", "one")
+    project.compose("run", "--rm", "--no-deps", "one", "find", "/data", "-mindepth", "1", "-delete")
+    renew()
+    project.exec("worker", "unisono", "data", "set", "config", "colour", "green")
+    project.wait_for_new_results()
+
+
 def test_credentials_follow_a_rotated_key(project: Project) -> None:
     """The volume still holds the first key, with which `setup` must no longer sign."""
     keyring = "unisono", "auth", "keyring"
