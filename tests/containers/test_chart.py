@@ -30,17 +30,19 @@ VALUES: Final = ["", "replicas=1,admissionPolicy=false,clients.app=null,user=nul
 RESTRICTED_VOLUMES: Final = {"configMap", "emptyDir", "persistentVolumeClaim", "secret"}
 
 
-def helm(*arguments: object, values: str = "") -> subprocess.CompletedProcess[str]:
+def helm(
+    *arguments: object, values: str = "", chart: Path = CHART
+) -> subprocess.CompletedProcess[str]:
     program = shutil.which("helm", path=f"{Path(sys.executable).parent}:{os.environ['PATH']}")
     if program is None:
         assert not os.environ.get("CI"), "CI must check the chart, but `make setup` found no Helm"
         pytest.skip("needs helm on PATH, or micromamba for `make setup` to install it")
-    command = [program, *map(str, arguments), CHART, "--set=image=unisono:dev", f"--set={values}"]
+    command = [program, *map(str, arguments), chart, "--set=image=unisono:dev", f"--set={values}"]
     return subprocess.run(command, capture_output=True, text=True)
 
 
-def render(values: str = "") -> list[dict[str, Any]]:
-    result = helm("template", "shop", values=values)
+def render(values: str = "", chart: Path = CHART) -> list[dict[str, Any]]:
+    result = helm("template", "shop", values=values, chart=chart)
     assert result.returncode == 0, result.stderr
     return [*filter(None, yaml.safe_load_all(result.stdout))]
 

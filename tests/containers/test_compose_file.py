@@ -40,6 +40,14 @@ def test_application_gets_the_members_addresses_but_not_their_key(services: dict
         assert not {"key", *MEMBERS} & {*mounts(services[name]).values()}
 
 
+def test_renewal_issues_what_the_application_reads(services: dict[str, Any]) -> None:
+    renew, application = services["renew"], services["worker"]["environment"]
+    assert renew["environment"]["UNISONO_URL"] == application["UNISONO_URL"]
+    assert f"-o {application['UNISONO_CREDENTIALS']} --force" in renew["command"][-1]
+    assert mounts(renew) == {f"/{each}": each for each in ("key", "credentials", *MEMBERS)}
+    assert renew["restart"] == "unless-stopped"
+
+
 def test_image_is_never_pulled(services: dict[str, Any]) -> None:
     """Anyone could publish an image under its name."""
     assert {service["pull_policy"] for service in services.values()} == {"never"}

@@ -15,6 +15,8 @@ from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 KEY_FILE: Final = "/key/key"
 TIMEOUT_SECONDS: Final = 5
+CONNECT_SECONDS: Final = 20
+"""Enough to get past the address of a lost node, which stays in DNS."""
 
 
 def call_api(resource: str, body: object = None, *, method: str = "PATCH") -> Any:

@@ -4,9 +4,9 @@ import json
 import subprocess
 import sys
 
-from common import TIMEOUT_SECONDS, call_api, issue, temporary_credentials
+from common import CONNECT_SECONDS, call_api, issue, temporary_credentials
 
-import unisono
+from unisono import PermissionDenied, UnisonoError, blocking
 
 
 def check_key(url: str) -> None:
@@ -16,11 +16,11 @@ def check_key(url: str) -> None:
     """
     with temporary_credentials("renewal", "--read", "renewal/") as path:
         try:
-            with unisono.connect(url, credentials=path, timeout=2 * TIMEOUT_SECONDS) as cluster:
+            with blocking.connect(url, credentials=path, timeout=CONNECT_SECONDS) as cluster:
                 cluster.ready()
-        except unisono.PermissionDenied as error:
+        except PermissionDenied as error:
             sys.exit(f"Renewing nothing: put the cluster's active key into its Secret ({error})")
-        except unisono.UnisonoError as error:
+        except UnisonoError as error:
             print(f"Renewing without checking the key: {error}")
 
 
