@@ -124,3 +124,18 @@ def test_values_that_an_older_release_lacks_have_the_same_defaults(tmp_path: Pat
     (chart / "values.yaml").write_text(json.dumps(values))
     for each in ("", "backup.schedule=@daily,networkPolicy.enabled=true"):
         assert render(each, chart) == render(each)
+
+
+def test_installed_cluster_keeps_its_name(tmp_path: Path) -> None:
+    """A constant stands in for `lookup`: the StatefulSet of a dependency that 0.5.0 installed."""
+    parent = write_parent(tmp_path, "unisono")
+    annotations = {"meta.helm.sh/release-name": "shop", "unisono/replicas": "3"}
+    found = json.dumps({"items": [{"metadata": {"name": "shop", "annotations": annotations}}]})
+    helpers = parent / "charts" / "unisono" / "templates" / "_helpers.tpl"
+    lookup = 'lookup "apps/v1" "StatefulSet" .Release.Namespace ""'
+    helpers.write_text(helpers.read_text().replace(lookup, f"fromJson `{found}`"))
+    resources = render(chart=parent)
+    assert find_spec(resources, "StatefulSet")["serviceName"] == "shop"
+    assert "shop-keygen" not in {each["metadata"]["name"] for each in resources}
+    renamed = helm("template", "shop", values="unisono.nameOverride=db", chart=parent)
+    assert renamed.returncode and "set fullnameOverride=shop" in renamed.stderr
