@@ -113,11 +113,11 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} keeps counting {{ $labels.event }}."
       - alert: UnisonoCredentialsExpiring
-        expr: unisono_store_credentials_expiry_seconds < 14 * 86400
+        expr: unisono_store_credentials_expiry_seconds < 30 * 86400
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The credentials of a client of {{ $labels.instance }} expire within two weeks."
+          summary: "A client of {{ $labels.instance }} has credentials that expire within 30 days, or have expired."
       # The chart's ServiceMonitor sets `backup_cronjob`, and kube-state-metrics describes that CronJob. It needs a next run,
       # which a suspended one lacks, and its last run must have succeeded. A frequent one may always be running.
       - alert: UnisonoBackupMissing

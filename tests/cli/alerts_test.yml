@@ -246,14 +246,14 @@ tests:
   - interval: 1m
     input_series:
       - series: unisono_store_credentials_expiry_seconds{job="shop", instance="a"}
-        values: 1300000x19 1200000x40
+        values: 2600000x19 2500000x10 -60x30
     alert_rule_test:
       - {alertname: UnisonoCredentialsExpiring, eval_time: 19m}
       - alertname: UnisonoCredentialsExpiring
         eval_time: 40m
         exp_alerts:
           - exp_labels: {job: shop, instance: a, severity: warning}
-            exp_annotations: {summary: "The credentials of a client of a expire within two weeks."}
+            exp_annotations: {summary: "A client of a has credentials that expire within 30 days, or have expired."}
   - interval: 1m
     input_series:
       - series: unisono_up{job="shop", instance="a"}

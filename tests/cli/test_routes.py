@@ -56,6 +56,7 @@ ROWS = (
     Row("admin delete-object missing --yes WAIT", 1, 1, 1, 1, 1),
     Row("admin quota WAIT", 0, 1, 1, 1, 0),
     Row("admin revoke revoked WAIT", 0, 1, 1, 1, 1),
+    Row("admin dismiss retired WAIT", 0, 1, 1, 1, 1),
     Row("admin revocations WAIT", 0, 1, 1, 1, 1),
     Row("admin backup FILE WAIT", 0, 1, 1, 1, 1),
     Row("admin backup FILE --offline WAIT", 0, 0, 1, 1, 1, needs_socket=True),

@@ -94,6 +94,7 @@ REQUESTS: Final = {
     "revocations": AdminRequest(),
     "revoke": AdminRequest(tuple[str]),
     "unrevoke": AdminRequest(tuple[str]),
+    "dismiss": AdminRequest(tuple[str]),
 }
 """The methods of `StoreAdmin` that clients and the control socket may call."""
 

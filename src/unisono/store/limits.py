@@ -54,6 +54,9 @@ QUOTA_BYTES_MAX: Final = 2**50
 REVOCATIONS_MAX: Final = 4_096
 REVOCATION_BYTES_MAX: Final = 320
 """A common name of any 64 characters, a colon and a 20-byte serial number in hexadecimal fit."""
+EXPIRIES_MAX: Final = 1_024
+"""The number of client names for which the cluster remembers when their credentials expire."""
+EXPIRY_WARNING_SECONDS: Final = 30 * 86_400
 KNOWN_KEYS_MAX: Final = 256
 """The number of cluster keys that a restore recognises. Each rotation adds one."""
 TABLE_BYTES_MIN: Final = 2 * MIB

@@ -60,7 +60,8 @@ def _client_events(store: Overview) -> dict[str, float]:
 
 
 def _first_expiry(store: Overview) -> float | None:
-    remaining = (each.expires_in_seconds for each in store.connected_clients)
+    remaining = [each.expires_in_seconds for each in store.connected_clients]
+    remaining += store.credentials_expire_in_seconds.values()
     return min((seconds for seconds in remaining if seconds is not None), default=None)
 
 
@@ -150,7 +151,7 @@ _READERS: Final[dict[Family, _Reader]] = {
         Kind.COUNTER, "client_events_total",
         "Clients and requests that were refused, throttled or disconnected.", "event",
     ): _client_events,
-    _gauge("credentials_expiry_seconds", "Time until a connected client's credentials expire."):
+    _gauge("credentials_expiry_seconds", "Time until the first client's credentials expire."):
         _first_expiry,
     _gauge("keys", "Cluster keys that the member accepts; more than 1 during a rotation."):
         lambda store: len(store.keys),

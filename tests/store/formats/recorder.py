@@ -37,6 +37,7 @@ from unisono.replication.protocol.storage import SnapshotHeader
 from unisono.replication.protocol.transfer import Trailer
 from unisono.replication.storage import records
 from unisono.replication.storage.maintenance import read_log
+from unisono.store.server.clients import Principal
 from unisono.store.state import catalog as catalog_module
 from unisono.store.state import operations
 from unisono.store.state.catalog import FORMAT, Catalog, CatalogHeader
@@ -46,6 +47,7 @@ from unisono.store.state.object_table import BUILTIN_TYPES, ObjectRecord
 from unisono.store.wire import messages as client_messages
 from unisono.store.wire import payloads
 from unisono.store.wire.keys import encode_key
+from unisono.store.wire.permissions import READ_WRITE
 from unisono.store.wire.plain_values import encode_plain
 from unisono.testing import Cluster
 
@@ -183,6 +185,10 @@ async def _use_cluster(members: Members) -> None:
     members.start()
     await members.wait_until_synced()
     members.kill(3)
+    for name in "web", "retired":
+        seen = Principal(name, READ_WRITE, "host", expiry_ns=2**62, certificate=f"{name}:1f")
+        members.gateways[1].member.client_expiry.on_connected(seen)
+    await members.nodes[1].admin.dismiss("retired")
     async with unisono.connect(f"tls://{members.addresses[0]}") as client, client.lock("lock"):
         await (await client.open("dict", Dict)).update(CONTENTS["dict"])
         await (await client.open("set", Set)).add("member")

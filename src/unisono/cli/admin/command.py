@@ -74,6 +74,7 @@ _OPERANDS: Final = {
     "object": ("OBJECT", "name of the object"),
     "name": ("NAME", "name of the member, as `members` prints it"),
     "holder": ("NAME", "name in the client's credentials, or an entry of `revocations`"),
+    "retired": ("NAME", "name in the client's credentials"),
     "old": ("OLD", "name of the voter to remove"),
     "new": ("NEW", "name of the running member that takes its place"),
 }
@@ -86,6 +87,7 @@ _VERBS: Final = {
     "quota": ("show or change the memory quota of the objects", "member", "set timeout"),
     "revoke": ("refuse a client's credentials", "member holder", "only undo timeout"),
     "revocations": ("list the revoked credentials", "member", "import timeout"),
+    "dismiss": ("stop warning about a retired client's credentials", "member retired", "timeout"),
     "verify": ("check all checksums and replay the log", "path", ""),
     "backup": ("write a backup, even while the member runs", "member file", "offline timeout"),
     "restore": (
@@ -464,6 +466,14 @@ def _revoke(options: Namespace) -> _Outcome:
     return _list_revocations(options)
 
 
+def _dismiss(options: Namespace) -> _Outcome:
+    was_known = request(options, "dismiss", (options.retired,), bool)
+    text = "is dismissed, unless it is still in use" if was_known else "is not a remembered client"
+    return _Outcome(
+        {"name": options.retired, "dismissed": was_known}, [f"{options.retired} {text}"]
+    )
+
+
 def _revocations(options: Namespace) -> _Outcome:
     if options.source:
         with storage_errors("read", options.source):
@@ -513,6 +523,7 @@ _HANDLERS: Final[dict[str, Callable[[Namespace], _Outcome]]] = {
     "quota": _quota,
     "revoke": _revoke,
     "revocations": _revocations,
+    "dismiss": _dismiss,
     "verify": _verify,
     "backup": _backup,
     "restore": _restore,

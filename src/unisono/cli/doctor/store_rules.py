@@ -8,7 +8,7 @@ from unisono.cli.doctor.report import Cause, Finding
 from unisono.cli.health import format_duration
 from unisono.replication.protocol.pair import BOTH_WROTE
 from unisono.replication.status import StoreWait
-from unisono.store.limits import PRODUCER_PERCENT_MAX
+from unisono.store.limits import EXPIRY_WARNING_SECONDS, PRODUCER_PERCENT_MAX
 from unisono.store.server.admin.overview import STALL_SECONDS, Overview
 
 BUDGET_SHARE_MAX: Final = 0.8
@@ -18,7 +18,6 @@ GIB: Final = 1024 * MIB
 SLOW_SECONDS: Final = 0.5
 SAMPLES_MIN: Final = 3
 """Fewer measurements say too little about the usual latency."""
-EXPIRY_WARNING_SECONDS: Final = 14 * 86_400
 _CHECK_DISK: Final = "Check the disk of its data directory with `df` and `iostat -x 1`"
 _CHECK_VOTERS: Final = "Check the voters' disks, CPU load and network"
 _DELETE: Final = "Find the largest objects with `unisono admin objects` and delete data"
@@ -142,12 +141,20 @@ def find_risks(store: Overview) -> Iterator[Finding]:
     for reason in store.mismatches:
         remedy = "Stop that process, or give it the cluster's release and the right data directory"
         yield Finding(f"A running member is left out: {reason}", remedy, Cause.MEMBER_REFUSED)
+    # A connection may still use older credentials than the latest ones of its name.
+    clients = {f"{x.name} on {x.host}": x.expires_in_seconds for x in store.connected_clients[::-1]}
+    absent = store.credentials_expire_in_seconds.copy()
     for each in store.connected_clients:
-        if (seconds := each.expires_in_seconds) is not None and seconds < EXPIRY_WARNING_SECONDS:
+        if each.expires_in_seconds is not None:
+            absent.pop(each.name, None)
+    for client, seconds in (absent | clients).items():
+        if seconds is not None and seconds < EXPIRY_WARNING_SECONDS:
+            span = format_duration(abs(seconds))
+            state = f"expire in {span}" if seconds > 0 else f"expired {span} ago"
             yield Finding(
-                f"The credentials of {each.name} on {each.host} expire in "
-                f"{format_duration(max(seconds, 0))}",
-                "Replace its file with one from `unisono auth credentials`",
+                f"The credentials of {client} {state}",
+                "Replace its file with one from `unisono auth credentials`. If the client has been "
+                "retired, run `unisono admin dismiss NAME`",
                 Cause.CREDENTIALS,
             )
 

@@ -138,8 +138,14 @@ def find_outage(client: "Cluster | BlockingCluster", error: Exception) -> "Store
 
 @contextmanager
 def _silence_library() -> Iterator[None]:
-    """Hide the client's log, because the final message gives the reason for a failure."""
-    logger, silence = logging.getLogger("unisono"), logging.NullHandler()
+    """Hide the client's log, because the final message gives the reason for a failure.
+
+    The warning about credentials that expire is shown, since it comes before any failure.
+    """
+    from unisono.store.client.remote.dial import EXPIRY_WARNING_START
+
+    logger, silence = logging.getLogger("unisono"), logging.StreamHandler()
+    silence.addFilter(lambda record: record.getMessage().startswith(EXPIRY_WARNING_START))
     logger.addHandler(silence)
     try:
         yield

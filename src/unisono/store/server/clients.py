@@ -37,19 +37,11 @@ class Principal(NamedTuple):
     """The fingerprint of the cluster key that has signed its certificate, if any."""
     certificate: str = ""
     """`NAME:SERIAL` from its certificate, by which it is revoked. A local client has none."""
+    is_single_use: bool = False
+    """Whether its certificate is not meant to be renewed."""
 
     def __str__(self) -> str:
         return f"{self.name} on {self.host}"
-
-
-class ClientInfo(NamedTuple):
-    """The connections to one member that have the same credentials and host."""
-
-    name: str
-    host: str
-    connections: int
-    permissions: str
-    expiry_ns: int | None
 
 
 def name_certificate(common_name: str) -> str:

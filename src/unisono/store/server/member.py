@@ -10,7 +10,7 @@ read: `LeaseExpiry` and `KeyExpiry` turn deadlines into entries of the log. Like
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
@@ -43,7 +43,8 @@ from unisono.replication.store import open_store
 from unisono.store.limits import PRODUCER_PERCENT_MAX, REMOTE_LEASE_SECONDS_MAX
 from unisono.store.server.admin.live import StoreAdmin
 from unisono.store.server.audit import Audit
-from unisono.store.server.clients import ClientInfo
+from unisono.store.server.client_expiry import ClientExpiry
+from unisono.store.server.clients import Principal
 from unisono.store.server.key_expiry import KeyExpiry
 from unisono.store.server.keyring import Keyring, check_restored_keys, digest_key
 from unisono.store.server.lease_expiry import LeaseExpiry, Renewals
@@ -120,8 +121,8 @@ class Frontend(Protocol):
     def count_clients(self) -> dict[str, int]:
         """Return the number of connections, and counters of what has happened to clients."""
 
-    def list_clients(self) -> list[ClientInfo]:
-        """Return the connected clients, sorted by name and host."""
+    def list_clients(self) -> Mapping[Principal, int]:
+        """Return the number of connections that have the same credentials and host."""
 
 
 class Member:
@@ -178,11 +179,13 @@ class Member:
         self.expiry = LeaseExpiry(self.driver, self.catalog, self.lease_seconds * _SESSION_SHARE)
         self.renewals = Renewals(self.driver, self.catalog.leases)
         self.key_expiry = KeyExpiry(self.driver, self.catalog)
+        self.client_expiry = ClientExpiry(self.driver, self.catalog, keyring, self.list_clients)
         self.admin = StoreAdmin(
             self.driver,
             self.log_name,
             self.catalog,
             keyring,
+            self.client_expiry,
             complete_status=self.complete_status,
             read_blackbox=read_blackbox,
         )
@@ -249,6 +252,7 @@ class Member:
             self._end_reason = reason
             self.expiry.close()
             self.audit.close()
+            self.client_expiry.timer.cancel()
             self._on_status()
 
     async def close(self) -> None:
@@ -346,6 +350,7 @@ class Member:
                 if type(effect) is effects.StateReplaced:
                     self.key_expiry.on_restored()
                 self.expiry.on_reset()
+                self._loop.call_soon(self.client_expiry.review)  # the level may have risen
                 self._expel_revoked()
                 for topic in [*self.changes.topics]:
                     self.changes.wake(topic)
@@ -461,6 +466,7 @@ class Member:
             self.key_expiry.on_synced()
             self.capacity.wake()
             self.log_keys()
+            self._loop.call_soon(self.client_expiry.review)
         self._schedule_warning()
 
     def _on_status(self) -> None:
@@ -508,9 +514,9 @@ class Member:
         """Return the counters of the clients in other processes, if the member serves any."""
         return next((each.count_clients() for each in self._gateways if each.is_public), {})
 
-    def list_clients(self) -> list[ClientInfo]:
-        """Return the connected clients in other processes, sorted by name and host."""
-        return next((each.list_clients() for each in self._gateways if each.is_public), [])
+    def list_clients(self) -> Mapping[Principal, int]:
+        """Return the connected clients in other processes, and their numbers of connections."""
+        return next((each.list_clients() for each in self._gateways if each.is_public), {})
 
 
 class _Restore:

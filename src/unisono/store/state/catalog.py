@@ -49,6 +49,7 @@ from unisono.store.state.effects import (
     ViewApplied,
     Wake,
 )
+from unisono.store.state.expiries import EXPIRIES_LEVEL, Expiries, merge_expiries
 from unisono.store.state.job_queue import QueueState
 from unisono.store.state.lease_records import LeaseRecord, Outcome, decode_lease
 from unisono.store.state.leases import LOCK_TABLE, LeaseTable, check_seconds
@@ -66,11 +67,13 @@ from unisono.store.state.operations import (
     ClientWrite,
     Connect,
     Delete,
+    DismissClient,
     EndDelay,
     Evict,
     Expire,
     LeaseCheckpoint,
     Maintenance,
+    RememberClients,
     Renewal,
     Revoke,
     SetQuota,
@@ -94,6 +97,7 @@ FORMAT: Final = 2
 _HEADER_TAG: Final = b"H"
 _LOCKS_TAG: Final = b"L"
 _LEASE_TAG: Final = b"E"
+_EXPIRIES_TAG: Final = b"X"
 _HISTORY_SHARE: Final = 8
 """The watch histories get this fraction of the budget, in addition to it."""
 _HISTORIES_DROPPED_MAX: Final = 8
@@ -156,6 +160,7 @@ class Catalog:
         """The operator's limit for `used_bytes`."""
         self.capacities = Capacities()
         self.revocations = Revocations()
+        self.expiries: Expiries = {}
         self._limit_tables()
         self.floor = 0
         """A number above every revision and ID that a deleted object has used.
@@ -174,6 +179,7 @@ class Catalog:
         """Return the most that a snapshot would take, including what is outside the budget."""
         tables = self.leases.measure() + self.locks.size_bytes
         tables += len(self.revocations.entries) * limits.REVOCATION_BYTES_MAX
+        tables += len(self.expiries) * 2 * limits.REVOCATION_BYTES_MAX
         return self.used_bytes + self.objects.history_bytes + tables
 
     def _limit_tables(self) -> None:
@@ -246,6 +252,12 @@ class Catalog:
                 self._effects.append(ClientRevoked())
             case AddKey(digest):
                 self.revocations.add_key(digest)
+            case RememberClients() | DismissClient() if self.level < EXPIRIES_LEVEL:
+                raise WireError("older members do not know this operation")
+            case RememberClients(seen, keys):
+                self.expiries = merge_expiries(self.expiries, seen, keys, self.revocations)
+            case DismissClient(client):
+                self.expiries.pop(client, None)
             case Capacity():
                 self.capacities.add(operation)
                 self._limit_tables()
@@ -634,6 +646,7 @@ class Catalog:
         )
         return chain(
             [_HEADER_TAG + msgpack.encode(header)],
+            [_EXPIRIES_TAG + msgpack.encode(self.expiries)] if self.expiries else [],
             self.objects.snapshot(),
             (_LEASE_TAG + record for record in self.leases.snapshot()),
             (_LOCKS_TAG + record for record in self.locks.snapshot()),
@@ -655,7 +668,7 @@ class Catalog:
         self.objects = snapshot.objects.finish()
         self.objects.history_growth = header.history_growth
         self.capacities, self.last_job = header.capacities, header.last_job
-        self.revocations = header.revocations
+        self.revocations, self.expiries = header.revocations, snapshot.expiries
         self._limit_tables()
 
     # -- invariants --------------------------------------------------------------------------------
@@ -775,6 +788,7 @@ class CatalogReceiver:
         self.objects = ObjectLoader(catalog.leases)
         self.leases: list[LeaseRecord] = []
         self.locks: list[Row] = []
+        self.expiries: Expiries = {}
 
     def add(self, record: bytes) -> None:
         """Add the next record. Raises WireError if it is malformed."""
@@ -787,6 +801,8 @@ class CatalogReceiver:
                 self.leases.append(decode_lease(record[1:]))
             elif tag == _LOCKS_TAG:
                 self.locks += decode_rows(record[1:])
+            elif tag == _EXPIRIES_TAG:
+                self.expiries = msgpack.decode(record[1:], type=Expiries)
             else:
                 self.objects.add(record)
         except (DecodeError, UnicodeDecodeError) as error:

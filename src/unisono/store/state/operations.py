@@ -47,6 +47,37 @@ class AddKey(_Record, frozen=True, tag=15):
     digest: str
 
 
+class SeenCertificate(_Record, frozen=True):
+    """A certificate with which a client has connected."""
+
+    certificate: str
+    """`NAME:SERIAL`."""
+    expiry: int
+    """In seconds since the epoch. The year 9999 would overflow in nanoseconds."""
+    key: str
+    """The fingerprint of the cluster key that has signed it, if any."""
+
+    @property
+    def name(self) -> str:
+        """The client's name."""
+        return self.certificate.rpartition(":")[0]
+
+
+class RememberClients(_Record, frozen=True, tag=16):
+    """Add certificates to the catalog's `expiries`. This needs format level 5."""
+
+    certificates: tuple[SeenCertificate, ...]
+    keys: tuple[str, ...]
+    """The fingerprints of the keys that the member accepts."""
+
+
+class DismissClient(_Record, frozen=True, tag=17):
+    """Remove a name from the catalog's `expiries`. This needs format level 5."""
+
+    name: str
+    certificate: str = ""
+
+
 class Capacity(_Record, frozen=True, tag=13):
     """Report the size of the objects that a member can hold."""
 
@@ -145,6 +176,8 @@ Maintenance: TypeAlias = (
     | SetQuota
     | Revoke
     | AddKey
+    | RememberClients
+    | DismissClient
     | Capacity
     | Delete
 )

@@ -6,6 +6,7 @@ sent records without data, such as key updates, and so could hold the event loop
 
 from __future__ import annotations
 
+import base64
 import os
 import re
 import socket
@@ -13,6 +14,7 @@ import ssl
 import stat
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from datetime import datetime
 from functools import cached_property, lru_cache
 from math import inf
 from pathlib import Path
@@ -28,6 +30,7 @@ from unisono._os.trusted_path import (
     is_read_only,
 )
 from unisono.store.wire.messages import Rejected
+from unisono.store.wire.permissions import SINGLE_USE_URI
 
 if TYPE_CHECKING:
     from unisono._base.ids import Buffer
@@ -42,6 +45,8 @@ WRITE_BYTES: Final = 64 * KIB
 _SIMPLE_HELLO_BYTES_MAX: Final = 4 * KIB
 """Twice the size of a ClientHello with a post-quantum key share."""
 SEND_FLAGS: Final = getattr(socket, "MSG_NOSIGNAL", 0)
+_VALIDITY: Final = re.compile(rb"\x17\x0d\d{12}Z(?:\x17\x0d(\d{12}Z)|\x18\x0f)")
+"""Two times in DER. The second one is captured if it is before 2050 (RFC 5280, section 4.1.2.5)."""
 
 
 class TlsStream:
@@ -258,6 +263,22 @@ def load_credentials(path: str | os.PathLike[str]) -> ssl.SSLContext:
         message = f"cannot read the credentials file {os.fspath(path)}: {error.strerror}"
         raise ConfigError(message) from error
     return context
+
+
+def read_expiry(path: Path) -> float:
+    """Return the Unix time by which a credentials file must be renewed, or inf. This blocks.
+
+    The ssl module does not decode a client's own certificate, and clients do not load cryptography.
+    """
+    with suppress(OSError, ValueError):
+        body = path.read_bytes().partition(b"-----BEGIN CERTIFICATE-----")[2].partition(b"-")[0]
+        certificate = base64.b64decode(body)
+        match = _VALIDITY.search(certificate)
+        if match and match[1] and SINGLE_USE_URI.encode() not in certificate:
+            return datetime.fromisoformat(
+                f"20{match[1][:6].decode()}T{match[1][6:].decode()}"
+            ).timestamp()
+    return inf
 
 
 def _check_credentials(path: Path) -> None:

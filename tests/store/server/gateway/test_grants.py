@@ -114,7 +114,7 @@ async def test_grants_of_a_user_and_its_groups_add_up(
         with pytest.raises(PermissionDenied, match="client unix:4242 may not"):
             await (await client.open("a:admin", Counter)).add()
         (info,) = gateway.member.list_clients()
-        assert info.permissions == "read 'a:admin*'; read and write 'v*'"
+        assert info.permissions.describe() == "read 'a:admin*'; read and write 'v*'"
 
 
 @pytest.mark.parametrize(

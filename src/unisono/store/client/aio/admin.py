@@ -468,6 +468,28 @@ class Admin:
         """
         await self._change("unrevoke" if undo else "revoke", (name,), timeout, type(None))
 
+    async def dismiss(
+        self, name: str, *, timeout: float | timedelta | None = TIMEOUT_SECONDS
+    ) -> bool:
+        """End the warnings about the credentials of a retired client. This needs admin permission.
+
+        The credentials stay valid, and the cluster remembers them again if they are still in use.
+        Below format level 5, only the member that answers forgets them. If the call is cancelled
+        or times out, the change may still take effect.
+
+        Args:
+            name: The name in the credentials.
+            timeout: Maximum time to wait for a majority, in seconds. None waits indefinitely.
+
+        Returns:
+            Whether the client was remembered.
+
+        Raises:
+            CommitUnknown: If there is no majority for that long.
+            UsageError: If `name` is invalid, or the member runs release 0.5.0.
+        """
+        return await self._change("dismiss", (name,), timeout, bool)
+
     async def backup(
         self,
         path: str | os.PathLike[str],

@@ -9,6 +9,7 @@ import os
 import socket
 import sys
 import time
+from collections import deque
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextlib import ExitStack, suppress
 from contextvars import ContextVar
@@ -22,6 +23,7 @@ from weakref import WeakValueDictionary
 from unisono._base.errors import ConfigError, PermissionDenied, UsageError
 from unisono._os import forks, native
 from unisono._os.trusted_server import is_trusted_server
+from unisono.store.limits import EXPIRY_WARNING_SECONDS
 from unisono.store.wire.addresses import TcpAddress, parse_address
 
 if TYPE_CHECKING:
@@ -31,6 +33,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 Credentials: TypeAlias = "str | os.PathLike[str] | ssl.SSLContext"
+_Loaded: TypeAlias = "tuple[int, ssl.SSLContext, float]"
+"""The version, the contents and the expiry of a credentials file."""
 Dial: TypeAlias = Callable[[str], Awaitable["Socket"]]
 """Connects to an address. Raises OSError, or another error if trying again will not help."""
 
@@ -40,6 +44,7 @@ REFRESH_SECONDS: Final = 0.05
 POLL_SECONDS_MIN: Final = 0.0005
 POLL_SECONDS_MAX: Final = 0.02
 CREDENTIALS_POLL_SECONDS: Final = 1.0
+EXPIRY_WARNING_START: Final = "Renew the credentials in"
 SOCKET_PATH_BYTES: Final = 108
 _UCRED: Final = Struct("=iII")
 
@@ -125,15 +130,16 @@ class _CredentialsFile:
         self.version += self._stamp not in {None, stamp}
         self._stamp = stamp
 
-    def load(self) -> tuple[int, ssl.SSLContext]:
-        from unisono.store.wire.tls import load_credentials
+    def load(self) -> _Loaded:
+        from unisono.store.wire.tls import load_credentials, read_expiry
 
         self.check()
-        return self.version, load_credentials(self.path)
+        return self.version, load_credentials(self.path), read_expiry(self.path)
 
 
 _files: Final[WeakValueDictionary[Path, _CredentialsFile]] = WeakValueDictionary()
 """The clients of a process share the checks of a file, each of which may take a thread."""
+_warned: Final[deque[tuple[Path, float]]] = deque(maxlen=256)
 
 
 class Dialer:
@@ -144,8 +150,10 @@ class Dialer:
 
     def __init__(self, credentials: Credentials | None, member_uid: int | None) -> None:
         self._file: _CredentialsFile | None = None
-        self._accepted: tuple[int, ssl.SSLContext] | None = None
-        """The version and the contents of the file with which a handshake last succeeded."""
+        self._accepted: _Loaded | None = None
+        """The file with which a handshake last succeeded."""
+        self.warn: Callable[[str], object] = lambda _text: None
+        """Has a warning logged once the driver has released its mutex."""
         if isinstance(credentials, str | os.PathLike):
             path = Path(credentials).absolute()
             self._file = _files.setdefault(path, _CredentialsFile(path))
@@ -197,7 +205,15 @@ class Dialer:
             else:
                 with suppress(RuntimeError):  # no thread can start
                     file.check_in_background()
+            if file.version == self._accepted[0]:
+                self._check_expiry(file.path, self._accepted[2])
         return file.version
+
+    def _check_expiry(self, path: Path, expiry: float) -> None:
+        if expiry - time.time() < EXPIRY_WARNING_SECONDS and (path, expiry) not in _warned:
+            _warned.append((path, expiry))
+            until = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(expiry))
+            self.warn(f"{EXPIRY_WARNING_START} {path}: they expire on {until}")
 
     def connect(
         self, address: str, turn: int, opened: list[socket.socket], *, renews: bool
@@ -223,9 +239,10 @@ class Dialer:
             logging.getLogger("unisono").warning(text, file.path, error)
         else:
             self._accepted = loaded
+            self._check_expiry(file.path, loaded[2])
         return stream
 
-    def _load(self, file: _CredentialsFile) -> Steps[tuple[int, ssl.SSLContext]]:
+    def _load(self, file: _CredentialsFile) -> Steps[_Loaded]:
         """Parse the file only if it has changed, since that costs more than a handshake."""
         if self._accepted:
             if self._may_read_files:

@@ -93,6 +93,8 @@ class BaseDriver(ABC):
             roster.describe = self._dial.describe
         roster.advice, roster.explain_absence = self._advice, self.explain_absence
         self._core = ClientCore(self, roster, self.step, self._lease or 0, self.timeout or inf)
+        if isinstance(self._dial, Dialer):
+            self._dial.warn = self._core.warnings.append
         self._core.keeper.is_inherited = forks.current().is_ancestor
         self._is_calling_back = False
 

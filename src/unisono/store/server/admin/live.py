@@ -42,10 +42,18 @@ from unisono.replication.status import StoreStatus, describe_cluster
 from unisono.store import limits
 from unisono.store.server.admin.json_values import to_json
 from unisono.store.server.admin.overview import MemoryQuota
+from unisono.store.server.client_expiry import ClientExpiry
 from unisono.store.server.keyring import KeyReport, Keyring
 from unisono.store.state.catalog import Catalog, ObjectPage
+from unisono.store.state.expiries import EXPIRIES_LEVEL
 from unisono.store.state.lease_records import LeaseRecord
-from unisono.store.state.operations import EndDelay, Revoke, SetQuota, encode_operation
+from unisono.store.state.operations import (
+    DismissClient,
+    EndDelay,
+    Revoke,
+    SetQuota,
+    encode_operation,
+)
 
 caller: Final[ContextVar[str]] = ContextVar("unisono_caller", default="")
 """The certificate of the client for which the current task works. Its operations carry that."""
@@ -72,6 +80,7 @@ class StoreAdmin(LogAdmin):
         log_name: bytes,
         catalog: Catalog,
         keyring: Keyring,
+        client_expiry: ClientExpiry,
         *,
         complete_status: Callable[[StoreStatus], StoreStatus],
         read_blackbox: Callable[[bool], bytes] | None,
@@ -80,6 +89,7 @@ class StoreAdmin(LogAdmin):
         super().__init__(driver, log_name)
         self._catalog = catalog
         self._keyring = keyring
+        self._client_expiry = client_expiry
         self._complete_status = complete_status
         self._read_blackbox = read_blackbox
 
@@ -149,6 +159,15 @@ class StoreAdmin(LogAdmin):
         """Undo `revoke`."""
         for each in _read_entry(entry):
             await self._commit(Revoke(each, False, caller.get()), timeout, "undo the revocation")
+
+    async def dismiss(self, name: str, *, timeout: float | None) -> bool:
+        """Forget when a client's credentials expire, and return True if that was known."""
+        catalog, was_known = await self._read_catalog(timeout), False
+        for each in _read_entry(name):
+            was_known |= bool(self._client_expiry.unlogged.pop(each, catalog.expiries.get(each)))
+            if was_known and catalog.level >= EXPIRIES_LEVEL:
+                await self._commit(DismissClient(each, caller.get()), timeout, "dismiss a client")
+        return was_known
 
     async def keys(self, *, timeout: float | None) -> KeyCensus:
         """Return the key fingerprints of all members, and of their clients."""

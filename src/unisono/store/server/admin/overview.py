@@ -1,6 +1,6 @@
 """What the monitoring tools learn from a member. docs/reference/store-status.md has the fields."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from msgspec import DecodeError, msgpack
@@ -75,6 +75,7 @@ class Overview(StoreStatus):
     lock_requests: int
     locks: tuple[LockSummary, ...]
     connected_clients: tuple[ClientSummary, ...]
+    credentials_expire_in_seconds: dict[str, float] = field(default_factory=dict)
     keys: dict[str, str]
     events: dict[str, int]
 

@@ -55,7 +55,7 @@ from unisono.store.server.gateway.server import Gateway
 from unisono.store.server.keyring import OWN_AUTHORITY, Keyring, KeyUser, refuse_old_list
 from unisono.store.state.leases import LOCK_TABLE
 from unisono.store.wire.addresses import TcpAddress, parse_address
-from unisono.store.wire.permissions import parse_uris
+from unisono.store.wire.permissions import SINGLE_USE_URI, parse_uris
 from unisono.store.wire.tls import (
     ACCEPTED,
     RECORD_BYTES_MAX,
@@ -71,6 +71,7 @@ SOCKET_POLL_SECONDS: Final = 0.5
 REMEMBERED_MAX: Final = 1024
 """How many credentials of past clients are kept, to warn before their key is removed."""
 _TCP_ESTABLISHED: Final = 1
+_X509_V_ERR_CERT_HAS_EXPIRED: Final = 10
 Listen: TypeAlias = Callable[[Gateway, ServeOptions], AbstractAsyncContextManager[None]]
 listener: Final[ContextVar[Listen | None]] = ContextVar("unisono_listener", default=None)
 
@@ -278,6 +279,7 @@ class TlsDoor:
             expiry_ns=tls.peer_expiry_ns,
             key=next(keys, "removed"),
             certificate=name_serial(tls.peer_name, tls.peer_serial),
+            is_single_use=SINGLE_USE_URI in tls.peer_uris,
         )
         if reason := self._explain_refusal(client):
             self._gateway.reject(stream, client, reason)
@@ -357,6 +359,7 @@ class Handshakes:
         self.choose_context = choose_context
         self.on_authenticated = on_authenticated
         self.counters, self.audit = host.counters, host.member.audit
+        self.client_expiry = host.member.client_expiry
         self.budget = Budget(budget.HANDSHAKE_SHARE, Demand(), is_lifo=True)
         self.connected: Lobby[_Handshake] = Lobby(count_max)
         self.begun: Lobby[_Handshake] = Lobby(budget.BEGUN_HANDSHAKES_MAX)
@@ -448,6 +451,11 @@ class _Handshake:
                 if isinstance(error, ssl.SSLCertVerificationError):
                     text = f"Rejected the credentials of a client on {self._host}: "
                     text += error.verify_message
+                    if error.verify_code == _X509_V_ERR_CERT_HAS_EXPIRED:
+                        # The ssl module does not reveal a certificate that it has rejected.
+                        remaining = owner.client_expiry.list_remaining()
+                        names = ", ".join(x for x in reversed(remaining) if remaining[x] <= 0)
+                        text += f" (known to have expired: {names or 'none'})"
                     owner.audit.report("rejections", "unverified clients", text)
                 self.fail()
             else:

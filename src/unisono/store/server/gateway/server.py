@@ -26,7 +26,7 @@ from unisono._os.lease_host import lease_host
 from unisono._os.socket_driver import SEND_FLAGS, Socket, Watcher
 from unisono._os.wall_clock import wall_time
 from unisono.replication.driver import KeyMissing
-from unisono.store.server.clients import EMBEDDED_NAME, ClientInfo, Principal
+from unisono.store.server.clients import EMBEDDED_NAME, Principal
 from unisono.store.server.gateway import budget
 from unisono.store.server.gateway.budget import Identity, find_memory_hogs
 from unisono.store.server.gateway.connection import Connection
@@ -138,13 +138,9 @@ class Gateway:
         counters = self.counters + Counter(denied_requests=self.member.audit.denied_requests)
         return {"connected": len(self.connections), **dict(sorted(counters.items()))}
 
-    def list_clients(self) -> list[ClientInfo]:
-        """Return the connected clients, sorted by name and host."""
-        counts = Counter(each.client._replace(pid=None) for each in self.connections)
-        return [
-            ClientInfo(who.name, who.host, count, who.permissions.describe(), who.expiry_ns)
-            for who, count in sorted(counts.items(), key=lambda item: (item[0].name, item[0].host))
-        ]
+    def list_clients(self) -> Counter[Principal]:
+        """Return the number of connections that have the same credentials and host."""
+        return Counter(each.client._replace(pid=None) for each in self.connections)
 
     # -- connections -------------------------------------------------------------------------------
 
@@ -160,6 +156,7 @@ class Gateway:
             else:
                 self.reject(stream, client, reason)
             return
+        self.member.client_expiry.on_connected(client)
         name = client.name
         if (identity := self._identities.get(name)) is None:
             identity = self._identities[name] = Identity(name, self._identity_demand)

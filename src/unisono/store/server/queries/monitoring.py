@@ -78,6 +78,7 @@ def summarize_member(
     now = asyncio.get_running_loop().time()
     status = member.complete_status(status)
     inherited = {each.name: getattr(status, each.name) for each in fields(status)}
+    remaining = member.client_expiry.list_remaining()
     assert driver.disk_latency is not None
     return Overview(
         **inherited,
@@ -100,6 +101,7 @@ def summarize_member(
         lock_requests=len(catalog.locks.tickets),
         locks=(),
         connected_clients=_list_clients(member),
+        credentials_expire_in_seconds=dict(islice(remaining.items(), ROWS_MAX)),
         keys=dict(member.keyring.fingerprints),
         events=dict(driver.core.counters),
     )
@@ -126,14 +128,17 @@ def _list_locks(query: Query) -> Iterator[LockSummary]:
 def _list_clients(member: Member) -> tuple[ClientSummary, ...]:
     """Return the clients whose credentials expire first."""
     now_ns, outdated = wall_time(), set(member.keyring.outdated_clients())
-    clients = sorted(member.list_clients(), key=lambda each: (each.expiry_ns or inf, each.name))
-    return tuple(
+    rows = [
         ClientSummary(
             each.name,
             each.host,
-            each.connections,
-            None if each.expiry_ns is None else (each.expiry_ns - now_ns) / 1e9,
+            connections,
+            None
+            if each.expiry_ns is None or each.is_single_use
+            else (each.expiry_ns - now_ns) / 1e9,
             each.name in outdated,
         )
-        for each in clients[:ROWS_MAX]
-    )
+        for each, connections in member.list_clients().items()
+    ]
+    rows.sort(key=lambda each: (each.expires_in_seconds or inf, each.name, each.host))
+    return tuple(rows[:ROWS_MAX])
